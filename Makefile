@@ -149,11 +149,13 @@ matrix:
 # commands of the documents. "make pages" runs the commands of docs/dovecot.md and docs/postfix.md
 # on six machines, with Dovecot and Postfix from Debian. Both require root. The trap removes the
 # machines also after a timeout.
+HOSTTIME = 30m
+
 hosts: HOSTTEST = TestPackage
 pages: HOSTTEST = TestPages
 hosts pages:
 	trap 'lab/hosts/debian-hosts down' EXIT; \
-		go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m -run '$(HOSTTEST)$$' ./hosts
+		go -C lab test -tags e2e -vet=off -v -count=1 -timeout $(HOSTTIME) -run '$(HOSTTEST)$$' ./hosts
 
 # Fails over real mailbox servers. On fresh machines, it follows docs/dovecot.md with Debian 12
 # (Dovecot 2.3) and Debian 13 (Dovecot 2.4), and counts the commands. It also follows docs/cyrus.md.
@@ -212,12 +214,12 @@ powercut: lab
 powercut-ci: lab
 	timeout 180 bin/mailraft-lab powercut --time 40s
 
-# Sends real mail for an hour while members restart and the mailbox server fails, and checks that no mail is lost and
-# nothing keeps growing. Writes bin/endurance.json with the samples. From 30 minutes on, also writes docs/endurance.md.
-ENDURANCETIME ?= 1h
-
+# Runs the site of docs/behind-postfix.md for an hour, with users, failovers and damaged files. No mail may be lost or doubled,
+# and nothing may keep growing. Writes bin/endurance.json, and after a whole hour also docs/endurance.md. Requires root.
+endurance: export ENDURANCETIME ?= 1h
 endurance: lab
-	bin/mailraft-lab endurance --time $(ENDURANCETIME)
+	$(MAKE) hosts HOSTTEST=TestEndurance HOSTTIME=0
+	bin/mailraft-lab endurance
 
 # Removes safety checks from the source, one at a time. Their tests must fail.
 controls:

@@ -109,6 +109,9 @@ func (c *corpus) writeLetter(s Scenario, n int, buffer []byte) letter {
 	return l
 }
 
+// RealMail returns the text of message n of the real mail. Its Message-ID has n between a dot and the at sign.
+func RealMail(n int) []byte { return sharedCorpus().writeLetter(realMail, n, nil).text }
+
 // pickWord returns a word, and prefers frequent ones.
 func (c *corpus) pickWord(r *rand.Rand) string {
 	rank := math.Pow(float64(len(c.words)), r.Float64())

@@ -1,203 +1,95 @@
 package bench
 
-// A leak is invisible in a test of a minute, and stops a server after a month. This file runs a boundary for a long time
-// with hold times of minutes, so that mail expires as fast as it arrives, and samples what each member uses.
+// A leak is invisible in a test of a minute, and stops a server after a month. TestEndurance in package hosts therefore runs
+// a whole site for an hour. Memory and disk space rise and fall all the time, so two single samples prove nothing. This file
+// decides from all samples of that run whether a resource keeps growing, and writes the chart and the page.
 
 import (
-	"context"
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
-	"syscall"
 	"time"
-
-	"mailraft/cmd/mailraft/loopback"
 )
 
-// Endurance is a long run with real mail. The first member never restarts, so that its leaks show.
-type Endurance struct {
-	Exe  string // path of a binary with build.QuickErasure
-	Dir  string
-	Time time.Duration
-	Rate int // messages a second
-	Out  io.Writer
+// Chronicle is everything that an endurance run has observed. It is kept in a file, so that the page can be written again.
+type Chronicle struct {
+	Machine  string
+	Time     time.Duration
+	Users    int
+	Accepted int  // messages that got 250 from Postfix
+	Changes  int  // that Dovecot has confirmed to users
+	HasError bool // the run has found a broken promise, such as a lost message
+	Moves    []Move
+	Damages  []string
+	Samples  []Sample
 }
 
-// The events of a run are spread over its time. In an hour, there is a failover every ten minutes and a restart every five.
+// Move is a failover or a planned switch.
+type Move struct {
+	At      time.Duration // since the beginning of the run
+	Cause   string
+	Outage  time.Duration // until a user could log in on the other server
+	Recent  int           // changes that users had made in the minute before
+	Missing int           // changes of any age that the other server lacked
+}
+
+// Sample is what the programs of one host use at one time.
+type Sample struct {
+	At     time.Duration      // since the beginning of the run
+	Host   int                // index in hostNames
+	Values map[string]float64 // by the source of a resource; a program that does not run has none
+}
+
+var hostNames = []string{"mbx1", "mbx2", "witness"}
+
+// resource is something that a host must not use more and more of.
+type resource struct {
+	title   string
+	source  string // name in the output of hosts/testdata/sample.sh
+	unit    float64
+	slack   float64 // growth in units that counts as noise, because the values are small
+	limit   string  // what ends its growth, if that takes longer than a quarter of an hour
+	mayGrow bool    // the limit is too far away for a run
+}
+
+const megabyte = 1e6
+
+var resources = []resource{
+	{title: "member: memory, MB", source: "process_resident_memory_bytes", unit: megabyte, limit: "its caches (48 MiB) fill slowly"},
+	{title: "member: goroutines", source: "go_goroutines", unit: 1},
+	{title: "member: open files", source: "process_open_fds", unit: 1},
+	{title: "content/, MB", source: "content", unit: megabyte, slack: 1},
+	{title: "state/, MB", source: "state", unit: megabyte, slack: 1, limit: "keeps the answer to each message for an hour"},
+	{title: "raft/, MB", source: "raft", unit: megabyte},
+	{title: "tracking/, MB", source: "tracking", unit: megabyte, mayGrow: true, limit: "is deleted in whole days"},
+	{title: "service: memory, MB", source: "service_memory", unit: megabyte},
+	{title: "service: open files", source: "service_files", unit: 1, slack: 2},
+	{title: "service: records, KB", source: "service_records", unit: 1e3},
+	{title: "all processes", source: "processes", unit: 1},
+	{title: "Postfix: queued messages", source: "postfix_queue", unit: 1, slack: 2},
+}
+
 const (
-	failoversInRun = 6
-	failoverGapMin = 3 * time.Minute // a short run has fewer failovers, because mailraft pauses after frequent ones
-	restartsInRun  = 12
-	sampleEvery    = 5 * time.Second
-	catchUpTime    = 3 * time.Minute // at the end, for the last deliveries
+	chronicleFile = "bin/endurance.json"
+	judgedFrom    = time.Hour // the first quarter of a shorter run ends before the first mail has left the Safety Net
+	growthMax     = 1.1       // of the median in the last quarter, relative to the peak in the second quarter
+	quarters      = 4
 )
 
-// enduranceParams shorten days to minutes.
-var enduranceParams = map[string]string{
-	"safety-net-hold-time":       "3m",
-	"message-expiration-timeout": "3m",
-	"tracking-hold-time":         "3m",
-	"request-retention":          "1h",
-	"failover-after":             "5s",
-	"replication-slack":          "30s",
-}
-
-// chronicle is everything that a run has observed. It is kept in a file, so that the chart can be drawn again.
-type chronicle struct {
-	Machine   string
-	Time      time.Duration
-	Rate      int
-	Failovers []time.Duration // since the beginning
-	Restarts  int
-	Audit     audit
-	Samples   []sample
-}
-
-// sample is what one member uses at one time.
-type sample struct {
-	At     time.Duration // since the beginning
-	Member int           // from 0
-	Values map[string]float64
-}
-
-const chronicleFile = "bin/endurance.json"
-
-// Run sends the mail, audits the mailboxes, and writes chronicleFile below root, also if the run has failed.
-func (e Endurance) Run(ctx context.Context, root string) error {
-	pair, err := newMailboxPair()
+// Save writes the chronicle below the root of the repository, where ReportEndurance finds it.
+func (c *Chronicle) Save(root string) error {
+	c.Machine = machine(root)
+	text, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
-	defer pair.close()
-	b, err := e.startBoundary(ctx, pair)
-	if err != nil {
-		return err
-	}
-	defer b.Stop()
-	fmt.Fprintf(e.Out, "the members run in %s\n", e.Dir)
-
-	c := &chronicle{Machine: machine(e.Dir), Time: e.Time, Rate: e.Rate}
-	var targets []string
-	for _, m := range b.Members {
-		targets = append(targets, m.SMTP)
-	}
-	stopSending := sendSteadily(ctx, targets, e.Rate, pair)
-	err = e.disturbAndSample(ctx, b, pair, c)
-	stopSending()
-	c.Audit = pair.awaitMail(ctx, catchUpTime)
-	if err == nil && c.Audit.Lost > 0 {
-		err = fmt.Errorf("%d of %d accepted messages are not in their mailboxes", c.Audit.Lost, c.Audit.Accepted)
-	}
-	text, encodeErr := json.Marshal(c)
-	return errors.Join(err, encodeErr, writeBelow(root, chronicleFile, text))
-}
-
-// startBoundary starts three members that offer STARTTLS, and deliver to a pair of mailbox servers.
-func (e Endurance) startBoundary(ctx context.Context, pair *mailboxPair) (*loopback.Boundary, error) {
-	if err := writeCertificates(e.Dir, []Key{P256}); err != nil {
-		return nil, err
-	}
-	o := loopback.Options{Exe: e.Exe, Dir: e.Dir, Params: enduranceParams, Wait: 5 * time.Minute, Pprof: true} // to find a leak
-	s, err := startDeliveringBoundary(ctx, o, pair.servers[0], Trouble{})
-	if err != nil {
-		return nil, err
-	}
-	for _, command := range [][]string{
-		{"database", "copy", "set", "--replication", "live", "DB1", "a"},
-		{"database", "copy", "add", "--replication", "live", "DB1", "b=" + pair.servers[1].addr()},
-	} {
-		if _, err := s.boundary.CLI(ctx, command...); err != nil {
-			s.stop()
-			return nil, err
-		}
-	}
-	return s.boundary, nil
-}
-
-// disturbAndSample restarts members, lets mailbox servers fail, and takes samples, until the time is over.
-func (e Endurance) disturbAndSample(ctx context.Context, b *loopback.Boundary, pair *mailboxPair, c *chronicle) error {
-	failovers := min(1+int(e.Time/failoverGapMin), failoversInRun)
-	began := time.Now()
-	// isDue reports whether the middle of the next of so many equal parts of the run has passed.
-	isDue := func(done, parts int) bool {
-		return time.Since(began) > e.Time*time.Duration(2*done+1)/time.Duration(2*parts)
-	}
-	for time.Since(began) < e.Time {
-		for i, m := range b.Members {
-			if !m.Running() {
-				return fmt.Errorf("%s has stopped by itself: %s", m.Name, m.LastLogLine())
-			}
-			if values, err := sampleMember(ctx, m); err == nil { // a member that is starting does not answer
-				c.Samples = append(c.Samples, sample{At: time.Since(began), Member: i, Values: values})
-			}
-		}
-		hasFailedOver := pair.repairServer()
-		if hasFailedOver && isDue(len(c.Failovers), failovers) {
-			lost := pair.failActiveServer()
-			c.Failovers = append(c.Failovers, time.Since(began))
-			fmt.Fprintf(e.Out, "%6.0fs  the mailbox server fails, and its replica lacks %d messages\n", time.Since(began).Seconds(), lost)
-		}
-		if isDue(c.Restarts, restartsInRun) {
-			m := b.Members[1+c.Restarts%2]
-			isCrash := c.Restarts%4 >= 2
-			fmt.Fprintf(e.Out, "%6.0fs  %s restarts, killed: %t\n", time.Since(began).Seconds(), m.Name, isCrash)
-			if isCrash {
-				_ = m.Signal(syscall.SIGKILL) // fails only if the member has stopped already
-			}
-			m.Stop()
-			if err := m.Start(); err != nil {
-				return err
-			}
-			c.Restarts++
-		}
-		if err := sleep(ctx, sampleEvery); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// sampleMember returns the values of all resources, by their source.
-func sampleMember(ctx context.Context, m *loopback.Member) (map[string]float64, error) {
-	metrics, err := fetchMetrics(ctx, m.HTTP)
-	if err != nil {
-		return nil, err
-	}
-	values := map[string]float64{}
-	for _, r := range resources {
-		if r.isStore {
-			values[r.source] = float64(dirSize(filepath.Join(m.Dir, r.source)))
-			continue
-		}
-		_, rest, _ := strings.Cut(metrics, "\n"+r.source+" ")
-		number, _, _ := strings.Cut(rest, "\n")
-		if values[r.source], err = strconv.ParseFloat(number, 64); err != nil {
-			return nil, fmt.Errorf("read the metric %s: %w", r.source, err)
-		}
-	}
-	return values, nil
-}
-
-func fetchMetrics(ctx context.Context, addr string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, sampleEvery)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/metrics", nil)
-	if err != nil {
-		return "", err
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return "", err
-	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	return string(text), err
+	return writeBelow(root, chronicleFile, text)
 }
 
 // writeBelow writes a file below root, and creates its directory.
@@ -207,4 +99,161 @@ func writeBelow(root, name string, text []byte) error {
 		return err
 	}
 	return os.WriteFile(path, text, 0o644)
+}
+
+// ReportEndurance judges the last run and draws its chart. If the run was good and long enough, it writes docs/endurance.md.
+func ReportEndurance(root string, out io.Writer) error {
+	text, err := os.ReadFile(filepath.Join(root, chronicleFile))
+	if err != nil {
+		return err
+	}
+	var c Chronicle
+	if err := json.Unmarshal(text, &c); err != nil {
+		return fmt.Errorf("read %s: %w", chronicleFile, err)
+	}
+	chart := c.drawChart()
+	if err := writeBelow(root, "bin/endurance.svg", chart); err != nil {
+		return err
+	}
+	if c.HasError {
+		return errors.New("the last run has failed; its chart is bin/endurance.svg")
+	}
+	page := c.writePage()
+	fmt.Fprintf(out, "\n%s\n", page)
+	if c.Time < judgedFrom {
+		fmt.Fprintf(out, "Growth is judged only in runs of at least %s. The chart is bin/endurance.svg.\n", judgedFrom)
+		return nil
+	}
+	if err := c.checkGrowth(); err != nil {
+		return err
+	}
+	return errors.Join(writeBelow(root, "docs/pictures/endurance.svg", chart), writeBelow(root, "docs/endurance.md", page))
+}
+
+// checkGrowth returns an error for each resource that a host uses more of at the end, unless it may grow.
+func (c *Chronicle) checkGrowth() (err error) {
+	for _, r := range resources {
+		for host, name := range hostNames {
+			early, late := c.valuesIn(1, host, r), c.valuesIn(quarters-1, host, r)
+			if host > 0 && len(early) == 0 && len(late) == 0 { // only the first host runs all programs
+				continue
+			}
+			if len(early) == 0 || len(late) == 0 {
+				return fmt.Errorf("%s has no samples for a quarter of the run: %s", name, r.title)
+			}
+			if peak := slices.Max(early); !r.mayGrow && median(late) > growthMax*peak+r.slack {
+				err = errors.Join(err, fmt.Errorf("%s grows: %s: from at most %.1f to %.1f", name, r.title, peak, median(late)))
+			}
+		}
+	}
+	return err
+}
+
+// valuesIn returns the samples of a resource in one quarter of the run. Quarters are counted from 0.
+func (c *Chronicle) valuesIn(quarter, host int, r resource) (values []float64) {
+	for _, s := range c.Samples {
+		if value, ok := s.Values[r.source]; ok && s.Host == host && int(s.At*quarters/c.Time) == quarter {
+			values = append(values, value/r.unit)
+		}
+	}
+	return values
+}
+
+const enduranceIntroduction = `# A long run
+
+~make endurance~ runs the site of [Add mailraft behind Postfix](behind-postfix.md) on three Debian 12 hosts for %.0f minutes, and writes this page.
+
+%d users got %d messages of [real mail](benchmarks.md). They read, moved, deleted or saved %d by IMAP, and some also ran mbsync and mpop.
+**No message was lost or doubled, and no UID named two messages.** Missing changes came back with the old server.
+
+| minute | event | seconds without login | users' changes in the minute before | missing afterwards |
+|--:|---|--:|--:|--:|
+`
+
+const enduranceGrowth = `
+In between, %s.
+
+![What the three hosts use during the run](pictures/endurance.svg)
+
+Mail was kept for 13 minutes, and erased every minute. These are the medians on ~mbx1~. The run fails if one in the last quarter is a tenth above its peak in the second.
+
+| quarter | 1 | 2 | 3 | 4 | |
+|---|--:|--:|--:|--:|---|
+`
+
+func (c *Chronicle) writePage() []byte {
+	page := fmt.Appendf(nil, enduranceIntroduction, c.Time.Minutes(), c.Users, c.Accepted, c.Changes)
+	for _, m := range c.Moves {
+		page = fmt.Appendf(page, "| %.0f | %s | %.0f | %d | %d |\n", m.At.Minutes(), m.Cause, m.Outage.Seconds(), m.Recent, m.Missing)
+	}
+	page = fmt.Appendf(page, enduranceGrowth, strings.Join(c.Damages, ", "))
+	for _, r := range resources {
+		page = fmt.Appendf(page, "| %s |", r.title)
+		for quarter := range quarters {
+			page = fmt.Appendf(page, " %.3g |", median(c.valuesIn(quarter, 0, r)))
+		}
+		page = fmt.Appendf(page, " %s |\n", r.limit)
+	}
+	page = fmt.Appendf(page, "\nMeasured on %s.\n", c.Machine)
+	return bytes.ReplaceAll(page, []byte("~"), []byte("`"))
+}
+
+// The measures of the chart, in pixels. Each resource has a panel with a plot.
+const (
+	panelWidth  = chartWidth / 2
+	panelHeight = 140
+	plotLeft    = 44
+	plotTop     = 24
+	plotWidth   = panelWidth - plotLeft - 20
+	plotHeight  = 92
+	legendSpace = 36
+)
+
+var hostColors = []string{"#1f5fa8", "#e0a458", "#8fbf9f"}
+
+// drawChart returns an SVG picture with a panel for each resource.
+func (c *Chronicle) drawChart() []byte {
+	var w bytes.Buffer
+	height := legendSpace + (len(resources)+1)/2*panelHeight
+	fmt.Fprintf(&w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="12">`+"\n",
+		chartWidth, height)
+	fmt.Fprintln(&w, `<rect width="100%" height="100%" fill="white"/>`)
+	for host, label := range hostNames {
+		left := plotLeft + 150*host
+		fmt.Fprintf(&w, `<path d="M%d 18 h20" stroke="%s" stroke-width="3"/>`, left, hostColors[host])
+		fmt.Fprintf(&w, `<text x="%d" y="22">%s</text>`+"\n", left+26, label)
+	}
+	fmt.Fprintln(&w, `<path d="M500 10 v16" stroke="#999" stroke-dasharray="3 3"/><text x="508" y="22">users move to the other server</text>`)
+	for i, r := range resources {
+		fmt.Fprintf(&w, `<g transform="translate(%d %d)">`+"\n", i%2*panelWidth+plotLeft, legendSpace+i/2*panelHeight+plotTop)
+		c.drawPlot(&w, r)
+		fmt.Fprintln(&w, "</g>")
+	}
+	fmt.Fprintln(&w, "</svg>")
+	return w.Bytes()
+}
+
+// drawPlot draws one resource of all hosts. The origin is the upper left corner of the plot.
+func (c *Chronicle) drawPlot(w io.Writer, r resource) {
+	top := 1.0
+	for _, s := range c.Samples {
+		top = max(top, s.Values[r.source]/r.unit)
+	}
+	xOf := func(at time.Duration) float64 { return plotWidth * at.Seconds() / c.Time.Seconds() }
+	fmt.Fprintf(w, `<text y="-8" font-weight="bold">%s</text>`+"\n", r.title)
+	fmt.Fprintf(w, `<path d="M0 0 V%d H%d" fill="none" stroke="black"/>`+"\n", plotHeight, plotWidth)
+	fmt.Fprintf(w, `<g text-anchor="end"><text x="-5" y="8">%.0f</text><text x="-5" y="%d">0</text>`, top, plotHeight)
+	fmt.Fprintf(w, `<text x="%d" y="%d">%.0f min</text></g>`+"\n", plotWidth, plotHeight+14, c.Time.Minutes())
+	for _, m := range c.Moves {
+		fmt.Fprintf(w, `<path d="M%.0f 0 V%d" stroke="#999" stroke-dasharray="3 3"/>`+"\n", xOf(m.At), plotHeight)
+	}
+	for host, color := range slices.Backward(hostColors) { // mbx1 is drawn last, so that it is on top
+		fmt.Fprintf(w, `<polyline fill="none" stroke="%s" points="`, color)
+		for _, s := range c.Samples {
+			if value, ok := s.Values[r.source]; ok && s.Host == host {
+				fmt.Fprintf(w, "%.0f,%.0f ", xOf(s.At), plotHeight*(1-value/r.unit/top))
+			}
+		}
+		fmt.Fprintln(w, `"/>`)
+	}
 }

@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// chronicleOf returns an hour in which all resources of all members follow a curve.
-func chronicleOf(curve func(minute int) int) *chronicle {
-	c := &chronicle{Time: time.Hour}
+// chronicleOf returns an hour in which all resources of all hosts follow a curve.
+func chronicleOf(curve func(minute int) int) *Chronicle {
+	c := &Chronicle{Time: time.Hour}
 	for minute := range 60 {
 		values := map[string]float64{}
 		for _, r := range resources {
 			values[r.source] = float64(curve(minute))
 		}
-		for member := range memberColors {
-			c.Samples = append(c.Samples, sample{At: time.Duration(minute) * time.Minute, Member: member, Values: values})
+		for host := range hostNames {
+			c.Samples = append(c.Samples, Sample{At: time.Duration(minute) * time.Minute, Host: host, Values: values})
 		}
 	}
 	return c
@@ -32,25 +32,12 @@ func TestWarmingUpAndRisingAndFallingIsNoGrowth(t *testing.T) {
 	}
 }
 
-func TestMailThatIsLostWithAServerIsMissedUntilItIsSentAgain(t *testing.T) {
-	pair, err := newMailboxPair()
-	if err != nil {
-		t.Fatal(err)
+func TestAServiceWithoutSamplesFailsTheRun(t *testing.T) {
+	c := chronicleOf(func(int) int { return 100 })
+	for _, s := range c.Samples {
+		delete(s.Values, "service_memory")
 	}
-	defer pair.close()
-	l := sharedCorpus().writeLetter(realMail, 1, nil)
-	delivered := append([]byte(dueField+"1\r\n"), l.text...)
-	pair.expect(l)
-	pair.store(pair.servers[0], l.to[0], delivered)
-	for f := range pair.stored {
-		pair.stored[f] = time.Now().Add(time.Hour) // not replicated, however slow this test is
-	}
-	pair.failActiveServer()
-	if lost := pair.audit().Lost; lost != 1 {
-		t.Errorf("after the failure, %d messages are missed, want 1", lost)
-	}
-	pair.store(pair.servers[1], l.to[0], delivered)
-	if lost := pair.audit().Lost; lost != 0 {
-		t.Errorf("after the second delivery, %d messages are missed", lost)
+	if c.checkGrowth() == nil {
+		t.Error("a resource that was never measured counts as constant")
 	}
 }

@@ -22,8 +22,6 @@ type sink struct {
 	work sync.WaitGroup
 
 	roundTrip atomic.Int64 // nanoseconds by which the replies to each group of commands are delayed
-	isDown    atomic.Bool  // the sink closes each connection instead of replying
-	store     storeFunc    // nil if the mail is discarded
 
 	mu    sync.Mutex
 	took  []time.Duration // guarded by mu
@@ -34,17 +32,12 @@ type sink struct {
 // dueField is the header field with the time at which a message was due, in Unix nanoseconds.
 const dueField = "X-Load-Due: "
 
-// storeFunc stores a message for a recipient. If it returns false, the sink closes the connection without a reply.
-type storeFunc func(s *sink, recipient string, text []byte) bool
-
-func newSink() (*sink, error) { return newStoringSink(nil) }
-
-func newStoringSink(store storeFunc) (*sink, error) {
+func newSink() (*sink, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	s := &sink{l: l, store: store}
+	s := &sink{l: l}
 	s.work.Go(func() {
 		for {
 			c, err := l.Accept()
@@ -98,7 +91,7 @@ func (s *sink) serve(c net.Conn) {
 		_, _ = replies.WriteTo(c) // the next read fails too
 	}
 	var recipients []string
-	for !s.isDown.Load() {
+	for {
 		if r.Buffered() == 0 {
 			flush()
 		}
@@ -143,7 +136,6 @@ func (s *sink) serve(c net.Conn) {
 // message reads a message up to the final dot.
 func (s *sink) message(r *bufio.Reader, recipients []string) bool {
 	var due int64
-	var text []byte
 	for begun := true; ; {
 		line, err := r.ReadSlice('\n')
 		if err != nil && err != bufio.ErrBufferFull {
@@ -155,17 +147,11 @@ func (s *sink) message(r *bufio.Reader, recipients []string) bool {
 		if rest, ok := bytes.CutPrefix(line, []byte(dueField)); ok && begun && due == 0 {
 			due, _ = strconv.ParseInt(string(bytes.TrimSpace(rest)), 10, 64)
 		}
-		if s.store != nil {
-			text = append(text, line...)
-		}
 		begun = err == nil
 	}
 	for _, recipient := range recipients {
 		if recipient == slowMailbox {
 			time.Sleep(slowMailboxTime)
-		}
-		if s.store != nil && !s.store(s, recipient, text) {
-			return false
 		}
 	}
 	s.mu.Lock()

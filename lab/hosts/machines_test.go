@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -18,9 +17,9 @@ import (
 )
 
 // runOnHosts starts n fresh machines, and repeats the test in their network. It returns the
-// directory with the packages of the given releases in the repeated run, and "" in the original one,
+// directory with the packages of the named releases in the repeated run, and "" in the original one,
 // which must then return.
-func runOnHosts(t *testing.T, n int, releases ...string) (packages string) {
+func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	t.Helper()
 	const mark = "MAILRAFT_HOSTS_PACKAGES"
 	if dir := os.Getenv(mark); dir != "" {
@@ -34,7 +33,7 @@ func runOnHosts(t *testing.T, n int, releases ...string) (packages string) {
 	dir := t.TempDir()
 	var built error
 	var wg sync.WaitGroup
-	wg.Go(func() { built = buildPackages(dir, releases) }) // while the base image is downloaded
+	wg.Go(func() { built = buildPackages(dir, names) }) // while the base image is downloaded
 	_, err := tryDebianHosts("", "up", fmt.Sprint(n))
 	wg.Wait()
 	if err := errors.Join(err, built); err != nil {
@@ -49,31 +48,38 @@ func runOnHosts(t *testing.T, n int, releases ...string) (packages string) {
 	return ""
 }
 
-// buildPackages writes a Debian package for each release. DIR/this gets this version, and DIR/next a
-// later version with another format of log entries.
-func buildPackages(dir string, releases []string) error {
-	overlay, err := build.Overlay(dir, build.NextRelease...)
-	if err != nil {
-		return err
-	}
-	for _, p := range []struct{ name, version, flags string }{{"this", "0.1.0", ""}, {"next", "0.2.0", "-overlay=" + overlay}} {
-		if !slices.Contains(releases, p.name) {
-			continue
+// releases are the packages that a test can ask for.
+var releases = map[string]struct {
+	version string
+	edits   []build.Edit
+}{
+	"this":  {version: "0.1.0"},
+	"next":  {version: "0.2.0", edits: build.NextRelease},
+	"quick": {version: "0.1.0", edits: build.QuickErasure},
+}
+
+// buildPackages writes the Debian package of each of the named releases to DIR/NAME.
+func buildPackages(dir string, names []string) error {
+	for _, name := range names {
+		overlay, err := build.Overlay(dir, releases[name].edits...)
+		if err != nil {
+			return err
 		}
 		// The installed version of Go, and flags for which most packages are compiled already, save minutes.
-		cmd := exec.Command("make", "packages", "ARCHITECTURES="+runtime.GOARCH, "FORMATS=deb", "PACKAGE_GO="+runtime.Version(), "VERSION="+p.version, "BUILDFLAGS="+p.flags)
+		cmd := exec.Command("make", "packages", "ARCHITECTURES="+runtime.GOARCH, "FORMATS=deb", "PACKAGE_GO="+runtime.Version(),
+			"VERSION="+releases[name].version, "BUILDFLAGS=-overlay="+overlay)
 		cmd.Dir = "../.."
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build the package: %w\n%s", err, out)
 		}
-		if err := os.Mkdir(filepath.Join(dir, p.name), 0o755); err != nil {
+		if err := os.Mkdir(filepath.Join(dir, name), 0o755); err != nil {
 			return err
 		}
 		files, err := filepath.Glob("../../bin/packages/*.deb")
 		if err != nil || len(files) != 1 {
 			return fmt.Errorf("make has built %q instead of one package: %w", files, err)
 		}
-		if out, err := exec.Command("cp", files[0], filepath.Join(dir, p.name)).CombinedOutput(); err != nil { // dir may be on another disk
+		if out, err := exec.Command("cp", files[0], filepath.Join(dir, name)).CombinedOutput(); err != nil { // dir may be on another disk
 			return fmt.Errorf("copy the package: %w\n%s", err, out)
 		}
 	}

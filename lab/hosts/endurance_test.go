@@ -1,0 +1,282 @@
+//go:build e2e
+
+// This file has the faults of an endurance run, and the administrator who reacts to them. endurance_users_test.go has the
+// senders and users, and judges what they find.
+
+package hosts
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/lab/bench"
+	"mailraft/lab/page"
+)
+
+// The site of docs/behind-postfix.md runs for a long time, while users work and servers fail. No received message may be lost
+// or doubled, and no UID may name two messages. "make endurance" runs this test, and then looks for growth in its samples.
+func TestEndurance(t *testing.T) {
+	length, err := time.ParseDuration(os.Getenv("ENDURANCETIME"))
+	if err != nil {
+		t.Skip(`run "make endurance"`)
+	}
+	packages := runOnHosts(t, 3, "quick")
+	if packages == "" {
+		return
+	}
+	e := startEndurance(t, packages+"/quick")
+	defer e.saveChronicle()
+	stopSampling := runInBackground(t, e.sampleHosts)
+	defer stopSampling()
+	stopWork := runInBackground(t, e.users.work)
+	defer stopWork()
+
+	// mbx1 loses its power only at first, so that leaks of its member and of the service can show.
+	events := []func(){
+		e.cutPower, e.loseFileOfPassiveMailbox,
+		e.cutPower, e.damageContent,
+		e.switchOver, e.loseFileOfActiveMailbox,
+		e.cutPower, e.damageState,
+		e.killDovecot, e.damageIndexOfPassiveMailbox,
+		e.switchOver,
+	}
+	for i, event := range events {
+		time.Sleep(time.Until(e.began.Add(length * time.Duration(i+1) / time.Duration(len(events)+1))))
+		event()
+		e.settle()
+		if missing := e.users.audit(time.Now()); missing != nil {
+			t.Errorf("both servers run, but these changes are missing: %q", missing)
+		}
+		t.Logf("event %d has ended after %s", i+1, time.Since(e.began).Round(time.Second))
+	}
+	time.Sleep(time.Until(e.began.Add(length)))
+	stopSampling()
+	stopWork()
+	e.chronicle.Time = max(length, e.chronicle.Samples[len(e.chronicle.Samples)-1].At.Truncate(time.Minute))
+
+	e.awaitEmptyQueues()
+	e.settle()
+	e.users.auditEverything()
+	e.compareServers()
+}
+
+// endurance is the site of a run. Copy a is on host1, and copy b on host2.
+type endurance struct {
+	*site
+	users     *users
+	began     time.Time
+	active    int // index in servers
+	chronicle bench.Chronicle
+}
+
+var servers = [2]struct{ host, name, copy string }{
+	{host: "host1", name: "mbx1", copy: "a"},
+	{host: "host2", name: "mbx2", copy: "b"},
+}
+
+func startEndurance(t *testing.T, packageDir string) *endurance {
+	a := &administrator{t: t, hasWitness: true}
+	t.Cleanup(a.printLogs)
+	e := &endurance{site: &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}, users: newUsers(t)}
+	e.build()
+	var inserts strings.Builder
+	for _, u := range e.users.all {
+		fmt.Fprintf(&inserts, "insert into users values ('%s', 'secret', '1G');\n", u.address)
+	}
+	for _, server := range servers {
+		debianHosts(t, inserts.String(), "run", server.host, "--", "sqlite3", "/etc/mail.db")
+		e.users.trust(debianHosts(t, "", "run", server.host, "--", "cat", "/etc/dovecot/private/dovecot.pem"))
+	}
+	copyPackage(t, packageDir, allHosts...)
+	e.followPage()
+	// Mail must expire as fast as it arrives, but not within the replication slack of the page.
+	e.typeCommand("host1", "mailraft config set safety-net-hold-time=13m message-expiration-timeout=13m tracking-hold-time=13m")
+	e.users.createFolders()
+	e.settle()
+	e.began = time.Now()
+	return e
+}
+
+func (e *endurance) saveChronicle() {
+	e.chronicle.Users = len(e.users.all)
+	e.chronicle.Accepted, e.chronicle.Changes = e.users.count()
+	e.chronicle.HasError = e.t.Failed()
+	if e.chronicle.Time == 0 {
+		e.chronicle.Time = time.Since(e.began)
+	}
+	if err := e.chronicle.Save("../.."); err != nil {
+		e.t.Error(err)
+	}
+}
+
+func (e *endurance) cutPower() {
+	host := servers[e.active].host
+	e.failOver(servers[e.active].name+" loses its power", func() { debianHosts(e.t, "", "kill", host) })
+	debianHosts(e.t, "", "start", host)
+}
+
+func (e *endurance) killDovecot() {
+	host := servers[e.active].host
+	e.failOver("Dovecot is killed on "+servers[e.active].name, func() {
+		e.typeCommand(host, "systemctl kill --signal=KILL dovecot; systemctl stop dovecot")
+	})
+	e.typeCommand(host, "systemctl start dovecot")
+}
+
+func (e *endurance) switchOver() {
+	command := fmt.Sprintf("mailraft database activate --away-from 192.0.2.%d", 11+e.active)
+	if move := e.failOver("planned switch", func() { e.typeCommand("host1", command) }); move.Missing > 0 {
+		e.t.Errorf("users miss %d changes after a planned switch", move.Missing)
+	}
+}
+
+// failOver lets a cause move the users to the other server, and records what they miss there.
+func (e *endurance) failOver(name string, cause func()) bench.Move {
+	began := time.Now()
+	cause()
+	caused := time.Now()
+	e.active = 1 - e.active
+	host := servers[e.active].host
+	e.await("the other copy is active", host, "mailraft database show DB1 -o json | grep '\"active\": *\""+servers[e.active].copy+"\"'")
+	e.awaitLogin(host)
+	move := bench.Move{At: began.Sub(e.began), Cause: name, Outage: time.Since(began), Recent: e.users.countChanges(began)}
+	e.awaitResubmissions(host)
+	missing := e.users.audit(caused)
+	move.Missing = len(missing)
+	e.t.Logf("%+v; all mail is there after %s; missing changes: %q", move, time.Since(began).Round(time.Second), missing)
+	e.chronicle.Moves = append(e.chronicle.Moves, move)
+	return move
+}
+
+func (e *endurance) loseFileOfPassiveMailbox() {
+	e.damage("a passive mailbox lost a file", servers[1-e.active].host, e.removeFile(e.users.all[0]))
+}
+
+func (e *endurance) damageIndexOfPassiveMailbox() {
+	maildir := "/var/vmail/" + e.users.all[1].address + "/Maildir/"
+	e.damage("a passive mailbox lost its index", servers[1-e.active].host, "rm "+maildir+"dovecot.index.log && rm -f "+maildir+"dovecot.index")
+}
+
+// loseFileOfActiveMailbox also does what status then advises.
+func (e *endurance) loseFileOfActiveMailbox() {
+	u := e.users.all[2]
+	e.damage("an active mailbox lost a file and was recovered", servers[e.active].host, e.removeFile(u))
+	remedy := "mailraft dovecot recover " + u.address
+	e.await("status names the remedy", "host1", "mailraft status | tr -s ' \\n' ' ' | grep '"+remedy+"'")
+	e.typeCommand("host1", remedy)
+}
+
+// removeFile returns the command that deletes the file of a message that both servers have, and that the user keeps.
+func (e *endurance) removeFile(u *user) string {
+	number := e.users.reserveLetter(u)
+	e.awaitComplete(servers[1-e.active].copy)
+	return fmt.Sprintf(`rm $(grep -l '^Message-ID: <.*\.%d@' /var/vmail/%s/Maildir/{cur,new}/*)`, number, u.address)
+}
+
+// overwriteLargest is a shell function that overwrites 8 KB in the middle of the largest of some files.
+const overwriteLargest = `overwrite() {
+	file=$(ls -S "$@" | head -1)
+	dd if=/dev/urandom of=$file bs=8192 count=1 seek=$(($(stat -c %s $file) / 16384)) conv=notrunc
+}; `
+
+func (e *endurance) damageContent() {
+	e.damage("stored mail of a member was overwritten", "host2", overwriteLargest+"overwrite /var/lib/mailraft/content/*.seg")
+}
+
+func (e *endurance) damageState() {
+	e.damage("the state of a member was overwritten", "host2", overwriteLargest+
+		"systemctl stop mailraft && overwrite $(find /var/lib/mailraft/state -name '*.sst') && systemctl start --no-block mailraft")
+}
+
+func (e *endurance) damage(name, host, command string) {
+	e.typeCommand(host, command)
+	e.chronicle.Damages = append(e.chronicle.Damages, name)
+}
+
+// await repeats a command until it succeeds. It allows more time than retry, because a failover sends ten minutes of mail again.
+func (e *endurance) await(what, host, command string) {
+	e.t.Helper()
+	for deadline := time.Now().Add(8 * time.Minute); ; time.Sleep(time.Second) {
+		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", command)
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			status, _ := tryDebianHosts("", "run", host, "--", "mailraft", "status")
+			e.t.Fatalf("want that %s: %v\n%s", what, err, status)
+		}
+	}
+}
+
+func (e *endurance) awaitResubmissions(host string) {
+	e.t.Helper()
+	e.await("all mail was sent again", host, `open=$(mailraft resubmit list -o id) && test -z "$open"`)
+}
+
+// settle waits until the site can survive the next fault.
+func (e *endurance) settle() {
+	e.t.Helper()
+	e.await("all members run", "host1", "mailraft check | grep 'voters_up=3'")
+	e.awaitResubmissions("host1")
+	e.awaitComplete(servers[1-e.active].copy)
+	out, _ := tryDebianHosts("", "run", "host1", "--", "mailraft", "check") // damaged disks leave warnings
+	e.t.Log(out)
+}
+
+func (e *endurance) awaitEmptyQueues() {
+	for _, server := range servers {
+		e.await("Postfix has no mail", server.host, `postqueue -f && test -z "$(postqueue -j)"`)
+	}
+	e.await("mailraft has no mail", "host1", "mailraft check | grep ' messages=0 '")
+}
+
+// compareServers checks that the passive server has the same messages under the same UIDs.
+func (e *endurance) compareServers() {
+	const list = "set -o pipefail; doveadm -f tab fetch -A 'mailbox uid hdr.message-id' all | sort | sha256sum"
+	if e.typeCommand("host1", list) != e.typeCommand("host2", list) {
+		e.t.Error("the passive server is reported complete, but differs from the active one")
+	}
+}
+
+// sampleHosts records what each host uses, until ctx ends.
+func (e *endurance) sampleHosts(ctx context.Context) {
+	script, err := os.ReadFile("testdata/sample.sh")
+	if err != nil {
+		e.t.Error(err)
+		return
+	}
+	var mu sync.Mutex
+	var samplers sync.WaitGroup
+	for i, host := range allHosts {
+		samplers.Go(func() {
+			for range tick(ctx, 15*time.Second) {
+				out, err := tryDebianHosts(string(script), "run", host, "--", "bash")
+				if err != nil { // the host is off
+					continue
+				}
+				mu.Lock()
+				e.chronicle.Samples = append(e.chronicle.Samples, bench.Sample{At: time.Since(e.began), Host: i, Values: parseSample(out)})
+				mu.Unlock()
+			}
+		})
+	}
+	samplers.Wait()
+}
+
+// parseSample returns the numbers in the output of testdata/sample.sh, and skips its error messages.
+func parseSample(text string) map[string]float64 {
+	values := map[string]float64{}
+	for line := range strings.Lines(text) {
+		name, number, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if value, err := strconv.ParseFloat(number, 64); err == nil {
+			values[name] = value
+		}
+	}
+	return values
+}

@@ -1,0 +1,17 @@
+#!/bin/bash
+# Prints what mailraft uses on this host, with a name and a number in each line. It leaves out programs that do not run.
+if exec 3<>/dev/tcp/127.0.0.1/8125; then
+	printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
+	timeout 10 grep -E '^(process_resident_memory_bytes|process_open_fds|go_goroutines) ' <&3
+fi
+cd /var/lib/mailraft && du --summarize --bytes content state raft tracking | while read -r size name; do echo "$name $size"; done
+service=$(systemctl show --property=MainPID --value mailraft-dovecot)
+if [ "$service" != 0 ]; then
+	echo service_memory $(($(ps -o rss= "$service") * 1024))
+	echo service_files "$(ls /proc/"$service"/fd | wc -l)"
+	echo service_records "$(du --summarize --bytes /var/lib/dovecot/mailraft* | { while read -r size _; do ((sum += size)); done; echo "$sum"; })"
+fi
+if [ -d /var/spool/postfix ]; then
+	echo postfix_queue "$(find /var/spool/postfix/{incoming,active,deferred} -type f | wc -l)"
+fi
+echo processes "$(ps -e -o pid= | wc -l)"
