@@ -141,16 +141,9 @@ func saveRequests(t *tables.Tx) {
 		if r.Parent != 0 {
 			r = t.EditRequest(r.Parent)
 		}
-		if r == nil {
-			continue // a shadow request whose parent was removed before it
+		if r != nil { // the parent of a shadow request may have been removed before it
+			safetynet.UpdateState(t, r)
 		}
-		// Shadow requests come first, because their parent is complete only after them.
-		for _, childID := range r.Children {
-			if child := t.EditRequest(childID); child != nil && r.Scanned {
-				safetynet.UpdateState(t, child)
-			}
-		}
-		safetynet.UpdateState(t, r)
 	}
 	for _, id := range t.RequestIDs() {
 		t.SaveRequest(t.Edited[id])

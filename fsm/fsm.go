@@ -175,7 +175,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
 	return &tables.Tx{
-		Tables: tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load()},
+		Tables: tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load(), Edited: map[uint64]*tables.RequestEdit{}},
 		Batch:  b,
 		Log:    f.log,
 		Starts: f.starts,

@@ -34,11 +34,15 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 		return command.Answer{Refused: refusal}
 	}
 	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
-	recordDataThrough(t, &d, c.Copy)
-	r := createRequest(t, d, start, c)
+	if old := d.ActiveCopy(); old != nil && old.Name != c.Copy { // record up to when the replaced copy is complete
+		old.DataThrough = max(old.DataThrough, completeThrough(t, d))
+	}
+	r := safetynet.RequestOfActivation(t.Tables, d, start.At, t.Now())
+	r.By, r.Reason = c.By, c.Reason
+	r = safetynet.AddActivationRequest(t, r)
 	next := d.Copy(c.Copy)
 	// The copy is known to be complete only up to the start of its request. The margins are added here because
-	// MissingSince subtracts them again. If the copy is replaced later, recordDataThrough takes the progress of the
+	// MissingSince subtracts them again. If the copy is replaced later, completeThrough takes the progress of the
 	// request into account.
 	margin := next.Lag.Std() + safetynet.Slack(t.Params(), *next)
 	next.DataThrough = min(r.Start.Add(margin), t.Now())
@@ -162,36 +166,13 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 	return s
 }
 
-// recordDataThrough records up to when the active copy is complete, before the copy
-// next replaces it. An earlier record with a later time stays.
-func recordDataThrough(t *tables.Tx, d *tables.Database, next string) {
-	c := d.ActiveCopy()
-	if c == nil || c.Name == next {
-		return
-	}
-	c.DataThrough = max(c.DataThrough, completeThrough(t, *d))
-}
-
 // completeThrough returns the delivery time up to which an exact replica of the active
 // copy is complete. Mail that is still to be resubmitted to the active copy is missing
 // from the replica as well.
 func completeThrough(t *tables.Tx, d tables.Database) mail.Time {
-	through := t.Now()
-	if from, ok := safetynet.FirstUnsentTo(t, d.Name); ok {
-		through = min(through, from)
-	}
+	through := safetynet.SentThrough(t, d.Name)
 	if d.MissingFrom != 0 { // the request of the active copy has ended without sending everything
 		through = min(through, d.MissingFrom)
 	}
 	return through
-}
-
-// createRequest creates the resubmit request for the mail that the new active copy
-// lacks. The request includes the mail that requests of earlier activations have not sent,
-// because this copy may lack that, too.
-func createRequest(t *tables.Tx, d tables.Database, start Start, c command.Activate) tables.Request {
-	r := safetynet.NewActivationRequest(t.Tables, d, start.At, t.Now())
-	r.By, r.Reason = c.By, c.Reason
-	safetynet.TakeOverRequests(t, &r)
-	return safetynet.AddRequest(t, r)
 }

@@ -27,7 +27,11 @@ func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) 
 // for a server that could send it again. It must be called before the delivery time changes, because the
 // keys of waiting deliveries contain that time.
 func stopWaiting(t *tables.Tx, m *tables.Message, i int) {
-	for _, r := range t.EditOpenRequests() {
+	for _, id := range slices.Collect(t.OpenIDs()) {
+		r := t.EditRequest(id) // decodes the request once for all recipients of the entry
+		if r == nil {
+			continue
+		}
 		for _, w := range slices.Clone(r.Waiting) {
 			k := tables.WaitingKey(r.ID, w).Bytes(m.DeliverySuffix(i))
 			if t.Has(k) {

@@ -1,6 +1,7 @@
 package safetynet
 
 import (
+	"slices"
 	"time"
 
 	"mailraft/fsm/command"
@@ -30,13 +31,13 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	limit := tables.LimitRows(c.Rows)
 	unpinned := unpinMessages(t, limit)
 	due := expiredMessages(t, limit)
-	n, pinning := 0, pinningRequests(t)
+	n, requests := 0, slices.Collect(t.OpenRequests())
 	for i, id := range due {
 		if t.IsSpent() || i > 0 && id == due[i-1] {
 			continue
 		}
 		if e := t.Open(id); e != nil {
-			expireMessage(t, e, pinning)
+			expireMessage(t, e, requests)
 			n++
 		}
 	}
@@ -77,9 +78,9 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 }
 
 // expireMessage removes the expired deliveries of a message from the Safety Net, and then the message itself if
-// its own hold time is over. If one of the requests in pinning needs the message, it is pinned instead.
-func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) {
-	e.KeptForRequest = findPinning(t, e.Message, pinning)
+// its own hold time is over. If one of the open requests needs the message, it is pinned instead.
+func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
+	e.KeptForRequest = findPinning(t.Tables, e.Message, requests)
 	if e.KeptForRequest != 0 {
 		t.Save(e)
 		return

@@ -14,22 +14,11 @@ import (
 // the number of the request. A pinned message has one key in the index TabPinned, instead of its keys in TabExpiry.
 // When the request has nothing more to send, the message is unpinned and expires.
 
-// pinningRequests returns the requests that messages may be kept for. It leaves out the parts of a request
-// (Children, which name it as their Parent), because the parent does their work.
-func pinningRequests(t *tables.Tx) (rs []*tables.RequestEdit) {
-	for _, r := range t.EditOpenRequests() {
-		if r.Parent == 0 && Pins(r.Request) {
-			rs = append(rs, r)
-		}
-	}
-	return rs
-}
-
-// findPinning returns the number of the first of the requests that needs a message,
-// or zero if none does.
-func findPinning(t *tables.Tx, m *tables.Message, rs []*tables.RequestEdit) uint64 {
-	for _, r := range rs {
-		if needsMessage(t.Tables, r.Request, m) {
+// findPinning returns the number of the first of the open requests that needs a message, or zero if none does. It skips
+// the parts of a request (Children, which name it as their Parent), because the parent does their work.
+func findPinning(t tables.Tables, m *tables.Message, requests []tables.Request) uint64 {
+	for i := range requests {
+		if r := &requests[i]; r.Parent == 0 && Pins(r) && needsMessage(t, r, m) {
 			return r.ID
 		}
 	}

@@ -55,33 +55,6 @@ func PlanActivation(t tables.Tables, d tables.Database, start, now mail.Time, st
 	return planRequest(t, RequestOfActivation(t, d, start, now), now, stop)
 }
 
-// NewActivationRequest returns a request for all mail that was delivered to a database from start until
-// now. It belongs to the next activation of the database.
-func NewActivationRequest(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
-	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1}
-	r.Gaps = findGaps(t, r, now)
-	return r
-}
-
-// RequestOfActivation returns the request that an activation of another copy would create. It takes over the
-// unsent mail of earlier activations' requests, so it may begin before start.
-func RequestOfActivation(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
-	r := NewActivationRequest(t, d, start, now)
-	// These are the steps of TakeOverRequests, without ending the old requests.
-	for old := range t.OpenRequests() {
-		gaps := slices.Clone(old.Gaps)
-		for _, id := range old.Children {
-			c, _ := t.Request(id)
-			gaps = append(gaps, c.Gaps...)
-		}
-		gap := firstKnownGap(gaps)
-		if isActivationOf(&old, d.Name) && hasUnsent(&old, gap) {
-			extend(t, &r, &old, firstUnsent(t, &old, gap), now)
-		}
-	}
-	return r
-}
-
 // planRequest does the dry run of a request that was checked, but is not stored.
 func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
 	d, refusal := newDecider(t, &r, now)

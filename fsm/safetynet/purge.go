@@ -1,6 +1,7 @@
 package safetynet
 
 import (
+	"fmt"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -46,12 +47,8 @@ func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (rea
 	case slices.ContainsFunc(m.Recipients, isMissing):
 		return "a mailbox lacks it, because its resubmission has failed", true
 	}
-	for i := range requests {
-		r := &requests[i]
-		isPinning := r.Parent == 0 && Pins(r)
-		if isPinning && needsMessage(t, r, m) {
-			return "resubmit request " + r.Name() + " needs it", true
-		}
+	if id := findPinning(t, m, requests); id != 0 {
+		return fmt.Sprintf("resubmit request %d needs it", id), true
 	}
 	return "", false
 }

@@ -34,7 +34,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if n := countOpen(t.Tables); n >= requestsOpenMax || r.OwnMail && n >= ownMailOpenMax {
 		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
 	}
-	r = AddRequest(t, r)
+	r = addRequest(t, r)
 	t.AddEvent(tables.BoundaryEvent{
 		Kind:   tables.BoundaryRequest,
 		Object: ops.Request,
@@ -195,13 +195,9 @@ func resolveResubmitTo(t tables.Tables, address string) (directory.Resolved, *ma
 	}
 }
 
-// AddRequest numbers and stores a request that was checked before, together with its shadow requests. For the
-// request of an activation, the caller must set Database, Activation, Start, End and Gaps.
-func AddRequest(t *tables.Tx, r tables.Request) tables.Request {
+// addRequest numbers and stores a request that was checked before, together with its shadow requests.
+func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	r.Created, r.State = t.Now(), tables.RequestRunning
-	if r.Activation != 0 {
-		r.RetryCursor = tables.Tab(tables.TabDue) // begin with the mail that is still queued; see retryQueuedMail
-	}
 	e := t.NewRequest(r)
 	for _, part := range lostParts(t.Tables, r, t.Now()) {
 		addShadowRequest(t, e, part)

@@ -65,8 +65,8 @@ func setState(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reason
 		r.ByBackPressure = false
 		r.RetryCursor, r.Waiting = nil, nil
 	}
-	for _, id := range r.Children {
-		if c := t.EditRequest(id); c != nil && c.Open() {
+	for _, c := range t.EditChildren(r) {
+		if c.Open() {
 			setState(t, c, s, reason, by)
 		}
 	}
@@ -89,22 +89,28 @@ func recordMissing(t *tables.Tx, r *tables.RequestEdit) {
 	if !ok || r.Parent != 0 || r.Activation != d.Activation {
 		return
 	}
-	if gap := firstGap(t, r.Request); hasUnsent(r.Request, gap) {
-		d.MissingFrom = firstUnsent(t.Tables, r.Request, gap)
+	if from, ok := findUnsent(t.Tables, r.Request); ok {
+		d.MissingFrom = from
 		t.PutDatabase(d)
 	}
 }
 
-// UpdateState ends a request that is complete, and otherwise chooses between
-// running and waiting. It is called for each request that an entry has read or
-// changed.
-func UpdateState(t *tables.Tx, r *tables.RequestEdit) {
-	root := r
-	if r.Parent != 0 {
-		root = t.EditRequest(r.Parent)
+// UpdateState updates the states of a request that has no parent, and of its shadow requests. It is called for each
+// request that an entry has read or changed.
+func UpdateState(t *tables.Tx, root *tables.RequestEdit) {
+	if root.Scanned { // shadow requests come first, because their parent is complete only after them
+		for _, child := range t.EditChildren(root) {
+			updateState(t, child, root)
+		}
 	}
+	updateState(t, root, root)
+}
+
+// updateState ends r if it is complete, and otherwise chooses between running and waiting. root is the parent of r, or
+// r itself if it has none.
+func updateState(t *tables.Tx, r, root *tables.RequestEdit) {
 	switch {
-	case !r.Open() || root == nil: // the request has ended, or its parent was removed
+	case !r.Open():
 	case isComplete(t, r, root):
 		endRequest(t, r, finalState(t, r), "", "")
 	case r.State == tables.RequestSuspended: // it stays so until it is resumed
@@ -125,10 +131,7 @@ func isComplete(t *tables.Tx, r, root *tables.RequestEdit) bool {
 	if r.Counts.Pending() > 0 || r.Expanding > 0 {
 		return false
 	}
-	return !slices.ContainsFunc(r.Children, func(id uint64) bool {
-		c := t.EditRequest(id)
-		return c != nil && c.Open()
-	})
+	return !slices.ContainsFunc(t.EditChildren(r), (*tables.RequestEdit).Open)
 }
 
 // finalState returns the state that a complete request ends in. Gaps are worse than
@@ -141,11 +144,7 @@ func finalState(t *tables.Tx, r *tables.RequestEdit) tables.RequestState {
 	if len(r.Gaps) > 0 {
 		state = tables.RequestGaps
 	}
-	for _, id := range r.Children {
-		c := t.EditRequest(id)
-		if c == nil {
-			continue
-		}
+	for _, c := range t.EditChildren(r) {
 		if c.State == tables.RequestGaps || c.State == tables.RequestFailures && state == tables.RequestCompleted {
 			state = c.State
 		}

@@ -24,17 +24,27 @@ import (
 // deliveries, but no member had their content; a later request may have more luck. In any other gap, the mail is gone
 // for good. The gaps of a request's Children, which count what shadow servers send, count as well.
 
-// TakeOverRequests ends the unfinished requests of earlier activations of the
-// database, and extends next to cover their unsent mail. The caller then adds next,
-// in the same entry. A request that has sent everything continues until its mail is
-// delivered, because queued mail follows the active copy by itself.
-func TakeOverRequests(t *tables.Tx, next *tables.Request) {
-	number := t.Settings().Boundary.LastRequest + 1
-	for _, r := range unsentRequests(t, next.Database) {
-		unsent := firstUnsent(t.Tables, r.Request, firstGap(t, r.Request))
-		extend(t.Tables, next, r.Request, unsent, t.Now())
-		endRequest(t, r, tables.RequestCancelled, fmt.Sprintf("taken over by request %d", number), "")
+// RequestOfActivation returns the request that the next activation of a database creates, for all mail that was delivered
+// from start until now. It takes over the unsent mail of earlier activations' requests, so it may begin before start.
+func RequestOfActivation(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
+	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1}
+	r.Gaps = findGaps(t, r, now)
+	for _, old := range unsentRequests(t, d.Name) {
+		extend(t, &r, &old.Request, old.from, now)
 	}
+	return r
+}
+
+// AddActivationRequest stores the result of RequestOfActivation, and ends the requests whose unsent mail it takes over.
+// A request that has sent everything continues until its mail is delivered, because queued mail follows the active copy
+// by itself.
+func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
+	reason := fmt.Sprintf("taken over by request %d", t.Settings().Boundary.LastRequest+1)
+	for _, old := range unsentRequests(t.Tables, r.Database) {
+		endRequest(t, t.EditRequest(old.ID), tables.RequestCancelled, reason, "")
+	}
+	r.RetryCursor = tables.Tab(tables.TabDue) // begin with the mail that is still queued; see retryQueuedMail
+	return addRequest(t, r)
 }
 
 // extend makes next cover the unsent mail of the older request r, which begins at the time unsent. It also corrects
@@ -88,75 +98,56 @@ func cutGaps(gaps []tables.RequestGap, from, to mail.Time) (left []tables.Reques
 	return left
 }
 
-// FirstUnsentTo returns the earliest delivery time that the requests of activations
-// have not sent to the active copy of a database. That copy is complete at most up
-// to there. It returns false if everything was sent.
-func FirstUnsentTo(t *tables.Tx, database string) (first mail.Time, ok bool) {
-	for _, r := range unsentRequests(t, database) {
-		at := firstUnsent(t.Tables, r.Request, firstGap(t, r.Request))
-		if !ok || at < first {
-			first, ok = at, true
-		}
+// SentThrough returns the earliest delivery time that the requests of activations have not sent to the active copy of
+// a database, but at most the present time. That copy is complete at most up to there.
+func SentThrough(t *tables.Tx, database string) mail.Time {
+	through := t.Now()
+	for _, r := range unsentRequests(t.Tables, database) {
+		through = min(through, r.from)
 	}
-	return first, ok
+	return through
+}
+
+// unsentRequest is a request that has not sent everything.
+type unsentRequest struct {
+	tables.Request
+	from mail.Time // the earliest unsent mail was delivered at this time
 }
 
 // unsentRequests returns the open requests of a database's activations that have
 // not sent everything.
-func unsentRequests(t *tables.Tx, database string) (rs []*tables.RequestEdit) {
-	for _, r := range t.EditOpenRequests() {
-		if isActivationOf(r.Request, database) && hasUnsent(r.Request, firstGap(t, r.Request)) {
-			rs = append(rs, r)
+func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
+	for r := range t.OpenRequests() {
+		isOfActivation := r.Activation != 0 && r.Parent == 0 && tables.SameName(r.Database, database)
+		if !isOfActivation {
+			continue
+		}
+		if from, ok := findUnsent(t, &r); ok {
+			rs = append(rs, unsentRequest{Request: r, from: from})
 		}
 	}
 	return rs
 }
 
-// isActivationOf reports whether an activation of the database has made the
-// request.
-func isActivationOf(r *tables.Request, database string) bool {
-	return r.Activation != 0 && r.Parent == 0 && tables.SameName(r.Database, database)
-}
-
-// hasUnsent reports whether a request has something left to send, or could not send
-// something. gap is its firstGap.
-func hasUnsent(r *tables.Request, gap mail.Time) bool {
-	return !r.Scanned || len(r.Waiting) > 0 || gap != 0
-}
-
-// firstUnsent returns the earliest delivery time that a request has not sent, or
-// could not send. gap is its firstGap.
-func firstUnsent(t tables.Tables, r *tables.Request, gap mail.Time) mail.Time {
-	first := r.Position()
+// findUnsent returns the earliest delivery time that a request has not sent, or could not send. It returns false if the
+// request has sent everything.
+func findUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
+	first, ok = r.Position(), Pins(r)
 	for _, w := range r.Waiting {
-		base := tables.WaitingKey(r.ID, w)
-		for k := range t.ScanPrefix(base) {
+		for k := range t.ScanPrefix(tables.WaitingKey(r.ID, w)) {
 			first = min(first, tables.DeliveryOf(k).At)
 			break
 		}
 	}
-	if gap != 0 {
-		first = min(first, gap)
-	}
-	return first
-}
-
-// firstGap returns the start of the earliest known gap of a request and its children, or zero if there is none.
-func firstGap(t *tables.Tx, r *tables.Request) mail.Time {
 	gaps := slices.Clone(r.Gaps)
 	for _, id := range r.Children {
-		if c := t.EditRequest(id); c != nil {
-			gaps = append(gaps, c.Gaps...)
-		}
+		child, _ := t.Request(id)
+		gaps = append(gaps, child.Gaps...)
 	}
-	return firstKnownGap(gaps)
-}
-
-func firstKnownGap(gaps []tables.RequestGap) (first mail.Time) {
 	for _, g := range gaps {
-		if g.Count > 0 && (first == 0 || g.Start < first) {
-			first = g.Start
+		if g.Count > 0 {
+			first, ok = min(first, g.Start), true
 		}
 	}
-	return first
+	return first, ok
 }

@@ -196,9 +196,8 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 // shadowRequestFor returns the shadow request for a choice, and creates it if needed. A shadow request is a child of
 // r that only counts: it has the messages that other members send in place of one unavailable member.
 func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.RequestEdit {
-	for _, id := range r.Children {
-		s := t.EditRequest(id)
-		if s == nil || s.OnBehalfOf != c.source.onBehalf {
+	for _, s := range t.EditChildren(r) {
+		if s.OnBehalfOf != c.source.onBehalf {
 			continue
 		}
 		// A lost Safety Net may have held more than the interval that was known

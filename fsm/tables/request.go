@@ -215,8 +215,11 @@ func (r *Request) ReduceWaiting(w RequestWait, n int) {
 	}
 }
 
-// Request returns a resubmit request.
+// Request returns a resubmit request, with the changes of the current log entry.
 func (t Tables) Request(id uint64) (Request, bool) {
+	if e, ok := t.Edited[id]; ok {
+		return *e.Request, true
+	}
 	return load[Request](t, Tab(tabRequest).U64(id))
 }
 
@@ -241,11 +244,11 @@ func (t Tables) OpenIDs() iter.Seq[uint64] {
 	return convertRows(t.ScanPrefix(Tab(tabRequestOpen)), func(k, _ []byte) uint64 { return LastU64(k) })
 }
 
-// Indexes returns the index keys of a request. They must depend on nothing but the
-// request.
-func (r *Request) Indexes() []Key {
+// IndexKey returns the key of a request in the index of the open ones, or in that of the ended ones. It must depend on
+// nothing but the request.
+func (r *Request) IndexKey() Key {
 	if r.Open() {
-		return []Key{Tab(tabRequestOpen).U64(r.ID)}
+		return Tab(tabRequestOpen).U64(r.ID)
 	}
-	return []Key{Tab(TabRequestEnded).Time(r.Ended).U64(r.ID)}
+	return Tab(TabRequestEnded).Time(r.Ended).U64(r.ID)
 }

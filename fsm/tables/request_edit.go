@@ -9,8 +9,8 @@ import (
 // change the counts of one request. So the request is decoded once, shared by all code in the entry, and written once at its end.
 type RequestEdit struct {
 	*Request
-	storedIndexes []Key
-	storedRow     []byte // empty if the request is new
+	storedIndex Key // nil if the request is new
+	storedRow   []byte
 }
 
 // EditRequest returns a request for reading and changing, or nil if there is none. The caller does not
@@ -26,15 +26,18 @@ func (t *Tx) EditRequest(id uint64) *RequestEdit {
 	}
 	r := new(Request)
 	t.Decode(k, b, r)
-	return t.shareRequest(&RequestEdit{Request: r, storedIndexes: r.Indexes(), storedRow: b})
+	t.Edited[id] = &RequestEdit{Request: r, storedIndex: r.IndexKey(), storedRow: b}
+	return t.Edited[id]
 }
 
-func (t *Tx) shareRequest(e *RequestEdit) *RequestEdit {
-	if t.Edited == nil {
-		t.Edited = map[uint64]*RequestEdit{}
+// EditChildren is EditRequest for the shadow requests of r.
+func (t *Tx) EditChildren(r *RequestEdit) (children []*RequestEdit) {
+	for _, id := range r.Children {
+		if c := t.EditRequest(id); c != nil {
+			children = append(children, c)
+		}
 	}
-	t.Edited[e.ID] = e
-	return e
+	return children
 }
 
 // NewRequest gives a request the next number. It is stored at the end of the entry.
@@ -43,33 +46,19 @@ func (t *Tx) NewRequest(r Request) *RequestEdit {
 	b.LastRequest++
 	t.PutBoundary(b)
 	r.ID = b.LastRequest
-	return t.shareRequest(&RequestEdit{Request: &r})
+	t.Edited[r.ID] = &RequestEdit{Request: &r}
+	return t.Edited[r.ID]
 }
 
-// DropRequest removes a request.
+// DropRequest removes a request that an earlier entry has stored.
 func (t *Tx) DropRequest(id uint64) {
 	r := t.EditRequest(id)
 	if r == nil {
 		return
 	}
-	for _, k := range r.storedIndexes {
-		t.Delete(k)
-	}
+	t.Delete(r.storedIndex)
 	t.Delete(Tab(tabRequest).U64(id))
 	delete(t.Edited, id)
-}
-
-// EditOpenRequests returns the requests that have not ended, by number. It includes
-// those that this entry has created.
-func (t *Tx) EditOpenRequests() (rs []*RequestEdit) {
-	ids := slices.Concat(slices.Collect(t.OpenIDs()), t.RequestIDs())
-	slices.Sort(ids)
-	for _, id := range slices.Compact(ids) {
-		if r := t.EditRequest(id); r != nil && r.Open() {
-			rs = append(rs, r)
-		}
-	}
-	return rs
 }
 
 // RequestIDs returns the numbers of the requests that this entry has read, changed
@@ -93,16 +82,11 @@ func (t *Tx) SaveRequest(r *RequestEdit) {
 	if bytes.Equal(b, r.storedRow) {
 		return
 	}
-	indexes := r.Indexes()
-	for _, k := range r.storedIndexes {
-		if !hasKey(indexes, k) {
-			t.Delete(k)
+	if k := r.IndexKey(); !bytes.Equal(k, r.storedIndex) {
+		if r.storedIndex != nil {
+			t.Delete(r.storedIndex)
 		}
-	}
-	for _, k := range indexes {
-		if !hasKey(r.storedIndexes, k) {
-			t.Set(k, nil)
-		}
+		t.Set(k, nil)
 	}
 	t.Set(Tab(tabRequest).U64(r.ID), b)
 }

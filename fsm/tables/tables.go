@@ -18,6 +18,8 @@ type Tables struct {
 	state.Reader
 	Fatal          func(error) // stops the process
 	CachedSettings *Settings   // cached settings; nil: they must be read
+
+	Edited map[uint64]*RequestEdit // in a Tx: resubmit requests that the current entry has read or changed, by number
 }
 
 // View is the state at one applied index. It must be closed.

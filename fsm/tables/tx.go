@@ -36,8 +36,6 @@ type Tx struct {
 	// A new key with a past time makes that wrong. Set then changes Starts to nil, which turns the cache off for the
 	// rest of the batch, and tells the state machine to clear it after the commit.
 	Starts Starts
-
-	Edited map[uint64]*RequestEdit // resubmit requests that the current entry has read or changed, by number
 }
 
 // Now returns the state machine time. It comes from the log entry, never from a
