@@ -91,7 +91,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 		return command.Refuse(550, "5.5.0",
 			"%s already exists; choose another name, or remove it first: %s",
 			peer.Name, mail.ShellCommand("mailraft boundary client remove", peer.Name))
-	case t.CountPeers() >= peersMax:
+	case len(slices.Collect(t.Peers())) >= peersMax:
 		return command.Refuse(452, "4.3.1", "there are %d clients already, which is the maximum", peersMax)
 	}
 	if !isRepeated {

@@ -21,11 +21,7 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	v := open() // only now that Follow collects the changes, so that none is missed
 	defer v.Close()
 	counted := Sums{databases: map[string]*series{}}
-	err := counted.countDeliveries(v, pause)
-	if err == nil {
-		err = counted.addSizes(v, pause)
-	}
-	if err != nil {
+	if err := counted.addRows(v, pause); err != nil {
 		s.Reset()
 		return err
 	}
@@ -38,33 +34,30 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	s.complete, s.databases = true, counted.databases
 	s.counted = index
 	s.count = nil
-	for _, x := range c.changes { // the view includes the changes up to index
+	for _, x := range c.commits { // the view includes the changes up to index
 		if x.index > index {
-			s.apply(x)
+			s.apply(x.changes...)
 		}
 	}
 	return nil
 }
 
-// countDeliveries counts the deliveries without their sizes. It reads the index, which has them in the order of their
-// times, because a series can only divide deliveries into small intervals (spans) if it gets them in that order.
-func (s *Sums) countDeliveries(v *tables.View, pause func() error) error {
+// addRows adds all deliveries of a view.
+func (s *Sums) addRows(v *tables.View, pause func() error) error {
+	// The deliveries are counted in the index, which has them in the order of their times, because a series can only
+	// divide deliveries into small intervals (spans) if it gets them in that order.
 	n := 0
 	for k := range v.ScanPrefix(tables.Tab(tables.TabSafetyNet)) {
-		s.apply(change{database: databaseOf(k), at: tables.DeliveryOf(k).At, n: 1})
+		s.apply(tables.HeldChange{Key: k})
 		if n++; n%countRows == 0 {
 			if err := pause(); err != nil {
 				return err
 			}
 		}
 	}
-	return nil
-}
 
-// addSizes adds the sizes of the messages. Reading all messages in their own order takes a third of the
-// time that looking up each delivery would take.
-func (s *Sums) addSizes(v *tables.View, pause func() error) error {
-	n := 0
+	// Their sizes are in the messages. Reading all messages in their own order takes a third of the time that looking up
+	// each delivery would take.
 	for row := range v.HeldRows() {
 		for i := range row.Recipients {
 			if r := &row.Recipients[i]; r.Held() {

@@ -24,7 +24,7 @@ type Sums struct {
 }
 
 // count collects the changes that entries make while Count is running.
-type count struct{ changes []change }
+type count struct{ commits []commit }
 
 // Sum is a number of deliveries and the size of their messages.
 type Sum struct {
@@ -38,13 +38,10 @@ type Hour struct {
 	Sum
 }
 
-// change is a delivery that was added (1) or removed (-1) by a log entry.
-type change struct {
-	index    uint64 // the log entry with this index has made the change
-	database string
-	at       mail.Time // the message was delivered at this time
-	n        int       // it is 1 or -1
-	size     int64
+// commit has the deliveries that one commit has added or removed.
+type commit struct {
+	index   uint64 // the commit has ended with this log entry
+	changes []tables.HeldChange
 }
 
 // New returns the sums for a state. The sums of an empty state are complete. Any other state needs Count.
@@ -64,21 +61,23 @@ func (s *Sums) Follow(index uint64, changes []tables.HeldChange) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, c := range changes {
-		x := change{index: index, database: databaseOf(c.Key), at: tables.DeliveryOf(c.Key).At, n: 1, size: c.Size}
-		if c.Removed {
-			x.n = -1
-		}
-		switch {
-		case s.complete && index > s.counted: // Count may have read a commit before Follow is called for it
-			s.apply(x)
-		case s.count != nil:
-			s.count.changes = append(s.count.changes, x)
-		}
+	switch {
+	case s.complete && index > s.counted: // Count may have read a commit before Follow is called for it
+		s.apply(changes...)
+	case s.count != nil:
+		s.count.commits = append(s.count.commits, commit{index: index, changes: changes})
 	}
 }
 
-func (s *Sums) apply(c change) { s.seriesOf(c.database).change(c.at, c.n, int64(c.n)*c.size) }
+func (s *Sums) apply(changes ...tables.HeldChange) {
+	for _, c := range changes {
+		n := 1
+		if c.Removed {
+			n = -1
+		}
+		s.seriesOf(databaseOf(c.Key)).change(tables.DeliveryOf(c.Key).At, n, int64(n)*c.Size)
+	}
+}
 
 func (s *Sums) seriesOf(database string) *series {
 	x := s.databases[database]
@@ -125,7 +124,7 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 		if at := hourOf(p.begin); len(hours) == 0 || hours[len(hours)-1].Begin != at {
 			hours = append(hours, Hour{Begin: at})
 		}
-		hours[len(hours)-1].add(p.n, p.bytes)
+		hours[len(hours)-1].add(p.Deliveries, p.Bytes)
 	}
 	return hours
 }
@@ -141,7 +140,7 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 		i++
 	}
 	for _, p := range x.spans[i:] {
-		sum.add(p.n, p.bytes)
+		sum.add(p.Deliveries, p.Bytes)
 	}
 	var end mail.Time // of the span; zero: it is the last one
 	if i < len(x.spans) {

@@ -20,8 +20,7 @@ type series struct {
 // after it.
 type span struct {
 	begin mail.Time
-	n     int // it counts deliveries
-	bytes int64
+	Sum
 }
 
 // spanMax is the number of deliveries after which a new span begins. Since reads at most so many
@@ -40,16 +39,15 @@ func (s *series) change(at mail.Time, n int, bytes int64) {
 	// some of them in the new span.
 	isLatest := i == len(s.spans)-1 && at > s.last
 	hasSpan := i >= 0 && hourOf(s.spans[i].begin) == hourOf(at)
-	if !hasSpan || isLatest && s.spans[i].n >= spanMax {
+	if !hasSpan || isLatest && s.spans[i].Deliveries >= spanMax {
 		i++
 		s.spans = slices.Insert(s.spans, i, span{begin: at})
 	}
 	p := &s.spans[i]
-	p.n += n
-	p.bytes += bytes
+	p.add(n, bytes)
 	s.last = max(s.last, at)
 	s.total.add(n, bytes)
-	if p.n == 0 {
+	if p.Deliveries == 0 {
 		s.remove(i)
 	}
 }

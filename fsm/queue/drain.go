@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"bytes"
 	"iter"
 	"slices"
 
@@ -184,14 +183,8 @@ func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int)
 			ids = append(ids, tables.LastID(k))
 		}
 	}
-	slices.SortFunc(ids, func(a, b mail.ID) int { return bytes.Compare(a[:], b[:]) })
-	return func(yield func(*tables.Message) bool) {
-		for _, id := range ids {
-			if msg, ok := t.Message(id); ok && !yield(msg) {
-				return
-			}
-		}
-	}
+	slices.SortFunc(ids, mail.ID.Compare)
+	return tables.LoadEach(slices.Values(ids), t.Message)
 }
 
 // findPartners reports whether another member of m's shard is in service, and up to which log index the best of them

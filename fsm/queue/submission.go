@@ -36,9 +36,3 @@ func Withdraw(t *tables.Tx, c command.Withdraw) command.Answer {
 	}
 	return refuseSubmission(t, c.Content, mail.Replyf(451, "4.3.0", "withdrawn"))
 }
-
-// ForgetSubmissions deletes answers that are older than tables.SubmissionLife, at most limit of
-// them. It reports whether there may be more.
-func ForgetSubmissions(t *tables.Tx, limit int) bool {
-	return t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
-}

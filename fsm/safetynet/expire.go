@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -41,7 +40,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 			n++
 		}
 	}
-	moreAnswers := queue.ForgetSubmissions(t, limit)
+	moreAnswers := t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
 	moreRequests := removeOldRequests(t, limit)
 	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
 	moreMessages := unpinned || len(due) == limit || t.IsSpent()

@@ -75,20 +75,14 @@ func unpinMessages(t *tables.Tx, limit int) bool {
 // obsoletePins returns the requests that still pin messages although they have nothing more to send. It
 // reads only the first key of each request.
 func obsoletePins(t tables.Tables) (ids []uint64) {
-	low := tables.Tab(tables.TabPinned)
-	for {
-		var id uint64
-		found := false
-		for k := range t.Scan(low, tables.Tab(tables.TabPinned).End()) {
-			id, found = binary.BigEndian.Uint64(k[2:]), true
-			break
-		}
-		if !found {
-			return ids
-		}
+	pins := tables.Tab(tables.TabPinned)
+	k := t.FirstKey(pins, pins.End())
+	for k != nil {
+		id := binary.BigEndian.Uint64(k[2:])
 		if r, ok := t.Request(id); !ok || !Pins(&r) {
 			ids = append(ids, id)
 		}
-		low = tables.Tab(tables.TabPinned).U64(id).End()
+		k = t.FirstKey(tables.Tab(tables.TabPinned).U64(id).End(), pins.End())
 	}
+	return ids
 }

@@ -1,6 +1,7 @@
 package safetynet
 
 import (
+	"slices"
 	"strings"
 
 	"mailraft/fsm/command"
@@ -31,7 +32,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if refusal != nil {
 		return command.Answer{Refused: refusal}
 	}
-	if n := countOpen(t.Tables); n >= requestsOpenMax || r.OwnMail && n >= ownMailOpenMax {
+	if n := len(slices.Collect(t.OpenIDs())); n >= requestsOpenMax || r.OwnMail && n >= ownMailOpenMax {
 		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
 	}
 	r = addRequest(t, r)
@@ -85,13 +86,6 @@ func requestByKey(t tables.Tables, key string) (r tables.Request, ok bool) {
 		}
 	}
 	return tables.Request{}, false
-}
-
-func countOpen(t tables.Tables) (n int) {
-	for range t.OpenIDs() {
-		n++
-	}
-	return n
 }
 
 // parseRequest checks a command and returns the request that it asks for, with its gaps.

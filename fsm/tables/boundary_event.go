@@ -154,17 +154,17 @@ func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 // DeleteExpiredEvents deletes the events from before the given time, the oldest first, and of at most
 // limit log entries. It returns their number.
 func (t *Tx) DeleteExpiredEvents(before mail.Time, limit int) int {
-	var old []uint64
+	var old []Key
 	for k, b := range t.ScanPrefix(Tab(tabEvents)) {
 		var e BoundaryEvents
 		t.Decode(k, b, &e)
 		if e.At >= before || len(old) == limit {
 			break
 		}
-		old = append(old, LastU64(k))
+		old = append(old, slices.Clone(k))
 	}
-	for _, index := range old {
-		t.Delete(Tab(tabEvents).U64(index))
+	for _, k := range old {
+		t.Delete(k)
 	}
 	return len(old)
 }

@@ -114,12 +114,8 @@ func (t Tables) Database(name string) (Database, bool) {
 }
 
 // SharedDatabase is like Database, but usually reads no row. All callers share the result, and must not change it.
-func (t Tables) SharedDatabase(name string) (d Database, ok bool) {
-	if t.CachedSettings == nil {
-		return t.Database(name)
-	}
-	read := func() (Database, bool) { return t.Database(name) }
-	return t.CachedSettings.Names.Databases.get(name, read)
+func (t Tables) SharedDatabase(name string) (Database, bool) {
+	return t.names().Databases.get(name, func() (Database, bool) { return t.Database(name) })
 }
 
 // Databases iterates over the mailbox databases by name.

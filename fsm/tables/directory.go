@@ -27,19 +27,15 @@ func directoryKey(part byte) Key { return Tab(tabDirectory).Byte(part) }
 
 // Domain implements directory.Lookup. Verify means that members ask the mailbox server whether a recipient exists.
 // A domain with mailboxes here inherits this setting from its database, unless it is the default route.
-func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
-	read := func() (d directory.Domain, ok bool) {
-		d, ok = t.StoredDomain(name)
+func (t Tables) Domain(name string) (directory.Domain, bool) {
+	return t.names().Domains.get(name, func() (directory.Domain, bool) {
+		d, ok := t.StoredDomain(name)
 		if ok && d.Kind == directory.Accepted && !d.Verify && name != directory.DefaultRoute {
 			db, _ := t.Database(d.Database)
 			d.Verify = db.Verify
 		}
 		return d, ok
-	}
-	if t.CachedSettings == nil {
-		return read()
-	}
-	return t.CachedSettings.Names.Domains.get(name, read)
+	})
 }
 
 // NoticeDirectory returns the directory for the notices and alerts that members write.
@@ -56,31 +52,22 @@ func (t Tables) StoredDomain(name string) (directory.Domain, bool) {
 }
 
 // Mailbox implements directory.Lookup.
-func (t Tables) Mailbox(k string) (m directory.Mailbox, ok bool) {
-	read := func() (directory.Mailbox, bool) { return load[directory.Mailbox](t, directoryKey(dirMailbox).Text(k)) }
-	if t.CachedSettings == nil {
-		return read()
-	}
-	return t.CachedSettings.Names.Mailboxes.get(k, read)
+func (t Tables) Mailbox(k string) (directory.Mailbox, bool) {
+	return t.names().Mailboxes.get(k, func() (directory.Mailbox, bool) {
+		return load[directory.Mailbox](t, directoryKey(dirMailbox).Text(k))
+	})
 }
 
 // Group implements directory.Lookup; version 0 is the current one.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
 	if version == 0 {
-		if version, ok = t.currentGroupVersion(k); !ok {
+		version, ok = t.names().Groups.get(k, func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) })
+		if !ok {
 			return g, false
 		}
 	}
 	row, ok := load[GroupRow](t, directoryKey(dirGroupVersion).Str(k).U64(version))
 	return row.Group, ok
-}
-
-func (t Tables) currentGroupVersion(k string) (uint64, bool) {
-	read := func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) }
-	if t.CachedSettings == nil {
-		return read()
-	}
-	return t.CachedSettings.Names.Groups.get(k, read)
 }
 
 // GroupRow is one version of a group. Old versions are kept for the expansions that
@@ -171,24 +158,14 @@ func (t Tables) GroupKeys() iter.Seq[string] { return t.texts(directoryKey(dirGr
 
 // Groups iterates over the current versions of all groups.
 func (t Tables) Groups() iter.Seq[directory.Group] {
-	return func(yield func(directory.Group) bool) {
-		for address := range t.GroupKeys() {
-			if g, ok := t.Group(address, 0); ok && !yield(g) {
-				return
-			}
-		}
-	}
+	return LoadEach(t.GroupKeys(), func(k string) (directory.Group, bool) { return t.Group(k, directory.CurrentVersion) })
 }
 
 // NextHop returns the settings for exactly this address, or false if it has none.
-func (t Tables) NextHop(address string) (h directory.NextHop, ok bool) {
-	read := func() (directory.NextHop, bool) {
+func (t Tables) NextHop(address string) (directory.NextHop, bool) {
+	return t.names().NextHops.get(address, func() (directory.NextHop, bool) {
 		return load[directory.NextHop](t, directoryKey(dirNextHop).Text(directory.NextHopKey(address)))
-	}
-	if t.CachedSettings == nil {
-		return read()
-	}
-	return t.CachedSettings.Names.NextHops.get(address, read)
+	})
 }
 
 // PutNextHop writes the settings of a next hop.

@@ -20,6 +20,14 @@ type directoryCache struct {
 	NextHops  cache[directory.NextHop]
 }
 
+// names returns the cache of the settings. If these are not cached, it returns an empty cache that serves one lookup.
+func (t Tables) names() *directoryCache {
+	if t.CachedSettings == nil {
+		return new(directoryCache)
+	}
+	return &t.CachedSettings.Names
+}
+
 // cacheMax limits the size of each cache. Lookups of unknown addresses are remembered,
 // too, so anyone who sends mail can make a cache grow.
 const cacheMax = 10_000

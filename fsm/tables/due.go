@@ -24,22 +24,13 @@ type Waiting struct {
 // sorted. It costs one seek for each, however many messages wait.
 func (t Tables) Destinations(primary mail.MemberID) (all []mail.QueueKey) {
 	base := Tab(TabDue).Mem(primary)
-	for low := base; ; low = slices.Clone(base).Queue(all[len(all)-1]).End() {
-		next := t.firstDestination(low, base.End())
-		if next == "" {
-			return all
-		}
-		all = append(all, next)
-	}
-}
-
-// firstDestination returns the destination of the first key in [low, high), or "".
-func (t Tables) firstDestination(low, high Key) mail.QueueKey {
-	for k := range t.Scan(low, high) {
+	k := t.FirstKey(base, base.End())
+	for k != nil {
 		_, queue, _ := SplitDueKey(k)
-		return queue
+		all = append(all, queue)
+		k = t.FirstKey(slices.Clone(base).Queue(queue).End(), base.End())
 	}
-	return ""
+	return all
 }
 
 // SplitDueKey returns the parts of a key in TabDue.

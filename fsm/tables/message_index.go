@@ -96,12 +96,8 @@ func (m *Message) dueKeys() []Key {
 			next[d] = r.Next
 		}
 	}
-	for i := 0; len(next) > 0; i++ { // not over the map, because the order must be the same on all members
-		d := m.Recipients[i].Destination()
-		if t, ok := next[d]; ok {
-			ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(d).Time(t).Id(m.ID))
-			delete(next, d)
-		}
+	for d, at := range next { // the order does not matter, because Indexes sorts the keys
+		ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(d).Time(at).Id(m.ID))
 	}
 	return ks
 }

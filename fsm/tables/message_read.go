@@ -50,7 +50,7 @@ func (t Tables) Active(owner mail.MemberID) iter.Seq[*Message] {
 
 // ActiveFrom is like Active, beginning at the ID from.
 func (t Tables) ActiveFrom(owner mail.MemberID, from mail.ID) iter.Seq[*Message] {
-	return t.messagesBetween(Tab(TabOwner).Mem(owner).Id(from), Tab(TabOwner).Mem(owner).End())
+	return LoadEach(t.idsBetween(Tab(TabOwner).Mem(owner).Id(from), Tab(TabOwner).Mem(owner).End()), t.Message)
 }
 
 // Batches divides messages into parts for one log entry each: at most limit messages, and about mail.RecipientsPerEntry
@@ -108,24 +108,12 @@ func (t Tables) Resubmissions(origin mail.ID) iter.Seq[*Message] {
 
 // Lost iterates over the messages whose content was marked as lost, because no member had it. Lost begins at the ID from.
 func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
-	return t.messagesBetween(Tab(tabLost).Id(from), Tab(tabLost).End())
+	return LoadEach(t.idsBetween(Tab(tabLost).Id(from), Tab(tabLost).End()), t.Message)
 }
 
 // messagesWithPrefix iterates over the messages that the index keys beginning with k
 // lead to.
-func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return t.messagesBetween(k, k.End()) }
-
-// messagesBetween iterates over the messages that the index keys in [low, high) lead
-// to.
-func (t Tables) messagesBetween(low, high Key) iter.Seq[*Message] {
-	return func(yield func(*Message) bool) {
-		for k := range t.Scan(low, high) {
-			if m, ok := t.Message(LastID(k)); ok && !yield(m) {
-				return
-			}
-		}
-	}
-}
+func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return LoadEach(t.Ids(k), t.Message) }
 
 // Discards iterates over the finished messages whose end a shadow server has not confirmed yet, with the command
 // Discard.

@@ -80,14 +80,6 @@ func (t *Tx) DeletePeer(f Peer) { t.Delete(Tab(tabPeer).Name(f.Name)) }
 // DeletePeers deletes all API clients.
 func (t *Tx) DeletePeers() { t.DeleteRange(Tab(tabPeer), Tab(tabPeer).End()) }
 
-// CountPeers returns the number of API clients.
-func (t Tables) CountPeers() (n int) {
-	for range t.ScanPrefix(Tab(tabPeer)) {
-		n++
-	}
-	return n
-}
-
 // Token is an invitation for members or clients to join. Only the hash
 // of its secret is stored.
 type Token struct {

@@ -229,15 +229,7 @@ func (t Tables) Requests(from uint64) iter.Seq[Request] {
 }
 
 // OpenRequests iterates over the requests that have not ended, by number.
-func (t Tables) OpenRequests() iter.Seq[Request] {
-	return func(yield func(Request) bool) {
-		for id := range t.OpenIDs() {
-			if r, ok := t.Request(id); ok && !yield(r) {
-				return
-			}
-		}
-	}
-}
+func (t Tables) OpenRequests() iter.Seq[Request] { return LoadEach(t.OpenIDs(), t.Request) }
 
 // OpenIDs iterates over the numbers of the requests that have not ended.
 func (t Tables) OpenIDs() iter.Seq[uint64] {

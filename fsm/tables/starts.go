@@ -2,7 +2,6 @@ package tables
 
 import (
 	"encoding/binary"
-	"iter"
 	"slices"
 
 	"mailraft/internal/mail"
@@ -11,40 +10,29 @@ import (
 // Starts speeds up finding the first key of an index that is sorted by time, such as TabExpiry. A
 // removed key stays in the storage for a while, and a scan from the beginning of the index has to pass all
 // removed keys. There may be hundreds of thousands. So Starts remembers up to which time each index is
-// empty, and scans begin there. Its keys are the prefixes that precede the time.
+// empty, and scans begin there. Its keys are the letters of the indexes.
 //
 // This is right as long as new index keys have the present time or a later one, which is almost always so.
 // After a key with an earlier time (see isEarly), the map must be cleared. A nil map remembers nothing.
 // Each map serves one goroutine.
-type Starts map[string]mail.Time
-
-// Scan iterates over the keys that consist of prefix, a time, and more. now is the
-// time of the state.
-func (s Starts) Scan(t Tables, prefix Key, now mail.Time) iter.Seq[Key] {
-	return func(yield func(Key) bool) {
-		start := now
-		for k := range t.Scan(slices.Clone(prefix).Time(s[string(prefix)]), prefix.End()) {
-			start = min(start, timeAt(k, len(prefix)))
-			if !yield(k) {
-				break
-			}
-		}
-		if s != nil {
-			s[string(prefix)] = start
-		}
-	}
-}
+type Starts map[byte]mail.Time
 
 // Before returns the first keys of an index that is sorted by time, up to the time
 // cut, and at most limit of them.
 func (t *Tx) Before(table byte, cut mail.Time, limit int) (old []Key) {
-	for k := range t.Starts.Scan(t.Tables, Tab(table), t.Now()) {
-		if timeAt(k, 2) >= cut {
+	start := t.Now()
+	for k := range t.Scan(Tab(table).Time(t.Starts[table]), Tab(table).End()) {
+		at := timeAt(k, 2)
+		start = min(start, at)
+		if at >= cut {
 			break
 		}
 		if old = append(old, slices.Clone(k)); len(old) == limit {
 			break
 		}
+	}
+	if t.Starts != nil {
+		t.Starts[table] = start
 	}
 	return old
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"slices"
 
 	"mailraft/internal/mail"
 	"mailraft/store/state"
@@ -81,19 +82,33 @@ func convertRows[T any](rows iter.Seq2[[]byte, []byte], convert func(k, b []byte
 	}
 }
 
+// LoadEach iterates over the rows that get finds for the given IDs. It skips IDs without a row.
+func LoadEach[ID, Row any](ids iter.Seq[ID], get func(ID) (Row, bool)) iter.Seq[Row] {
+	return func(yield func(Row) bool) {
+		for id := range ids {
+			if row, ok := get(id); ok && !yield(row) {
+				return
+			}
+		}
+	}
+}
+
 // Has reports whether there is a row or an index key k.
 func (t Tables) Has(k Key) bool {
 	_, ok := t.Get(k)
 	return ok
 }
 
-// Any reports whether any key begins with k.
-func (t Tables) Any(k Key) bool {
-	for range t.ScanPrefix(k) {
-		return true
+// FirstKey returns the first key in [low, high), or nil if there is none.
+func (t Tables) FirstKey(low, high Key) Key {
+	for k := range t.Scan(low, high) {
+		return slices.Clone(k)
 	}
-	return false
+	return nil
 }
+
+// Any reports whether any key begins with k.
+func (t Tables) Any(k Key) bool { return t.FirstKey(k, k.End()) != nil }
 
 // texts iterates over what follows the prefix in the keys that begin with it.
 func (t Tables) texts(prefix Key) iter.Seq[string] {
