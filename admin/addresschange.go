@@ -8,7 +8,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -214,7 +213,7 @@ func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[
 	}
 	search := func(g api.AddressGroup) {
 		for _, m := range g.Members {
-			k := tables.AddressKey(m)
+			k := directory.AddressKey(m)
 			if groups, ok := rejected[k]; ok && !slices.Contains(groups, g.Address) {
 				rejected[k] = append(groups, g.Address)
 			}

@@ -138,7 +138,7 @@ func (d *directoryPlan) checkShrinking() {
 func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used map[string]bool) {
 	old, exists := d.findMailbox(mailbox.Address)
 	// Without a list of aliases the mailbox keeps its aliases, except those that the document uses elsewhere.
-	isUsed := func(alias string) bool { return used[tables.AddressKey(alias)] }
+	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	ours := old.AliasesFrom(source)
 	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
 		mailbox.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
@@ -189,7 +189,7 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 	var outside []string
 	for _, member := range x.Members {
 		a, err := mail.ParseAddress(member)
-		if err != nil || used[tables.AddressKey(member)] {
+		if err != nil || used[directory.AddressKey(member)] {
 			continue // writeGroup reports invalid addresses
 		}
 		var r *mail.Reply

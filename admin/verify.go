@@ -90,11 +90,11 @@ func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verific
 		return job, err
 	}
 	job = verification{copy: *c, deliveries: map[string]map[mail.ID]mail.Time{}}
-	recipient := tables.AddressKey(query.Get("recipient"))
+	recipient := directory.AddressKey(query.Get("recipient"))
 	for x := range v.SafetyNet(d.Name, filter.Start.Of(as.Time), 0) {
 		m, _ := v.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]
-		isNamed := recipient == tables.AddressKey(rc.Address) || recipient == tables.AddressKey(rc.Original)
+		isNamed := recipient == directory.AddressKey(rc.Address) || recipient == directory.AddressKey(rc.Original)
 		if query.Has("recipient") && !isNamed {
 			continue
 		}

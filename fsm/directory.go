@@ -7,7 +7,6 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -19,12 +18,17 @@ import (
 // changeDirectory applies Directory: it removes and writes objects, all or none. New
 // objects may have addresses of removed ones.
 func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
-	r := checkObjects(t, c)
-	if r == nil {
-		r = checkUse(t, c)
+	if err := checkObjects(t, c); err != nil {
+		return command.Refuse(501, "5.5.4", "%v", err)
 	}
-	if r != nil {
-		return command.Answer{Refused: r}
+	// The admin API has searched all groups for the removed addresses, which is too slow for a log entry. Its
+	// result is outdated if a group was written since. GroupsAsOf is LastGroupVersion at the time of the search plus
+	// one, so that zero can mean that there was no search.
+	if c.GroupsAsOf != 0 && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
+		return command.Refuse(451, "4.3.0", "a group was changed at the same time; try again")
+	}
+	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
+		return command.Refuse(501, "5.5.4", "%s", used[0])
 	}
 	removed := removeObjects(t, c.Remove)
 	for _, d := range c.Domains {
@@ -59,40 +63,40 @@ func databaseName(t *tables.Tx, name string) string {
 	return name
 }
 
-// checkObjects refuses objects that are invalid, or that have an address of another
-// object in the directory or in the same command.
-func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
+// checkObjects refuses objects that are invalid, that have an address of another object in the directory or in the
+// same command, or whose domain does not receive mail here.
+func checkObjects(t *tables.Tx, c command.Directory) error {
 	for _, d := range c.Domains {
 		if err := d.Validate(); err != nil {
-			return mail.Replyf(501, "5.5.4", "domain %s: %v", d.Name, err)
+			return fmt.Errorf("domain %s: %w", d.Name, err)
 		}
 		if _, ok := t.Database(d.Database); d.Database != "" && !ok {
-			return mail.Replyf(501, "5.5.4", "domain %s: there is no database %q", d.Name, d.Database)
+			return fmt.Errorf("domain %s: there is no database %q", d.Name, d.Database)
 		}
 	}
 	for _, m := range c.Mailboxes {
 		if err := m.Validate(); err != nil {
-			return mail.Replyf(501, "5.5.4", "mailbox %s: %v", m.Address, err)
+			return fmt.Errorf("mailbox %s: %w", m.Address, err)
 		}
 		if _, ok := t.Database(m.Database); m.Database != "" && !ok {
-			return mail.Replyf(501, "5.5.4", "mailbox %s: there is no database %q", m.Address, m.Database)
+			return fmt.Errorf("mailbox %s: there is no database %q", m.Address, m.Database)
 		}
 	}
 	for _, g := range c.Groups {
 		if err := g.Validate(); err != nil {
-			return mail.Replyf(501, "5.5.4", "group %s: %v", g.Address, err)
+			return fmt.Errorf("group %s: %w", g.Address, err)
 		}
 	}
 	for _, n := range c.Remove {
 		if !slices.Contains([]ops.Object{ops.Domain, ops.Mailbox, ops.Group}, n.Kind) {
-			return mail.Replyf(501, "5.5.4", "unknown kind of object %q", n.Kind)
+			return fmt.Errorf("unknown kind of object %q", n.Kind)
 		}
 	}
 	if conflicts := AddressConflicts(t.Tables, c); len(conflicts) > 0 {
 		first := conflicts[0]
-		return mail.Replyf(501, "5.5.4", "%s %s: %s", first.Object.Kind, first.Object.Name, first.Reason)
+		return fmt.Errorf("%s %s: %s", first.Object.Kind, first.Object.Name, first.Reason)
 	}
-	return nil
+	return checkHomes(t, c)
 }
 
 // AddressConflict says why a mailbox or group cannot have one of its addresses.
@@ -104,19 +108,7 @@ type AddressConflict struct {
 // AddressConflicts returns a conflict for each address that would belong to two objects after a command.
 // Only a group that keeps the mail may have the main address of a mailbox.
 func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []AddressConflict) {
-	byKey := func(kind ops.Object, address string) command.ObjectName {
-		return command.ObjectName{Kind: kind, Name: directory.Mailbox{Address: address}.Key()}
-	}
-	leaving := map[command.ObjectName]bool{} // objects that the command removes or replaces
-	for _, n := range c.Remove {
-		leaving[byKey(n.Kind, n.Name)] = true
-	}
-	for _, m := range c.Mailboxes {
-		leaving[byKey(ops.Mailbox, m.Address)] = true
-	}
-	for _, g := range c.Groups {
-		leaving[byKey(ops.Group, g.Address)] = true
-	}
+	leaving := findLeaving(c)
 	owners := map[string]command.ObjectName{} // objects of the command, by the keys of their addresses
 	// claim gives an address to an object, or records a conflict. sharesWith is the kind of object that may have the
 	// same address as its main address. It is empty if there is none.
@@ -160,6 +152,26 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 	return conflicts
 }
 
+// byKey names a mailbox or group by the key of its address, so that all spellings are equal.
+func byKey(kind ops.Object, address string) command.ObjectName {
+	return command.ObjectName{Kind: kind, Name: directory.AddressKey(address)}
+}
+
+// findLeaving returns the set of objects that a command removes or replaces, as byKey names them.
+func findLeaving(c command.Directory) map[command.ObjectName]bool {
+	leaving := map[command.ObjectName]bool{}
+	for _, n := range c.Remove {
+		leaving[byKey(n.Kind, n.Name)] = true
+	}
+	for _, m := range c.Mailboxes {
+		leaving[byKey(ops.Mailbox, m.Address)] = true
+	}
+	for _, g := range c.Groups {
+		leaving[byKey(ops.Group, g.Address)] = true
+	}
+	return leaving
+}
+
 // removeObjects removes objects by name, and returns how many of them there were.
 func removeObjects(t *tables.Tx, names []command.ObjectName) (n int) {
 	for _, name := range names {
@@ -170,13 +182,13 @@ func removeObjects(t *tables.Tx, names []command.ObjectName) (n int) {
 				n++
 			}
 		case ops.Mailbox:
-			k := directory.Mailbox{Address: name.Name}.Key()
+			k := directory.AddressKey(name.Name)
 			if m, ok := t.Mailbox(k); ok && m.Key() == k { // a mailbox cannot be removed by the name of an alias
 				t.DeleteMailbox(m)
 				n++
 			}
 		case ops.Group:
-			if t.DeleteGroup(directory.Group{Address: name.Name}.Key()) {
+			if t.DeleteGroup(directory.AddressKey(name.Name)) {
 				n++
 			}
 		}

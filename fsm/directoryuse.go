@@ -19,39 +19,20 @@ import (
 // The directory says where the mail for an address goes. An accepted domain has its mailboxes here. The mail of a
 // relay domain is passed on to another server, its next hop.
 
-// checkUse refuses a change that would cut off mail: mailboxes and groups in domains that do not
-// receive mail here, and the removal of objects that are in use.
-func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
-	b := t.Settings().Boundary
-	if r := checkHomes(t, c); r != nil {
-		return r
-	}
-	// The admin API has searched all groups for the removed addresses, which is too slow for a log entry. Its
-	// result is outdated if a group was written since. GroupsAsOf is LastGroupVersion at the time of the search plus
-	// one, so that zero can mean that there was no search.
-	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.LastGroupVersion+1 {
-		return mail.Replyf(451, "4.3.0", "a group was changed at the same time; try again")
-	}
-	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
-		return mail.Replyf(501, "5.5.4", "%s", used[0])
-	}
-	return nil
-}
-
 // checkHomes refuses mailboxes and groups whose domain cannot have addresses after the change. Force does not
 // override this.
-func checkHomes(t *tables.Tx, c command.Directory) *mail.Reply {
+func checkHomes(t *tables.Tx, c command.Directory) error {
 	domains := DomainsAfter(t.Tables, c)
 	for _, m := range c.Mailboxes {
 		for _, a := range append([]string{m.Address}, m.Aliases...) {
 			if err := directory.CheckHome(domains, a); err != nil {
-				return mail.Replyf(501, "5.5.4", "mailbox %s: %v", m.Address, err)
+				return fmt.Errorf("mailbox %s: %w", m.Address, err)
 			}
 		}
 	}
 	for _, g := range c.Groups {
 		if err := directory.CheckHome(domains, g.Address); err != nil {
-			return mail.Replyf(501, "5.5.4", "group %s: %v", g.Address, err)
+			return fmt.Errorf("group %s: %w", g.Address, err)
 		}
 	}
 	return nil
@@ -131,9 +112,8 @@ type addressCount struct {
 
 const examplesMax = 3
 
-// countAddress counts an address if its domain is one of those in lost.
-func countAddress(lost map[string]*addressCount, address string) {
-	count := lost[address[strings.LastIndexByte(address, '@')+1:]]
+// add counts an address. It does nothing for nil, which stands for a domain whose addresses are not counted.
+func (count *addressCount) add(address string) {
 	if count == nil {
 		return
 	}
@@ -143,42 +123,31 @@ func countAddress(lost map[string]*addressCount, address string) {
 	}
 }
 
-// countAddresses counts the addresses that domains have after a change.
+// countAddresses counts the addresses that the domains in lost have after a change. It reads the keys of all domains
+// once, because they are sorted by local part.
 func countAddresses(t tables.Tables, lost map[string]*addressCount, c command.Directory) {
-	changed := map[command.ObjectName]bool{}
-	for _, n := range c.Remove {
-		if n.Kind != ops.Domain {
-			changed[command.ObjectName{Kind: n.Kind, Name: directory.Mailbox{Address: n.Name}.Key()}] = true
-		}
-	}
+	countOf := func(address string) *addressCount { return lost[address[strings.LastIndexByte(address, '@')+1:]] }
 	for _, m := range c.Mailboxes {
-		changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] = true
-		for _, k := range m.Keys() {
-			countAddress(lost, k)
+		for _, address := range m.Keys() {
+			countOf(address).add(address)
 		}
 	}
 	for _, g := range c.Groups {
-		changed[command.ObjectName{Kind: ops.Group, Name: g.Key()}] = true
-		countAddress(lost, g.Key())
+		countOf(g.Key()).add(g.Key())
 	}
-	countUnchanged(t, lost, changed)
-}
-
-// countUnchanged counts the addresses of mailboxes and groups that the change leaves
-// alone. It reads the keys of all domains once, because they are sorted by local part.
-func countUnchanged(t tables.Tables, lost map[string]*addressCount, changed map[command.ObjectName]bool) {
+	leaving := findLeaving(c)
 	for address := range t.MailboxKeys() {
-		if lost[address[strings.LastIndexByte(address, '@')+1:]] == nil {
+		if countOf(address) == nil {
 			continue
 		}
 		m, _ := t.Mailbox(address) // the address may be an alias
-		if !changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] {
-			countAddress(lost, address)
+		if !leaving[byKey(ops.Mailbox, m.Address)] {
+			countOf(address).add(address)
 		}
 	}
 	for address := range t.GroupKeys() {
-		if !changed[command.ObjectName{Kind: ops.Group, Name: address}] {
-			countAddress(lost, address)
+		if !leaving[command.ObjectName{Kind: ops.Group, Name: address}] {
+			countOf(address).add(address)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -34,15 +35,14 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 		}
 		return directory.Resolved{Kind: directory.ToMailbox, Database: d.Name}, nil
 	}
-	const relay, limit = true, 1
-	found, rest := directory.Resolve(t, []string{c.To}, relay, limit)
+	found, ok := directory.ResolveOne(t, c.To)
 	switch {
-	case len(rest) > 0 || len(found) != 1 || len(found[0].Via) > 0:
+	case !ok:
 		return to, mail.Replyf(501, "5.5.4", "redirect to %s: this is a group; name one mailbox or outside recipient", c.To)
-	case found[0].Kind == directory.Failed:
-		return to, found[0].Reply
+	case found.Kind == directory.Failed:
+		return to, found.Reply
 	}
-	return found[0], nil
+	return found, nil
 }
 
 // Redirectable reports whether a recipient is pending and can be redirected. Only mailboxes can be redirected to a
@@ -117,7 +117,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 	to := tables.Recipient{
 		Address:        r.Address,
 		Detail:         r.Detail,
-		Original:       r.Original,
+		Original:       cmp.Or(r.Original, r.Address),
 		Database:       target.Database,
 		NextHop:        target.NextHop,
 		Next:           t.Now(),
@@ -125,9 +125,6 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 		DSNPosition:    r.DSNPosition,
 		DelayNotified:  r.DelayNotified,
 		HasDomainRoute: target.Listed,
-	}
-	if to.Original == "" {
-		to.Original = r.Address
 	}
 	if target.Address != "" {
 		to.Address, to.Detail = target.Address, target.Detail

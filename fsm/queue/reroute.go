@@ -71,7 +71,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		lookup, listed = t.NoticeDirectory(), false
 	}
 	now, ok := directory.Relocate(lookup, to.Address, listed)
-	renamed := ok && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
+	renamed := ok && to.Address != now.Address && directory.AddressKey(to.Address) != directory.AddressKey(now.Address)
 	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
 	switch {
 	case !ok && to.Unrouted: // there is still no destination

@@ -167,7 +167,7 @@ func hashSend(origin mail.ID, addressKey string) uint64 {
 
 func (s *plannedSends) add(origin mail.ID, recipients []tables.Recipient) {
 	for i := range recipients {
-		s.recipients[hashSend(origin, tables.AddressKey(recipients[i].Address))] = struct{}{}
+		s.recipients[hashSend(origin, directory.AddressKey(recipients[i].Address))] = struct{}{}
 	}
 }
 

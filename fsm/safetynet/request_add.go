@@ -174,18 +174,16 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 }
 
 // resolveResubmitTo returns the one mailbox that a request sends everything to.
-func resolveResubmitTo(t tables.Tables, address string) (directory.Resolved, *mail.Reply) {
-	const relay, limit = true, 1 // outside addresses are resolved, too, so that they get their own refusal
-	found, rest := directory.Resolve(t, []string{address}, relay, limit)
-	switch {
-	case len(found) != 1 || len(rest) > 0 || len(found[0].Via) > 0:
-		return directory.Resolved{}, mail.Replyf(550, "5.1.1", "resubmit to %s: this is a group; name one mailbox", address)
-	case found[0].Kind == directory.ToMailbox:
-		return found[0], nil
-	case found[0].Kind == directory.ToRelay:
-		return directory.Resolved{}, mail.Replyf(550, "5.7.1", "resubmit to %s: mail is never resubmitted to outside recipients", address)
+func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, refusal *mail.Reply) {
+	switch found, ok := directory.ResolveOne(t, address); {
+	case !ok:
+		return to, mail.Replyf(550, "5.1.1", "resubmit to %s: this is a group; name one mailbox", address)
+	case found.Kind == directory.ToMailbox:
+		return found, nil
+	case found.Kind == directory.ToRelay:
+		return to, mail.Replyf(550, "5.7.1", "resubmit to %s: mail is never resubmitted to outside recipients", address)
 	default:
-		return directory.Resolved{}, mail.Replyf(550, "5.1.1", "resubmit to %s: %s", address, found[0].Reply)
+		return to, mail.Replyf(550, "5.1.1", "resubmit to %s: %s", address, found.Reply)
 	}
 }
 

@@ -291,7 +291,7 @@ func (d *decider) selectSameRecipients(c *choice) {
 			c.moved++
 		case d.wasSent(c, rc.Address) || slices.Contains(c.sent.envelope, cmp.Or(rc.Original, rc.Address)):
 			c.already++
-			if c.sent.recipients[tables.AddressKey(rc.Address)] == sentPending {
+			if c.sent.recipients[directory.AddressKey(rc.Address)] == sentPending {
 				c.underway++
 			}
 		default:
@@ -314,7 +314,7 @@ func (d *decider) selectResubmitTo(c *choice) {
 	to := d.resubmitTo
 	if d.wasSent(c, to.Address) {
 		c.already = len(c.matched)
-		if c.sent.recipients[tables.AddressKey(to.Address)] == sentPending {
+		if c.sent.recipients[directory.AddressKey(to.Address)] == sentPending {
 			c.underway = c.already
 		}
 		return

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -163,10 +164,10 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case r.Sender != "" && r.Sender != tables.SenderKey(m.Envelope.ReversePath):
 		return false
-	case r.Recipient != "" && r.Recipient != tables.AddressKey(rc.Address) &&
-		r.Recipient != tables.AddressKey(rc.Original):
+	case r.Recipient != "" && r.Recipient != directory.AddressKey(rc.Address) &&
+		r.Recipient != directory.AddressKey(rc.Original):
 		return false
-	case r.OwnMail && r.Recipient != tables.AddressKey(rc.Address):
+	case r.OwnMail && r.Recipient != directory.AddressKey(rc.Address):
 		return false
 	case r.OwnMail && m.Suspension != nil: // the new message would be neither suspended nor poison
 		return false

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -22,7 +23,7 @@ import (
 // resubmission of the message.
 type sentBefore struct {
 	exists     bool                 // the message has resubmissions
-	recipients map[string]sendState // by tables.AddressKey
+	recipients map[string]sendState // by directory.AddressKey
 	// envelope lists the original envelope recipients for which this request has sent the message already. It is
 	// only used if requests look these up in the directory again, instead of repeating the old deliveries.
 	envelope []string
@@ -42,7 +43,7 @@ func (s *sentBefore) add(address string, state sendState) {
 	if s.recipients == nil {
 		s.recipients = map[string]sendState{}
 	}
-	k := tables.AddressKey(address)
+	k := directory.AddressKey(address)
 	s.recipients[k] = max(s.recipients[k], state)
 }
 
@@ -78,7 +79,7 @@ func (d *decider) wasSent(c *choice, address string) bool {
 	if len(c.sent.recipients) == 0 && d.planned == nil {
 		return false // the usual case; AddressKey is expensive
 	}
-	return d.wasSentKey(c, tables.AddressKey(address))
+	return d.wasSentKey(c, directory.AddressKey(address))
 }
 
 func (d *decider) wasSentKey(c *choice, addressKey string) bool {

@@ -202,18 +202,13 @@ func (t Tables) ImportRefusals() iter.Seq[ImportRefusal] {
 	return Rows[ImportRefusal](t, directoryKey(dirRefusal))
 }
 
-// AddressKey returns the form in which addresses are compared.
-func AddressKey(address string) string {
-	return directory.Resolved{Address: address, Kind: directory.ToMailbox}.Key()
-}
-
 // SenderKey returns the form in which reverse-paths are compared. It is NullSender
 // for an empty one.
 func SenderKey(reversePath string) string {
 	if reversePath == "" {
 		return NullSender
 	}
-	return AddressKey(reversePath)
+	return directory.AddressKey(reversePath)
 }
 
 // NullSender stands for the null reverse-path (RFC 5321 §4.5.5) in the filter of a

@@ -188,7 +188,7 @@ func (r *Request) Position() mail.Time {
 func (r *Request) Wants(x directory.Resolved) bool {
 	return x.Kind == directory.ToMailbox &&
 		(r.Database == "" || SameName(r.Database, x.Database)) &&
-		(r.Recipient == "" || r.Recipient == AddressKey(x.Address) || r.Recipient == AddressKey(x.Original))
+		(r.Recipient == "" || r.Recipient == directory.AddressKey(x.Address) || r.Recipient == directory.AddressKey(x.Original))
 }
 
 // WaitingKey returns the prefix of the keys of those deliveries that w counts.

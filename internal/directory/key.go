@@ -42,8 +42,8 @@ func DomainKey(name string) string {
 	return strings.ToLower(name)
 }
 
-// textKey is like Key for a text. It returns the text itself if it is not an address.
-func textKey(s string) string {
+// AddressKey is like Key for a text. It returns the text itself if it is not an address.
+func AddressKey(s string) string {
 	a, err := mail.ParseAddress(s)
 	if err != nil {
 		return s

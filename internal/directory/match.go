@@ -186,7 +186,7 @@ func (g Group) IsCatchAll() bool {
 // KeepsMail reports whether the group contains its own address, which then stands for the mailbox with that address.
 func (g Group) KeepsMail() bool {
 	key := g.Key()
-	return slices.ContainsFunc(g.Members, func(member string) bool { return textKey(member) == key })
+	return slices.ContainsFunc(g.Members, func(member string) bool { return AddressKey(member) == key })
 }
 
 func isPostmaster(a mail.Address) bool { return strings.EqualFold(a.Local, "postmaster") }

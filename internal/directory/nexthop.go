@@ -1,12 +1,14 @@
 package directory
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -129,10 +131,7 @@ func NextHopKey(address string) string {
 	if err != nil || u.Host == "" || ports[u.Scheme] == "" {
 		return address
 	}
-	port := u.Port()
-	if port == "" {
-		port = ports[u.Scheme]
-	}
+	port := cmp.Or(u.Port(), ports[u.Scheme])
 	return u.Scheme + "://" + net.JoinHostPort(strings.ToLower(u.Hostname()), port)
 }
 
@@ -166,7 +165,7 @@ const caMax = 64 << 10
 // because it runs while a log entry is applied, and the result may depend on the version of the
 // library.
 func (h NextHop) Validate() error {
-	if err := checkHopAddress(h.Address); err != nil {
+	if err := checkHopAddress(h.Address, anyScheme); err != nil {
 		return fmt.Errorf("address: %w", err)
 	}
 	policy := h.Policy()
@@ -197,16 +196,33 @@ func (h NextHop) Validate() error {
 	return nil
 }
 
-// checkHopAddress returns an error if an address cannot have settings.
-func checkHopAddress(s string) error {
+// hopSchemes is a set of schemes for addresses of servers.
+type hopSchemes struct {
+	names []string
+	text  string // for errors
+}
+
+var (
+	anyScheme   = hopSchemes{names: []string{"smtp", "smtps", "lmtp", "lmtps"}, text: "smtp://, smtps://, lmtp:// and lmtps://host:port"}
+	relayScheme = hopSchemes{names: []string{"smtp", "smtps"}, text: "smtp://host:port, smtps://host:port"} // for the next hop of a domain
+)
+
+// checkHopAddress returns an error unless an address names MX records, or a server with one of the allowed schemes.
+func checkHopAddress(s string, allowed hopSchemes) error {
 	if domain, ok := strings.CutPrefix(s, MX+":"); ok {
-		return checkMX(domain)
+		if domain != "" && !isValidDomain(domain) {
+			return fmt.Errorf("mx:%s: %q is not a domain name", domain, domain)
+		}
+		return nil
 	}
 	u, err := url.Parse(s)
-	if err != nil || ports[u.Scheme] == "" || !isOnlyHost(u) {
-		return fmt.Errorf("%q is none of smtp://, smtps://, lmtp:// and lmtps://host:port, mx: and mx:DOMAIN", s)
+	if err != nil || !slices.Contains(allowed.names, u.Scheme) || !isOnlyHost(u) {
+		return fmt.Errorf("%q is none of %s, mx: and mx:DOMAIN", s, allowed.text)
 	}
-	return checkPort(s, u)
+	if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Port() != "" && (err != nil || port == 0) {
+		return fmt.Errorf("%q has no port from 1 to 65535", s)
+	}
+	return nil
 }
 
 // isOnlyHost reports whether a URL has a host, and nothing else except scheme and port.
@@ -214,46 +230,11 @@ func isOnlyHost(u *url.URL) bool {
 	return u.Hostname() != "" && u.String() == u.Scheme+"://"+u.Host
 }
 
-func checkMX(domain string) error {
-	if domain != "" && !isValidDomain(domain) {
-		return fmt.Errorf("mx:%s: %q is not a domain name", domain, domain)
-	}
-	return nil
-}
-
-func checkPort(s string, u *url.URL) error {
-	if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Port() != "" && (err != nil || port == 0) {
-		return fmt.Errorf("%q has no port from 1 to 65535", s)
-	}
-	return nil
-}
-
-// checkNextHop returns an error if an address cannot be the next hop of a domain.
-func checkNextHop(s string) error {
-	if domain, ok := strings.CutPrefix(s, MX+":"); ok {
-		if err := checkMX(domain); err != nil {
-			return fmt.Errorf("next_hop: %w", err)
-		}
-		return nil
-	}
-	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "smtp" && u.Scheme != "smtps" || !isOnlyHost(u) {
-		return fmt.Errorf("next_hop: %q is none of smtp://host:port, smtps://host:port, mx: and mx:DOMAIN", s)
-	}
-	if err := checkPort(s, u); err != nil {
-		return fmt.Errorf("next_hop: %w", err)
-	}
-	return nil
-}
-
 // nextHopOf returns the next hop for an address. Each domain that is found by MX records has its own next
 // hop, and so its own queue, so that a slow domain does not delay other domains.
 func (d Domain) nextHopOf(a mail.Address) string {
-	switch domain, ok := strings.CutPrefix(d.NextHop, MX+":"); {
-	case ok && domain == "":
-		return MX + ":" + DomainKey(a.Domain)
-	case ok:
-		return MX + ":" + DomainKey(domain)
+	if domain, ok := strings.CutPrefix(d.NextHop, MX+":"); ok {
+		return MX + ":" + DomainKey(cmp.Or(domain, a.Domain))
 	}
 	return d.NextHop
 }

@@ -27,15 +27,10 @@ const (
 	Relay    DomainKind = 2 // mail from any client goes to its next hop
 )
 
-var domainKinds = [...]string{Accepted: "accepted", Relay: "relay"}
+var domainKinds = map[DomainKind]string{Accepted: "accepted", Relay: "relay"}
 
 // String returns the kind in lower case.
-func (k DomainKind) String() string {
-	if int(k) >= len(domainKinds) {
-		return ""
-	}
-	return domainKinds[k]
-}
+func (k DomainKind) String() string { return domainKinds[k] }
 
 // MarshalText implements encoding.TextMarshaler.
 func (k DomainKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
@@ -136,20 +131,23 @@ func (d Domain) Validate() error {
 		if d.Verify && (d.Name == DefaultRoute || strings.HasPrefix(d.NextHop, MX+":")) {
 			return errors.New("verify: only a next hop with its own address can be asked for recipients, because mail servers of others may block those who ask")
 		}
-		return checkNextHop(d.NextHop)
+		if err := checkHopAddress(d.NextHop, relayScheme); err != nil {
+			return fmt.Errorf("next_hop: %w", err)
+		}
+		return nil
 	}
 	return fmt.Errorf("kind: %d is neither accepted nor relay", d.Kind)
 }
 
 // Key returns the address by which the mailbox is stored.
-func (m Mailbox) Key() string { return textKey(m.Address) }
+func (m Mailbox) Key() string { return AddressKey(m.Address) }
 
 // Keys returns the keys of all addresses of the mailbox, its own first. No other object may have
 // one of them.
 func (m Mailbox) Keys() []string {
 	keys := []string{m.Key()}
 	for _, a := range m.Aliases {
-		keys = append(keys, textKey(a))
+		keys = append(keys, AddressKey(a))
 	}
 	return keys
 }
@@ -161,14 +159,14 @@ func (m Mailbox) Validate() error {
 	}
 	known := map[string]bool{m.Key(): true}
 	for i, a := range m.Aliases {
-		field := "aliases[" + strconv.Itoa(i) + "]"
+		field := fmt.Sprintf("aliases[%d]", i)
 		if err := checkAddress(field, a); err != nil {
 			return err
 		}
-		if known[textKey(a)] {
+		if known[AddressKey(a)] {
 			return fmt.Errorf("%s: %q is used twice", field, a)
 		}
-		known[textKey(a)] = true
+		known[AddressKey(a)] = true
 	}
 	if m.Database == "" {
 		return nil // the domain decides
@@ -177,7 +175,7 @@ func (m Mailbox) Validate() error {
 }
 
 // Key returns the address by which the group is stored.
-func (g Group) Key() string { return textKey(g.Address) }
+func (g Group) Key() string { return AddressKey(g.Address) }
 
 // Validate returns an error for the first invalid field. A group must have members, because mail to
 // it would disappear otherwise.

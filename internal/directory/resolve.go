@@ -53,15 +53,10 @@ const (
 	Failed    Kind = 3 // none; the recipient fails with Reply
 )
 
-var kindNames = [...]string{ToMailbox: "mailbox", ToRelay: "relay", Failed: "failed"}
+var kindNames = map[Kind]string{ToMailbox: "mailbox", ToRelay: "relay", Failed: "failed"}
 
 // String returns the kind in lower case.
-func (k Kind) String() string {
-	if int(k) >= len(kindNames) {
-		return ""
-	}
-	return kindNames[k]
-}
+func (k Kind) String() string { return kindNames[k] }
 
 // Resolved is a recipient with its destination.
 type Resolved struct {
@@ -85,7 +80,7 @@ func (r Resolved) Key() string {
 	if a, err := mail.ParseAddress(r.Address); err == nil && r.Kind == ToRelay {
 		return ">" + mail.Address{Local: a.Local, Domain: DomainKey(a.Domain)}.String()
 	}
-	return textKey(r.Address)
+	return AddressKey(r.Address)
 }
 
 // Resolve finds the destinations of the recipients in an envelope. It expands groups up to limit
@@ -126,6 +121,16 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 	x.makeMaps(groups)
 	x.stack = groups
 	return x.run(limit)
+}
+
+// ResolveOne returns the destination of one address, which may be in any domain. It returns false for a group.
+func ResolveOne(l Lookup, address string) (Resolved, bool) {
+	const relay, limit = true, 1
+	found, rest := Resolve(l, []string{address}, relay, limit)
+	if len(found) != 1 || len(rest) > 0 || len(found[0].Via) > 0 {
+		return Resolved{}, false
+	}
+	return found[0], true
 }
 
 // groupCache reads each group only once, because groups are large, and a client can invent any number of addresses

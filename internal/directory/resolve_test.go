@@ -41,7 +41,7 @@ func (t *tables) domain(d Domain)   { t.domains[d.Key()] = d }
 func (t *tables) mailbox(m Mailbox) { putKeys(t.mailboxes, m.Keys(), m) }
 
 func (t *tables) group(address string, members ...string) {
-	key := textKey(address)
+	key := AddressKey(address)
 	v := uint64(len(t.groups[key]) + 1)
 	t.groups[key] = append(t.groups[key], Group{Address: address, Version: v, Members: members})
 }

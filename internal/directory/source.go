@@ -140,6 +140,6 @@ func isImported(sources []Source, address string) bool {
 }
 
 func containsAddress(list []string, address string) bool {
-	key := textKey(address)
-	return slices.ContainsFunc(list, func(a string) bool { return textKey(a) == key })
+	key := AddressKey(address)
+	return slices.ContainsFunc(list, func(a string) bool { return AddressKey(a) == key })
 }

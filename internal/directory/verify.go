@@ -23,7 +23,11 @@ func Verify(l Lookup, a mail.Address, relay bool) error {
 	d, ok := findDomain(l, a)
 	switch {
 	case !ok && relay:
-		return verifyOutside(l, a)
+		// Without a default route the reply is temporary, so that the mail waits until an administrator has added one.
+		if _, hasRoute := l.Domain(DefaultRoute); !hasRoute {
+			return reply.NoRoute.Reply(DomainKey(a.Domain))
+		}
+		return nil
 	case !ok:
 		return newRelayDenial(a)
 	case !relay && isRouted(a) && (!d.HasAddresses() || !isListed(l, a)):
@@ -51,15 +55,6 @@ func FindUnlisted(l Lookup, a mail.Address) (r Resolved, ok bool) {
 
 func newRelayDenial(a mail.Address) *mail.Reply {
 	return reply.Relaying.Reply(DomainKey(a.Domain))
-}
-
-// verifyOutside checks an address in another domain for a client that may relay. Without a default
-// route the reply is temporary, so that the mail waits until an administrator has added one.
-func verifyOutside(l Lookup, a mail.Address) error {
-	if _, ok := l.Domain(DefaultRoute); !ok {
-		return reply.NoRoute.Reply(DomainKey(a.Domain))
-	}
-	return nil
 }
 
 // isRouted reports whether the next hop or the mailbox server may read the local part
