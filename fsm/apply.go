@@ -14,22 +14,22 @@ import (
 
 // applyLog applies one entry of the Raft log. Every change of the replicated state passes through here:
 // applyLog advances the time, calls the handler for the kind of the command, and records the events that
-// the entry has caused. mark is true if the entry is a Mark, which asks all members to hash their state.
-func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
+// the entry has caused.
+func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer) {
 	switch l.Type {
 	case raft.LogConfiguration:
 		before := t.Settings()
 		applyConfiguration(t, raft.DecodeConfiguration(l.Data), l.Index, l.Data)
 		recordEvents(t, before, nil)
-		return command.Answer{}, false
+		return command.Answer{}
 	case raft.LogCommand: // continues below
 	default: // Raft's own entries change nothing
-		return command.Answer{}, false
+		return command.Answer{}
 	}
 	kind, at, body, err := command.Header(l.Data)
 	if err != nil {
 		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
-		return command.Refuse(451, "4.3.0", "unknown entry"), false
+		return command.Refuse(451, "4.3.0", "unknown entry")
 	}
 	recordOutage(t, at)
 	advanceTime(t, at)
@@ -49,68 +49,62 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 		}
 		recordEvents(t, before, record)
 	case kind&command.KindSkippable == 0: // skipping an unknown kind would make our state differ from the others'
-		err = fmt.Errorf("kind %d: %w: this member runs an older version than its boundary", kind, command.ErrEntry)
-	}
-	if err != nil {
-		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
+		t.Fatal(fmt.Errorf("apply entry %d: kind %d: %w: this member runs an older version than its boundary",
+			l.Index, kind, command.ErrEntry))
 	}
 	if a.Refused != nil {
 		t.Log.Trace("entry refused", "index", l.Index, "kind", kind, "reason", a.Refused.String())
 	}
-	return a, kind == command.KindMark
+	return a
 }
 
 // handlers has a function for each command.
-var handlers map[command.Kind]func(*tables.Tx, []byte) command.Answer
-
-func init() {
-	handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
-		command.KindFound:         handler(createBoundary),
-		command.KindTermStart:     handler(startTerm),
-		command.KindTick:          handler(recordProgress),
-		command.KindAccept:        handler(queue.Accept),
-		command.KindWithdraw:      handler(queue.Withdraw),
-		command.KindReport:        handler(queue.Report),
-		command.KindDiscard:       handler(queue.Discard),
-		command.KindExpire:        handler(safetynet.Expire),
-		command.KindPurge:         handler(safetynet.Purge),
-		command.KindMemberAdd:     handler(addMember),
-		command.KindMemberDown:    handler(queue.MemberDown),
-		command.KindMemberUp:      handler(queue.MemberUp),
-		command.KindTakeover:      handler(queue.Takeover),
-		command.KindProtect:       handler(queue.Protect),
-		command.KindExpand:        handler(queue.Expand),
-		command.KindConfigure:     handler(setParameters),
-		command.KindDirectory:     handler(changeDirectory),
-		command.KindNextHop:       handler(setNextHops),
-		command.KindDatabase:      handler(failover.Database),
-		command.KindToken:         handler(addToken),
-		command.KindQueue:         handler(queue.Queue),
-		command.KindMessage:       handler(queue.Message),
-		command.KindMemberRemove:  handler(removeMember),
-		command.KindDrain:         handler(queue.Drain),
-		command.KindMemberCert:    handler(recordCertificate),
-		command.KindMemberSet:     handler(updateMember),
-		command.KindHandOver:      handler(queue.HandOver),
-		command.KindActivate:      handler(failover.Activate),
-		command.KindHealth:        handler(failover.Health),
-		command.KindRequestAdd:    handler(safetynet.RequestAdd),
-		command.KindAdvance:       handler(safetynet.Advance),
-		command.KindDelays:        handler(queue.Delays),
-		command.KindRequestChange: handler(safetynet.RequestChange),
-		command.KindRecover:       handler(recoverBoundary),
-		command.KindRefound:       handler(restoreBoundary),
-		command.KindContentLost:   handler(queue.ContentLost),
-		command.KindCA:            handler(changeCA),
-		command.KindPeer:          handler(changePeer),
-		command.KindSalvage:       handler(queue.Salvage),
-		command.KindReroute:       handler(queue.Reroute),
-		command.KindRollback:      handler(recordRollback),
-		command.KindRecipients:    handler(recordRecipients),
-		command.KindUseFormat:     handler(setFormat),
-		command.KindMailCounts:    handler(recordMailCounts),
-		command.KindMark:          handler(func(*tables.Tx, command.Mark) command.Answer { return command.Answer{} }),
-	}
+var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
+	command.KindFound:         handler(createBoundary),
+	command.KindTermStart:     handler(startTerm),
+	command.KindTick:          handler(recordProgress),
+	command.KindAccept:        handler(queue.Accept),
+	command.KindWithdraw:      handler(queue.Withdraw),
+	command.KindReport:        handler(queue.Report),
+	command.KindDiscard:       handler(queue.Discard),
+	command.KindExpire:        handler(safetynet.Expire),
+	command.KindPurge:         handler(safetynet.Purge),
+	command.KindMemberAdd:     handler(addMember),
+	command.KindMemberDown:    handler(queue.MemberDown),
+	command.KindMemberUp:      handler(queue.MemberUp),
+	command.KindTakeover:      handler(queue.Takeover),
+	command.KindProtect:       handler(queue.Protect),
+	command.KindExpand:        handler(queue.Expand),
+	command.KindConfigure:     handler(setParameters),
+	command.KindDirectory:     handler(changeDirectory),
+	command.KindNextHop:       handler(setNextHops),
+	command.KindDatabase:      handler(failover.Database),
+	command.KindToken:         handler(addToken),
+	command.KindQueue:         handler(queue.Queue),
+	command.KindMessage:       handler(queue.Message),
+	command.KindMemberRemove:  handler(removeMember),
+	command.KindDrain:         handler(queue.Drain),
+	command.KindMemberCert:    handler(recordCertificate),
+	command.KindMemberSet:     handler(updateMember),
+	command.KindHandOver:      handler(queue.HandOver),
+	command.KindActivate:      handler(failover.Activate),
+	command.KindHealth:        handler(failover.Health),
+	command.KindRequestAdd:    handler(safetynet.RequestAdd),
+	command.KindAdvance:       handler(safetynet.Advance),
+	command.KindDelays:        handler(queue.Delays),
+	command.KindRequestChange: handler(safetynet.RequestChange),
+	command.KindRecover:       handler(recoverBoundary),
+	command.KindRefound:       handler(restoreBoundary),
+	command.KindContentLost:   handler(queue.ContentLost),
+	command.KindCA:            handler(changeCA),
+	command.KindPeer:          handler(changePeer),
+	command.KindSalvage:       handler(queue.Salvage),
+	command.KindReroute:       handler(queue.Reroute),
+	command.KindRollback:      handler(recordRollback),
+	command.KindRecipients:    handler(recordRecipients),
+	command.KindUseFormat:     handler(setFormat),
+	command.KindMailCounts:    handler(recordMailCounts),
+	command.KindMark:          handler(func(*tables.Tx, command.Mark) command.Answer { return command.Answer{} }),
 }
 
 // handler returns a function that decodes the body of an entry and applies it with

@@ -129,11 +129,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	}
 	t.PutBoundary(b)
 	beginHistory(t, c.Index+1, c.Nonce) // from here on, the log differs from that of the old boundary
-	for _, m := range slices.Collect(t.Members()) {
-		if m.Retired == 0 {
-			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: why})
-		}
-	}
+	retireLost(t, c.First.ID, c.By, why)
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
 	// The member counts as having the bytes of all messages so far. Earlier entries have marked those that it lacks

@@ -63,7 +63,7 @@ func (m *meter) apply(k command.Kind, body any) command.Answer {
 	tx := m.f.begin()
 	tx.Reader = lookupCounter{Reader: tx.Reader, reads: &m.reads}
 	tx.At.Index, tx.At.Term = l.Index, l.Term
-	a, _ := applyLog(tx, l)
+	a := applyLog(tx, l)
 	m.f.commit(tx)
 	runtime.ReadMemStats(&after)
 	m.allocations += int(after.Mallocs - before.Mallocs)

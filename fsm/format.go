@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"fmt"
-
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 )
@@ -52,9 +50,5 @@ func (f *FSM) Admit(entry []byte) []byte {
 	}
 	a := command.Refuse(451, "4.3.0",
 		"entries of kind %d are not allowed yet; upgrade all members, and run \"mailraft boundary finish-upgrade\"", kind)
-	answer, err := tables.Enc.Marshal(a)
-	if err != nil {
-		f.fatal(fmt.Errorf("encode answer: %w", err))
-	}
-	return answer
+	return f.encodeAnswer(a)
 }

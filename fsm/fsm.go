@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"mailraft/fsm/command"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -151,17 +152,14 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 			continue // after a restart Raft applies entries again that the state includes already
 		}
 		t.At.Index, t.At.Term = l.Index, l.Term
-		if !isRoutine(l) {
+		kind := command.KindOf(l)
+		if !isRoutine(kind) {
 			f.lastWork.Store(l.Index)
 		}
-		a, mark := applyLog(t, l)
+		a := applyLog(t, l)
 		a.Index = l.Index
-		b, err := tables.Enc.Marshal(a)
-		if err != nil {
-			f.fatal(fmt.Errorf("encode answer to entry %d: %w", l.Index, err))
-		}
-		answers[i] = b
-		if mark {
+		answers[i] = f.encodeAnswer(a)
+		if kind == command.KindMark {
 			f.commit(t)
 			f.hashes.compute(f.View(), l.Index)
 			t = f.begin()
@@ -169,6 +167,14 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	}
 	f.commit(t)
 	return answers
+}
+
+func (f *FSM) encodeAnswer(a command.Answer) []byte {
+	b, err := tables.Enc.Marshal(a)
+	if err != nil {
+		f.fatal(fmt.Errorf("encode answer to entry %d: %w", a.Index, err))
+	}
+	return b
 }
 
 // begin starts a transaction on the committed state.

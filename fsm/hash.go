@@ -11,17 +11,17 @@ import (
 // moments, so their present states cannot be compared. Instead a Mark command is put into the log, and
 // each member hashes its state at exactly that entry.
 type StateHash struct {
-	Done chan struct{}     // closed when Sum is set
-	Sum  [sha256.Size]byte // SHA-256 of all replicated rows
+	Done  chan struct{}     // closed when Sum is set
+	Sum   [sha256.Size]byte // SHA-256 of all replicated rows
+	index uint64            // the Mark has this log index
 }
 
 // hashes has the hashes at the latest Mark commands. Each is computed in the background, from a
 // view that was opened when the Mark was applied.
 type hashes struct {
-	mu  sync.Mutex
-	at  map[uint64]*StateHash // by log index of the Mark
-	seq []uint64              // it lists the keys of at, oldest first
-	wg  sync.WaitGroup        // it waits for the running computations
+	mu     sync.Mutex
+	recent []*StateHash   // guarded by mu; oldest first
+	wg     sync.WaitGroup // it waits for the running computations
 }
 
 // hashesKept is how many hashes are remembered.
@@ -30,17 +30,12 @@ const hashesKept = 64
 // compute starts to compute the hash of a view in the background. It closes the view
 // afterwards. index is the log index of the Mark.
 func (h *hashes) compute(v *tables.View, index uint64) {
-	s := &StateHash{Done: make(chan struct{})}
+	s := &StateHash{Done: make(chan struct{}), index: index}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.at == nil {
-		h.at = map[uint64]*StateHash{}
-	}
-	h.at[index] = s
-	h.seq = append(h.seq, index)
-	if len(h.seq) > hashesKept {
-		delete(h.at, h.seq[0])
-		h.seq = h.seq[1:]
+	h.recent = append(h.recent, s)
+	if len(h.recent) > hashesKept {
+		h.recent = h.recent[1:]
 	}
 	h.wg.Go(func() {
 		defer v.Close()
@@ -55,5 +50,10 @@ func (h *hashes) compute(v *tables.View, index uint64) {
 func (f *FSM) HashAt(index uint64) *StateHash {
 	f.hashes.mu.Lock()
 	defer f.hashes.mu.Unlock()
-	return f.hashes.at[index]
+	for _, s := range f.hashes.recent {
+		if s.index == index {
+			return s
+		}
+	}
+	return nil
 }

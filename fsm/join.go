@@ -115,7 +115,11 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token is for replacing a different member
 	samePlace := k.Shard == old.Shard && k.Witness == old.Witness
 	if sameToken || isRepeated && samePlace && !replacesOther {
-		return updateNewMember(t, c, old, k, sameToken)
+		if a := checkAddr(t, c.Member, 0); a.Refused != nil {
+			return a
+		}
+		putJoiner(t, c, old, k, sameToken)
+		return command.Answer{}
 	}
 	if a := checkName(t, c.Member, k); a.Refused != nil {
 		return a
@@ -130,37 +134,25 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	} else if len(t.Settings().Members) >= tables.MembersMax {
 		return command.Refuse(550, "5.5.0", "a boundary has at most %d members; remove one first", tables.MembersMax)
 	}
-	k.Uses--
-	t.PutToken(k)
-	// Only these fields come from the command, because the host must not set those of the state machine.
+	// Only these fields and those in putJoiner come from the command, because the host must not set those of the state machine.
 	m := tables.Member{
 		ID:         c.Member.ID,
 		Name:       c.Member.Name,
-		Site:       c.Member.Site,
-		Addr:       c.Member.Addr,
-		SMTP:       c.Member.SMTP,
-		Host:       c.Member.Host,
-		Serial:     c.Member.Serial,
-		Key:        c.Member.Key,
-		NewSecret:  c.Member.NewSecret,
 		JoinedFrom: c.Member.JoinedFrom,
 		Since:      t.Now(),
 		Joined:     t.Now(),
 		InvitedBy:  k.By,
-		Token:      &c.Token,
 		Shard:      k.Shard,
 		Witness:    k.Witness,
 	}
-	t.PutMember(m)
+	putJoiner(t, c, m, k, sameToken)
 	inheritLostName(t, m)
 	return command.Answer{}
 }
 
-// updateNewMember changes the row of a member that joins again before it has started.
-func updateNewMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Token, sameToken bool) command.Answer {
-	if a := checkAddr(t, c.Member, 0); a.Refused != nil {
-		return a
-	}
+// putJoiner writes the row of a member that has not started yet, with the addresses and keys from the command. That
+// counts as a use of the token, unless the member has joined with the same token before.
+func putJoiner(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Token, sameToken bool) {
 	if !sameToken {
 		k.Uses--
 		t.PutToken(k)
@@ -170,7 +162,6 @@ func updateNewMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k table
 	m.Key, m.NewSecret = c.Member.Key, c.Member.NewSecret
 	m.SMTP, m.Host, m.Site = c.Member.SMTP, c.Member.Host, c.Member.Site
 	t.PutMember(m)
-	return command.Answer{}
 }
 
 // checkTexts refuses a member whose own texts could deceive an operator who reads the list of members after a theft.

@@ -46,13 +46,11 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	if !ok || m.Retired != 0 {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
 	}
-	was := [...]string{m.Serial, m.SigningCA, m.TrustedCA}
-	m.Serial = c.Serial
-	m.SigningCA = cmp.Or(c.SigningCA, m.SigningCA)
-	m.TrustedCA = cmp.Or(c.TrustedCA, m.TrustedCA)
-	if was == [...]string{m.Serial, m.SigningCA, m.TrustedCA} {
+	signing, trusted := cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
+	if m.Serial == c.Serial && m.SigningCA == signing && m.TrustedCA == trusted {
 		return command.Answer{}
 	}
+	m.Serial, m.SigningCA, m.TrustedCA = c.Serial, signing, trusted
 	t.PutMember(m)
 	return command.Answer{Count: 1}
 }

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"iter"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 
@@ -14,7 +16,7 @@ import (
 
 // Preview returns the state as it would be after more entries, which must be in the order of their
 // indexes. The caller must call end.
-func (f *FSM) Preview(logs func(yield func(*raft.Log) bool)) (t tables.Tables, end func()) {
+func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, end func()) {
 	tx := f.begin()
 	// Starts is a cache, shared with the real state, of the parts of indexes that are empty. It must not learn of
 	// keys that are only removed in this transaction.
@@ -48,7 +50,7 @@ func (f *FSM) Try(entries [][]byte) (answers []command.Answer) {
 	for _, e := range entries {
 		command.Stamp(e, t.At.Time)
 		t.At.Index++
-		a, _ := applyLog(t, &raft.Log{Index: t.At.Index, Term: t.At.Term, Type: raft.LogCommand, Data: e})
+		a := applyLog(t, &raft.Log{Index: t.At.Index, Term: t.At.Term, Type: raft.LogCommand, Data: e})
 		answers = append(answers, a)
 	}
 	return answers

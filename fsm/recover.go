@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"iter"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -43,17 +44,22 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 		queue.StopDrain(&self)
 		t.PutMember(self)
 	}
+	retireLost(t, c.Survivor, c.By, c.Reason)
+	return command.Answer{Count: 1}
+}
+
+// retireLost retires all members except the one with which the boundary continues.
+func retireLost(t *tables.Tx, survivor mail.MemberID, by, reason string) {
 	for _, m := range slices.Collect(t.Members()) {
-		if m.ID != c.Survivor && m.Retired == 0 {
-			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: c.Reason})
+		if m.ID != survivor && m.Retired == 0 {
+			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: by, Reason: reason})
 		}
 	}
-	return command.Answer{Count: 1}
 }
 
 // Replay applies entries of a log that Raft does not apply, because it belongs to a
 // stopped member whose boundary is being recovered or restored.
-func (f *FSM) Replay(logs func(yield func(*raft.Log) bool)) {
+func (f *FSM) Replay(logs iter.Seq[*raft.Log]) {
 	const entriesPerCommit = 1000
 	t, n := f.begin(), 0
 	for l := range logs {

@@ -44,7 +44,7 @@ func BenchmarkResubmit(b *testing.B) {
 		x := m.f.begin()
 		x.Tables.Reader = countingReader{x.Tables.Reader, &reads}
 		x.At.Index, x.At.Term = uint64(len(m.log)), m.term
-		a, _ := applyLog(x, &raft.Log{Type: raft.LogCommand, Data: e})
+		a := applyLog(x, &raft.Log{Type: raft.LogCommand, Data: e})
 		m.f.commit(x)
 		longest = max(longest, time.Since(began))
 		log += len(e)

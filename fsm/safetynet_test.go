@@ -101,7 +101,7 @@ var sentences = []struct {
 	}},
 	{"no maximum size, only how long", func(n *net) {
 		for _, p := range params.Parameters {
-			if _, size := p.Field(new(params.Params)).(*int64); size && p.Name != "message-size-max" {
+			if _, size := p.Value(params.Params{}).(int64); size && p.Name != "message-size-max" {
 				n.t.Errorf("parameter %s", p.Name)
 			}
 			if strings.HasPrefix(p.Name, "safety-net") && p.Name != "safety-net-hold-time" {

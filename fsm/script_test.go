@@ -193,9 +193,9 @@ func (s *script) throughSnapshot(want [32]byte, rng *rand.Rand) {
 	d, e := newMachine(s.t), newMachine(s.t)
 	d.replay(s.log[:half], 3, rng)
 	v := d.f.View()
-	_, ok := snapshotMeta(v)
+	meta := snapshotMeta(v)
 	v.Close()
-	if !ok {
+	if meta == nil {
 		return // no configuration in that half
 	}
 	e.replay(s.log[:min(2, half)], 3, rng)

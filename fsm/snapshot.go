@@ -24,11 +24,9 @@ type Snapshots struct {
 	f   *FSM
 	dir string // for received snapshots that are not installed yet
 
-	streams atomic.Int32 // streams of the live state that are being read
-
-	mu       sync.Mutex
-	received map[string]raft.SnapshotMeta // guarded by mu
-	n        int                          // guarded by mu; received snapshots so far
+	streams  atomic.Int32 // streams of the live state that are being read
+	created  atomic.Int64 // sinks so far
+	received sync.Map     // by ID: the *raft.SnapshotMeta of each received snapshot, until it is opened
 }
 
 // NewSnapshots returns the snapshot store of f. The directory dir is for snapshots
@@ -40,7 +38,7 @@ func NewSnapshots(f *FSM, dir string) (*Snapshots, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("make snapshot directory: %w", err)
 	}
-	return &Snapshots{f: f, dir: dir, received: map[string]raft.SnapshotMeta{}}, nil
+	return &Snapshots{f: f, dir: dir}, nil
 }
 
 // liveID is the snapshot ID of the live state.
@@ -50,29 +48,27 @@ const liveID = "live"
 func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	v := s.f.View()
 	defer v.Close()
-	m, ok := snapshotMeta(v)
-	if !ok {
-		return nil, nil
+	if m := snapshotMeta(v); m != nil {
+		return []*raft.SnapshotMeta{m}, nil
 	}
-	return []*raft.SnapshotMeta{&m}, nil
+	return nil, nil
 }
 
-// snapshotMeta describes a view as a snapshot. It returns false if the state is
-// empty.
-func snapshotMeta(v *tables.View) (raft.SnapshotMeta, bool) {
+// snapshotMeta describes a view as a snapshot. It returns nil if the state is empty.
+func snapshotMeta(v *tables.View) *raft.SnapshotMeta {
 	a := v.Applied()
 	b, ok := v.Boundary()
 	if !ok || a.Index == 0 || b.Config == nil {
-		return raft.SnapshotMeta{}, false
+		return nil
 	}
-	return raft.SnapshotMeta{
+	return &raft.SnapshotMeta{
 		Version:            raft.SnapshotVersionMax,
 		ID:                 liveID,
 		Index:              a.Index,
 		Term:               a.Term,
 		Configuration:      raft.DecodeConfiguration(b.Config),
 		ConfigurationIndex: b.ConfigIndex,
-	}, true
+	}
 }
 
 // Snapshot implements raft.FSM. It copies nothing; see Snapshots.
@@ -108,12 +104,9 @@ func (liveSnapshot) Release() {}
 // one, or writes one that it receives from the leader.
 func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64,
 	_ raft.Transport) (raft.SnapshotSink, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.n++
 	meta := raft.SnapshotMeta{
 		Version:            raft.SnapshotVersionMax,
-		ID:                 fmt.Sprintf("received-%d", s.n),
+		ID:                 fmt.Sprintf("received-%d", s.created.Add(1)),
 		Index:              index,
 		Term:               term,
 		Configuration:      c,
@@ -158,9 +151,7 @@ func (k *liveSink) Close() error {
 	if err := errors.Join(k.f.Sync(), k.f.Close()); err != nil {
 		return fmt.Errorf("receive snapshot: %w", err)
 	}
-	k.s.mu.Lock()
-	defer k.s.mu.Unlock()
-	k.s.received[k.meta.ID] = k.meta
+	k.s.received.Store(k.meta.ID, &k.meta)
 	return nil
 }
 
@@ -171,14 +162,13 @@ func (k *liveSink) Cancel() error {
 	return errors.Join(k.f.Close(), os.Remove(k.f.Name()))
 }
 
-// Open returns a stream of the live state, or a received snapshot.
+// Open returns a stream of the live state, or a received snapshot. The latter can be opened only once, because
+// it is only read to install it.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id == liveID {
 		return s.openLive()
 	}
-	s.mu.Lock()
-	m, ok := s.received[id]
-	s.mu.Unlock()
+	m, ok := s.received.LoadAndDelete(id)
 	if !ok {
 		return nil, nil, fmt.Errorf("open snapshot %s: %w", id, os.ErrNotExist)
 	}
@@ -186,7 +176,7 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("open snapshot %s: %w", id, err)
 	}
-	return &m, &receivedFile{File: f, s: s, id: id}, nil
+	return m.(*raft.SnapshotMeta), receivedFile{File: f}, nil
 }
 
 func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
@@ -196,8 +186,8 @@ func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 		v.Close()
 		s.streams.Add(-1)
 	}
-	m, ok := snapshotMeta(v)
-	if !ok {
+	m := snapshotMeta(v)
+	if m == nil {
 		end()
 		return nil, nil, fmt.Errorf("open snapshot: the state is empty: %w", os.ErrNotExist)
 	}
@@ -207,20 +197,11 @@ func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 		defer end()
 		_ = w.CloseWithError(writeStream(w, v.Tables))
 	})
-	return &m, r, nil
+	return m, r, nil
 }
 
 // receivedFile is a received snapshot. It is deleted after it was read, because it
 // is only read to install it.
-type receivedFile struct {
-	*os.File
-	s  *Snapshots
-	id string
-}
+type receivedFile struct{ *os.File }
 
-func (r *receivedFile) Close() error {
-	r.s.mu.Lock()
-	delete(r.s.received, r.id)
-	r.s.mu.Unlock()
-	return errors.Join(r.File.Close(), os.Remove(r.File.Name()))
-}
+func (r receivedFile) Close() error { return errors.Join(r.File.Close(), os.Remove(r.Name())) }

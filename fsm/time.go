@@ -3,8 +3,6 @@ package fsm
 import (
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -87,11 +85,7 @@ func recordClocks(t *tables.Tx, clocks command.Clocks) {
 // applied none. The leader lets time pass in larger steps while this index stays the same.
 func (f *FSM) LastWork() uint64 { return f.lastWork.Load() }
 
-// isRoutine reports whether an entry is of a kind that members propose even if nothing happens.
-func isRoutine(l *raft.Log) bool {
-	if l.Type != raft.LogCommand {
-		return false
-	}
-	kind, _, _, _ := command.Header(l.Data) // applyLog handles a malformed entry
+// isRoutine reports whether members propose entries of a kind even if nothing happens.
+func isRoutine(kind command.Kind) bool {
 	return kind == command.KindTick || kind == command.KindHealth || kind == command.KindMailCounts
 }

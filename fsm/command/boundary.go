@@ -108,13 +108,7 @@ type Recover struct {
 }
 
 // IsRecover reports whether a log entry is a Recover command.
-func IsRecover(l *raft.Log) bool {
-	if l.Type != raft.LogCommand {
-		return false
-	}
-	kind, _, _, err := Header(l.Data)
-	return err == nil && kind == KindRecover
-}
+func IsRecover(l *raft.Log) bool { return KindOf(l) == KindRecover }
 
 // Refound creates another boundary from the state in a backup. The new boundary has
 // its own identity and CA, and one member, which has the content. Like Recover, the

@@ -7,6 +7,8 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/raft"
 )
 
 // This file defines the bytes of a log entry: kind, version, the leader's time, and the command in CBOR.
@@ -123,4 +125,13 @@ func Header(e []byte) (kind Kind, at mail.Time, body []byte, err error) {
 	}
 	_, body, err = splitRecord(e)
 	return Kind(e[0]), mail.Time(binary.BigEndian.Uint64(e[2:HeaderSize])), body, err
+}
+
+// KindOf returns the kind of a log entry, or zero if the entry is malformed or no command.
+func KindOf(l *raft.Log) Kind {
+	kind, _, _, err := Header(l.Data)
+	if l.Type != raft.LogCommand || err != nil {
+		return 0
+	}
+	return kind
 }

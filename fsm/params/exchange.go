@@ -37,14 +37,14 @@ var binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`) // in Exchange, 1 K
 // fromExchange translates a value of Exchange, according to the type of the parameter. It does not check the value,
 // and leaves that to Parameter.Set, which also understands time spans.
 func (d Parameter) fromExchange(value string) string {
-	switch d.Field(new(Params)).(type) {
-	case *int64:
+	switch d.Value(Params{}).(type) {
+	case int64:
 		if m := binarySize.FindStringSubmatch(value); m != nil {
 			return m[1] + strings.ToUpper(m[2]) + "iB"
 		}
-	case *bool:
+	case bool:
 		return strings.ToLower(strings.TrimPrefix(value, "$")) // $true becomes true
-	case *string: // PreferRemote becomes prefer-remote
+	case string: // PreferRemote becomes prefer-remote
 		return strings.ToLower(wordStart.ReplaceAllString(value, "$1-$2"))
 	}
 	return value

@@ -69,9 +69,9 @@ type Parameter struct {
 
 // limit restricts the values of a parameter.
 type limit struct {
-	text    string   // for the documentation
-	choices []string // all valid values, if they are few
-	check   func(v any) error
+	text    string                         // for the documentation
+	choices []string                       // all valid values, if they are few
+	parse   func(text string) (any, error) // it returns a valid value, which has the type of the field
 }
 
 // Allowed describes the valid values, such as "1s to 90d".
@@ -231,19 +231,19 @@ var Parameters = bindFields([]Parameter{
 		Default:     "5s,15s,1m,5m,15m",
 		Exchange:    "1m,1m,1m,1m,5m,5m,5m,5m,5m,5m,10m",
 		Doc:         "times between delivery attempts; the last one is repeated",
-		limit:       limit{text: fmt.Sprintf("1s to 1d each, at most %d", scheduleMax), check: isSchedule},
+		limit:       limit{text: fmt.Sprintf("1s to 1d each, at most %d", scheduleMax), parse: validSchedule},
 	},
 	{
 		Name:        "alert-address",
 		SinceFormat: 1,
 		Doc:         "address that gets a message when the boundary becomes degraded or critical, and when it is healthy again",
-		limit:       limit{text: "a mail address, or nothing", check: isAddress},
+		limit:       limit{text: "a mail address, or nothing", parse: validAddress},
 	},
 	{
 		Name:        "notice-next-hop",
 		SinceFormat: 1,
 		Doc:         "server that gets all bounces, other notices and alerts, whatever their recipient",
-		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or nothing", check: isNextHop},
+		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or nothing", parse: validNextHop},
 	},
 	{
 		Name:         "tracking-hold-time",
@@ -283,64 +283,32 @@ func bindFields(list []Parameter) []Parameter {
 	return list
 }
 
-// Field returns a pointer to the parameter's field in p.
-func (d Parameter) Field(p *Params) any {
-	return reflect.ValueOf(p).Elem().FieldByIndex(d.field.Index).Addr().Interface()
+// Value returns the value of the parameter in p.
+func (d Parameter) Value(p Params) any {
+	return reflect.ValueOf(p).FieldByIndex(d.field.Index).Interface()
 }
 
 // Text returns the value of the parameter in p, in the form that Set accepts.
 func (d Parameter) Text(p Params) string {
-	switch v := d.Field(&p).(type) {
-	case *time.Duration:
-		return mail.FormatDuration(*v)
-	case *bool:
-		return strconv.FormatBool(*v)
-	case *string:
-		return *v
-	case *int64:
-		return mail.FormatSize(*v)
-	case *int:
-		return strconv.Itoa(*v) + d.Unit
+	switch v := d.Value(p).(type) {
+	case time.Duration:
+		return mail.FormatDuration(v)
+	case int64:
+		return mail.FormatSize(v)
 	default:
-		panic("parameter of unknown type")
+		return fmt.Sprint(v) + d.Unit
 	}
 }
 
 // Set parses and checks text, and sets the parameter in p. The error names the
 // parameter. p is unchanged if there is an error.
 func (d Parameter) Set(p *Params, text string) error {
-	v, err := d.parse(text)
-	if err == nil {
-		err = d.limit.check(v)
-	}
+	v, err := d.limit.parse(strings.TrimSuffix(text, d.Unit))
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.Name, err)
 	}
-	reflect.ValueOf(d.Field(p)).Elem().Set(reflect.ValueOf(v)) // parse returns the type of the field
+	reflect.ValueOf(p).Elem().FieldByIndex(d.field.Index).Set(reflect.ValueOf(v))
 	return nil
-}
-
-func (d Parameter) parse(text string) (any, error) {
-	switch d.Field(new(Params)).(type) {
-	case *time.Duration:
-		return mail.ParseDuration(text)
-	case *bool:
-		b, err := strconv.ParseBool(text)
-		if err != nil {
-			return nil, fmt.Errorf("%q is neither true nor false", text)
-		}
-		return b, nil
-	case *int64:
-		return mail.ParseSize(text)
-	case *int:
-		n, err := strconv.Atoi(strings.TrimSuffix(text, d.Unit))
-		if err != nil {
-			return nil, fmt.Errorf("%q is no whole number", text)
-		}
-		return n, nil
-	default:
-		return text, nil
-	}
 }
 
 // Standard has the default of every parameter. It must not be changed.
@@ -387,14 +355,11 @@ const scheduleMax = 50
 
 func parseSchedule(text string) (waits []time.Duration, err error) {
 	for word := range strings.SplitSeq(text, ",") {
-		d, err := mail.ParseDuration(word)
-		if err == nil {
-			err = between(time.Second, Day).check(d)
-		}
+		d, err := between(time.Second, Day).parse(word)
 		if err != nil {
 			return nil, err
 		}
-		waits = append(waits, d)
+		waits = append(waits, d.(time.Duration))
 	}
 	if len(waits) > scheduleMax {
 		return nil, fmt.Errorf("%d waits; at most %d", len(waits), scheduleMax)
@@ -402,59 +367,73 @@ func parseSchedule(text string) (waits []time.Duration, err error) {
 	return waits, nil
 }
 
-func isSchedule(v any) error {
-	_, err := parseSchedule(v.(string))
-	return err
+func validSchedule(text string) (any, error) {
+	_, err := parseSchedule(text)
+	return text, err
 }
 
-func isAddress(v any) error {
-	if v == "" {
-		return nil
+func validAddress(text string) (any, error) {
+	if text == "" {
+		return text, nil
 	}
-	a, err := mail.ParseAddress(v.(string))
+	a, err := mail.ParseAddress(text)
 	if err == nil && a.Domain == "" {
 		err = mail.ErrAddress
 	}
-	return err
+	return text, err
 }
 
-func isNextHop(v any) error {
-	if v == "" {
-		return nil
+func validNextHop(text string) (any, error) {
+	if text == "" {
+		return text, nil
 	}
-	route, _ := directory.SingleHop(v.(string)).Domain(directory.DefaultRoute)
-	return route.Validate()
+	route, _ := directory.SingleHop(text).Domain(directory.DefaultRoute)
+	return text, route.Validate()
 }
 
-var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"}, check: func(any) error { return nil }}
+var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"}, parse: func(text string) (any, error) {
+	b, err := strconv.ParseBool(text)
+	if err != nil {
+		return nil, fmt.Errorf("%q is neither true nor false", text)
+	}
+	return b, nil
+}}
 
 func between(low, high time.Duration) limit {
-	return newRange(low, high, mail.FormatDuration)
+	return newRange(low, high, mail.ParseDuration, mail.FormatDuration)
 }
 
 func intBetween(low, high int) limit {
-	return newRange(low, high, strconv.Itoa)
+	parse := func(text string) (int, error) {
+		n, err := strconv.Atoi(text)
+		if err != nil {
+			return 0, fmt.Errorf("%q is no whole number", text)
+		}
+		return n, nil
+	}
+	return newRange(low, high, parse, strconv.Itoa)
 }
 
 func sizeBetween(low, high int64) limit {
-	return newRange(low, high, mail.FormatSize)
+	return newRange(low, high, mail.ParseSize, mail.FormatSize)
 }
 
-func newRange[T cmp.Ordered](low, high T, format func(T) string) limit {
-	return limit{text: format(low) + " to " + format(high), check: func(v any) error {
-		if n := v.(T); n < low || n > high {
-			return fmt.Errorf("%s is not between %s and %s", format(n), format(low), format(high))
+func newRange[T cmp.Ordered](low, high T, parse func(string) (T, error), format func(T) string) limit {
+	return limit{text: format(low) + " to " + format(high), parse: func(text string) (any, error) {
+		n, err := parse(text)
+		if err == nil && (n < low || n > high) {
+			err = fmt.Errorf("%s is not between %s and %s", format(n), format(low), format(high))
 		}
-		return nil
+		return n, err
 	}}
 }
 
 func oneOf(words ...string) limit {
 	list := strings.Join(words, ", ")
-	return limit{text: list, choices: words, check: func(v any) error {
-		if !slices.Contains(words, v.(string)) {
-			return fmt.Errorf("%q is none of %s", v, list)
+	return limit{text: list, choices: words, parse: func(text string) (any, error) {
+		if !slices.Contains(words, text) {
+			return nil, fmt.Errorf("%q is none of %s", text, list)
 		}
-		return nil
+		return text, nil
 	}}
 }

@@ -15,7 +15,6 @@ func applyNext(t *tables.Tx, _ []byte) command.Answer {
 	return command.Answer{Count: 1}
 }
 
-// init runs after that of apply.go, because files are initialized in the order of their names.
 func init() {
 	handlers[KindNext] = applyNext
 	later[KindNext] = Format
