@@ -141,7 +141,7 @@ func warnRisks(p params.Params, databases []tables.Database) (warnings []string)
 		warnings = append(warnings, "UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted when only one member has it")
 	}
 	for _, d := range databases {
-		warnings = append(warnings, safetynet.HoldWarnings(p, d)...)
+		warnings = append(warnings, safetynet.HoldWarnings(p, d.Name, d.Copies...)...)
 	}
 	return warnings
 }

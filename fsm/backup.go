@@ -142,5 +142,5 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	// Without a Key, it covers all queues.
 	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
 	openBoundary(t)
-	return command.Answer{Count: 1}
+	return command.Changed
 }

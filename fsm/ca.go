@@ -71,7 +71,7 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 		r.NewCASigns, r.Since = true, t.Now()
 	}
 	t.PutBoundary(b)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // distributeSecret stores the secret of a new CA in the row of each member. It refuses if a member has joined since the

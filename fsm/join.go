@@ -22,7 +22,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 	row.Shard, row.Witness = c.Shard, c.Witness
 	if c.Revoke {
 		t.DeleteToken(row)
-		return command.Answer{Count: 1}
+		return command.Changed
 	}
 	if name, byClient := strings.CutPrefix(c.By, tables.ClientPrefix); byClient {
 		// A member has the key of the CA, so a client must not be able to become one.

@@ -37,7 +37,7 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 		return a
 	}
 	t.PutMember(m)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // recordCertificate applies MemberCert. An exchange of the CA waits for these reports; see changeCA.
@@ -52,7 +52,7 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	}
 	m.Serial, m.SigningCA, m.TrustedCA = c.Serial, signing, trusted
 	t.PutMember(m)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // removeMember applies MemberRemove. Without c.Now, the member is only marked as Leaving and drained, and the leader retires
@@ -64,11 +64,11 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	switch {
 	case isFormer && c.Stolen: // the theft was noticed after the removal, or the thief has removed the member
 		recordTheft(t, former.Name)
-		return command.Answer{Count: 1}
+		return command.Changed
 	case isFormer && former.IsAwaited() && c.Now:
 		former.GivenUp = true
 		t.PutFormer(former)
-		return command.Answer{Count: 1}
+		return command.Changed
 	case isFormer:
 		return command.Answer{}
 	case !ok:
@@ -82,7 +82,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		m.By, m.Reason = c.By, c.Reason
 		queue.BeginDrain(t, &m)
 		t.PutMember(m)
-		return command.Answer{Count: 1}
+		return command.Changed
 	}
 	retireMember(t, m, tables.FormerMember{
 		Cause:  tables.CauseRemoved,
@@ -92,7 +92,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	if c.Stolen {
 		recordTheft(t, m.Name)
 	}
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // recordTheft notes that a thief has the disk of a member, and keeps the thief from inviting further hosts.

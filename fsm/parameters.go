@@ -126,7 +126,7 @@ func holdWarnings(t *tables.Tx, was, p params.Params) (warnings []string) {
 		return nil
 	}
 	for d := range t.Databases() {
-		warnings = append(warnings, safetynet.HoldWarnings(p, d)...)
+		warnings = append(warnings, safetynet.HoldWarnings(p, d.Name, d.Copies...)...)
 	}
 	return warnings
 }

@@ -26,7 +26,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 	switch {
 	case !known && c.Stolen: // the thief may have enrolled another client, and removed this one
 		stopInvitations(t)
-		return command.Answer{Count: 1}
+		return command.Changed
 	case !known:
 		return command.Refuse(550, "5.1.0", "there is no client %q", c.Name)
 	case c.Op == ops.Remove:
@@ -34,7 +34,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 		if c.Stolen && peer.Role == tables.RoleClient { // the other roles cannot create tokens
 			stopInvitations(t)
 		}
-		return command.Answer{Count: 1}
+		return command.Changed
 	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // the certificate that the peer has presented
 		return command.Refuse(535, "5.7.8", "this certificate of client %s is not valid any more", peer.Name)
 	}
@@ -42,7 +42,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 	peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 	peer.Renewed = t.Now()
 	t.PutPeer(peer)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // removePeer deletes a peer, and the tokens that it has created.
@@ -111,7 +111,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 	peer.Serial, peer.PreviousSerial = c.Serial, ""
 	peer.SigningCA = c.SigningCA
 	t.PutPeer(peer)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // peersMax limits the number of API clients.

@@ -45,7 +45,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 		t.PutMember(self)
 	}
 	retireLost(t, c.Survivor, c.By, c.Reason)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // retireLost retires all members except the one with which the boundary continues.

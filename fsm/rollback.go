@@ -27,5 +27,5 @@ func recordRollback(t *tables.Tx, c command.Rollback) command.Answer {
 		b.Rollback.By, b.Rollback.Reason = c.By, c.Reason
 	}
 	t.PutBoundary(b)
-	return command.Answer{Count: 1}
+	return command.Changed
 }

@@ -27,6 +27,9 @@ type Answer struct {
 	Database *tables.Database `cbor:"8,keyasint,omitempty"`
 }
 
+// Changed is the answer of a command that has changed one object. Callers must not modify it.
+var Changed = Answer{Count: 1}
+
 // Refuse returns the answer of a command that changed nothing.
 func Refuse(code int, enhanced, format string, a ...any) Answer {
 	return Answer{Refused: mail.Replyf(code, enhanced, format, a...)}

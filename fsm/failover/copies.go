@@ -2,7 +2,6 @@ package failover
 
 import (
 	"cmp"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -57,9 +56,9 @@ func setCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
 		limitToSources(t, e, &n, known)
 	}
 	if n.Addr != old.Addr && n.Name == e.Active {
-		e.addWarning(fmt.Sprintf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
+		e.warnf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
 			"if that is another store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
-			mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME")))
+			mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME"))
 	}
 	*old = n
 	return nil
@@ -95,9 +94,9 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 		}
 	}
 	if c.DataThrough < given {
-		e.addWarning(fmt.Sprintf("copy %s of %s only counts as complete up to %s, because it may have been filled from a passive copy; "+
+		e.warnf("copy %s of %s only counts as complete up to %s, because it may have been filled from a passive copy; "+
 			"name its source: %s", c.Name, e.Name, c.DataThrough,
-			mail.ShellCommand("mailraft database report", e.Name, "--copy", c.Name, "--from", "NAME", "--data-through", given.String())))
+			mail.ShellCommand("mailraft database report", e.Name, "--copy", c.Name, "--from", "NAME", "--data-through", given.String()))
 	}
 }
 
@@ -107,9 +106,9 @@ func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 	c.DataThrough = min(c.DataThrough, t.Now()) // the clock of the reporting system may be ahead
 	if to := completeThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
-		e.addWarning(fmt.Sprintf(
+		e.warnf(
 			"copy %s of %s only counts as complete up to %s, because the active copy %s has not received later mail yet",
-			c.Name, e.Name, to, e.Active))
+			c.Name, e.Name, to, e.Active)
 	}
 }
 

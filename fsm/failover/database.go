@@ -2,6 +2,7 @@ package failover
 
 import (
 	"cmp"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -59,11 +60,8 @@ type databaseEdit struct {
 	warnings []string
 }
 
-// addWarning ignores an empty text.
-func (e *databaseEdit) addWarning(text string) {
-	if text != "" {
-		e.warnings = append(e.warnings, text)
-	}
+func (e *databaseEdit) warnf(format string, a ...any) {
+	e.warnings = append(e.warnings, fmt.Sprintf(format, a...))
 }
 
 func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
@@ -110,7 +108,7 @@ func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.
 		if r := put(t, e, n); r != nil {
 			return r
 		}
-		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
+		e.warnings = append(e.warnings, safetynet.HoldWarnings(t.Params(), e.Name, n)...)
 	}
 	return nil
 }
@@ -136,7 +134,7 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 		t.DeleteSuspension(queue)
 	}
 	t.PutHealth(d.Name, nil)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // findDatabaseUser returns a domain or mailbox that refers to the database, such as

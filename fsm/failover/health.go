@@ -91,13 +91,9 @@ func feedsLiveCopies(d tables.Database) bool {
 // dropOldHealth removes the records of copies that were removed or have another address
 // now.
 func dropOldHealth(t *tables.Tx, d tables.Database) {
-	records := t.Health(d.Name)
-	n := len(records)
-	records = slices.DeleteFunc(records, func(r tables.CopyRecord) bool {
+	records := slices.DeleteFunc(t.Health(d.Name), func(r tables.CopyRecord) bool {
 		c := d.Copy(r.Copy)
 		return c == nil || c.Addr != r.Addr
 	})
-	if len(records) != n {
-		t.PutHealth(d.Name, records)
-	}
+	t.PutHealth(d.Name, records)
 }

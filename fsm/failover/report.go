@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -50,9 +49,9 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			return r
 		}
 		if n.Name == e.Active {
-			e.addWarning(fmt.Sprintf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: %s",
+			e.warnf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: %s",
 				n.Name, e.Name,
-				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String())))
+				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String()))
 			continue
 		}
 		if c.Run.Damage != tables.Undamaged {
@@ -82,15 +81,15 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 		inherited := inheritedThrough(t, e.Database, *x, source, began)
 		x.DataThrough = min(began, max(x.DataThrough, inherited))
 		if x.DataThrough < began && x.DataThrough != 0 {
-			e.addWarning(fmt.Sprintf("copy %s of %s only counts as complete up to %s, because its source %s was not the active copy",
-				x.Name, e.Name, x.DataThrough, source.Name))
+			e.warnf("copy %s of %s only counts as complete up to %s, because its source %s was not the active copy",
+				x.Name, e.Name, x.DataThrough, source.Name)
 		}
 	}
 	live := t.HealthOf(e.Database, x.Name).DataThrough
 	if x.Live && began < live {
-		e.addWarning(fmt.Sprintf("copy %s of %s is declared live, and counts as complete up to %s, when it was last healthy; "+
+		e.warnf("copy %s of %s is declared live, and counts as complete up to %s, when it was last healthy; "+
 			"to change this, run: %s",
-			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none")))
+			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none"))
 	}
 }
 

@@ -48,7 +48,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 		BeginDrain(t, &m)
 	}
 	t.PutMember(m)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // BeginDrain starts to drain a member, unless it is being drained already. The caller saves the member. MaintenanceIndex

@@ -31,12 +31,7 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
 		case shadow != 0:
 			msg.Shadow = shadow
-			msg.Note(tables.Event{
-				Kind:   tables.EventHolder,
-				At:     t.Now(),
-				Member: shadow,
-				Text:   "Shadow Safety Net, from " + m.ID.String(),
-			})
+			msg.NoteBy(shadow, t.Now(), tables.EventHolder, "Shadow Safety Net, from "+m.ID.String())
 		case !isShadowOnly && mustKeepAlone(t, msg, msg.Primary, m):
 			msg.Shadow, msg.Status = 0, tables.StatusFinished
 		}
@@ -63,12 +58,7 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		msg.LostWith = m.ID
 	}
 	msg.Primary = primary
-	msg.Note(tables.Event{
-		Kind:   tables.EventHolder,
-		At:     t.Now(),
-		Member: primary,
-		Text:   "Primary Safety Net, from " + m.ID.String(),
-	})
+	msg.NoteBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+m.ID.String())
 }
 
 // mustKeepAlone reports whether keeper becomes the only holder of a message, because the other holder goes and the

@@ -25,7 +25,7 @@ func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 	}
 	if c.Suspend {
 		t.PutSuspension(tables.Suspension{Key: c.Key, Reason: c.Reason, By: c.By, At: t.Now()})
-		return command.Answer{Count: 1}
+		return command.Changed
 	}
 	if c.Key == mail.EveryQueue {
 		markResumed(t)
@@ -33,7 +33,7 @@ func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 	if !t.DeleteSuspension(c.Key) {
 		return command.Answer{}
 	}
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // markResumed records that a boundary that was restored from a backup delivers mail again.

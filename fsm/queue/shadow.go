@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"cmp"
+
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -30,28 +32,28 @@ func ChooseShadow(t *tables.Tx, primary mail.MemberID, spread mail.ContentID,
 func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	settings := t.Settings()
-	var remote, local []mail.MemberID
+	prefersLocal := settings.Params.ShadowMessagePreference == params.LocalOnly
+	var best, second []mail.MemberID
 	for _, m := range settings.Members {
 		if m.ID == other || !m.InService() || !qualifies(m) {
 			continue
 		}
-		if settings.SameSite(&m, other) {
-			local = append(local, m.ID)
+		if settings.SameSite(&m, other) == prefersLocal {
+			best = append(best, m.ID)
 		} else {
-			remote = append(remote, m.ID)
+			second = append(second, m.ID)
 		}
 	}
-	best, second := remote, local
-	if settings.Params.ShadowMessagePreference == params.LocalOnly {
-		best, second = local, remote
-	}
-	if len(best) == 0 {
-		best = second
-	}
-	if len(best) == 0 {
+	return cmp.Or(PickMember(best, spread), PickMember(second, spread))
+}
+
+// PickMember returns one of equally good members, or zero if there is none. The ID of a content decides, so that the
+// work is spread, and all members make the same choice.
+func PickMember(members []mail.MemberID, spread mail.ContentID) mail.MemberID {
+	if len(members) == 0 {
 		return 0
 	}
-	return best[int(spread[len(spread)-1])%len(best)]
+	return members[int(spread[len(spread)-1])%len(members)]
 }
 
 // findShadow returns a new shadow server for a message, which has its content, or zero.

@@ -39,7 +39,7 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 	m.Up, m.Since = false, t.Now()
 	m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	t.PutMember(m)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // MemberUp applies the command MemberUp. It is refused until the takeover is finished.
@@ -60,7 +60,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
 		m.Addr, m.SMTP, m.Host, m.Site = c.Addr, c.SMTP, c.Host, c.Site
 	}
 	t.PutMember(m)
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // Takeover applies the command Takeover: it does the next piece of work for a member that is

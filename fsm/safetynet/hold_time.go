@@ -14,7 +14,7 @@ import (
 //  1. How far back does the Safety Net reach (HeldSince)? Normally one hold time.
 //  2. Is expiry paused? It is for a while after an outage, a long time without a quorum. FindPause only reads
 //     whether that is so, and returns the reason as a Pause. isPaused is its variant for log entries.
-//  3. Is the hold time too short for a failover to a copy (HoldWarning)?
+//  3. Is the hold time too short for a failover to a copy (HoldWarnings)?
 
 // HeldSince returns the time since which the Safety Net is complete: all mail that
 // was delivered at this time or later can still be resubmitted.
@@ -76,31 +76,23 @@ func isPaused(t *tables.Tx) bool {
 	return false
 }
 
-// HoldWarnings returns the warnings for all copies of a database.
-func HoldWarnings(p params.Params, d tables.Database) (w []string) {
-	for _, c := range d.Copies {
-		if text := HoldWarning(p, d.Name, c); text != "" {
-			w = append(w, text)
-		}
-	}
-	return w
-}
-
-// HoldWarning returns a warning if the hold time may be too short for a failover to a copy, or an empty text.
+// HoldWarnings returns a warning for each of the copies for which the hold time may be too short for a failover.
 // The mail that the copy lacks must still be there when it is sent again. That mail may be as old as the lag of
 // the copy, by which it is kept behind on purpose, plus its slack. Then the failover waits for failover-after,
 // and the sending may wait for a member that is down for unresponsive-primary-timeout.
-func HoldWarning(p params.Params, database string, c tables.Copy) string {
-	slack := Slack(p, c)
-	need := c.Lag.Std() + slack + p.FailoverAfter + p.UnresponsivePrimaryTimeout
-	if p.SafetyNetHoldTime >= need {
-		return ""
-	}
+func HoldWarnings(p params.Params, database string, copies ...tables.Copy) (warnings []string) {
 	text := mail.FormatDuration
-	return fmt.Sprintf("safety-net-hold-time %s is below %s, which a failover of %s to copy %s may need "+
-		"(lag %s, slack %s, failover-after %s, unresponsive-primary-timeout %s)",
-		text(p.SafetyNetHoldTime), text(need), database, c.Name,
-		text(c.Lag.Std()), text(slack), text(p.FailoverAfter), text(p.UnresponsivePrimaryTimeout))
+	for _, c := range copies {
+		slack := Slack(p, c)
+		need := c.Lag.Std() + slack + p.FailoverAfter + p.UnresponsivePrimaryTimeout
+		if p.SafetyNetHoldTime < need {
+			warnings = append(warnings, fmt.Sprintf("safety-net-hold-time %s is below %s, which a failover of %s to copy %s may need "+
+				"(lag %s, slack %s, failover-after %s, unresponsive-primary-timeout %s)",
+				text(p.SafetyNetHoldTime), text(need), database, c.Name,
+				text(c.Lag.Std()), text(slack), text(p.FailoverAfter), text(p.UnresponsivePrimaryTimeout)))
+		}
+	}
+	return warnings
 }
 
 // Slack returns the replication slack of a copy: a safety margin that is subtracted from the time up to

@@ -54,7 +54,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	default: // the request is in that state already, or back pressure may not change it
 		return command.Answer{}
 	}
-	return command.Answer{Count: 1}
+	return command.Changed
 }
 
 // setState changes the state of a request and of its open shadow requests.

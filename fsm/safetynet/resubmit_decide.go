@@ -6,6 +6,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
+	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -227,16 +228,7 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 			lastResort = append(lastResort, mb.ID)
 		}
 	}
-	if len(good) == 0 {
-		good = lastResort
-	}
-	if len(good) == 0 {
-		return 0
-	}
-	// Spread the work. Every member must make the same choice, so it depends on the
-	// content ID.
-	last := m.Content.ID[len(m.Content.ID)-1]
-	return good[int(last)%len(good)]
+	return cmp.Or(queue.PickMember(good, m.Content.ID), queue.PickMember(lastResort, m.Content.ID))
 }
 
 // missingContent returns the source of a message whose content no running member
