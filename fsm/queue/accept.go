@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -52,22 +53,20 @@ type admission struct {
 // log index. It changes nothing. DESIGN.md of package fsm explains the conditions
 // under "Content before the entry". maySubmit says which members can be the primary server.
 func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) (a admission, refusal *mail.Reply) {
-	if refusal = CheckShape(s); refusal == nil {
-		refusal = checkPrimary(t, s, maySubmit)
-	}
-	if refusal == nil {
-		a.lacks.FewHolders, refusal = checkHolders(t, s)
-	}
-	if refusal != nil {
+	if refusal = cmp.Or(CheckShape(s), checkPrimary(t, s, maySubmit)); refusal != nil {
 		return a, refusal
 	}
-	p := t.Params()
+	settings := t.Settings()
+	p, voters := &settings.Params, settings.Boundary.Voters
+	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
+	a.lacks.FewHolders = !settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds)
+	if a.lacks.FewHolders && p.RequiresShadow() {
+		return a, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
+	}
 	if !p.ShadowRedundancyEnabled {
 		return a, nil
 	}
-	a.shadow = ChooseShadow(t, s.Primary, s.Content.ID, func(m tables.Member) bool {
-		return slices.Contains(s.Holders, m.ID)
-	})
+	a.shadow = ChooseShadow(t, s.Primary, s.Content.ID, func(m tables.Member) bool { return holds(m.ID) })
 	if a.shadow != 0 || !p.RejectMessageOnShadowFailure {
 		return a, nil
 	}
@@ -108,21 +107,6 @@ func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member
 		return reply.PrimaryWithoutContent.Reply()
 	}
 	return nil
-}
-
-// checkHolders refuses a submission unless enough voters have its content. If the parameters
-// allow fewer holders, fewer is true instead.
-func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Reply) {
-	settings := t.Settings()
-	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
-	if settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds) {
-		return false, nil
-	}
-	if !settings.Params.RequiresShadow() {
-		return true, nil
-	}
-	voters := settings.Boundary.Voters
-	return false, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 }
 
 // findDrainedShadow returns a holder that is drained or being drained and can be the shadow server, or zero.

@@ -49,8 +49,8 @@ func addGroupsAsRecipients(m *tables.Message) {
 // bouncePending moves the pending recipients of a message to the queue "fail". It returns
 // false if no recipient is pending, or all pending ones were bounced before.
 func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (done bool) {
-	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && !r.BouncedByOperator {
+	for r := range m.PendingRecipients() {
+		if !r.BouncedByOperator {
 			r.BouncedByOperator = true
 			r.Reply, r.Remote = reply, ""
 			r.Next = t.Now()

@@ -58,9 +58,8 @@ func oweDelays(m *tables.Message, before mail.Time) (owed bool) {
 	if !m.Active() || m.Silent() || m.Accepted > before {
 		return false
 	}
-	for i := range m.Recipients {
-		r := &m.Recipients[i]
-		if r.State == tables.Pending && !r.DelayNotified && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
+	for r := range m.PendingRecipients() {
+		if !r.DelayNotified && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
 			r.DelayNotified, owed = true, true
 			r.PendingNotices |= mail.NotifyDelay
 		}
@@ -135,17 +134,13 @@ func indexAsked(m *tables.Message) map[string]int {
 
 // copyAsked returns the entries of Envelope.DSNParams that the recipients of m refer to, under the same numbers.
 // The other entries are empty. m is a piece: one of the messages into which mail to a large group is split.
-func copyAsked(m *tables.Message) []mail.DSNParams {
-	most := 0
+func copyAsked(m *tables.Message) (asked []mail.DSNParams) {
 	for i := range m.Recipients {
-		most = max(most, m.Recipients[i].DSNPosition)
-	}
-	if most == 0 {
-		return nil
-	}
-	asked := make([]mail.DSNParams, most)
-	for i := range m.Recipients {
-		if n := m.Recipients[i].DSNPosition; n > 0 {
+		n := m.Recipients[i].DSNPosition
+		for len(asked) < n {
+			asked = append(asked, mail.DSNParams{})
+		}
+		if n > 0 {
 			asked[n-1] = m.Envelope.DSNParamsOf(n - 1)
 		}
 	}

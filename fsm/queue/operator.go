@@ -118,8 +118,8 @@ func retryMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 
 // retryPending makes the pending recipients in a queue due now. An empty key stands for all queues.
 func retryPending(t *tables.Tx, m *tables.Message, queue mail.QueueKey) {
-	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && (queue == "" || r.Destination() == queue) {
+	for r := range m.PendingRecipients() {
+		if queue == "" || r.Destination() == queue {
 			r.Next = t.Now()
 		}
 	}
@@ -139,11 +139,9 @@ func deleteMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 
 // deletePending deletes the pending recipients of a message. The sender is not notified.
 func deletePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) {
-	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending {
-			r.State, r.Done, r.Next = tables.Deleted, t.Now(), 0
-			r.Reply = reply
-			r.PendingNotices = 0
-		}
+	for r := range m.PendingRecipients() {
+		r.State, r.Done, r.Next = tables.Deleted, t.Now(), 0
+		r.Reply = reply
+		r.PendingNotices = 0
 	}
 }

@@ -290,10 +290,8 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return
 	}
-	for i := range m.Recipients {
-		if m.Recipients[i].State == tables.Pending {
-			return
-		}
+	for range m.PendingRecipients() {
+		return
 	}
 	m.Status, m.Finished = tables.StatusFinished, t.Now()
 	m.Risks = tables.Risks{}

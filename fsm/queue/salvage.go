@@ -5,6 +5,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 // After a recovery or a restore, an old disk may turn up with undelivered messages that the cluster does
@@ -34,7 +35,36 @@ func Salvage(t *tables.Tx, c command.Salvage) command.Answer {
 	return command.Answer{Count: len(list)}
 }
 
-// FindStranded returns the messages of the command that can be accepted when it is applied.
-func FindStranded(t tables.Tables, c command.Salvage) []tables.Stranded {
-	return tables.MergeStranded(t.Stranded(c.Term, c.From, c.End), t.SalvagedTo(c.Term), c.Messages)
+// FindStranded returns the messages of the command that can be accepted when it is applied. Other disks may have
+// reported on the same term, up to the index SalvagedTo.
+//
+//  1. A message after that index is new, and is taken as found.
+//  2. Any other message must still be stranded, because otherwise it is finished or was salvaged.
+//  3. A recipient of such a message is pending only if all disks say so. An empty list stands for all recipients.
+func FindStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
+	end := t.SalvagedTo(c.Term)
+	pending := map[mail.ID][]int{}
+	for _, s := range t.Stranded(c.Term, c.From, c.End) {
+		pending[s.ID] = s.Recipients
+	}
+	for _, s := range c.Messages {
+		if s.ID.Index() <= end {
+			others, ok := pending[s.ID]
+			if !ok {
+				continue
+			}
+			if len(s.Recipients) == 0 {
+				s.Recipients = others
+			} else if len(others) > 0 {
+				s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), func(r int) bool {
+					return !slices.Contains(others, r)
+				})
+				if len(s.Recipients) == 0 {
+					continue
+				}
+			}
+		}
+		list = append(list, s)
+	}
+	return list
 }

@@ -63,8 +63,8 @@ func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 // Expirable reports whether Expire would have something to do at the given time.
 func Expirable(t tables.Tables, now mail.Time) bool {
 	hasOlder := func(table byte, age time.Duration) bool {
-		at, ok := t.First(table)
-		return ok && at < now.Add(-age)
+		cut := max(now.Add(-age), 0) // a negative time would sort after all keys
+		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cut)) != nil
 	}
 	p := t.Params()
 	_, paused := FindPause(t, now)

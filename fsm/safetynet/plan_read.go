@@ -17,18 +17,16 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 		byID[i] = i
 	}
 	slices.SortFunc(byID, func(a, b int) int { return found[a].id.Compare(found[b].id) })
-	keys := make([][]byte, len(found))
-	for i, at := range byID {
-		keys[i] = tables.Tab(tables.TabMessage).Id(found[at].id)
-	}
 	messages := make([]*tables.Message, len(found))
 	var readers sync.WaitGroup
-	for part := range messageReaders {
+	for part := range slices.Chunk(byID, len(byID)/messageReaders+1) {
 		readers.Go(func() {
-			from := len(keys) * part / messageReaders
-			to := len(keys) * (part + 1) / messageReaders
-			for i, b := range t.GetAll(keys[from:to]) {
-				messages[byID[from+i]] = t.MessageOf(keys[from+i], b)
+			var keys [][]byte
+			for _, at := range part {
+				keys = append(keys, tables.Tab(tables.TabMessage).Id(found[at].id))
+			}
+			for i, b := range t.GetAll(keys) {
+				messages[part[i]] = t.MessageOf(keys[i], b)
 			}
 		})
 	}

@@ -96,8 +96,8 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 		if e == nil {
 			continue
 		}
-		for i := range e.Recipients {
-			if rc := &e.Recipients[i]; rc.State == tables.Pending && tables.SameName(rc.Database, r.Database) {
+		for rc := range e.PendingRecipients() {
+			if tables.SameName(rc.Database, r.Database) {
 				rc.Next = t.Now()
 			}
 		}

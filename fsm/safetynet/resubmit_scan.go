@@ -70,7 +70,7 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 // nextByMessageID is nextDeliveries for a request with a Message-ID. The index has
 // one key for each message, so all its recipients are found at once.
 func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
-	base := tables.Tab(tables.TabMessageID).U64(tables.MessageIDHash(r.MessageID))
+	base := tables.MessageIDPrefix(r.MessageID)
 	start := base
 	if r.Cursor != nil {
 		start = tables.KeyAfter(r.Cursor)
@@ -141,7 +141,7 @@ func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 	}
 	k := m.DeliveryKey(i)
 	if r.MessageID != "" {
-		k = tables.Tab(tables.TabMessageID).U64(tables.MessageIDHash(r.MessageID)).Id(m.ID)
+		k = tables.MessageIDPrefix(r.MessageID).Id(m.ID)
 	}
 	return bytes.Compare(k, r.Cursor) > 0
 }

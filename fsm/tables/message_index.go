@@ -48,7 +48,7 @@ func (m *Message) Indexes() []Key {
 		ks = append(ks, Tab(tabLost).Id(m.ID))
 	}
 	if m.Fields.MessageID != "" {
-		ks = append(ks, Tab(TabMessageID).U64(MessageIDHash(m.Fields.MessageID)).Id(m.ID))
+		ks = append(ks, MessageIDPrefix(m.Fields.MessageID).Id(m.ID))
 	}
 	if m.NeedsNotice() && !m.IsSuspended(AsPoison) { // the sender must be notified, unless the message crashes members
 		ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(mail.NoticeQueue).Time(0).Id(m.ID))
@@ -82,11 +82,7 @@ func (m *Message) dueKeys() []Key {
 	parked := m.Status != StatusQueued || m.Suspension != nil || m.ownerLacksContent()
 	next := map[mail.QueueKey]mail.Time{}
 	var ks []Key
-	for i := range m.Recipients {
-		r := &m.Recipients[i]
-		if r.State != Pending {
-			continue
-		}
+	for r := range m.PendingRecipients() {
 		d := r.Destination()
 		if m.IsSuspended(AsPoison) || parked && !r.BouncedByOperator {
 			ks = append(ks, Tab(tabParked).Queue(d).Id(m.ID))
@@ -102,8 +98,8 @@ func (m *Message) dueKeys() []Key {
 	return ks
 }
 
-// MessageIDHash returns the hash that represents a Message-ID in index keys.
-func MessageIDHash(s string) uint64 { return xxhash.Sum64String(s) }
+// MessageIDPrefix returns the beginning of the keys in TabMessageID for a Message-ID. It has only a hash of the text.
+func MessageIDPrefix(s string) Key { return Tab(TabMessageID).U64(xxhash.Sum64String(s)) }
 
 // IndexTables are the tables whose keys Message.Indexes computes.
 var IndexTables = []byte{

@@ -87,7 +87,7 @@ func (t Tables) CountActive(most int64) (n int64) {
 // ByMessageID iterates over the messages with the given Message-ID header field.
 func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 	return func(yield func(*Message) bool) {
-		for m := range t.messagesWithPrefix(Tab(TabMessageID).U64(MessageIDHash(s))) {
+		for m := range t.messagesWithPrefix(MessageIDPrefix(s)) {
 			if m.Fields.MessageID == s && !yield(m) {
 				return
 			}

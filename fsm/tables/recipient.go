@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"iter"
 	"slices"
 
 	"mailraft/internal/mail"
@@ -138,6 +139,17 @@ func (r *Recipient) Destination() mail.QueueKey {
 		return mail.QueueRelay.Key(r.NextHop)
 	default: // the address has no destination, so the attempt only reports the failure
 		return mail.FailQueue
+	}
+}
+
+// PendingRecipients iterates over the recipients that have no outcome yet.
+func (m *Message) PendingRecipients() iter.Seq[*Recipient] {
+	return func(yield func(*Recipient) bool) {
+		for i := range m.Recipients {
+			if r := &m.Recipients[i]; r.State == Pending && !yield(r) {
+				return
+			}
+		}
 	}
 }
 

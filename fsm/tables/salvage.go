@@ -52,36 +52,3 @@ func (t *Tx) PutStranded(n Term, from, to uint64, list []Stranded) {
 
 // DeleteStranded records that a message was salvaged.
 func (t *Tx) DeleteStranded(n Term, id mail.ID) { t.Delete(strandedKey(n, id)) }
-
-// MergeStranded returns which of the undelivered messages found on one disk can be salvaged. Other disks have
-// reported on the same term up to the index end, and known has the messages that are still stranded according to them.
-//
-//  1. A message after end is new, and is taken as found.
-//  2. Any other message must be in known, because otherwise it is finished or was salvaged.
-//  3. A recipient of such a message is pending only if all disks say so. An empty list stands for all recipients.
-func MergeStranded(known []Stranded, end uint64, found []Stranded) (list []Stranded) {
-	pending := make(map[mail.ID][]int, len(known))
-	for _, s := range known {
-		pending[s.ID] = s.Recipients
-	}
-	for _, s := range found {
-		if s.ID.Index() <= end {
-			others, ok := pending[s.ID]
-			if !ok {
-				continue
-			}
-			if len(s.Recipients) == 0 {
-				s.Recipients = others
-			} else if len(others) > 0 {
-				s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), func(r int) bool {
-					return !slices.Contains(others, r)
-				})
-				if len(s.Recipients) == 0 {
-					continue
-				}
-			}
-		}
-		list = append(list, s)
-	}
-	return list
-}

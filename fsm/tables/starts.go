@@ -37,15 +37,6 @@ func (t *Tx) Before(table byte, cut mail.Time, limit int) (old []Key) {
 	return old
 }
 
-// First returns the time of the first key of an index that is sorted by time. It
-// returns false if the index is empty.
-func (t Tables) First(table byte) (at mail.Time, ok bool) {
-	for k := range t.ScanPrefix(Tab(table)) {
-		return timeAt(k, 2), true
-	}
-	return 0, false
-}
-
 // isEarly reports whether an index key has a time before now.
 func isEarly(k Key, now mail.Time) bool {
 	switch k[1] {
