@@ -98,22 +98,18 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
 	}
+	step := tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA}
 	switch r, old := b.Rotation, was.Rotation; {
 	case b.Boundary != was.Boundary: // a restored boundary has another CA
 	case r != nil && old == nil:
-		add(true, tables.BoundaryEvent{
-			Kind:   tables.BoundaryCA,
-			Object: ops.CA,
-			Name:   r.Pin,
-			Action: ops.Rotate,
-			By:     r.By,
-			Reason: r.Reason,
-		})
+		step.Name, step.Action = r.Pin, ops.Rotate
+		step.By, step.Reason = r.By, r.Reason
 	case r != nil && r.NewCASigns != old.NewCASigns:
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: r.Pin, Action: ops.Use})
+		step.Name, step.Action = r.Pin, ops.Use
 	case r == nil && old != nil:
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: old.Pin, Action: ops.Finish})
+		step.Name, step.Action = old.Pin, ops.Finish
 	}
+	add(step.Action != "", step)
 	return events
 }
 

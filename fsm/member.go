@@ -19,7 +19,7 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
 	case !ok || m.Retired != 0:
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
+		return command.NoMember(c.Member)
 	case c.Addr == "" && c.Settings == nil:
 		return command.Refuse(501, "5.5.4", "a member needs an address")
 	}
@@ -44,7 +44,7 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	m, ok := t.Member(c.Member)
 	if !ok || m.Retired != 0 {
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
+		return command.NoMember(c.Member)
 	}
 	signing, trusted := cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
 	if m.Serial == c.Serial && m.SigningCA == signing && m.TrustedCA == trusted {
@@ -72,7 +72,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	case isFormer:
 		return command.Answer{}
 	case !ok:
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
+		return command.NoMember(c.Member)
 	}
 	if a := checkRemaining(t, m, c.Now); a.Refused != nil {
 		return a

@@ -21,7 +21,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 	self, ok := t.Member(c.Survivor)
 	switch {
 	case !ok || self.Retired != 0:
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Survivor)
+		return command.NoMember(c.Survivor)
 	case c.Generation != b.Generation+1:
 		return command.Refuse(550, "5.5.0", "generation %d does not follow %d", c.Generation, b.Generation)
 	case !slices.Equal(b.Voters, []mail.MemberID{c.Survivor}):

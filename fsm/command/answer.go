@@ -35,6 +35,9 @@ func Refuse(code int, enhanced, format string, a ...any) Answer {
 	return Answer{Refused: mail.Replyf(code, enhanced, format, a...)}
 }
 
+// NoMember returns the refusal of a command about a member that does not exist.
+func NoMember(id mail.MemberID) Answer { return Refuse(550, "5.1.0", "there is no member %s", id) }
+
 // DecodeAnswer decodes the result of FSM.Apply.
 func DecodeAnswer(b []byte) (Answer, error) {
 	var a Answer

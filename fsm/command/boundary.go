@@ -3,8 +3,6 @@ package command
 import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-
-	"github.com/hashicorp/raft"
 )
 
 // These are the commands about the boundary as a whole: its creation, its time and parameters, and its recovery after a
@@ -106,9 +104,6 @@ type Recover struct {
 	Config       []byte        `cbor:"7,keyasint,omitempty"` // encoded raft.Configuration before the recovery
 	LastIndex    uint64        `cbor:"8,keyasint,omitempty"` // last log entry before the recovery
 }
-
-// IsRecover reports whether a log entry is a Recover command.
-func IsRecover(l *raft.Log) bool { return KindOf(l) == KindRecover }
 
 // Refound creates another boundary from the state in a backup. The new boundary has
 // its own identity and CA, and one member, which has the content. Like Recover, the

@@ -120,7 +120,7 @@ func Header(e []byte) (kind Kind, at mail.Time, body []byte, err error) {
 	if len(e) < HeaderSize || e[0] == 0 {
 		return 0, 0, nil, ErrEntry
 	}
-	if e[1] != Version && !hasRecord(e) {
+	if e[1] != Version && e[1] != versionRecorded {
 		return 0, 0, nil, ErrEntry
 	}
 	_, body, err = splitRecord(e)

@@ -66,9 +66,6 @@ func (r Record) shorten() Record {
 	return r
 }
 
-// hasRecord reports whether an entry has a record.
-func hasRecord(e []byte) bool { return len(e) >= HeaderSize && e[1] == versionRecorded }
-
 // DecodeRecord returns the record of an entry, or nil if it has none.
 func DecodeRecord(e []byte) (*Record, error) {
 	b, _, err := splitRecord(e)
@@ -82,10 +79,10 @@ func DecodeRecord(e []byte) (*Record, error) {
 	return &r, nil
 }
 
-// splitRecord returns the encoded record and the body of an entry. The record is nil if the entry has
-// none.
+// splitRecord returns the encoded record and the body of an entry with a complete header. The record is nil if the
+// entry has none.
 func splitRecord(e []byte) (record, body []byte, err error) {
-	if !hasRecord(e) {
+	if e[1] != versionRecorded {
 		return nil, e[HeaderSize:], nil
 	}
 	rest := e[HeaderSize:]

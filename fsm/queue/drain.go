@@ -34,7 +34,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
 	case !ok:
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
+		return command.NoMember(c.Member)
 	case m.Retired != 0:
 		return command.Refuse(550, "5.5.0", "%s was removed", m.Name)
 	case m.Draining != c.Stop: // the member is in the requested state already

@@ -42,7 +42,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 // The command Protect then finds a member to deliver the messages that have none.
 func addFinder(t *tables.Tx, c command.ContentLost) command.Answer {
 	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.FoundOn)
+		return command.NoMember(c.FoundOn)
 	}
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
 		if slices.Contains(e.Holders, c.FoundOn) {

@@ -28,7 +28,7 @@ import (
 func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 	m, ok := t.Member(c.Member)
 	if !ok {
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
+		return command.NoMember(c.Member)
 	}
 	if c.Term != t.At.Term {
 		return command.Refuse(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
@@ -47,7 +47,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
 	case !ok:
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
+		return command.NoMember(c.Member)
 	case m.Retired != 0:
 		return command.Refuse(550, "5.5.0", "%s is a former member", m.Name)
 	case m.Phase != tables.PhaseDone:

@@ -50,7 +50,7 @@ func (g GroupRef) Expanded() bool { return g.Next < 0 }
 // Each group is expanded only once for a message, so groups may contain each other. A recipient of the
 // envelope fails (5.4.6) if it leads only to such groups.
 func Expand(l Lookup, rest []GroupRef, limit int, seen func(key string) bool) (now []Resolved, left []GroupRef) {
-	return newExpansion(l, rest, seen).run(limit)
+	return newExpansion(l, seen).run(rest, limit)
 }
 
 // expansion expands the groups of one message, depth first.
@@ -66,10 +66,19 @@ type expansion struct {
 	lists   map[string][]string   // by group key: members of the groups on the stack
 }
 
-func newExpansion(l Lookup, rest []GroupRef, seen func(string) bool) *expansion {
-	x := &expansion{lookup: l, seen: seen, found: map[string]bool{}}
-	x.makeMaps(rest)
-	for _, g := range rest {
+func newExpansion(l Lookup, seen func(string) bool) *expansion {
+	return &expansion{lookup: l, seen: seen, found: map[string]bool{}}
+}
+
+// run expands up to limit members of the groups. It returns the new recipients and the remaining groups.
+func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
+	if len(groups) == 0 { // as in most messages
+		return x.now, nil
+	}
+	x.begun = map[string]string{}
+	x.reached = map[string]bool{}
+	x.lists = map[string][]string{}
+	for _, g := range groups {
 		if g.Next != 0 { // an earlier step has begun or finished this group
 			x.begun[g.Address] = g.Original
 		}
@@ -82,20 +91,7 @@ func newExpansion(l Lookup, rest []GroupRef, seen func(string) bool) *expansion 
 			x.stack = append(x.stack, g)
 		}
 	}
-	return x
-}
 
-// makeMaps creates the maps about groups, unless there are none, as in most messages.
-func (x *expansion) makeMaps(groups []GroupRef) {
-	if len(groups) > 0 {
-		x.begun = map[string]string{}
-		x.reached = map[string]bool{}
-		x.lists = map[string][]string{}
-	}
-}
-
-// run expands up to limit members. It returns the new recipients and the remaining groups.
-func (x *expansion) run(limit int) ([]Resolved, []GroupRef) {
 	limit = max(limit, 1) // so that callers always make progress
 	for len(x.stack) > 0 && limit > 0 {
 		limit -= x.expandTop(limit)

@@ -92,7 +92,7 @@ func (r Resolved) Key() string {
 // envelope. If it is in several groups, it belongs to the first group.
 func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolved, rest []GroupRef) {
 	l = &groupCache{Lookup: l}
-	x := newExpansion(l, nil, nil)
+	x := newExpansion(l, nil)
 	var groups []GroupRef
 	named := map[string]bool{} // keys of the groups that the envelope has named so far
 	for _, original := range recipients {
@@ -118,9 +118,7 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: r.Detail})
 	}
 	slices.Reverse(groups) // the last one is expanded first
-	x.makeMaps(groups)
-	x.stack = groups
-	return x.run(limit)
+	return x.run(groups, limit)
 }
 
 // ResolveOne returns the destination of one address, which may be in any domain. It returns false for a group.

@@ -205,7 +205,7 @@ func (s *Stores) FinishRecovery() error {
 	if err := s.Log.GetLog(last, &l); err != nil {
 		return fmt.Errorf("read the last entry of the log: %w", err)
 	}
-	if !command.IsRecover(&l) {
+	if command.KindOf(&l) != command.KindRecover {
 		return nil
 	}
 	s.FSM.Replay(s.Entries(at+1, last))
