@@ -23,16 +23,14 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	case c.Addr == "" && c.Settings == nil:
 		return command.Refuse(501, "5.5.4", "a member needs an address")
 	}
-	addr := cmp.Or(c.Addr, m.Addr)
-	settings := m.Settings()
-	if c.Settings != nil {
-		settings = *c.Settings
+	was := m
+	m.Addr = cmp.Or(c.Addr, m.Addr)
+	if s := c.Settings; s != nil {
+		m.SMTP, m.Host, m.Site = s.SMTP, s.Host, s.Site
 	}
-	if m.Addr == addr && m.Settings() == settings {
+	if m.Addr == was.Addr && m.Settings() == was.Settings() {
 		return command.Answer{}
 	}
-	m.Addr = addr
-	m.SMTP, m.Host, m.Site = settings.SMTP, settings.Host, settings.Site
 	if a := checkTexts(m); a.Refused != nil {
 		return a
 	}

@@ -2,6 +2,8 @@ package fsm
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -34,12 +36,12 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 			return command.Refuse(501, "5.5.4", "%v", err)
 		}
 	}
-	r := checkParams(t, p)
-	if r == nil && slices.Contains(names, "shadow-message-preference") {
-		r = checkPreference(t, p.ShadowMessagePreference)
+	err := checkParams(t, p)
+	if err == nil && slices.Contains(names, "shadow-message-preference") {
+		err = checkPreference(t, p.ShadowMessagePreference)
 	}
-	if r != nil {
-		return command.Answer{Refused: r}
+	if err != nil {
+		return command.Refuse(501, "5.5.4", "%v", err)
 	}
 	was := t.Params()
 	rememberOldParams(t, was, p)
@@ -60,11 +62,11 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 
 // checkParams refuses a hold time that is shorter than the replay lag of a copy of a mailbox database. Such a copy is
 // kept behind on purpose, and the mail that it lacks could expire before a failover to it.
-func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
+func checkParams(t *tables.Tx, p params.Params) error {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
 			if c.Lag.Std() > p.SafetyNetHoldTime {
-				return mail.Replyf(501, "5.5.4", "safety-net-hold-time %s is below the replay lag %s of copy %s of %s",
+				return fmt.Errorf("safety-net-hold-time %s is below the replay lag %s of copy %s of %s",
 					mail.FormatDuration(p.SafetyNetHoldTime), mail.FormatDuration(c.Lag.Std()), c.Name, d.Name)
 			}
 		}
@@ -74,7 +76,7 @@ func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
 
 // checkPreference refuses a shadow-message-preference with which no member could have a shadow server. A boundary with
 // a single member accepts every value, because the sites of future members are not known yet.
-func checkPreference(t *tables.Tx, preference string) *mail.Reply {
+func checkPreference(t *tables.Tx, preference string) error {
 	sites := map[string]int{}
 	members := 0
 	for m := range t.Members() {
@@ -86,9 +88,9 @@ func checkPreference(t *tables.Tx, preference string) *mail.Reply {
 	switch {
 	case members < 2:
 	case preference == params.RemoteOnly && len(sites) == 1:
-		return mail.Replyf(501, "5.5.4", "shadow-message-preference remote-only: all %d members are at one site", members)
+		return fmt.Errorf("shadow-message-preference remote-only: all %d members are at one site", members)
 	case preference == params.LocalOnly && len(sites) == members:
-		return mail.Replyf(501, "5.5.4", "shadow-message-preference local-only: no two members are at one site")
+		return errors.New("shadow-message-preference local-only: no two members are at one site")
 	}
 	return nil
 }

@@ -106,8 +106,7 @@ func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 	c.DataThrough = min(c.DataThrough, t.Now()) // the clock of the reporting system may be ahead
 	if to := completeThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
-		e.warnf(
-			"copy %s of %s only counts as complete up to %s, because the active copy %s has not received later mail yet",
+		e.warnf("copy %s of %s only counts as complete up to %s, because the active copy %s has not received later mail yet",
 			c.Name, e.Name, to, e.Active)
 	}
 }

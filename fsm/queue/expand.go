@@ -97,20 +97,18 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 			break
 		}
 	}
-	for _, id := range ids[:min(len(ids), queuePiecesMax)] {
-		if p := t.Open(id); p != nil {
-			p.Status = tables.StatusQueued
-			switch abort := parent.Abort; {
-			case abort == nil: // no operator has stepped in, so the piece is delivered
-			case abort.Bounce:
-				bouncePending(t, p.Message, abort.Reply)
-			default:
-				deletePending(t, p.Message, abort.Reply)
-			}
-			finishMessage(t, p.Message)
-			t.Save(p)
+	changeMessages(t, ids[:min(len(ids), queuePiecesMax)], func(p *tables.Edit) bool {
+		p.Status = tables.StatusQueued
+		switch abort := parent.Abort; {
+		case abort == nil: // no operator has stepped in, so the piece is delivered
+		case abort.Bounce:
+			bouncePending(t, p.Message, abort.Reply)
+		default:
+			deletePending(t, p.Message, abort.Reply)
 		}
-	}
+		finishMessage(t, p.Message)
+		return true
+	})
 	return len(ids) <= queuePiecesMax
 }
 

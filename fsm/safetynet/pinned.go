@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 )
 
 // Delivered mail expires after a fixed time, the hold time, but not while an open resubmit request still has to send
@@ -50,26 +49,23 @@ func Pins(r *tables.Request) bool { return r.Open() && (!r.Scanned || len(r.Wait
 // unpinMessages lets up to limit messages expire that no open request needs any
 // more. It returns true if there may be more.
 func unpinMessages(t *tables.Tx, limit int) bool {
-	var ids []mail.ID
+	var pins []tables.Key
 	for _, id := range obsoletePins(t.Tables) {
-		keys, _ := t.NextKeys(tables.Tab(tables.TabPinned).U64(id), nil, limit-len(ids))
-		for _, k := range keys {
-			ids = append(ids, tables.LastID(k))
-		}
-		if len(ids) >= limit {
+		keys, _ := t.NextKeys(tables.Tab(tables.TabPinned).U64(id), nil, limit-len(pins))
+		if pins = append(pins, keys...); len(pins) >= limit {
 			break
 		}
 	}
-	for _, id := range ids {
+	for _, k := range pins {
 		if t.IsSpent() {
 			return true
 		}
-		if e := t.Open(id); e != nil {
+		if e := t.Open(tables.LastID(k)); e != nil {
 			e.KeptForRequest = 0
 			t.Save(e)
 		}
 	}
-	return len(ids) >= limit
+	return len(pins) >= limit
 }
 
 // obsoletePins returns the requests that still pin messages although they have nothing more to send. It

@@ -45,7 +45,7 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 	}
 	database := nextDatabase(t, r, start)
 	for database != nil && limit > 0 {
-		from, to := deliveredBetween(database, r.Start, r.End)
+		from, to := tables.DeliveredBetween(database, r.Start, r.End)
 		if bytes.Compare(start, from) > 0 {
 			from = start
 		}
@@ -103,12 +103,6 @@ func nextDatabase(t tables.Tables, r *tables.Request, start tables.Key) tables.K
 	return nil
 }
 
-// deliveredBetween returns the range of a database's index keys for the deliveries
-// in [start, end).
-func deliveredBetween(database tables.Key, start, end mail.Time) (from, to tables.Key) {
-	return slices.Clone(database).Time(max(start, 0)), slices.Clone(database).Time(end)
-}
-
 // ScanProgress counts the deliveries in the request's interval that the scan has
 // passed, and those ahead of it, whether the request asks for them or not. It
 // returns false if there are more than limit, if the scan is finished, or if the
@@ -119,7 +113,7 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 	}
 	database := nextDatabase(t, r, tables.Tab(tables.TabSafetyNet))
 	for database != nil {
-		for k := range t.Scan(deliveredBetween(database, r.Start, r.End)) {
+		for k := range t.Scan(tables.DeliveredBetween(database, r.Start, r.End)) {
 			switch {
 			case passed+ahead == limit:
 				return 0, 0, false

@@ -40,9 +40,6 @@ const (
 
 // add notes a recipient. Of several resubmissions to it, the most certain counts.
 func (s *sentBefore) add(address string, state sendState) {
-	if s.recipients == nil {
-		s.recipients = map[string]sendState{}
-	}
 	k := directory.AddressKey(address)
 	s.recipients[k] = max(s.recipients[k], state)
 }
@@ -55,6 +52,7 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	if s.exists = d.resubmitted.contains(d.Tables, origin); !s.exists {
 		return s
 	}
+	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
 		// The Children of a request are its parts, and count as the request itself.
 		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request)

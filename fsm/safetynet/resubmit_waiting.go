@@ -24,9 +24,8 @@ import (
 // nextServable returns the first wait of a request that is over. It returns false
 // if there is none.
 func nextServable(t tables.Tables, r *tables.Request, now mail.Time) (w tables.RequestWait, ok bool) {
-	s := t.Settings()
 	for _, w := range r.Waiting {
-		if isServable(t, r, w, s, now) {
+		if isServable(t, r, w, now) {
 			return w, true
 		}
 	}
@@ -35,7 +34,8 @@ func nextServable(t tables.Tables, r *tables.Request, now mail.Time) (w tables.R
 
 // isServable reports whether a wait is over: the member can serve the deliveries
 // now, or it is time to decide about them without it.
-func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tables.Settings, now mail.Time) bool {
+func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, now mail.Time) bool {
+	s := t.Settings()
 	m := s.Member(w.Member)
 	switch {
 	case (m == nil || m.Retired != 0) && !w.ContentMissing:
@@ -64,8 +64,7 @@ func fetchDeadline(s *tables.Settings, w tables.RequestWait, m *tables.Member) m
 // firstWaiting returns the message of the first delivery that w counts. It returns false if that message was
 // removed meanwhile.
 func firstWaiting(t tables.Tables, r *tables.Request, w tables.RequestWait) (*tables.Message, bool) {
-	base := tables.WaitingKey(r.ID, w)
-	for k := range t.ScanPrefix(base) {
+	for k := range t.ScanPrefix(tables.WaitingKey(r.ID, w)) {
 		return t.Message(tables.DeliveryOf(k).ID)
 	}
 	return nil, false

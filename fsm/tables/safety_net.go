@@ -1,8 +1,10 @@
 package tables
 
 import (
+	"cmp"
 	"encoding/binary"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 
@@ -22,19 +24,14 @@ type Delivery struct {
 // SafetyNet iterates over the deliveries to a database in [start, end), by delivery
 // time. A zero end means no upper limit. The case of the name does not matter.
 func (t Tables) SafetyNet(database string, start, end mail.Time) iter.Seq[Delivery] {
-	low := HeldPrefix(database)
-	high := low.End()
-	if end != 0 {
-		high = slices.Clone(low).Time(max(end, 0))
-	}
-	return convertRows(t.Scan(low.Time(max(start, 0)), high), func(k, _ []byte) Delivery { return DeliveryOf(k) })
+	low, high := DeliveredBetween(HeldPrefix(database), start, cmp.Or(end, math.MaxInt64))
+	return convertRows(t.Scan(low, high), func(k, _ []byte) Delivery { return DeliveryOf(k) })
 }
 
 // LastDelivery returns the latest delivery to a database in [start, end), or false
 // if there is none. The end must be set.
 func (t Tables) LastDelivery(database string, start, end mail.Time) (d Delivery, ok bool) {
-	low := HeldPrefix(database)
-	for k := range t.ScanBack(slices.Clone(low).Time(max(start, 0)), low.Time(max(end, 0))) {
+	for k := range t.ScanBack(DeliveredBetween(HeldPrefix(database), start, end)) {
 		return DeliveryOf(k), true
 	}
 	return d, false
@@ -42,6 +39,11 @@ func (t Tables) LastDelivery(database string, start, end mail.Time) (d Delivery,
 
 // HeldPrefix returns the beginning of the keys in TabSafetyNet for a database.
 func HeldPrefix(database string) Key { return Tab(TabSafetyNet).Str(strings.ToLower(database)) }
+
+// DeliveredBetween returns the range of the keys for the deliveries in [start, end). database is a HeldPrefix.
+func DeliveredBetween(database Key, start, end mail.Time) (low, high Key) {
+	return slices.Clone(database).Time(max(start, 0)), slices.Clone(database).Time(max(end, 0))
+}
 
 // HeldChange is a delivery that an entry has added to the Safety Net, or removed from it.
 type HeldChange struct {
