@@ -89,3 +89,42 @@ func TestFullDiskFailsOnlyContentsThatDoNotFit(t *testing.T) {
 	}
 	compare(t, s, l)
 }
+
+// The disk is full when the store recovers a segment without contents, so the segment gets no index file.
+func TestSweepDeletesAnEmptySegmentWithoutAnIndex(t *testing.T) {
+	fs := newFaultyFS(vfs.NewMem())
+	s := mustOpen(t, Options{FS: fs})
+	empty, err := s.createFile(testID(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	empty.f.Close()
+	mustPut(t, s, 2, 1000)
+	s.Close()
+
+	fs.setRoom(0)
+	mustSweep(t, mustOpen(t, Options{FS: fs}), liveOnly())
+	if left := fileNames(t, fs, segmentSuffix); len(left) > 0 {
+		t.Errorf("the sweep has left the segments %v", left)
+	}
+}
+
+func TestSweepDeletesTheOtherSegmentsIfOneCannotBeRemoved(t *testing.T) {
+	fs := newFaultyFS(vfs.NewMem())
+	s := mustOpen(t, Options{FS: fs})
+	for n := range 3 {
+		mustPut(t, s, n, 1000)
+		s.Seal()
+	}
+	failure := error(syscall.EIO)
+	fs.before = func(string) (err error) {
+		err, failure = failure, nil
+		return err
+	}
+	if _, err := s.Sweep(liveOnly(), noFlush); !errors.Is(err, syscall.EIO) {
+		t.Errorf("the sweep returned %v, want EIO", err)
+	}
+	if left := fileNames(t, fs, segmentSuffix); len(left) != 1 {
+		t.Errorf("the sweep has left the segments %v, want only the first", left)
+	}
+}

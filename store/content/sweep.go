@@ -3,6 +3,7 @@ package content
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 
@@ -299,21 +300,27 @@ func (sw *sweep) chooseSegments() (dead, sparse []*segmentUse) {
 // removeSegments deletes segments, after look-ups have stopped using them. If a deleted
 // file exists again after a crash, the next sweep deletes it.
 func (sw *sweep) removeSegments(uses []*segmentUse) error {
-	if err := sw.removeFromTable(uses); err != nil {
+	err := sw.removeFromTable(uses)
+	if err != nil {
 		return err
 	}
+	// No later sweep of this process knows these segments, so one failure must not keep the others on the disk.
 	for _, use := range uses {
-		// The index is deleted first, because an index without its segment means damage. An index that is
-		// in memory (entries) may have no file.
-		if err := sw.FS.Remove(sw.path(use.segmentID, indexSuffix)); err != nil && use.entries == nil {
-			return fmt.Errorf("remove index: %w", err)
-		}
-		if err := sw.FS.Remove(sw.path(use.segmentID, segmentSuffix)); err != nil {
-			return fmt.Errorf("remove segment: %w", err)
-		}
-		sw.stats.Removed++
-		sw.stats.Freed += use.end
+		err = errors.Join(err, sw.removeFiles(use.segment))
 	}
+	return err
+}
+
+// removeFiles deletes the index first, because an index without its segment means damage. A missing file is
+// no error: the index may never have been written, and the disk may have lost either file.
+func (sw *sweep) removeFiles(seg *segment) error {
+	for _, suffix := range []string{indexSuffix, segmentSuffix} {
+		if err := sw.FS.Remove(sw.path(seg.segmentID, suffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("remove segment %s: %w", seg.segmentID, err)
+		}
+	}
+	sw.stats.Removed++
+	sw.stats.Freed += seg.end
 	return nil
 }
 
