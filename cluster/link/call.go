@@ -24,7 +24,6 @@ type clientConn struct {
 	callMu  sync.Mutex
 	lastID  uint64
 	pending map[uint64]*pendingCall
-	closed  bool
 }
 
 // pendingCall is a request that waits for its answer.
@@ -36,9 +35,9 @@ type pendingCall struct {
 	err    error
 }
 
-func newClientConn(conn net.Conn, onEnd func()) *clientConn {
+func newClientConn(ctx context.Context, conn net.Conn, onEnd func()) *clientConn {
 	return &clientConn{
-		frameConn: newFrameConn(conn),
+		frameConn: newFrameConn(ctx, conn),
 		slots:     semaphore.NewWeighted(slotsMax),
 		onEnd:     onEnd,
 		pending:   map[uint64]*pendingCall{},
@@ -52,7 +51,6 @@ func (c *clientConn) run() error {
 	c.onEnd()
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
-	c.closed = true
 	for id, p := range c.pending {
 		delete(c.pending, id)
 		if c.wasWritten(p.write) {
@@ -97,12 +95,13 @@ func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, 
 	}
 	id, err := c.sendRequest(ctx, p, kind, body)
 	if err != nil {
-		return nil, err
+		c.slots.Release(p.slots)
+		return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
 	select {
 	case <-p.done:
 	case <-ctx.Done():
-		c.send(neverWait, func(b []byte) []byte { return appendFrame(b, frameCancel, id) })
+		c.send(neverWait, frameCancel, id)
 		return nil, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
 	}
 	switch {
@@ -121,45 +120,30 @@ func (c *clientConn) acquireSlots(ctx context.Context, n int64) error {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go func() {
-		select {
-		case <-c.ended:
-			cancel(c.err())
-		case <-ctx.Done():
-		}
-	}()
+	defer context.AfterFunc(c.ctx, func() { cancel(context.Cause(c.ctx)) })()
 	if c.slots.Acquire(ctx, n) != nil {
 		return context.Cause(ctx)
 	}
 	return nil
 }
 
-// sendRequest queues the request and registers the call. It holds callMu meanwhile, so
-// that the answer cannot be handled before the call is registered. If it fails, it
-// frees the slots.
+// sendRequest queues the request and registers the call. It holds callMu meanwhile, so that the answer
+// cannot be handled before the call is registered, and so that run fails every call that was registered.
 func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte, body []byte) (id uint64, err error) {
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
-	if c.closed || ctx.Err() != nil {
-		c.slots.Release(p.slots)
-		if err := ctx.Err(); err != nil {
-			return 0, fmt.Errorf("%w: %w", ErrUnreachable, err)
-		}
-		return 0, fmt.Errorf("%w: %w", ErrUnreachable, c.err())
+	if err := ctx.Err(); err != nil {
+		return 0, err
 	}
 	c.lastID++
-	id = c.lastID
 	var head [requestHeadSize]byte
 	binary.BigEndian.PutUint32(head[:], remainingTime(ctx))
 	head[4] = kind
-	write, err := c.send(neverWait, func(b []byte) []byte { return appendFrame(b, frameRequest, id, head[:], body) })
-	if err != nil {
-		c.slots.Release(p.slots)
-		return 0, fmt.Errorf("%w: %w", ErrUnreachable, err)
+	if p.write, err = c.send(neverWait, frameRequest, c.lastID, head[:], body); err != nil {
+		return 0, err
 	}
-	p.write = write
-	c.pending[id] = p
-	return id, nil
+	c.pending[c.lastID] = p
+	return c.lastID, nil
 }
 
 // remainingTime returns the time until the deadline in milliseconds, or 0 if there is

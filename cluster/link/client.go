@@ -31,7 +31,7 @@ type Client struct {
 	dial   Dialer
 	logger hclog.Logger
 	ctx    context.Context
-	cancel context.CancelFunc
+	cancel context.CancelCauseFunc
 	work   sync.WaitGroup
 
 	mu    sync.Mutex
@@ -50,7 +50,7 @@ type peer struct {
 
 // NewClient returns a Client.
 func NewClient(dial Dialer, logger hclog.Logger) *Client {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancelCause(context.Background())
 	return &Client{dial: dial, logger: logger, ctx: ctx, cancel: cancel, peers: map[string]*peer{}}
 }
 
@@ -58,7 +58,7 @@ func NewClient(dial Dialer, logger hclog.Logger) *Client {
 // of the Client.
 func (c *Client) Close() {
 	c.mu.Lock()
-	c.cancel()
+	c.cancel(errClosed)
 	c.mu.Unlock()
 	c.work.Wait()
 }
@@ -135,11 +135,9 @@ func (c *Client) servePeer(addr string, p *peer, dialled chan struct{}) {
 	}
 	// The connection is removed before its calls fail. Otherwise, a caller that retries
 	// immediately could get it again.
-	conn := newClientConn(raw, func() { c.updatePeer(p, dialled, func() { p.conn = nil }) })
+	conn := newClientConn(c.ctx, raw, func() { c.updatePeer(p, dialled, func() { p.conn = nil }) })
 	// The error is for callers that wake up only after this connection has ended.
 	c.updatePeer(p, dialled, func() { p.conn, p.err = conn, net.ErrClosed })
-	stop := context.AfterFunc(c.ctx, func() { conn.close(errClosed) })
-	defer stop()
 	err = conn.run()
 	if !conn.hasReceived.Load() { // the peer accepts connections only to close them
 		c.pauseAfter(err, addr, p, dialled)

@@ -2,8 +2,8 @@ package link
 
 import (
 	"bufio"
+	"context"
 	"errors"
-	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -45,6 +45,8 @@ const (
 // frames therefore share one system call and one TLS record.
 type frameConn struct {
 	conn        net.Conn
+	ctx         context.Context // ends with the connection; its cause says why
+	end         context.CancelCauseFunc
 	silentTicks atomic.Int32 // since the last received byte
 	hasReceived atomic.Bool  // at least one byte
 
@@ -53,15 +55,14 @@ type frameConn struct {
 	spare       []byte // the buffer for the next queue
 	writes      uint64 // number of writes begun
 	queueShrunk *sync.Cond
-	endErr      error // why the connection has ended; nil while it is open
 
-	queued    chan struct{} // signalled when the queue is not empty
-	ended     chan struct{} // closed when the connection has ended
-	closeOnce sync.Once
+	queued chan struct{} // signalled when the queue is not empty
 }
 
-func newFrameConn(conn net.Conn) *frameConn {
-	c := &frameConn{conn: conn, queued: make(chan struct{}, 1), ended: make(chan struct{})}
+// newFrameConn returns a connection that ends with ctx at the latest. The caller must call run.
+func newFrameConn(ctx context.Context, conn net.Conn) *frameConn {
+	c := &frameConn{conn: conn, queued: make(chan struct{}, 1)}
+	c.ctx, c.end = context.WithCancelCause(ctx)
 	c.queueShrunk = sync.NewCond(&c.mu)
 	return c
 }
@@ -69,6 +70,7 @@ func newFrameConn(conn net.Conn) *frameConn {
 // run passes received frames to handle until the connection ends, and returns the reason.
 func (c *frameConn) run(own side, handle func(frame) error) error {
 	var wg sync.WaitGroup
+	wg.Go(c.closeAtEnd)
 	wg.Go(c.writeQueue)
 	wg.Go(func() { c.watchSilence(own) })
 	r := bufio.NewReaderSize(activityReader{c}, readBufferSize)
@@ -78,12 +80,12 @@ func (c *frameConn) run(own side, handle func(frame) error) error {
 			err = handle(f)
 		}
 		if err != nil {
-			c.close(err)
+			c.end(err)
 			break
 		}
 	}
 	wg.Wait()
-	return c.err()
+	return context.Cause(c.ctx)
 }
 
 // activityReader records received bytes. It is below the buffer, so that a large frame on
@@ -99,18 +101,18 @@ func (r activityReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// send queues the frames that add appends. It returns the number of the write that the frames
+// send queues a frame whose body consists of the given parts. It returns the number of the write that the frame
 // will be part of; see wasWritten.
-func (c *frameConn) send(mode sendMode, add func([]byte) []byte) (write uint64, err error) {
+func (c *frameConn) send(mode sendMode, kind byte, call uint64, parts ...[]byte) (write uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for mode == waitForRoom && len(c.queue) > queueMax && c.endErr == nil {
+	for mode == waitForRoom && len(c.queue) > queueMax && c.ctx.Err() == nil {
 		c.queueShrunk.Wait()
 	}
-	if c.endErr != nil {
-		return 0, c.endErr
+	if c.ctx.Err() != nil {
+		return 0, context.Cause(c.ctx)
 	}
-	c.queue = add(c.queue)
+	c.queue = appendFrame(c.queue, kind, call, parts...)
 	await.Signal(c.queued)
 	return c.writes, nil
 }
@@ -127,7 +129,7 @@ func (c *frameConn) writeQueue() {
 	for {
 		select {
 		case <-c.queued:
-		case <-c.ended:
+		case <-c.ctx.Done():
 			return
 		}
 		b := c.takeQueue()
@@ -135,7 +137,7 @@ func (c *frameConn) writeQueue() {
 			continue
 		}
 		if _, err := c.conn.Write(b); err != nil {
-			c.close(err)
+			c.end(err)
 			return
 		}
 		c.keepSpare(b)
@@ -147,7 +149,7 @@ func (c *frameConn) writeQueue() {
 func (c *frameConn) takeQueue() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.endErr != nil || len(c.queue) == 0 {
+	if c.ctx.Err() != nil || len(c.queue) == 0 {
 		return nil
 	}
 	b := c.queue
@@ -173,38 +175,25 @@ func (c *frameConn) watchSilence(own side) {
 	defer t.Stop()
 	for {
 		select {
-		case <-c.ended:
+		case <-c.ctx.Done():
 			return
 		case <-t.C:
 		}
 		if c.silentTicks.Add(1) > silentTicksMax {
-			c.close(errSilent)
+			c.end(errSilent)
 			return
 		}
 		if own == callingSide {
-			c.send(neverWait, func(b []byte) []byte { return appendFrame(b, framePing, 0) })
+			c.send(neverWait, framePing, 0)
 		}
 	}
 }
 
-// close ends the connection. Only the first call has an effect.
-func (c *frameConn) close(reason error) {
-	if reason == nil {
-		reason = io.EOF
-	}
-	c.closeOnce.Do(func() {
-		c.mu.Lock()
-		c.endErr = reason
-		c.queueShrunk.Broadcast()
-		c.mu.Unlock()
-		close(c.ended)
-		c.conn.Close()
-	})
-}
-
-// err returns why the connection has ended, or nil while it is open.
-func (c *frameConn) err() error {
+// closeAtEnd waits until the connection has ended. Then it wakes the senders, and interrupts reads and writes.
+func (c *frameConn) closeAtEnd() {
+	<-c.ctx.Done()
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.endErr
+	c.queueShrunk.Broadcast()
+	c.mu.Unlock()
+	c.conn.Close()
 }

@@ -99,17 +99,17 @@ func readFrame(r io.Reader) (frame, error) {
 // slotsFor returns the number of slots that a call needs.
 func slotsFor(bodySize int) int { return 1 + bodySize/slotBytes }
 
-// appendError appends the answer for an error of a handler: a reply if it wraps a
+// encodeError returns the frame for an error of a handler: a reply if it wraps a
 // *mail.Reply, or else a failure.
-func appendError(b []byte, call uint64, err error) []byte {
-	var r *mail.Reply
-	if !errors.As(err, &r) {
-		return appendFrame(b, frameFailure, call, []byte(truncate(err.Error(), textMax)))
+func encodeError(err error) (kind byte, body []byte) {
+	r, isReply := errors.AsType[*mail.Reply](err)
+	if !isReply {
+		return frameFailure, []byte(truncate(err.Error(), textMax))
 	}
 	enhanced := truncate(r.Enhanced, 255) // its length must fit into a byte
-	head := binary.BigEndian.AppendUint16(nil, uint16(r.Code))
-	head = append(head, byte(len(enhanced)))
-	return appendFrame(b, frameReply, call, head, []byte(enhanced), []byte(truncate(r.Text, textMax)))
+	body = binary.BigEndian.AppendUint16(nil, uint16(r.Code))
+	body = append(body, byte(len(enhanced)))
+	return frameReply, append(body, enhanced+truncate(r.Text, textMax)...)
 }
 
 // decodeError returns the error of a reply or a failure.

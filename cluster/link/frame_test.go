@@ -132,3 +132,8 @@ func FuzzFrame(f *testing.F) {
 		}
 	})
 }
+
+func appendError(b []byte, call uint64, err error) []byte {
+	kind, body := encodeError(err)
+	return appendFrame(b, kind, call, body)
+}

@@ -45,7 +45,6 @@ func Serve(ctx context.Context, l net.Listener, h Handler) error {
 // serverConn is the answering side of one connection.
 type serverConn struct {
 	*frameConn
-	ctx     context.Context
 	peer    pki.Identity
 	handler Handler
 	wg      sync.WaitGroup
@@ -56,22 +55,18 @@ type serverConn struct {
 }
 
 func serveConn(ctx context.Context, conn net.Conn, h Handler) {
-	ctx, cancel := context.WithCancel(ctx)
-	s := &serverConn{frameConn: newFrameConn(conn), ctx: ctx, handler: h, running: map[uint64]context.CancelFunc{}}
+	s := &serverConn{frameConn: newFrameConn(ctx, conn), handler: h, running: map[uint64]context.CancelFunc{}}
 	if p, ok := conn.(interface{ Peer() pki.Identity }); ok {
 		s.peer = p.Peer()
 	}
-	stop := context.AfterFunc(ctx, func() { s.close(net.ErrClosed) })
 	s.run(answeringSide, s.handle)
-	stop()
-	cancel()
 	s.wg.Wait()
 }
 
 func (s *serverConn) handle(f frame) error {
 	switch f.kind {
 	case framePing:
-		_, err := s.send(neverWait, func(b []byte) []byte { return appendFrame(b, framePong, 0) })
+		_, err := s.send(neverWait, framePong, 0)
 		return err
 	case frameCancel:
 		s.callMu.Lock()
@@ -129,11 +124,9 @@ func (s *serverConn) sendAnswer(call uint64, answer []byte, err error) {
 	if err == nil && len(answer) > bodyMax {
 		err = fmt.Errorf("answer of %d bytes is too large", len(answer))
 	}
-	// If this fails, the connection has ended, which the caller notices.
-	s.send(waitForRoom, func(b []byte) []byte {
-		if err != nil {
-			return appendError(b, call, err)
-		}
-		return appendFrame(b, frameAnswer, call, answer)
-	})
+	kind := byte(frameAnswer)
+	if err != nil {
+		kind, answer = encodeError(err)
+	}
+	s.send(waitForRoom, kind, call, answer) // if this fails, the connection has ended, which the caller notices
 }
