@@ -110,7 +110,7 @@ func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, [
 // commit starts only afterwards, so that all members sync at the same time.
 func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	if u.begun && u.buf != nil {
-		if err := u.sendBuffer(ctx, u.r.WriteWait); err != nil {
+		if err := u.sendBuffer(ctx); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	u.seal(notAfter)
 	b.seal(frame{kind: kindPut, id: u.id, sum: u.content.Sum, notAfter: notAfter})
 	u.joinSessions()
-	return u.offer(ctx, b, u.r.WriteWait)
+	return u.offer(ctx, b)
 }
 
 // seal records size and checksum of the complete content, which the peers must confirm.
@@ -182,7 +182,7 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		case hasMajority && u.r.Enough(u.Holders()):
 			// The content is safe. Wait a little longer only if a peer may still fulfil Extra.
 			holders := u.Holders()
-			if u.r.Extra == nil || v.unanswered == 0 || isImpatient || u.r.Extra(holders) {
+			if v.unanswered == 0 || isImpatient || u.r.Extra(holders) {
 				return holders, nil
 			}
 		case v.confirmed+v.possible < need, // a majority is out of reach

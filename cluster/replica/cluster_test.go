@@ -134,6 +134,15 @@ func newReplica(c Config) *Replica {
 	if c.Enough == nil {
 		c.Enough = func([]mail.MemberID) bool { return true }
 	}
+	if c.Extra == nil {
+		c.Extra = func([]mail.MemberID) bool { return true }
+	}
+	if c.IsFull == nil {
+		c.IsFull = func() bool { return false }
+	}
+	if c.Damaged == nil {
+		c.Damaged = func(mail.ContentID, error) {}
+	}
 	for field, value := range reflect.ValueOf(&c.Limits).Elem().Fields() {
 		if value.IsZero() {
 			value.Set(reflect.ValueOf(DefaultLimits).FieldByIndex(field.Index))

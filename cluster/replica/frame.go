@@ -71,12 +71,11 @@ type frame struct {
 // frame that may arrive and never grows, whatever length a peer announces.
 type decoder struct {
 	br   *bufio.Reader
-	max  int // size of the longest frame
 	used int // size of the frame that next has returned last; it is still in br
 }
 
 func newDecoder(r io.Reader, frameSizeMax int) *decoder {
-	return &decoder{br: bufio.NewReaderSize(r, frameSizeMax), max: frameSizeMax}
+	return &decoder{br: bufio.NewReaderSize(r, frameSizeMax)}
 }
 
 // next returns the next frame. It returns io.EOF if the connection ends between two
@@ -98,7 +97,7 @@ func (d *decoder) next() (frame, error) {
 	bodySize := length - 1
 	frameSize := length + lengthSize
 	least, most := bodySizes(kind)
-	if bodySize < least || bodySize > most || frameSize > int64(d.max) {
+	if bodySize < least || bodySize > most || frameSize > int64(d.br.Size()) {
 		return frame{}, fmt.Errorf("%w: frame of kind %d with length %d", ErrProtocol, kind, length)
 	}
 	b, err := d.br.Peek(int(frameSize))

@@ -35,8 +35,8 @@ type link struct {
 	idle    []pullConn    // kept for the next pulls
 }
 
-func newLink(r *Replica, id mail.MemberID) *link {
-	l := &link{r: r, id: id, lostAt: time.Now(), changed: make(chan struct{})}
+func newLink(r *Replica, p Peer) *link {
+	l := &link{r: r, id: p.ID, addr: p.Addr, lostAt: time.Now(), changed: make(chan struct{})}
 	l.ctx, l.stop = context.WithCancel(r.ctx)
 	return l
 }

@@ -30,9 +30,9 @@ import (
 // because Close can send them the whole content again. If too few are connected,
 // offer waits for connections, except for the last frame, after which Close waits.
 //
-// offer returns a *NoMajority if it waited longer than the timeout, if too many
+// offer returns a *NoMajority if it waited longer than WriteWait, if too many
 // voters have refused, or if ctx ends.
-func (u *Upload) offer(ctx context.Context, b *buffer, timeout time.Duration) error {
+func (u *Upload) offer(ctx context.Context, b *buffer) error {
 	for _, t := range u.targets {
 		t.hasFrame = false
 	}
@@ -42,11 +42,9 @@ func (u *Upload) offer(ctx context.Context, b *buffer, timeout time.Duration) er
 	}
 	u.r.count.waits.Add(1)
 	begun := time.Now()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	for ; next != proceed; next = u.queueForAll(b) {
 		waitBegun := time.Now()
-		wait := timeout - waitBegun.Sub(begun)
+		wait := u.r.WriteWait - waitBegun.Sub(begun)
 		if wait <= 0 {
 			return u.noMajority(context.DeadlineExceeded)
 		}
@@ -58,10 +56,9 @@ func (u *Upload) offer(ctx context.Context, b *buffer, timeout time.Duration) er
 		case waitConnection: // a new connection does not wake the upload
 			wait = min(wait, 50*time.Millisecond)
 		}
-		timer.Reset(wait)
 		select {
 		case <-u.wake:
-		case <-timer.C:
+		case <-time.After(wait):
 		case <-ctx.Done():
 			return u.noMajority(context.Cause(ctx))
 		case <-u.r.ctx.Done():

@@ -36,7 +36,7 @@ type sharedPull struct {
 // answered that it does not have the content.
 func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	r.mu.Lock()
-	if r.closed {
+	if r.ctx.Err() != nil {
 		r.mu.Unlock()
 		return ErrClosed
 	}
@@ -148,8 +148,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 		if err == nil {
 			return sink, nil
 		}
-		var own diskError
-		if errors.As(err, &own) {
+		if _, isOwn := errors.AsType[diskError](err); isOwn {
 			return nil, err
 		}
 		if ctx.Err() != nil {

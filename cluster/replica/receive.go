@@ -44,13 +44,13 @@ func (r *Replica) Serve(l net.Listener) {
 // startConn serves a connection in a goroutine, or closes it if there are too
 // many.
 func (r *Replica) startConn(c net.Conn) {
-	if !r.countConn() {
+	if !r.conns.TryAcquire(1) {
 		r.log.Warn("too many content connections, closing a new one", "limit", r.ConnectsMax)
 		c.Close()
 		return
 	}
 	started := r.startTask(func() {
-		defer r.uncountConn()
+		defer r.conns.Release(1)
 		stop := context.AfterFunc(r.ctx, func() { c.Close() })
 		defer stop()
 		defer c.Close()
@@ -60,25 +60,8 @@ func (r *Replica) startConn(c net.Conn) {
 	})
 	if !started {
 		c.Close()
-		r.uncountConn()
+		r.conns.Release(1)
 	}
-}
-
-// countConn counts a new connection. It returns false if there are too many.
-func (r *Replica) countConn() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.conns >= r.ConnectsMax {
-		return false
-	}
-	r.conns++
-	return true
-}
-
-func (r *Replica) uncountConn() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.conns--
 }
 
 // serveConn answers the hello of a peer and serves the connection in the role that
@@ -125,8 +108,7 @@ type receiver struct {
 	busySince atomic.Int64  // Unix time in ns when the current frame arrived; 0 between frames
 
 	mu      sync.Mutex
-	answers []byte // these bytes are not written to the peer yet
-	ended   bool
+	answers []byte        // these bytes are not written to the peer yet
 	queued  chan struct{} // signalled when there are answers
 }
 
@@ -146,22 +128,18 @@ func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID
 		queued:  make(chan struct{}, 1),
 	}
 	done := make(chan struct{})
-	written := make(chan struct{})
-	go func() {
-		defer close(written)
+	var writer sync.WaitGroup
+	writer.Go(func() {
 		rc.writeAnswers(done)
 		conn.Close()
-	}()
+	})
 	err := rc.readFrames(dec)
 	for id, u := range rc.open {
 		rc.dropUpload(id, u.sink)
 	}
-	rc.mu.Lock()
-	rc.ended = true
-	rc.mu.Unlock()
 	close(done)
 	conn.Close()
-	<-written
+	writer.Wait()
 	return err
 }
 
@@ -258,9 +236,9 @@ func (rc *receiver) makeRoom() bool {
 // exists already. If beginUpload returns false, it has sent a NACK. It claims the content first, so
 // that a content that Stat finds is not in the middle of a commit, and can be confirmed.
 func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
-	rc.r.countOpened()
+	rc.r.openUploads.Add(1)
 	if _, ok := rc.r.claimContent(id); !ok {
-		rc.r.countEnded()
+		rc.r.openUploads.Add(-1)
 		rc.sendNack(id, reasonBusy)
 		return nil, false
 	}
@@ -273,7 +251,7 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 		return sink, true
 	}
 	rc.r.endClaim(id)
-	rc.r.countEnded()
+	rc.r.openUploads.Add(-1)
 	rc.r.log.Warn("cannot store content from a peer", "content", id, "peer", rc.from, "error", err)
 	rc.sendNack(id, nackReason(err))
 	return nil, false
@@ -309,7 +287,7 @@ func (rc *receiver) writeData(id mail.ContentID, sink Sink, p []byte) bool {
 }
 
 func (rc *receiver) dropUpload(id mail.ContentID, sink Sink) {
-	rc.r.countEnded()
+	rc.r.openUploads.Add(-1)
 	if sink != nil {
 		sink.Abort()
 		rc.r.endClaim(id)
@@ -320,7 +298,7 @@ func (rc *receiver) dropUpload(id mail.ContentID, sink Sink) {
 // sends the ACK only when the content is synced.
 func (rc *receiver) endUpload(last frame, sink Sink) {
 	if sink == nil { // the content was here before
-		rc.r.countEnded()
+		rc.r.openUploads.Add(-1)
 		c, ok := rc.r.Disk.Stat(last.id)
 		if ok && c.Size == last.size && c.Sum == last.sum {
 			rc.sendAck(c)
@@ -338,7 +316,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 	}
 	rc.commits <- struct{}{}
 	sink.Commit(last.notAfter, func(err error) {
-		rc.r.countEnded()
+		rc.r.openUploads.Add(-1)
 		rc.r.endClaim(c.ID)
 		if err != nil {
 			rc.sendNack(c.ID, nackReason(err))
@@ -353,21 +331,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 // one. It is not asked for a PUT, which does not stay open.
 // One connection may have half of OpenMax, so that one peer cannot lock out the others.
 func (r *Replica) canOpenUpload(n int) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.openUploads < r.OpenMax && n < (r.OpenMax+1)/2
-}
-
-func (r *Replica) countOpened() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.openUploads++
-}
-
-func (r *Replica) countEnded() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.openUploads--
+	return int(r.openUploads.Load()) < r.OpenMax && n < (r.OpenMax+1)/2
 }
 
 func (rc *receiver) sendAck(c mail.Content) {
@@ -382,9 +346,6 @@ func (rc *receiver) sendNack(id mail.ContentID, reason byte) {
 func (rc *receiver) queueAnswer(f frame) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
-	if rc.ended {
-		return
-	}
 	rc.answers = f.append(rc.answers)
 	await.Signal(rc.queued)
 }
@@ -419,7 +380,7 @@ func (rc *receiver) writeAnswers(done <-chan struct{}) {
 				continue
 			}
 			ping := frame{kind: kindPing}
-			if rc.r.IsFull != nil && rc.r.IsFull() {
+			if rc.r.IsFull() {
 				ping.kind = kindFull
 			}
 			if _, err := rc.conn.Write(ping.append(nil)); err != nil {

@@ -6,10 +6,13 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/semaphore"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -51,7 +54,7 @@ type Config struct {
 	// Upload.Close waits for it until ExtraWait after the own disk has synced the content.
 	Extra func(holders []mail.MemberID) bool
 
-	// IsFull reports whether the own disk has no room for new content. The peers learn it within a second. It may be nil.
+	// IsFull reports whether the own disk has no room for new content. The peers learn it within a second.
 	IsFull func() bool
 
 	// Damaged is called when the own content turns out to be damaged while it is sent
@@ -71,7 +74,7 @@ type Limits struct {
 	Silence      time.Duration // a connection fails if the peer sends or accepts nothing for this time
 	OpenMax      int           // most open uploads from peers; one connection may have half of them
 	PullsMax     int           // most pulls at once
-	ConnectsMax  int           // most connections from peers
+	ConnectsMax  int64         // most connections from peers
 	InFlightMax  int           // most uploads per peer that wait for an answer
 	CommitsMax   int           // most commits per connection that wait for the disk
 	BackoffLeast time.Duration // first pause before reconnecting
@@ -109,15 +112,14 @@ type Replica struct {
 	wg    sync.WaitGroup
 	count counters
 
-	mu          sync.Mutex
-	closed      bool
-	links       map[mail.MemberID]*link
-	claims      map[mail.ContentID]*claim
-	pulls       map[mail.ContentID]*sharedPull
-	conns       int // connections from peers
-	openUploads int // from peers
+	conns       *semaphore.Weighted // one unit per connection from a peer
+	pullSlots   chan struct{}       // one element per running pull
+	openUploads atomic.Int64        // from peers
 
-	pullSlots chan struct{} // one element per running pull
+	mu     sync.Mutex // Close holds it to end ctx, so that no goroutine is added to wg afterwards
+	links  map[mail.MemberID]*link
+	claims map[mail.ContentID]chan struct{} // closed when the claim ends; nil until there is a waiter
+	pulls  map[mail.ContentID]*sharedPull
 }
 
 // New returns a Replica that connects to the peers. It receives nothing before
@@ -127,8 +129,9 @@ func New(c Config) *Replica {
 		Config:    c,
 		log:       c.Logger,
 		links:     map[mail.MemberID]*link{},
-		claims:    map[mail.ContentID]*claim{},
+		claims:    map[mail.ContentID]chan struct{}{},
 		pulls:     map[mail.ContentID]*sharedPull{},
+		conns:     semaphore.NewWeighted(c.ConnectsMax),
 		pullSlots: make(chan struct{}, c.PullsMax),
 	}
 	r.ctx, r.stop = context.WithCancelCause(context.Background())
@@ -141,9 +144,8 @@ func New(c Config) *Replica {
 // Running uploads and pulls fail with ErrClosed.
 func (r *Replica) Close() {
 	r.mu.Lock()
-	r.closed = true
-	r.mu.Unlock()
 	r.stop(ErrClosed)
+	r.mu.Unlock()
 	r.wg.Wait()
 }
 
@@ -173,7 +175,7 @@ func (r *Replica) LacksRoom() bool {
 func (r *Replica) startTask(f func()) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.closed {
+	if r.ctx.Err() != nil {
 		return false
 	}
 	r.wg.Go(f)
@@ -183,16 +185,9 @@ func (r *Replica) startTask(f func()) bool {
 // followMembers updates the links every second, so that a new member is connected
 // before the first upload needs it.
 func (r *Replica) followMembers() {
-	t := time.NewTicker(time.Second)
-	defer t.Stop()
-	for {
-		select {
-		case <-r.ctx.Done():
-			return
-		case <-t.C:
-			for _, l := range r.updateLinks(r.Peers()) {
-				l.closeIdleConns()
-			}
+	for await.Sleep(r.ctx, time.Second) {
+		for _, l := range r.updateLinks(r.Peers()) {
+			l.closeIdleConns()
 		}
 	}
 }
@@ -225,48 +220,39 @@ func (r *Replica) linkTo(p Peer) *link {
 func (r *Replica) linkToLocked(p Peer) *link {
 	l := r.links[p.ID]
 	if l == nil {
-		l = newLink(r, p.ID)
-		l.setAddr(p.Addr)
-		if r.closed {
-			l.stop()
-			return l
+		l = newLink(r, p)
+		if r.ctx.Err() == nil { // otherwise the link is stopped already
+			r.links[p.ID] = l
+			r.wg.Go(l.run)
 		}
-		r.links[p.ID] = l
-		r.wg.Go(l.run)
 	}
 	l.setAddr(p.Addr)
 	return l
 }
 
-// claim is the exclusive right to write one content to the own disk, because an upload and a
+// claimContent claims a content. If it is claimed already, claimContent returns
+// false and a channel that is closed when the claim ends.
+//
+// A claim is the exclusive right to write one content to the own disk, because an upload and a
 // pull can bring the same content at once. A claim lasts until the commit has ended. Disk.Stat
 // can report a content before it is synced, but not to the owner of the claim, because then no
 // commit of that content is running.
-type claim struct {
-	ended chan struct{} // created by the first waiter
-}
-
-// claimContent claims a content. If it is claimed already, claimContent returns
-// false and a channel that is closed when the claim ends.
 func (r *Replica) claimContent(id mail.ContentID) (ended <-chan struct{}, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c := r.claims[id]
-	if c == nil {
-		r.claims[id] = &claim{}
-		return nil, true
+	c, isClaimed := r.claims[id]
+	if isClaimed && c == nil {
+		c = make(chan struct{})
 	}
-	if c.ended == nil {
-		c.ended = make(chan struct{})
-	}
-	return c.ended, false
+	r.claims[id] = c
+	return c, !isClaimed
 }
 
 func (r *Replica) endClaim(id mail.ContentID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if c := r.claims[id]; c != nil && c.ended != nil {
-		close(c.ended)
+	if c := r.claims[id]; c != nil {
+		close(c)
 	}
 	delete(r.claims, id)
 }

@@ -27,10 +27,9 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 		}
 		want := mail.Content{ID: f.id, Size: f.size, Sum: f.sum}
 		err = r.sendContent(conn, want)
-		var disk diskError
-		if errors.As(err, &disk) {
+		if disk, ok := errors.AsType[diskError](err); ok {
 			r.log.Warn("cannot send content to a peer", "content", want.ID, "error", disk.error)
-			if errors.Is(err, ErrDamaged) && r.Damaged != nil {
+			if errors.Is(err, ErrDamaged) {
 				r.Damaged(want.ID, disk.error)
 			}
 			f := frame{kind: kindNack, id: want.ID, reason: nackReason(err)}

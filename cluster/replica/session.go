@@ -66,13 +66,10 @@ func newSession(l *link, conn net.Conn, dec *decoder) *session {
 func (s *session) run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { s.end(ErrClosed) })
 	defer stop()
-	written := make(chan struct{})
-	go func() {
-		defer close(written)
-		s.end(s.writeFrames())
-	}()
+	var writer sync.WaitGroup
+	writer.Go(func() { s.end(s.writeFrames()) })
 	s.end(s.readAnswers())
-	<-written
+	writer.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
@@ -326,9 +323,7 @@ func (w *batchWriter) write(b []byte) error {
 	if len(b) == 0 {
 		return nil
 	}
-	n, err := w.s.conn.Write(b)
-	w.s.link.r.count.sent.Add(int64(n))
-	if err != nil {
+	if err := w.s.link.r.writeCounted(w.s.conn, b); err != nil {
 		return fmt.Errorf("write to peer: %w", err)
 	}
 	return nil

@@ -138,7 +138,7 @@ func (u *Upload) Write(p []byte) (int, error) {
 		p = p[n:]
 		done += n
 		if u.buf.isFull() {
-			if err := u.sendBuffer(u.r.ctx, u.r.WriteWait); err != nil {
+			if err := u.sendBuffer(u.r.ctx); err != nil {
 				return done, u.fail(err)
 			}
 		}
@@ -184,7 +184,7 @@ func (u *Upload) discard() {
 }
 
 // sendBuffer writes the current buffer to the own disk and offers it to the peers.
-func (u *Upload) sendBuffer(ctx context.Context, timeout time.Duration) error {
+func (u *Upload) sendBuffer(ctx context.Context) error {
 	b := u.buf
 	u.buf = nil
 	defer b.free()
@@ -197,7 +197,7 @@ func (u *Upload) sendBuffer(ctx context.Context, timeout time.Duration) error {
 		u.sendControl(frame{kind: kindBegin, id: u.id})
 	}
 	b.seal(frame{kind: kindData, id: u.id})
-	return u.offer(ctx, b, timeout)
+	return u.offer(ctx, b)
 }
 
 // joinSessions chooses the session for each peer of the shard, and for the stand-ins that are
