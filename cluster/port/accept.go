@@ -51,7 +51,7 @@ func (p *Port) handshake(raw net.Conn, place *limit.Place) {
 	if t, ok := raw.(*net.TCPConn); ok {
 		t.SetKeepAliveConfig(keepAlive)
 	}
-	c, err := p.negotiate(raw)
+	c, err := newConn(context.Background(), p, raw, tls.Server(raw, p.serverConfig())) // raw has a deadline
 	place.Leave()
 	if err != nil {
 		if p.failures.Allow(netip.Prefix{}, time.Now()) { // anybody can make handshakes fail
@@ -65,19 +65,6 @@ func (p *Port) handshake(raw net.Conn, place *limit.Place) {
 			"remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
 		c.Close()
 	}
-}
-
-// negotiate does the TLS handshake.
-func (p *Port) negotiate(raw net.Conn) (*Conn, error) {
-	t := tls.Server(raw, p.serverConfig())
-	if err := t.HandshakeContext(context.Background()); err != nil { // raw has a deadline
-		return nil, err
-	}
-	cs := t.ConnectionState()
-	if cs.NegotiatedProtocol == "" {
-		return nil, errors.New("the client has selected no protocol")
-	}
-	return newConn(p, raw, t, cs)
 }
 
 // assign accepts or refuses a connection, and informs the peer. An accepted connection is
@@ -99,8 +86,8 @@ func (p *Port) assign(c *Conn) error {
 	return q.push(c)
 }
 
-// reserveQueue checks whether the peer is allowed, and reserves room in the queue of its
-// protocol.
+// reserveQueue checks whether the peer is allowed, and reserves room in the queue of its protocol. This happens
+// before the peer is told that the connection is accepted, so that a full queue is reported to the peer as a refusal.
 func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	if err := p.addConn(c); err != nil {
 		return nil, err
@@ -112,12 +99,16 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 		}
 	}
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	q := p.queues[c.proto]
-	p.mu.Unlock()
 	if q == nil {
 		return nil, fmt.Errorf("protocol %s is not available here now", c.proto)
 	}
-	return q, q.reserve()
+	if q.reserved >= waitingMax {
+		return nil, errors.New("too many connections are waiting")
+	}
+	q.reserved++
+	return q, nil
 }
 
 // isFromPeer reports whether a connection comes from the address of a member or

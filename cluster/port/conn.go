@@ -1,13 +1,13 @@
 package port
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"sync"
 
 	"mailraft/cluster/pki"
 	"mailraft/internal/limit"
@@ -29,11 +29,20 @@ type Conn struct {
 	chain    []*x509.Certificate
 	proto    string
 	port     *Port        // nil for DialJoin
-	once     sync.Once    // for removeFromPort
 	place    *limit.Place // its share of the limited connections for hosts that join; otherwise nil
 }
 
-func newConn(p *Port, raw net.Conn, t *tls.Conn, cs tls.ConnectionState) (*Conn, error) {
+var errNoProtocol = errors.New("the peer does not support this protocol, or has selected none")
+
+// newConn does the handshake of t, which is the client or the server of TLS on raw.
+func newConn(ctx context.Context, p *Port, raw net.Conn, t *tls.Conn) (*Conn, error) {
+	if err := t.HandshakeContext(ctx); err != nil {
+		return nil, err
+	}
+	cs := t.ConnectionState()
+	if cs.NegotiatedProtocol == "" { // package tls refuses a protocol that this side has not offered
+		return nil, errNoProtocol
+	}
 	c := &Conn{Conn: t, raw: raw, chain: cs.PeerCertificates, proto: cs.NegotiatedProtocol, port: p}
 	if len(c.chain) == 0 {
 		return c, nil // a host that joins
@@ -61,14 +70,14 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 // Close implements net.Conn.
 func (c *Conn) Close() error {
-	c.once.Do(c.removeFromPort)
+	c.removeFromPort()
 	return c.Conn.Close()
 }
 
 // abort closes the connection without a TLS close message, because that can wait seconds
 // for a peer that does not read.
 func (c *Conn) abort() {
-	c.once.Do(c.removeFromPort)
+	c.removeFromPort()
 	c.raw.Close()
 	c.Conn.Close()
 }

@@ -16,8 +16,6 @@ import (
 // dialTime limits a call of Dial, in addition to its context.
 const dialTime = 10 * time.Second
 
-var errNoProtocol = errors.New("the peer does not support this protocol")
-
 // Dial connects to a member and returns a *Conn. The member has accepted the connection,
 // except for API, where a refusal shows at the first read.
 func (p *Port) Dial(ctx context.Context, addr, proto string) (net.Conn, error) {
@@ -57,7 +55,7 @@ func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow f
 	if err != nil {
 		return nil, err
 	}
-	c, err := startTLS(ctx, p, raw, cfg)
+	c, err := newConn(ctx, p, raw, tls.Client(raw, cfg))
 	if err != nil {
 		raw.Close()
 		return nil, err
@@ -77,16 +75,4 @@ func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow f
 		return nil, err
 	}
 	return c, nil
-}
-
-func startTLS(ctx context.Context, p *Port, raw net.Conn, cfg *tls.Config) (*Conn, error) {
-	t := tls.Client(raw, cfg)
-	if err := t.HandshakeContext(ctx); err != nil {
-		return nil, err
-	}
-	cs := t.ConnectionState()
-	if cs.NegotiatedProtocol != cfg.NextProtos[0] {
-		return nil, errNoProtocol
-	}
-	return newConn(p, raw, t, cs)
 }

@@ -1,10 +1,12 @@
 package port
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"sync"
 	"time"
@@ -109,12 +111,8 @@ func Dialer(cfg Config) (*Port, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
-	if cfg.HandshakeTimeout <= 0 {
-		cfg.HandshakeTimeout = handshakeTimeout
-	}
-	if cfg.HandshakesMax <= 0 {
-		cfg.HandshakesMax = handshakesMax
-	}
+	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, handshakeTimeout)
+	cfg.HandshakesMax = cmp.Or(cfg.HandshakesMax, handshakesMax)
 	return &Port{
 		cfg:        cfg,
 		quit:       make(chan struct{}),
@@ -138,8 +136,7 @@ func (p *Port) Close() error {
 		return nil
 	}
 	p.closed = true
-	queues := p.queues
-	p.queues = map[string]*queue{}
+	queues := maps.Clone(p.queues)
 	p.mu.Unlock()
 
 	close(p.quit)
@@ -180,7 +177,7 @@ func (p *Port) Recheck() {
 		if c.proto == Join || len(c.chain) == 0 {
 			return false
 		}
-		_, err := verifyChain(tls.ConnectionState{PeerCertificates: c.chain}, creds.CA, now, x509.ExtKeyUsageAny)
+		_, err := verifyChain(c.chain, creds.CA, now, x509.ExtKeyUsageAny)
 		return err != nil
 	})
 }

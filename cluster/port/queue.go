@@ -1,10 +1,6 @@
 package port
 
-import (
-	"errors"
-	"net"
-	"sync"
-)
+import "net"
 
 // waitingMax limits the connections of one protocol that wait for Accept.
 const waitingMax = 64
@@ -18,9 +14,7 @@ type queue struct {
 	ready chan *Conn
 	done  chan struct{}
 
-	mu       sync.Mutex
-	reserved int // connections that are waiting or will be added
-	closed   bool
+	reserved int // connections that are waiting or will be added; guarded by p.mu
 }
 
 // Listener returns the listener for a protocol. Its connections are *Conn. Connections for
@@ -34,7 +28,6 @@ func (p *Port) Listener(proto string) net.Listener {
 		panic("port: second listener for " + proto)
 	}
 	if p.closed {
-		q.closed = true
 		close(q.done)
 		return q
 	}
@@ -60,18 +53,10 @@ func (q *queue) Accept() (net.Conn, error) {
 
 // Close implements net.Listener. It also closes connections that wait for Accept.
 func (q *queue) Close() error {
-	q.mu.Lock()
-	if q.closed {
-		q.mu.Unlock()
-		return nil
-	}
-	q.closed = true
-	close(q.done)
-	q.mu.Unlock()
-
 	q.p.mu.Lock()
-	if q.p.queues[q.proto] == q {
+	if q.isOpen() {
 		delete(q.p.queues, q.proto)
+		close(q.done)
 	}
 	q.p.mu.Unlock()
 	for {
@@ -84,35 +69,23 @@ func (q *queue) Close() error {
 	}
 }
 
+// isOpen reports whether the queue is still the listener of its protocol. The caller holds p.mu.
+func (q *queue) isOpen() bool { return q.p.queues[q.proto] == q }
+
 // Addr implements net.Listener.
 func (q *queue) Addr() net.Addr { return q.p.Addr() }
 
-// reserve reserves room for a connection. The port calls it before it tells the peer that the
-// connection is accepted, so that a full queue is reported to the peer as a refusal.
-func (q *queue) reserve() error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.closed {
-		return net.ErrClosed
-	}
-	if q.reserved >= waitingMax {
-		return errors.New("too many connections are waiting")
-	}
-	q.reserved++
-	return nil
-}
-
 func (q *queue) free() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
 	q.reserved--
 }
 
 // push adds a connection. It never blocks, because there is room for each reservation.
 func (q *queue) push(c *Conn) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.closed {
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
+	if !q.isOpen() {
 		return net.ErrClosed
 	}
 	q.ready <- c

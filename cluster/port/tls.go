@@ -112,7 +112,7 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 	if err != nil {
 		return pki.Identity{}, fmt.Errorf("own certificate: %w", err)
 	}
-	id, err := verifyChain(cs, creds.CA, now, usage)
+	id, err := verifyChain(cs.PeerCertificates, creds.CA, now, usage)
 	switch {
 	case err != nil:
 		return id, err
@@ -127,11 +127,11 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 // verifyChain checks that one of the roots has signed the peer's certificate, and returns its
 // identity. It accepts a certificate that is not valid yet: the CA signs only for the present,
 // so one of the clocks must be wrong, and that should not disconnect a member.
-func verifyChain(cs tls.ConnectionState, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) (pki.Identity, error) {
-	if len(cs.PeerCertificates) == 0 {
+func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) (pki.Identity, error) {
+	if len(chain) == 0 {
 		return pki.Identity{}, errors.New("the peer has sent no certificate")
 	}
-	leaf := cs.PeerCertificates[0]
+	leaf := chain[0]
 	if now.Before(leaf.NotBefore) {
 		now = leaf.NotBefore // the CA is valid at this time
 	}
@@ -160,7 +160,7 @@ func pinConfig(pin string) *tls.Config {
 			}
 			roots := x509.NewCertPool()
 			roots.AddCert(cs.PeerCertificates[i])
-			id, err := verifyChain(cs, roots, time.Now(), x509.ExtKeyUsageServerAuth)
+			id, err := verifyChain(cs.PeerCertificates, roots, time.Now(), x509.ExtKeyUsageServerAuth)
 			if err == nil && id.Role != pki.RoleMember {
 				err = fmt.Errorf("%w: %s", ErrRole, id)
 			}
