@@ -207,11 +207,7 @@ func (m *Member) openCluster() (err error) {
 	close(opened)
 	m.closeLater("cluster port", m.port)
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
-	raftTransport, err := transport.New(m.port, m.id.ID.Contact(m.id.Addr), raftLogger,
-		transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))
-	if err != nil {
-		return err
-	}
+	raftTransport := transport.New(m.port.Listener(port.Raft), m.addresses.Dial, m.greeter, m.id.ID.Contact(m.id.Addr), raftLogger)
 	caller := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) {
 		return m.addresses.Dial(ctx, addr, port.Link)
 	}, m.log.Named("link"))

@@ -43,7 +43,7 @@ func TestNoRequestWithoutAGreeting(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := porttest.New(t, "mail-a")
-			one, two := newTransport(t, b, 1, WithGreeter(byteGreeter(1))), newTransport(t, b, 2, WithGreeter(c.greeter))
+			one, two := newTransport(t, b, 1), newGreetingTransport(t, b.Open(2), c.greeter)
 			go answerVotes(t, one)
 			if err := requestVote(two, one); (err != nil) != c.refused {
 				t.Errorf("the request returned %v", err)

@@ -28,12 +28,6 @@ type Greeter interface {
 	Accepted(c net.Conn) error // on the listening side
 }
 
-// Port is the cluster port. It is a *port.Port, except in simulations.
-type Port interface {
-	Listener(protocol string) net.Listener
-	Dial(ctx context.Context, addr, protocol string) (net.Conn, error)
-}
-
 // DialFunc connects to the member that has addr in Raft's configuration.
 type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
@@ -42,66 +36,46 @@ type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 type stream struct {
 	net.Listener
 	addr         address
-	greeter      Greeter // nil if connections begin without a greeting
+	greeter      Greeter
 	dial         DialFunc
 	logger       hclog.Logger
-	ready        chan net.Conn // connections for Accept
-	done         chan struct{}
+	ready        chan net.Conn   // connections for Accept
+	ctx          context.Context // ends when the stream is closed
+	stop         context.CancelFunc
 	stallTimeout time.Duration
 	work         sync.WaitGroup
-
-	mu       sync.Mutex
-	accepted map[*acceptedConn]struct{} // open connections, for closeAccepted
-	closed   bool
 }
-
-func newStream(p Port, advertise string, logger hclog.Logger) *stream {
-	return &stream{
-		Listener:     p.Listener(port.Raft),
-		dial:         p.Dial,
-		addr:         address(advertise),
-		logger:       logger,
-		ready:        make(chan net.Conn),
-		done:         make(chan struct{}),
-		stallTimeout: stallTimeout,
-		accepted:     map[*acceptedConn]struct{}{},
-	}
-}
-
-func (s *stream) start() { s.work.Go(s.acceptConns) }
 
 // acceptConns greets each peer in its own goroutine, so that a slow peer does not delay
-// others.
+// others. Another goroutine closes the connection when the stream is closed.
 func (s *stream) acceptConns() {
 	for {
 		conn, err := s.Listener.Accept()
 		if err != nil {
 			return // a listener of the port fails only when it is closed
 		}
-		c := &acceptedConn{Conn: conn, s: s}
-		if !s.register(c) {
+		ctx, closed := context.WithCancel(s.ctx)
+		s.work.Go(func() {
+			<-ctx.Done()
 			conn.Close()
-			return
-		}
+		})
+		c := &acceptedConn{Conn: conn, s: s, closed: closed}
 		s.work.Go(func() { s.prepare(c) })
 	}
 }
 
 // prepare greets the peer of an accepted connection and passes the connection to Accept.
 func (s *stream) prepare(c *acceptedConn) {
-	if s.greeter != nil {
-		c.SetDeadline(time.Now().Add(greetingTimeout))
-		if err := s.greeter.Accepted(c.Conn); err != nil {
-			s.logger.Debug("no raft connection", "remote", c.RemoteAddr(), "reason", err)
-			c.Close()
-			return
-		}
-		c.SetDeadline(time.Time{})
+	c.SetDeadline(time.Now().Add(greetingTimeout))
+	if err := s.greeter.Accepted(c.Conn); err != nil {
+		s.logger.Debug("no raft connection", "remote", c.RemoteAddr(), "reason", err)
+		c.Close()
+		return
 	}
+	c.SetDeadline(time.Time{})
 	select {
 	case s.ready <- c:
-	case <-s.done:
-		c.Close()
+	case <-s.ctx.Done():
 	}
 }
 
@@ -110,7 +84,7 @@ func (s *stream) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.ready:
 		return c, nil
-	case <-s.done:
+	case <-s.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
@@ -123,8 +97,8 @@ func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, e
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	conn, err := s.dial(ctx, string(to), port.Raft)
-	if err != nil || s.greeter == nil {
-		return conn, err
+	if err != nil {
+		return nil, err
 	}
 	conn.SetDeadline(time.Now().Add(timeout))
 	if err := s.greeter.Dialled(conn); err != nil {
@@ -135,42 +109,10 @@ func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, e
 	return conn, nil
 }
 
-// Close implements net.Listener. It does not close accepted connections.
+// Close implements net.Listener. The accepted connections are closed when work has ended.
 func (s *stream) Close() error {
-	s.mu.Lock()
-	if s.closed {
-		s.mu.Unlock()
-		return nil
-	}
-	s.closed = true
-	s.mu.Unlock()
-	close(s.done)
+	s.stop()
 	return s.Listener.Close()
-}
-
-// closeAccepted closes all accepted connections and waits for the goroutines of the
-// stream. It must be called after Close.
-func (s *stream) closeAccepted() {
-	s.mu.Lock()
-	var conns []*acceptedConn
-	for c := range s.accepted {
-		conns = append(conns, c)
-	}
-	s.mu.Unlock()
-	for _, c := range conns {
-		c.Close()
-	}
-	s.work.Wait()
-}
-
-// register records a connection for closeAccepted. It returns false if the stream is closed.
-func (s *stream) register(c *acceptedConn) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.closed {
-		s.accepted[c] = struct{}{}
-	}
-	return !s.closed
 }
 
 // stallTimeout is how long a peer may pause within a request. Raft receives a snapshot in
@@ -183,8 +125,9 @@ const stallTimeout = 15 * time.Second
 type acceptedConn struct {
 	net.Conn
 	s           *stream
-	inRequest   bool // a part of a request was read
-	hasDeadline bool // for reading
+	closed      context.CancelFunc // ends the goroutine that would close the connection
+	inRequest   bool               // a part of a request was read
+	hasDeadline bool               // for reading
 }
 
 // Read has a deadline only within a request. Between two requests a connection may be idle for any time, so Read then
@@ -214,9 +157,7 @@ func (c *acceptedConn) Write(b []byte) (int, error) {
 }
 
 func (c *acceptedConn) Close() error {
-	c.s.mu.Lock()
-	delete(c.s.accepted, c)
-	c.s.mu.Unlock()
+	defer c.closed()
 	return c.Conn.Close()
 }
 

@@ -14,8 +14,9 @@
 package transport
 
 import (
-	"errors"
+	"context"
 	"fmt"
+	"net"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -28,35 +29,26 @@ const (
 	idleConnsMax    = 3                // per peer
 )
 
-// Option changes a transport.
-type Option func(*stream)
-
-// WithGreeter makes both sides of every connection greet each other before the first RPC.
-func WithGreeter(g Greeter) Option { return func(s *stream) { s.greeter = g } }
-
-// WithDial replaces the method Dial of the port.
-func WithDial(dial DialFunc) Option { return func(s *stream) { s.dial = dial } }
-
 // Transport implements raft.Transport, raft.WithPreVote and raft.WithClose.
 type Transport struct {
 	*raft.NetworkTransport
 	stream *stream
 }
 
-// New returns a transport that uses the port's listener for Raft. advertise is the
+// New returns a transport that accepts connections from l, the port's listener for Raft. advertise is the
 // text by which other members dial this one.
-func New(p Port, advertise string, logger hclog.Logger, options ...Option) (raft.Transport, error) {
-	if advertise == "" {
-		return nil, errors.New("raft transport: the advertised address is empty")
+func New(l net.Listener, dial DialFunc, greeter Greeter, advertise string, logger hclog.Logger) *Transport {
+	s := &stream{
+		Listener:     l,
+		addr:         address(advertise),
+		greeter:      greeter,
+		dial:         dial,
+		logger:       logger,
+		ready:        make(chan net.Conn),
+		stallTimeout: stallTimeout,
 	}
-	if logger == nil {
-		logger = hclog.NewNullLogger()
-	}
-	s := newStream(p, advertise, logger)
-	for _, o := range options {
-		o(s)
-	}
-	s.start()
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.work.Go(s.acceptConns)
 	return &Transport{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream:                  s,
@@ -67,7 +59,7 @@ func New(p Port, advertise string, logger hclog.Logger, options ...Option) (raft
 			MsgpackUseNewTimeFormat: true,
 		}),
 		stream: s,
-	}, nil
+	}
 }
 
 // SetHeartbeatHandler ignores the handler, which raft.Transport allows. So the main loop
@@ -103,7 +95,7 @@ func (t *Transport) TimeoutNow(
 func (t *Transport) Close() error {
 	err := t.NetworkTransport.Close()
 	t.CloseStreams()
-	t.stream.closeAccepted()
+	t.stream.work.Wait()
 	if err != nil {
 		return fmt.Errorf("close raft transport: %w", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"mailraft/cluster/port"
@@ -24,14 +25,14 @@ var (
 func TestMain(m *testing.M) { porttest.Main(m) }
 
 // newTransport returns a transport for member n.
-func newTransport(t *testing.T, b *porttest.Boundary, n int, options ...Option) raft.Transport {
+func newTransport(t *testing.T, b *porttest.Boundary, n int) raft.Transport {
 	t.Helper()
-	p := b.Open(n)
-	tr, err := New(p, p.Addr().String(), nil, options...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { tr.(io.Closer).Close() })
+	return newGreetingTransport(t, b.Open(n), 1)
+}
+
+func newGreetingTransport(t *testing.T, p *port.Port, greeter byteGreeter) raft.Transport {
+	tr := New(p.Listener(port.Raft), p.Dial, greeter, p.Addr().String(), hclog.NewNullLogger())
+	t.Cleanup(func() { tr.Close() })
 	return tr
 }
 
@@ -56,16 +57,10 @@ func TestRequestsAreNotPipelined(t *testing.T) {
 
 func TestAdvertisedAddressIsUsed(t *testing.T) {
 	p := porttest.New(t, "mail-a").Open(1)
-	tr, err := New(p, "m1.example:7946", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer tr.(io.Closer).Close()
+	tr := New(p.Listener(port.Raft), p.Dial, byteGreeter(1), "m1.example:7946", hclog.NewNullLogger())
+	defer tr.Close()
 	if got := tr.LocalAddr(); got != "m1.example:7946" {
 		t.Errorf("the local address is %s", got)
-	}
-	if _, err := New(p, "", nil); err == nil {
-		t.Error("an empty address was accepted")
 	}
 }
 
@@ -167,6 +162,9 @@ func TestInvalidRequestEndsTheConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+	if err := byteGreeter(1).Dialled(c); err != nil {
+		t.Fatal(err)
+	}
 	c.Write(bytes.Repeat([]byte{0xee}, 100))
 	// Copy returns only when the connection has ended, be it with an error.
 	if _, err := io.Copy(io.Discard, c); err != nil && !errors.Is(err, net.ErrClosed) {

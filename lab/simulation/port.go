@@ -24,7 +24,7 @@ import (
 // depends on the greetings. So in episodes, the members talk through the real transports and the real package
 // peering. This file connects these parts as member.Member does, and replaces only TCP and TLS.
 
-// clusterPort is the cluster port of one process. It implements transport.Port and transport.Greeter.
+// clusterPort is the cluster port of one process. It implements transport.Greeter.
 type clusterPort struct {
 	p         *process
 	self      pki.Identity
@@ -64,8 +64,7 @@ func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
 	if err := c.openFiles(id); err != nil {
 		return member.Wires{}, err
 	}
-	raftTransport, err := transport.New(c, p.id.Contact(m.name), cluster.RaftLogger(log.Named("raft")),
-		transport.WithGreeter(c), transport.WithDial(c.dialMember))
+	raftTransport := transport.New(c.listeners[port.Raft], c.dialMember, c, p.id.Contact(m.name), cluster.RaftLogger(log.Named("raft")))
 	c.caller = link.NewClient(func(ctx context.Context, contact string) (net.Conn, error) {
 		return c.dialMember(ctx, contact, port.Link)
 	}, log.Named("link"))
@@ -86,7 +85,7 @@ func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
 		},
 		Clock:    m.clock,
 		InFlight: c.inFlight,
-	}, err
+	}, nil
 }
 
 // openFiles opens the files that the product keeps on the file system of the host.
@@ -176,9 +175,6 @@ func (c *clusterPort) use(f func() error) error {
 	return f()
 }
 
-// Listener implements transport.Port.
-func (c *clusterPort) Listener(protocol string) net.Listener { return c.listeners[protocol] }
-
 // Dialled implements transport.Greeter.
 func (c *clusterPort) Dialled(conn net.Conn) error {
 	return c.use(func() error { return c.greeter.Dialled(conn) })
@@ -198,7 +194,7 @@ func (c *clusterPort) dialMember(ctx context.Context, contact, protocol string) 
 	return conn, err
 }
 
-// Dial implements transport.Port. Both sides must allow the connection, as in a real handshake.
+// Dial connects to the port at an address. Both sides must allow the connection, as in a real handshake.
 func (c *clusterPort) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
 	from, w := c.p.machine, c.p.machine.world
 	to := w.findMachine(addr)
