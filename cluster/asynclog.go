@@ -21,7 +21,7 @@ import (
 // index that this member sends. DESIGN.md says on which behavior of Raft this depends.
 type asyncLog struct {
 	raft.LogStore
-	stable   raft.StableStore
+	raft.StableStore
 	leads    func() bool // called only in Raft's main goroutine
 	mayVote  voteCheck   // nil allows every vote
 	voteTerm uint64      // of the vote that Raft is storing; used only in its main goroutine
@@ -44,7 +44,7 @@ const (
 )
 
 func newAsyncLog(log raft.LogStore, stable raft.StableStore, leads func() bool, mayVote voteCheck) *asyncLog {
-	a := &asyncLog{LogStore: log, stable: stable, leads: leads, mayVote: mayVote}
+	a := &asyncLog{LogStore: log, StableStore: stable, leads: leads, mayVote: mayVote}
 	a.moved.L = &a.mu
 	return a
 }
@@ -185,7 +185,7 @@ func (a *asyncLog) Set(key, value []byte) error {
 	if err := a.waitAll(); err != nil {
 		return err
 	}
-	return a.stable.Set(key, value)
+	return a.StableStore.Set(key, value)
 }
 
 // Keys under which Raft stores a vote: first the term, then the address of the candidate.
@@ -202,14 +202,8 @@ func (a *asyncLog) SetUint64(key []byte, value uint64) error {
 	if err := a.waitAll(); err != nil {
 		return err
 	}
-	return a.stable.SetUint64(key, value)
+	return a.StableStore.SetUint64(key, value)
 }
-
-// Get implements raft.StableStore.
-func (a *asyncLog) Get(key []byte) ([]byte, error) { return a.stable.Get(key) }
-
-// GetUint64 implements raft.StableStore.
-func (a *asyncLog) GetUint64(key []byte) (uint64, error) { return a.stable.GetUint64(key) }
 
 // durableMachine is the state machine that Raft uses. It applies an entry only when it is
 // on disk.

@@ -15,6 +15,8 @@ import (
 // grants a lease or answers a consistent read, a majority must confirm that it still leads.
 // A lease permits a member to deliver mail for a few seconds.
 
+var errTermOver = fmt.Errorf("confirm leadership: %w", ErrNotLeader)
+
 // confirmations lets callers share one confirmation, because each costs a round trip to the
 // followers. A caller that arrives during a confirmation must wait for the next confirmation,
 // because the current one may only prove that this member led before the call.
@@ -44,7 +46,7 @@ func (n *Node) confirm(ctx context.Context, l *leadership) error {
 	case <-ctx.Done():
 		return fmt.Errorf("confirm leadership: %w", ctx.Err())
 	case <-l.ctx.Done():
-		return fmt.Errorf("confirm leadership: %w", ErrNotLeader)
+		return errTermOver
 	}
 }
 
@@ -56,7 +58,7 @@ func (c *confirmations) join(l *leadership) (*confirmation, error) {
 		c.next = &confirmation{lead: l, done: make(chan struct{})} // callers of an older term notice its end
 	}
 	if c.next.lead != l {
-		return nil, fmt.Errorf("confirm leadership: %w", ErrNotLeader)
+		return nil, errTermOver
 	}
 	await.Signal(c.kick)
 	return c.next, nil
@@ -109,7 +111,7 @@ func (n *Node) confirmOnce(l *leadership) error {
 	}
 	// If this member had voted for another leader, its term would be higher.
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
-		return fmt.Errorf("confirm leadership: %w", ErrNotLeader)
+		return errTermOver
 	}
 	// The leader declares members down only while it is confirmed regularly, because only then can they get leases.
 	l.leases.noteConfirmation(n.clock.Boot(), n.cfg.Span())

@@ -2,60 +2,17 @@ package cluster
 
 import (
 	"context"
-	"sync"
+	"math"
 
 	"github.com/hashicorp/raft"
 )
 
-// pendingFutures counts the requests that Raft has not answered. Raft's futures have no
-// timeout, and Raft never answers some of them after its shutdown. Therefore each is
-// awaited in its own goroutine, and Shutdown waits for these before it stops Raft.
-type pendingFutures struct {
-	mu      sync.Mutex
-	n       int
-	stopped bool
-	idle    chan struct{} // closed when no request is pending; set by stop
-}
+// Raft's futures have no timeout, and Raft never answers some of them after its shutdown. Therefore each is
+// awaited in its own goroutine, which holds one unit of Node.futures. Shutdown takes all units before it stops Raft.
+const allFutures = math.MaxInt64
 
-// begin counts a new request. It returns false after stop.
-func (f *pendingFutures) begin() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.stopped {
-		return false
-	}
-	f.n++
-	return true
-}
-
-func (f *pendingFutures) end() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.n--
-	if f.n == 0 && f.stopped {
-		close(f.idle)
-	}
-}
-
-// stop prevents new requests and waits for the pending ones.
-func (f *pendingFutures) stop(ctx context.Context) error {
-	f.mu.Lock()
-	if !f.stopped {
-		f.stopped = true
-		f.idle = make(chan struct{})
-		if f.n == 0 {
-			close(f.idle)
-		}
-	}
-	idle := f.idle
-	f.mu.Unlock()
-	select {
-	case <-idle:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
+// beginFuture takes the unit for a new request to Raft. It returns false if Shutdown has begun.
+func (n *Node) beginFuture() bool { return n.ctx.Err() == nil && n.futures.TryAcquire(1) }
 
 // awaitFuture calls ask, which sends a request to Raft, and waits for the answer until ctx
 // ends. ask runs in another goroutine, because it can block too.
@@ -65,12 +22,12 @@ func awaitFuture[F raft.Future](ctx context.Context, n *Node, ask func() F) (F, 
 		err    error
 	}
 	var none F
-	if !n.futures.begin() {
+	if !n.beginFuture() {
 		return none, raft.ErrRaftShutdown
 	}
 	answered := make(chan answer, 1)
 	go func() {
-		defer n.futures.end()
+		defer n.futures.Release(1)
 		f := ask()
 		answered <- answer{future: f, err: f.Error()}
 	}()

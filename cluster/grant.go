@@ -22,7 +22,7 @@ import (
 
 // HandleLease answers a lease request from another member.
 func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error) {
-	var req leaseRequest
+	var req Heartbeat
 	if err := cbor.Unmarshal(body, &req); err != nil {
 		return nil, fmt.Errorf("read lease request: %w", err)
 	}
@@ -40,25 +40,16 @@ func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) 
 //
 // If the index were read after the confirmation, another leader could have changed the
 // owner of messages before that index.
-func (n *Node) answerLease(ctx context.Context, req leaseRequest) leaseAnswer {
+func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 	l := n.awaitReady(ctx)
 	if l == nil {
 		return leaseAnswer{Refused: "not the leader"}
 	}
 	span := n.cfg.Span()
 	index, _ := n.cfg.Machine.Applied()
-	heartbeat := Heartbeat{
-		Member:   req.Member,
-		Applied:  req.Applied,
-		Complete: req.Complete,
-		Active:   max(req.Active, req.Complete),
-		Commit:   req.Commit,
-		Starts:   req.Starts,
-		Wall:     req.Wall,
-		Format:   req.Format,
-	}
+	req.Active = max(req.Active, req.Complete)
 	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
-	ticket := l.leases.recordHeartbeat(heartbeat, index, n.clock.Boot(), span)
+	ticket := l.leases.recordHeartbeat(req, index, n.clock.Boot(), span)
 	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 	if index < l.index { // l.index is the entry with which this leader opened its term
 		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
@@ -83,16 +74,6 @@ func (n *Node) answerLease(ctx context.Context, req leaseRequest) leaseAnswer {
 		return leaseAnswer{Refused: why}
 	}
 	return leaseAnswer{Index: index, Length: length}
-}
-
-// LastGrant returns the boot time at which this leader last granted a lease to a member,
-// and whether it has done so in this term.
-func (n *Node) LastGrant(id mail.MemberID) (time.Duration, bool) {
-	l := n.readyLeadership()
-	if l == nil {
-		return 0, false
-	}
-	return l.leases.lastGrant(id)
 }
 
 // Overdue returns the members that should be declared down, because they got no lease for
@@ -151,8 +132,8 @@ func (n *Node) AllowLeases(id mail.MemberID) {
 	}
 }
 
-// Heartbeats returns the last heartbeat of each member in this term, sorted by id.
-func (n *Node) Heartbeats() []Heartbeat {
+// Heartbeats returns the last heartbeat of each member in this term, or nil if this member does not lead.
+func (n *Node) Heartbeats() Heartbeats {
 	l := n.readyLeadership()
 	if l == nil {
 		return nil

@@ -11,7 +11,7 @@ import (
 
 // requestLease sends a request to n in the name of a member.
 func (w *world) requestLease(n *Node, member int, applied uint64) leaseAnswer {
-	return n.answerLease(w.timeout(time.Minute), leaseRequest{Member: mail.MemberID(member + 1), Applied: applied, Wall: n.clock.Wall()})
+	return n.answerLease(w.timeout(time.Minute), Heartbeat{Member: mail.MemberID(member + 1), Applied: applied, Wall: n.clock.Wall()})
 }
 
 func TestNoLeaseBeforeTheTermIsOpen(t *testing.T) {
@@ -106,7 +106,7 @@ func TestDisconnectedLeaderLosesItsOwnLease(t *testing.T) {
 		if got := next.node.Overdue(w.span); !slices.Equal(got, []mail.MemberID{h.id}) {
 			t.Errorf("%v are overdue, want %v", got, h.id)
 		}
-		if _, ok := next.node.LastGrant(h.id); ok {
+		if next.node.Heartbeats()[h.id].LastLease != 0 {
 			t.Error("the disconnected member got a lease")
 		}
 	})
@@ -141,7 +141,7 @@ func TestLeaseIsRefusedWhenOthersMayOwnTheMessages(t *testing.T) {
 		if !granted() {
 			t.Error("the member got no lease after it came up")
 		}
-		if _, err := n.RemoveServer(w.timeout(time.Minute), id, 0); err != nil {
+		if err := n.RemoveServer(w.timeout(time.Minute), id, 0); err != nil {
 			t.Fatal(err)
 		}
 		if granted() {

@@ -116,7 +116,7 @@ func (n *Node) watchLeader() {
 // updateLeader starts a new epoch if the leader has changed.
 func (n *Node) updateLeader() {
 	addr, server := n.raft.LeaderWithID()
-	id, _ := mail.ParseMemberID(string(server)) // 0 if there is no leader
+	id := memberOf(server)
 	old := n.epoch.Load()
 	if old.leader == id && old.addr == string(addr) {
 		return
@@ -256,7 +256,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	n.log.Info("transferring leadership", "to", successor.ID)
-	n.noteChoice(successor.ID)
+	n.noteChoice(memberOf(successor.ID))
 	done := make(chan error, 1)
 	go func() {
 		_, err := awaitFuture(context.Background(), n, func() raft.Future {
@@ -307,8 +307,7 @@ type succession struct {
 }
 
 // noteChoice begins the pause of a member that is chosen as successor. updateLeader ends it if the member leads.
-func (n *Node) noteChoice(id raft.ServerID) {
-	member, _ := mail.ParseMemberID(string(id))
+func (n *Node) noteChoice(member mail.MemberID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	pause := min(max(2*n.chosen[member].pause, successionPauseMin), successionPauseMax)
@@ -324,42 +323,36 @@ func (n *Node) hasFailedToLead(id mail.MemberID) bool {
 
 // findSuccessor returns a voter that could lead at once: the member to, or for AnySuccessor the
 // voter that is least behind and has not just failed to lead. It returns ErrNoSuccessor if there is none.
-func (n *Node) findSuccessor(to mail.MemberID) (s raft.Server, err error) {
+func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	l := n.readyLeadership()
 	if l == nil {
-		return s, ErrNotLeader
+		return best, ErrNotLeader
 	}
-	servers := n.Configuration().Servers
-	now := n.clock.Boot()
-	var best *raft.Server
+	now, beats := n.clock.Boot(), n.Heartbeats()
 	leastLag := uint64(LagMax + 1)
-	for _, beat := range n.Heartbeats() {
-		id := beat.Member
-		server := raft.ServerID(id.String())
+	for _, s := range n.Configuration().Servers {
+		id := memberOf(s.ID)
 		wanted := id == to || to == AnySuccessor && !n.hasFailedToLead(id)
-		if id == n.cfg.ID || !wanted {
+		if id == n.cfg.ID || s.Suffrage != raft.Voter || !wanted {
 			continue
 		}
-		if beat.Stalled || beat.Lag >= leastLag {
+		beat, hasReported := beats[id]
+		if !hasReported || beat.Stalled || beat.Lag >= leastLag {
 			continue
 		}
-		alive := now-beat.At <= heartbeatAge && n.transport.hasAnswered(server, l.term, now-answerAge)
+		alive := now-beat.At <= heartbeatAge && n.transport.hasAnswered(s.ID, l.term, now-answerAge)
 		if !alive || n.cfg.Down(id) || n.cfg.Yields(id) {
 			continue
 		}
 		if n.cfg.Abstains != nil && n.cfg.Abstains(id) {
 			continue
 		}
-		for i, s := range servers {
-			if s.ID == server && s.Suffrage == raft.Voter {
-				best, leastLag = &servers[i], beat.Lag
-			}
-		}
+		best, leastLag = s, beat.Lag
 	}
-	if best == nil {
-		return s, ErrNoSuccessor
+	if best.ID == "" {
+		return best, ErrNoSuccessor
 	}
-	return *best, nil
+	return best, nil
 }
 
 // Silent returns the other members that have not answered this leader within answerAge. On a busy machine
@@ -371,7 +364,7 @@ func (n *Node) Silent() (ids []mail.MemberID) {
 	}
 	since := n.clock.Boot() - answerAge
 	for _, s := range n.Configuration().Servers {
-		id, _ := mail.ParseMemberID(string(s.ID))
+		id := memberOf(s.ID)
 		if id != n.cfg.ID && !n.transport.hasAnswered(s.ID, l.term, since) {
 			ids = append(ids, id)
 		}

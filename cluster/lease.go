@@ -117,18 +117,24 @@ func (l *Lease) useGrants() {
 	})
 }
 
-// leaseRequest asks for a lease and reports the condition of the member. Field numbers are
+// Heartbeat is the request for a lease, which reports the condition of the member. Field numbers are
 // never reused.
-type leaseRequest struct {
+type Heartbeat struct {
 	Member   mail.MemberID `cbor:"1,keyasint"`
-	Applied  uint64        `cbor:"2,keyasint"`
-	Complete uint64        `cbor:"3,keyasint"` // all content up to this applied index is there
-	Commit   uint64        `cbor:"4,keyasint"` // highest known commit index
-	Wall     mail.Time     `cbor:"5,keyasint"`
-	Starts   uint64        `cbor:"6,keyasint"`           // how often the member's data directory was started
+	Applied  uint64        `cbor:"2,keyasint"`           // the last index that the member has applied
+	Complete uint64        `cbor:"3,keyasint"`           // the member has all content that it keeps up to this index
+	Commit   uint64        `cbor:"4,keyasint"`           // the highest commit index that the member knows
+	Wall     mail.Time     `cbor:"5,keyasint"`           // its wall clock
+	Starts   uint64        `cbor:"6,keyasint"`           // how often its data directory was started
 	Active   uint64        `cbor:"7,keyasint,omitempty"` // like Complete, but only content of undelivered messages
 	Format   uint64        `cbor:"8,keyasint,omitempty"` // newest format of log entries that the member knows
 	Jumped   bool          `cbor:"9,keyasint,omitempty"` // Wall has jumped ahead; see jumpDetector
+
+	// The leader adds these fields. The times are its boot times.
+	At        time.Duration `cbor:"-"` // when it received the heartbeat
+	LastLease time.Duration `cbor:"-"` // when it last granted the member a lease; 0 if it has not in this term
+	Lag       uint64        `cbor:"-"` // entries that the member has not applied yet
+	Stalled   bool          `cbor:"-"` // the state of the member does not advance, or too slowly, so it gets no lease
 }
 
 // leaseAnswer is a lease, or the reason why there is none.
@@ -175,7 +181,7 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 	applied, _ := n.cfg.Machine.Applied()
 	all, active := n.cfg.Complete()
 	clock := n.wall.read()
-	answer, err := n.sendLeaseRequest(ctx, e, leaseRequest{
+	answer, err := n.sendLeaseRequest(ctx, e, Heartbeat{
 		Member:   n.cfg.ID,
 		Applied:  applied,
 		Complete: all,
@@ -197,7 +203,7 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 }
 
 // sendLeaseRequest sends a request to the leader, which may be this member.
-func (n *Node) sendLeaseRequest(ctx context.Context, e *epoch, req leaseRequest) (leaseAnswer, error) {
+func (n *Node) sendLeaseRequest(ctx context.Context, e *epoch, req Heartbeat) (leaseAnswer, error) {
 	if e.leader == n.cfg.ID {
 		return n.answerLease(ctx, req), nil
 	}

@@ -213,7 +213,7 @@ func TestMemberThatDoesNotAdvanceIsStalled(t *testing.T) {
 			for i := range 40 {
 				now := time.Duration(i) * 2 * second
 				g.recordHeartbeat(Heartbeat{Member: 1, Applied: uint64(test.member(i))}, uint64(test.leader(i)), now, 30*second)
-				if g.heartbeats()[0].Stalled && first < 0 {
+				if g.heartbeats()[1].Stalled && first < 0 {
 					first = i
 				}
 			}

@@ -1,8 +1,6 @@
 package cluster
 
 import (
-	"cmp"
-	"slices"
 	"sync"
 	"time"
 
@@ -18,20 +16,8 @@ import (
 // members may differ in speed by a tenth.
 func withMargin(lease time.Duration) time.Duration { return lease + lease/10 }
 
-// Heartbeat is the progress that a member sends to the leader with each lease request.
-type Heartbeat struct {
-	Member   mail.MemberID
-	At       time.Duration // when the leader received it, in its boot time
-	Applied  uint64        // the last index that the member has applied
-	Complete uint64        // the member has all content that it keeps up to this index
-	Active   uint64        // the member has the content of undelivered messages up to this index
-	Commit   uint64        // the highest commit index that the member knows
-	Starts   uint64        // how often its data directory was started
-	Wall     mail.Time     // its wall clock
-	Format   uint64        // newest format of log entries that the member knows
-	Lag      uint64        // entries that the member has not applied yet
-	Stalled  bool          // the state of the member does not advance, or too slowly, so it gets no lease
-}
+// Heartbeats has the last heartbeat of each member that has sent one in this term.
+type Heartbeats map[mail.MemberID]Heartbeat
 
 // termLeases records the leases that this leader has granted in its term. It reads no
 // clock; callers pass the leader's boot time as now.
@@ -52,8 +38,7 @@ type memberLeases struct {
 	heartbeat Heartbeat
 	heard     bool          // heartbeat is set
 	since     time.Duration // when the member was first seen in this term, or last seen down
-	leased    bool          // it got a lease in this term
-	granted   time.Duration // the member got its last lease at this boot time
+	granted   time.Duration // the member got its last lease at this boot time; 0 if it got none
 	until     time.Duration // when all leases of this term have ended
 	blocked   bool          // it gets no leases
 	blocks    int           // how often it was blocked; see recordHeartbeat
@@ -142,7 +127,7 @@ func (t *termLeases) addLease(id mail.MemberID, ticket int, now, length time.Dur
 	if why := m.refusal(ticket); why != "" {
 		return why
 	}
-	m.granted, m.leased = now, true
+	m.granted = now
 	m.until = max(m.until, now+withMargin(length)) // the member counts from an earlier time
 	return ""
 }
@@ -186,7 +171,7 @@ func (t *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Durati
 // leaders. Earlier leaders granted them for requests that were sent before this term began,
 // and for at most earlierLeaseMax.
 func (t *termLeases) haveEnded(m *memberLeases, now time.Duration) bool {
-	return (!m.leased || now >= m.until) && now >= t.began+withMargin(t.earlierLeaseMax)
+	return now >= m.until && now >= t.began+withMargin(t.earlierLeaseMax)
 }
 
 // setBlocked blocks or allows leases for a member. It returns whether its leases have
@@ -202,24 +187,16 @@ func (t *termLeases) setBlocked(id mail.MemberID, blocked bool, now time.Duratio
 	return t.haveEnded(m, now)
 }
 
-func (t *termLeases) heartbeats() []Heartbeat {
+func (t *termLeases) heartbeats() Heartbeats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	var all []Heartbeat
-	for _, m := range t.members {
+	all := Heartbeats{}
+	for id, m := range t.members {
 		if m.heard {
-			all = append(all, m.heartbeat)
+			beat := m.heartbeat
+			beat.LastLease = m.granted
+			all[id] = beat
 		}
 	}
-	slices.SortFunc(all, func(a, b Heartbeat) int { return cmp.Compare(a.Member, b.Member) })
 	return all
-}
-
-func (t *termLeases) lastGrant(id mail.MemberID) (time.Duration, bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if m := t.members[id]; m != nil {
-		return m.granted, m.leased
-	}
-	return 0, false
 }

@@ -43,22 +43,26 @@ func (n *Node) memberIDs() []mail.MemberID {
 func (n *Node) selectMembers(wanted func(raft.Server) bool) []mail.MemberID {
 	var ids []mail.MemberID
 	for _, s := range n.Configuration().Servers {
-		id, err := mail.ParseMemberID(string(s.ID))
-		if err == nil && wanted(s) {
+		if id := memberOf(s.ID); id != noMember && wanted(s) {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
+// memberOf returns the member that has an id in Raft, or noMember if the id is empty or invalid.
+func memberOf(id raft.ServerID) mail.MemberID {
+	member, _ := mail.ParseMemberID(string(id))
+	return member
+}
+
 // AddNonvoter adds a member that receives the log but has no vote. It works only on the
 // leader.
 //
 // If prev is not zero, the change is made only if the index of the current configuration is
-// prev. AddNonvoter returns the index of the new one. After an error other than
-// ErrNotLeader, the change may still take effect. This also applies to AddVoter and
-// RemoveServer.
-func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) (uint64, error) {
+// prev. After an error other than ErrNotLeader, the change may still take effect. This also
+// applies to AddVoter and RemoveServer.
+func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) error {
 	return n.changeConfiguration(ctx, "add non-voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.AddNonvoter(server, raft.ServerAddress(addr), prev, wait)
 	})
@@ -66,14 +70,14 @@ func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, p
 
 // AddVoter makes a member a voter immediately. Its content and state must be complete
 // before.
-func (n *Node) AddVoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) (uint64, error) {
+func (n *Node) AddVoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) error {
 	return n.changeConfiguration(ctx, "add voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.AddVoter(server, raft.ServerAddress(addr), prev, wait)
 	})
 }
 
 // RemoveServer removes a member from the configuration.
-func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prev uint64) (uint64, error) {
+func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prev uint64) error {
 	return n.changeConfiguration(ctx, "remove server", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.RemoveServer(server, prev, wait)
 	})
@@ -82,20 +86,20 @@ func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prev uint64) 
 // changeFunc asks Raft to change a server. Raft waits at most wait for the previous change.
 type changeFunc func(server raft.ServerID, wait time.Duration) raft.IndexFuture
 
-// changeConfiguration makes a change and returns its log index. what names the change in errors.
-func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.MemberID, ask changeFunc) (uint64, error) {
+// changeConfiguration makes a change. what names the change in errors.
+func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.MemberID, ask changeFunc) error {
 	wait := changeTime
 	if end, ok := ctx.Deadline(); ok {
 		wait = max(time.Until(end), time.Millisecond) // zero would mean no limit
 	}
-	f, err := awaitFuture(ctx, n, func() raft.IndexFuture { return ask(raft.ServerID(id.String()), wait) })
-	switch {
-	case err == nil:
-		return f.Index(), nil
-	case isNotAppended(err):
-		return 0, fmt.Errorf("%s %v: %w", what, id, ErrNotLeader)
+	_, err := awaitFuture(ctx, n, func() raft.IndexFuture { return ask(raft.ServerID(id.String()), wait) })
+	if isNotAppended(err) {
+		err = ErrNotLeader
 	}
-	return 0, fmt.Errorf("%s %v: %w", what, id, err)
+	if err != nil {
+		return fmt.Errorf("%s %v: %w", what, id, err)
+	}
+	return nil
 }
 
 // changeTime is how long a change waits for the previous one to be committed, if its

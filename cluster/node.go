@@ -4,7 +4,7 @@
 //
 // It has no state except Raft's. Of a log entry it knows only the first ten bytes: kind,
 // version, and the time that the leader writes. The Machine knows the rest. The caller
-// provides the connections: a raft.Transport for Raft and a Caller for other requests.
+// provides the connections: a Transport for Raft and a Caller for other requests.
 //
 // DESIGN.md explains why no two members deliver the same message.
 package cluster
@@ -24,6 +24,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"golang.org/x/sync/semaphore"
 )
 
 // Machine is the replicated state machine. The result of a command must be a []byte.
@@ -36,6 +37,14 @@ type Machine interface {
 	Changed() <-chan struct{}
 }
 
+// Transport carries the requests of Raft. It must support pre-votes. Without them, a member that was disconnected would
+// depose the leader when it returns.
+type Transport interface {
+	raft.Transport
+	raft.WithPreVote
+	raft.WithClose
+}
+
 // Config configures a node. All fields after Fatal are optional.
 type Config struct {
 	ID mail.MemberID // also the Raft server id, as text
@@ -44,7 +53,7 @@ type Config struct {
 	Log       raft.LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
-	Transport raft.Transport // must implement raft.WithPreVote
+	Transport Transport
 	Link      link.Caller
 	Logger    hclog.Logger
 
@@ -117,8 +126,8 @@ type Node struct {
 	cancel          context.CancelFunc
 	raftCtx         context.Context // ends when Raft has stopped
 	noteRaftStopped context.CancelFunc
-	work            sync.WaitGroup // goroutines of the node
-	futures         pendingFutures // requests that Raft has not answered yet
+	work            sync.WaitGroup      // goroutines of the node
+	futures         *semaphore.Weighted // requests that Raft has not answered yet; see allFutures
 	proposals       chan *proposal
 	lead            atomic.Pointer[leadership] // nil unless Raft says that this member leads
 	epoch           atomic.Pointer[epoch]      // the known leader
@@ -136,14 +145,16 @@ type Node struct {
 // Start starts the node. The machine must already have its recovered state, because Raft
 // applies only the log entries after Machine.Applied.
 func Start(cfg Config) (*Node, error) {
-	if err := cfg.checkAndSetDefaults(); err != nil {
-		return nil, fmt.Errorf("start raft node: %w", err)
+	if cfg.ID == noMember {
+		return nil, errors.New("start raft node: the member has no id")
 	}
+	cfg.setDefaults()
 	n := &Node{
 		cfg:           cfg,
 		log:           cfg.Logger,
 		clock:         cfg.Clock,
 		wall:          newJumpDetector(cfg.Clock, cfg.Machine.Applied),
+		futures:       semaphore.NewWeighted(allFutures),
 		proposals:     make(chan *proposal),
 		leadCh:        make(chan struct{}),
 		chosen:        map[mail.MemberID]succession{},
@@ -193,24 +204,13 @@ func Start(cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// checkAndSetDefaults returns an error if a required field is missing.
-func (c *Config) checkAndSetDefaults() error {
-	if c.ID == 0 || c.Machine == nil || c.Link == nil || c.Logger == nil {
-		return errors.New("the fields ID, Machine, Link and Logger are required")
-	}
-	if c.Term == nil || c.Down == nil || c.Span == nil || c.Complete == nil {
-		return errors.New("the functions Term, Down, Span and Complete are required")
-	}
-	if _, ok := c.Transport.(raft.WithPreVote); !ok {
-		return errors.New("the transport must support pre-votes; without them, a member that was disconnected would depose the leader when it returns")
-	}
+func (c *Config) setDefaults() {
 	if c.Clock == nil {
 		c.Clock = systemClock{}
 	}
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, trailingLogs)
 	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, snapshotThreshold)
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, snapshotInterval)
-	return nil
 }
 
 func (c *Config) raftConfig() *raft.Config {
@@ -271,7 +271,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 	// answers them when it steps down, after leaderLeaseTimeout.
 	drain, done := context.WithTimeout(ctx, 2*electionTimeout)
 	defer done()
-	if err := n.futures.stop(drain); err != nil {
+	if err := n.futures.Acquire(drain, allFutures); err != nil {
 		n.log.Warn("raft has not answered all requests before the shutdown", "error", err)
 	}
 	stopped := make(chan error, 1)

@@ -311,15 +311,17 @@ func TestConfigurationChangesOnlyFromTheGivenIndex(t *testing.T) {
 	inWorld(t, 3, 7, func(w *world) {
 		n := w.leader().node
 		other := w.other(n)
-		index, err := n.RemoveServer(w.timeout(time.Minute), other, 0)
+		err := n.RemoveServer(w.timeout(time.Minute), other, 0)
+		index := n.raft.LastIndex()
 		if err != nil || len(n.Voters()) != 2 {
 			t.Fatalf("voters %v, %v", n.Voters(), err)
 		}
 		addr := w.hosts[other-1].addr
-		if _, err := n.AddNonvoter(w.timeout(time.Minute), other, addr, index-1); err == nil {
+		if err := n.AddNonvoter(w.timeout(time.Minute), other, addr, index-1); err == nil {
 			t.Error("a configuration with another index was changed")
 		}
-		next, err := n.AddNonvoter(w.timeout(time.Minute), other, addr, index)
+		err = n.AddNonvoter(w.timeout(time.Minute), other, addr, index)
+		next := n.raft.LastIndex()
 		if err != nil || next <= index || len(n.Voters()) != 2 {
 			t.Errorf("added at %d after %d, voters %v, %v", next, index, n.Voters(), err)
 		}

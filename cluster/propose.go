@@ -87,14 +87,11 @@ func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 			return result, err
 		}
 		unknown = unknown || errors.Is(err, errUnknown)
-		pause := time.NewTimer(wait/2 + rand.N(wait))
 		select {
-		case <-pause.C:
+		case <-time.After(wait/2 + rand.N(wait)):
 		case <-e.ctx.Done(): // the leader has changed, or this node stops
-			pause.Stop()
 			wait = retryMin
 		case <-ctx.Done():
-			pause.Stop()
 		}
 		if ctx.Err() != nil || n.ctx.Err() != nil {
 			return nil, &NoQuorumError{Unknown: unknown, Cause: err}
@@ -219,19 +216,19 @@ func (n *Node) submitProposals() {
 	for {
 		select {
 		case p := <-n.proposals:
-			if !n.futures.begin() {
+			if !n.beginFuture() {
 				p.done <- outcome{err: raft.ErrRaftShutdown}
 				continue
 			}
 			if p.lead.ctx.Err() != nil {
-				n.futures.end()
+				n.futures.Release(1)
 				p.done <- outcome{err: ErrNotLeader}
 				continue
 			}
 			binary.BigEndian.PutUint64(p.entry[entryTime:], uint64(p.lead.time.now()))
 			f := n.raft.Apply(p.entry, 0) // no timeout, because Raft empties its queue or shuts down
 			go func() {
-				defer n.futures.end()
+				defer n.futures.Release(1)
 				p.done <- n.readOutcome(f)
 			}()
 		case <-n.ctx.Done():

@@ -156,7 +156,7 @@ func (n *Node) pollVoters(e *epoch, term uint64) (rank int, hasMajority bool) {
 	}
 	others := map[mail.MemberID]string{}
 	for _, s := range n.Configuration().Servers {
-		id, _ := mail.ParseMemberID(string(s.ID))
+		id := memberOf(s.ID)
 		if s.Suffrage == raft.Voter && id != n.cfg.ID && id != e.leader {
 			others[id] = string(s.Address)
 		}
@@ -211,11 +211,10 @@ func (n *Node) passRequests() {
 		case <-n.raftCtx.Done():
 			return
 		}
-		if request, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
-			if id, _ := mail.ParseMemberID(string(request.ID)); n.isShunned(id) {
-				rpc.Respond(&raft.RequestPreVoteResponse{}, nil)
-				continue
-			}
+		request, isPreVote := rpc.Command.(*raft.RequestPreVoteRequest)
+		if isPreVote && n.isShunned(memberOf(raft.ServerID(request.ID))) {
+			rpc.Respond(&raft.RequestPreVoteResponse{}, nil)
+			continue
 		}
 		select {
 		case n.transport.requests <- rpc:

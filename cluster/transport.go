@@ -25,8 +25,7 @@ import (
 //   - The commit index never exceeds the entries of the request.
 //   - A follower that was away gets entries as soon as it is back.
 type guardedTransport struct {
-	raft.Transport
-	prevote    raft.WithPreVote
+	Transport
 	requests   chan raft.RPC // for Raft; see Node.passRequests
 	clock      Clock
 	isFollower func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
@@ -42,12 +41,11 @@ type guardedTransport struct {
 }
 
 func newGuardedTransport(
-	t raft.Transport, clock Clock, isFollower func(raft.ServerID) bool, written func(uint64) uint64,
+	t Transport, clock Clock, isFollower func(raft.ServerID) bool, written func(uint64) uint64,
 ) *guardedTransport {
 	return &guardedTransport{
 		Transport:  t,
 		isFollower: isFollower,
-		prevote:    t.(raft.WithPreVote),
 		requests:   make(chan raft.RPC),
 		clock:      clock,
 		written:    written,
@@ -150,20 +148,11 @@ func (g *guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddre
 func (g *guardedTransport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
-	err := g.prevote.RequestPreVote(id, to, req, resp)
-	member, _ := mail.ParseMemberID(string(id))
-	if resp.Granted && g.abstains != nil && g.abstains(member) {
+	err := g.Transport.RequestPreVote(id, to, req, resp)
+	if resp.Granted && g.abstains != nil && g.abstains(memberOf(id)) {
 		resp.Granted = false // otherwise this member would begin a term that it cannot win
 	}
 	return err
-}
-
-// Close implements raft.WithClose.
-func (g *guardedTransport) Close() error {
-	if c, ok := g.Transport.(io.Closer); ok {
-		return c.Close()
-	}
-	return nil
 }
 
 // noteAnswer records that a peer has answered in term to a request sent at sent.

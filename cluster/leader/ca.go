@@ -11,7 +11,7 @@ import (
 // all members learn to trust the new CA. Only then may the new CA sign, because a
 // member that does not trust it would refuse the new certificates. The last step, to stop trusting
 // the old CA, is left to the operator, because its certificates are refused from then on.
-func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
+func (d *duties) useNewCA(ctx context.Context) error {
 	v := d.state.View()
 	defer v.Close()
 	b, _ := v.Boundary()
@@ -22,7 +22,7 @@ func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	if _, untrusted := v.BehindCA(ops.Use, b.Rotation.Pin); untrusted {
 		return nil
 	}
-	a, err := d.propose(ctx, term, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
+	a, err := d.propose(ctx, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
 	if err == nil && a.Refused == nil {
 		d.log.Info("all members trust the new CA, it signs from now on", "pin", b.Rotation.Pin)
 	}

@@ -18,7 +18,7 @@ const (
 )
 
 // removeLapsed removes API clients whose certificates expired long ago, so that they can join again under the same name.
-func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
+func (d *duties) removeLapsed(ctx context.Context) error {
 	boot := d.node.Boot()
 	now, ok := d.node.Time()
 	scannedRecently := d.lastLapseScan != 0 && boot-d.lastLapseScan < lapseScanInterval
@@ -33,7 +33,7 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 			continue
 		}
 		removal := command.PeerChange{Op: ops.Remove, Name: peer.Name}
-		if _, err := d.propose(ctx, term, command.KindPeer, removal); err != nil {
+		if _, err := d.propose(ctx, command.KindPeer, removal); err != nil {
 			return err
 		}
 		d.log.Info("removed a client, because its certificate ended long ago", "name", peer.Name, "role", peer.Role)

@@ -2,7 +2,6 @@ package leader
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"mailraft/cluster"
@@ -13,33 +12,13 @@ import (
 	"mailraft/resubmit"
 )
 
-// Term connects package resubmit to the cluster for one term of the leader. Package resubmit decides which copy is
+// This file connects package resubmit to the cluster for one term of the leader. Package resubmit decides which copy is
 // active, and sends mail again after a failover, but knows nothing about Raft. Term implements its interfaces Boundary
 // and Requests: it reads the replicated state, and proposes the decisions as log entries.
-type Term struct {
-	node   *cluster.Node
-	state  State
-	member string // name of the leader, recorded with its changes
-	term   uint64
-	began  time.Duration // the term began at this time since the boot of the host
-}
 
-// NewTerm returns the Term of a leader. In a later term its commands are refused.
-func NewTerm(n *cluster.Node, s State, member string, term uint64) *Term {
-	return &Term{node: n, state: s, member: member, term: term, began: n.Boot()}
-}
-
-// propose returns an error if the state machine refuses the command.
-func (t *Term) propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
-	entry, err := command.Encode(k, body)
-	if err != nil {
-		return command.Answer{}, err
-	}
-	b, err := t.node.ProposeTerm(ctx, t.term, entry)
-	if err != nil {
-		return command.Answer{}, err
-	}
-	a, err := command.DecodeAnswer(b)
+// apply is like submit, but returns an error if the state machine refuses the command.
+func (t *Term) apply(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+	a, err := t.submit(ctx, k, body)
 	if err == nil && a.Refused != nil {
 		err = a.Refused
 	}
@@ -65,13 +44,10 @@ func (t *Term) State() resubmit.State {
 // be able to decide alone. A takeover may be hours away, so a member also stops counting when it has been silent for
 // failover-after. That time begins anew with each term, so that the first member to report does not decide alone.
 // If most voters are silent, the fault is probably with the leader, because it still has a quorum. Then there are no judges.
-func findJudges(s *tables.Settings, beats []cluster.Heartbeat, termBegan, now time.Duration) (judges []mail.MemberID) {
+func findJudges(s *tables.Settings, beats cluster.Heartbeats, termBegan, now time.Duration) (judges []mail.MemberID) {
 	reporting := 0
 	for _, m := range s.Members {
-		heard := termBegan
-		if i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == m.ID }); i >= 0 {
-			heard = max(heard, beats[i].At)
-		}
+		heard := max(termBegan, beats[m.ID].At)
 		if now-heard >= max(s.Params.FailoverAfter, cluster.LeaseMax) {
 			continue
 		}
@@ -130,22 +106,15 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 func (t *Term) Declare(ctx context.Context, verdicts []resubmit.Verdict) error {
 	h := command.Health{Term: t.term}
 	for _, v := range verdicts {
-		h.Copies = append(h.Copies, command.CopyHealth{
-			Database:      v.Database,
-			Copy:          v.Copy,
-			Addr:          v.Addr,
-			Healthy:       v.Healthy,
-			Text:          v.Text,
-			StoresNothing: v.StoresNothing,
-		})
+		h.Copies = append(h.Copies, command.CopyHealth(v))
 	}
-	_, err := t.propose(ctx, command.KindHealth, h)
+	_, err := t.apply(ctx, command.KindHealth, h)
 	return err
 }
 
 // Activate implements resubmit.Boundary.
 func (t *Term) Activate(ctx context.Context, a resubmit.Activation) error {
-	_, err := t.propose(ctx, command.KindActivate, command.Activate{
+	_, err := t.apply(ctx, command.KindActivate, command.Activate{
 		Database:   a.Database,
 		Copy:       a.Copy,
 		From:       a.From,

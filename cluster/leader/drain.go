@@ -38,14 +38,14 @@ func (p pass) mustWait(now time.Duration) bool {
 
 // endRetired declares removed and replaced members down as soon as their last
 // lease has ended. The boundary does not wait for their return.
-func (d *Duties) endRetired(ctx context.Context, term uint64) error {
+func (d *duties) endRetired(ctx context.Context) error {
 	for _, m := range d.members() {
 		retiredButUp := m.Retired != 0 && m.Up
 		if !retiredButUp || !d.node.BlockLeases(m.ID) {
 			continue
 		}
 		// AllowLeases is not called afterwards: the member must never get a lease again.
-		a, err := d.propose(ctx, term, command.KindMemberDown, command.MemberChange{Member: m.ID, Term: term})
+		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: m.ID, Term: d.term})
 		if err != nil {
 			return err
 		}
@@ -66,7 +66,7 @@ func (d *Duties) endRetired(ctx context.Context, term uint64) error {
 //  1. It is being drained. If it goes down meanwhile, the passes wait until its takeover is done.
 //  2. It is retired, and its takeover has reached the last phase (PhaseHolders), in which other members replace it in
 //     the Safety Net.
-func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
+func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
 		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0
 		takeoverRuns := !m.Up && m.Phase != tables.PhaseDone
@@ -86,9 +86,9 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 		var err error
 		entry := command.MemberChange{Member: m.ID, Rows: passRows}
 		if isCatchingUp(d.node.Heartbeats(), now) {
-			_, err = d.propose(ctx, term, command.KindTakeover, entry)
+			_, err = d.propose(ctx, command.KindTakeover, entry)
 		} else {
-			err = d.proposeForRound(ctx, term, command.KindTakeover, entry)
+			err = d.proposeForRound(ctx, command.KindTakeover, entry)
 		}
 		p.ended = d.node.Boot()
 		p.took += p.ended - now
@@ -102,7 +102,7 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 
 // yield makes another member the leader while this one is drained or removed, so that it can be
 // stopped at any moment. A witness yields too, because it may be small and far away. If no other member can lead, this one continues.
-func (d *Duties) yield(context.Context, uint64) error {
+func (d *duties) yield(context.Context) error {
 	mustYield := slices.ContainsFunc(d.members(), func(m tables.Member) bool {
 		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.Retired != 0)
 	})
@@ -117,8 +117,11 @@ func (d *Duties) yield(context.Context, uint64) error {
 }
 
 // isCatchingUp reports whether a running member is far behind the leader.
-func isCatchingUp(beats []cluster.Heartbeat, now time.Duration) bool {
-	return slices.ContainsFunc(beats, func(beat cluster.Heartbeat) bool {
-		return beat.Lag > cluster.LagMax && now-beat.At < cluster.LeaseMax
-	})
+func isCatchingUp(beats cluster.Heartbeats, now time.Duration) bool {
+	for _, beat := range beats {
+		if beat.Lag > cluster.LagMax && now-beat.At < cluster.LeaseMax {
+			return true
+		}
+	}
+	return false
 }

@@ -19,7 +19,7 @@ func TestIsCatchingUp(t *testing.T) {
 		{"far behind", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - time.Second}, true},
 		{"far behind and silent", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - cluster.LeaseMax}, false},
 	} {
-		if got := isCatchingUp([]cluster.Heartbeat{current, c.report}, now); got != c.want {
+		if got := isCatchingUp(byMember(current, c.report), now); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}

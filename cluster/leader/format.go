@@ -2,7 +2,6 @@ package leader
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"mailraft/cluster"
@@ -18,7 +17,7 @@ const formatDelay = 7 * 24 * time.Hour
 // apply every log entry, so a newer format of entries is enabled only when every member has
 // reported recently that it knows the format. That includes members that are down, because they
 // may return with the old version.
-func (d *Duties) useNewFormat(ctx context.Context, term uint64) error {
+func (d *duties) useNewFormat(ctx context.Context) error {
 	now := d.node.Boot()
 	beats := d.node.Heartbeats()
 	format := d.node.Format()
@@ -26,11 +25,11 @@ func (d *Duties) useNewFormat(ctx context.Context, term uint64) error {
 		if m.Retired != 0 {
 			continue
 		}
-		i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == m.ID })
-		if i < 0 || now-beats[i].At > cluster.LeaseMax { // no recent heartbeat, so the member's version is unknown
+		beat, hasReported := beats[m.ID]
+		if !hasReported || now-beat.At > cluster.LeaseMax { // no recent heartbeat, so the member's version is unknown
 			return nil
 		}
-		format = min(format, beats[i].Format)
+		format = min(format, beat.Format)
 	}
 	v := d.state.View()
 	b, _ := v.Boundary()
@@ -40,7 +39,7 @@ func (d *Duties) useNewFormat(ctx context.Context, term uint64) error {
 	if notFounded := b.Boundary == ""; notFounded || !hasTime || !isNeeded {
 		return nil
 	}
-	a, err := d.propose(ctx, term, command.KindUseFormat, step)
+	a, err := d.propose(ctx, command.KindUseFormat, step)
 	if err == nil && a.Count > 0 {
 		d.log.Info("a newer format of log entries is used from now on, older versions cannot run any more", "format", format)
 	}

@@ -47,12 +47,38 @@ type State interface {
 	LastWork() uint64
 }
 
-// Duties is the work of one member while it leads. Its fields are caches and
+// Term is one term in which this member leads. It reads the replicated state, and proposes log entries.
+type Term struct {
+	node   *cluster.Node
+	state  State
+	member string // name of the leader, recorded with its changes
+	term   uint64
+	began  time.Duration // the term began at this time since the boot of the host
+}
+
+// NewTerm returns the Term of a leader. In a later term its commands are refused.
+func NewTerm(n *cluster.Node, s State, member string, term uint64) *Term {
+	return &Term{node: n, state: s, member: member, term: term, began: n.Boot()}
+}
+
+// submit proposes an entry in this term only, and returns the decoded answer, which may be a refusal.
+func (t *Term) submit(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+	entry, err := command.Encode(k, body)
+	if err != nil {
+		return command.Answer{}, err
+	}
+	answer, err := t.node.ProposeTerm(ctx, t.term, entry)
+	if err != nil {
+		return command.Answer{}, err
+	}
+	return command.DecodeAnswer(answer)
+}
+
+// duties is the work of one member while it leads. Its fields are caches and
 // cursors of the current term; a new leader starts without them.
-type Duties struct {
-	node  *cluster.Node
-	state State
-	log   hclog.Logger
+type duties struct {
+	*Term
+	log hclog.Logger
 
 	lastTick      time.Duration                   // boot time of the last tick; 0 before the first
 	lastWork      uint64                          // the result of State.LastWork in the last round
@@ -68,17 +94,11 @@ type Duties struct {
 	pauseUntil    time.Duration                   // boot time before which no change of the members is tried
 }
 
-// New returns the duties of a node. Register Run with Node.OnLeader.
-func New(n *cluster.Node, s State, log hclog.Logger) *Duties {
-	return &Duties{node: n, state: s, log: log.Named("leader")}
-}
-
-// Run does the duties until ctx ends, which is when the member stops leading.
-func (d *Duties) Run(ctx context.Context, term uint64) {
-	*d = Duties{
-		node:      d.node,
-		state:     d.state,
-		log:       d.log,
+// RunDuties does the duties of the leader until ctx ends, which is when the member stops leading.
+func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
+	d := &duties{
+		Term:      t,
+		log:       log.Named("leader"),
 		joinedAt:  map[mail.MemberID]uint64{},
 		drainedAt: map[departure]uint64{},
 		downSince: map[mail.MemberID]time.Duration{},
@@ -86,7 +106,7 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 	}
 	for ctx.Err() == nil {
 		began, changed := time.Now(), d.state.Changed()
-		if err := d.runRound(ctx, term); err != nil && ctx.Err() == nil {
+		if err := d.runRound(ctx); err != nil && ctx.Err() == nil {
 			d.log.Debug("a duty failed, will retry", "error", err)
 		}
 		if d.node.Boot() >= d.busyUntil { // an idle boundary needs fewer rounds, until an entry brings new work
@@ -103,20 +123,20 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 // runRound does all duties once. The first group changes the owners of messages: an
 // error there ends the round, because later duties rely on the result. The
 // second group is independent, so that a member that cannot join delays no mail.
-func (d *Duties) runRound(ctx context.Context, term uint64) error {
-	for _, duty := range []func(context.Context, uint64) error{
+func (d *duties) runRound(ctx context.Context) error {
+	for _, duty := range []func(context.Context) error{
 		d.declareDown,
 		d.endRetired,
 		d.takeOver,
 		d.readmit,
 		d.tick,
 	} {
-		if err := duty(ctx, term); err != nil {
+		if err := duty(ctx); err != nil {
 			return err
 		}
 	}
 	var errs error
-	for _, duty := range []func(context.Context, uint64) error{
+	for _, duty := range []func(context.Context) error{
 		d.reconcileVoters,
 		d.useNewCA,
 		d.useNewFormat,
@@ -128,33 +148,29 @@ func (d *Duties) runRound(ctx context.Context, term uint64) error {
 		d.yield,
 	} {
 		if ctx.Err() == nil {
-			errs = errors.Join(errs, duty(ctx, term))
+			errs = errors.Join(errs, duty(ctx))
 		}
 	}
 	return errs
 }
 
-// propose proposes an entry in this term only, and returns the decoded answer.
-func (d *Duties) propose(ctx context.Context, term uint64, k command.Kind, body any) (command.Answer, error) {
-	entry, err := command.Encode(k, body)
-	if err != nil {
-		return command.Answer{}, err
-	}
+// propose is like submit, but waits for proposalTime at most.
+func (d *duties) propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, proposalTime)
 	defer cancel()
-	answer, err := d.node.ProposeTerm(ctx, term, entry)
+	a, err := d.submit(ctx, k, body)
 	if err != nil {
-		return command.Answer{}, fmt.Errorf("propose %d: %w", k, err)
+		return a, fmt.Errorf("propose %d: %w", k, err)
 	}
-	return command.DecodeAnswer(answer)
+	return a, nil
 }
 
 // proposeForRound repeats an entry until it has no more work to do or the time
 // of this round is used up.
-func (d *Duties) proposeForRound(ctx context.Context, term uint64, k command.Kind, body any) error {
+func (d *duties) proposeForRound(ctx context.Context, k command.Kind, body any) error {
 	end := d.node.Boot() + roundTime
 	for {
-		a, err := d.propose(ctx, term, k, body)
+		a, err := d.propose(ctx, k, body)
 		if err != nil || !a.More || d.node.Boot() >= end {
 			return err
 		}
@@ -163,9 +179,9 @@ func (d *Duties) proposeForRound(ctx context.Context, term uint64, k command.Kin
 
 // proposeAll repeats an entry until it has no more work to do. It returns the
 // number of messages that were changed.
-func (d *Duties) proposeAll(ctx context.Context, term uint64, k command.Kind, body any) (n int, err error) {
+func (d *duties) proposeAll(ctx context.Context, k command.Kind, body any) (n int, err error) {
 	for {
-		a, err := d.propose(ctx, term, k, body)
+		a, err := d.propose(ctx, k, body)
 		if err != nil {
 			return n, err
 		}
@@ -176,7 +192,7 @@ func (d *Duties) proposeAll(ctx context.Context, term uint64, k command.Kind, bo
 	}
 }
 
-func (d *Duties) members() []tables.Member {
+func (d *duties) members() []tables.Member {
 	v := d.state.View()
 	defer v.Close()
 	return slices.Collect(v.Members())

@@ -59,7 +59,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 
 // Advance lets a request handle its next messages, and looks at no more than rows deliveries.
 func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Piece, error) {
-	a, err := t.propose(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Silent: t.node.Silent()})
+	a, err := t.apply(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Silent: t.node.Silent()})
 	return resubmit.Piece{Messages: a.Count, More: a.More}, err
 }
 
@@ -69,7 +69,7 @@ func (t *Term) Suspend(ctx context.Context, id uint64, on bool, reason string) e
 	if on {
 		op = ops.Suspend
 	}
-	_, err := t.propose(ctx, command.KindRequestChange, command.RequestChange{
+	_, err := t.apply(ctx, command.KindRequestChange, command.RequestChange{
 		Op:             op,
 		Request:        id,
 		ByBackPressure: true,

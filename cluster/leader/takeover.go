@@ -23,7 +23,7 @@ const takeoverRows = 250
 // declareDown proposes MemberDown for members that have had no lease for too long. It blocks a
 // member's leases until the result is known. If the result is unknown, the leases stay blocked and
 // the next round proposes the entry again, because the first entry may still be committed.
-func (d *Duties) declareDown(ctx context.Context, term uint64) error {
+func (d *duties) declareDown(ctx context.Context) error {
 	v := d.state.View()
 	span := v.Params().ShadowResubmitTimeSpan // how long a member may be without a lease
 	v.Close()
@@ -32,13 +32,12 @@ func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 			d.node.AllowLeases(id) // a lease is still valid
 			continue
 		}
-		a, err := d.propose(ctx, term, command.KindMemberDown, command.MemberChange{Member: id, Term: term})
+		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: id, Term: d.term})
 		if err != nil {
 			if slices.Contains(d.undecided, id) {
 				return err // an earlier entry may still be committed
 			}
-			var noQuorum *cluster.NoQuorumError
-			if errors.As(err, &noQuorum) && !noQuorum.Unknown {
+			if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok && !noQuorum.Unknown {
 				d.node.AllowLeases(id) // certainly not committed
 			} else {
 				d.undecided = append(d.undecided, id)
@@ -62,13 +61,13 @@ func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 // A takeover has phases. In PhasePrimaries, the messages that the member had to deliver get another owner. In
 // PhaseShadows, the messages for which it was the shadow server get another one. The last phase, PhaseHolders, is only
 // for members that were removed or replaced (retired), and emptyMembers does it.
-func (d *Duties) takeOver(ctx context.Context, term uint64) error {
+func (d *duties) takeOver(ctx context.Context) error {
 	for _, m := range d.members() {
 		hasMessagesLeft := m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows
 		if m.Up || !hasMessagesLeft {
 			continue
 		}
-		n, err := d.proposeAll(ctx, term, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: takeoverRows})
+		n, err := d.proposeAll(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: takeoverRows})
 		if err != nil {
 			return err
 		}
@@ -80,25 +79,24 @@ func (d *Duties) takeOver(ctx context.Context, term uint64) error {
 // readmit proposes MemberUp for members that have reported since they were
 // declared down, are caught up, and whose takeover is complete.
 // A member reports by a heartbeat, which it sends with each request for a lease.
-func (d *Duties) readmit(ctx context.Context, term uint64) error {
+func (d *duties) readmit(ctx context.Context) error {
 	now := d.node.Boot()
 	for _, m := range d.members() {
 		if m.Up || m.Phase != tables.PhaseDone || m.Retired != 0 {
 			continue
 		}
-		for _, beat := range d.node.Heartbeats() {
-			caughtUp := !beat.Stalled && beat.Lag <= cluster.LagMax
-			isBack := now-beat.At <= freshTime && beat.At > d.downSince[m.ID]
-			if beat.Member != m.ID || !caughtUp || !isBack {
-				continue
-			}
-			a, err := d.propose(ctx, term, command.KindMemberUp, command.MemberChange{Member: m.ID})
-			if err != nil {
-				return err
-			}
-			if a.Refused == nil {
-				d.log.Info("member is up", "member", m.Name)
-			}
+		beat := d.node.Heartbeats()[m.ID]
+		caughtUp := !beat.Stalled && beat.Lag <= cluster.LagMax
+		isBack := now-beat.At <= freshTime && beat.At > d.downSince[m.ID] // At is 0 if the member has not reported
+		if !caughtUp || !isBack {
+			continue
+		}
+		a, err := d.propose(ctx, command.KindMemberUp, command.MemberChange{Member: m.ID})
+		if err != nil {
+			return err
+		}
+		if a.Refused == nil {
+			d.log.Info("member is up", "member", m.Name)
 		}
 	}
 	return nil

@@ -35,7 +35,7 @@ const (
 // which a number has grown. Commit and Starts are recorded to recognize a member that returns with an older disk.
 //
 // The leader ticks less often while the boundary is idle: no mail is queued, and nothing has happened for settleTime.
-func (d *Duties) tick(ctx context.Context, term uint64) error {
+func (d *duties) tick(ctx context.Context) error {
 	now, lastWork := d.node.Boot(), d.state.LastWork()
 	if lastWork != d.lastWork {
 		d.lastWork, d.busyUntil = lastWork, now+settleTime
@@ -49,11 +49,9 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 	tick := command.Tick{Clocks: d.judgeClocks()}
 	// Retries and the wait after a jump of the clocks go by the time in the log, so it must pass in small steps.
 	isBusy := hasMail || tick.Clocks == command.ClocksJumped || settings.Boundary.FollowJumpAt != 0
-	for _, beat := range d.node.Heartbeats() {
-		was := settings.Member(beat.Member)
-		if was == nil {
-			continue
-		}
+	beats := d.node.Heartbeats()
+	for _, was := range settings.Members {
+		beat := beats[was.ID] // if the member has not reported, no number has grown
 		hasMoreContent := beat.Complete > was.Complete || beat.Active > was.CompleteActive
 		hasRestarted := beat.Starts > was.Starts
 		// Each tick raises the numbers that the members report next. That alone is no reason for another tick.
@@ -76,7 +74,7 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 		return nil
 	}
 	d.lastTick = now
-	_, err := d.propose(ctx, term, command.KindTick, tick)
+	_, err := d.propose(ctx, command.KindTick, tick)
 	// The followers need a series of slow entries before they replace a leader with a slow disk.
 	if end := d.node.Boot(); err != nil || end-now > slowTick {
 		d.busyUntil = end + settleTime
@@ -85,7 +83,7 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 }
 
 // judgeClocks returns what a tick says about the clocks of the members.
-func (d *Duties) judgeClocks() command.Clocks {
+func (d *duties) judgeClocks() command.Clocks {
 	switch jumped, known := d.node.ClocksJumped(); {
 	case jumped:
 		return command.ClocksJumped
@@ -100,7 +98,7 @@ func (d *Duties) judgeClocks() command.Clocks {
 //
 // While one member of a shard of two is down, no call can help, and the list may have a whole backlog of mail. So
 // protect pauses after its work, and takes at most a fifth of the time in which members apply entries.
-func (d *Duties) protect(ctx context.Context, term uint64) error {
+func (d *duties) protect(ctx context.Context) error {
 	now := d.node.Boot()
 	v := d.state.View()
 	needed := v.NeedsProtection()
@@ -112,7 +110,7 @@ func (d *Duties) protect(ctx context.Context, term uint64) error {
 	if !needed || now < d.protectAfter {
 		return nil
 	}
-	err := d.proposeForRound(ctx, term, command.KindProtect, command.Limit{Rows: protectRows})
+	err := d.proposeForRound(ctx, command.KindProtect, command.Limit{Rows: protectRows})
 	took := min(d.node.Boot()-now, roundTime)
 	d.protectAfter = now + max(interval, protectShare*took)
 	return err
@@ -120,7 +118,7 @@ func (d *Duties) protect(ctx context.Context, term uint64) error {
 
 // expandGroups adds the next recipients to messages that are addressed to groups too large for
 // one entry. The messages take turns, so that one large group does not delay other messages.
-func (d *Duties) expandGroups(ctx context.Context, term uint64) error {
+func (d *duties) expandGroups(ctx context.Context) error {
 	v := d.state.View()
 	var ids []mail.ID
 	for id := range v.Expanding() {
@@ -134,7 +132,7 @@ func (d *Duties) expandGroups(ctx context.Context, term uint64) error {
 	hasNextTurn := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
 	next := max(0, slices.IndexFunc(ids, hasNextTurn)) // after the last message, the first follows
 	for _, id := range slices.Concat(ids[next:], ids[:next]) {
-		if err := d.proposeForRound(ctx, term, command.KindExpand, command.Expand{ID: id}); err != nil {
+		if err := d.proposeForRound(ctx, command.KindExpand, command.Expand{ID: id}); err != nil {
 			return err
 		}
 		d.lastExpanded = id
@@ -147,7 +145,7 @@ func (d *Duties) expandGroups(ctx context.Context, term uint64) error {
 
 // expire deletes messages whose time in the Safety Net is over. The Safety Net keeps delivered
 // mail for a while, so that it can be sent again.
-func (d *Duties) expire(ctx context.Context, term uint64) error {
+func (d *duties) expire(ctx context.Context) error {
 	now, ok := d.node.Time()
 	if !ok {
 		return cluster.ErrNotLeader
@@ -158,5 +156,5 @@ func (d *Duties) expire(ctx context.Context, term uint64) error {
 	if !found {
 		return nil
 	}
-	return d.proposeForRound(ctx, term, command.KindExpire, command.Limit{Rows: expireRows})
+	return d.proposeForRound(ctx, command.KindExpire, command.Limit{Rows: expireRows})
 }

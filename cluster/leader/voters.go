@@ -36,7 +36,7 @@ type departure struct {
 // the members in the state. A new member becomes a non-voter, then a voter when
 // it has caught up. A removed member leaves the configuration. Only one change
 // is made at a time, after the one before was applied here.
-func (d *Duties) reconcileVoters(ctx context.Context, term uint64) error {
+func (d *duties) reconcileVoters(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, proposalTime)
 	defer cancel()
 	v := d.state.View()
@@ -64,7 +64,7 @@ func (d *Duties) reconcileVoters(ctx context.Context, term uint64) error {
 	}
 	for _, m := range members {
 		s, configured := servers[raft.ServerID(m.ID.String())]
-		changed, err := d.reconcileMember(ctx, term, b, m, s, configured)
+		changed, err := d.reconcileMember(ctx, b, m, s, configured)
 		if err != nil && ctx.Err() == nil && !errors.Is(err, cluster.ErrNotLeader) {
 			// Other members and duties continue.
 			d.pauseUntil = d.node.Boot() + errorPause
@@ -85,22 +85,22 @@ func mustLeave(m tables.Member) bool {
 
 // reconcileMember makes the next change that a member needs. It returns false
 // if no change is needed.
-func (d *Duties) reconcileMember(
-	ctx context.Context, term uint64, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
+func (d *duties) reconcileMember(
+	ctx context.Context, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
 ) (changed bool, err error) {
 	hasLeftRaft := !configured && m.Drained != 0
 	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // other members deliver its messages, but its disk may return
 	switch {
 	case m.Leaving && (hasLeftRaft || isTakenOver && d.canLeave(m)):
-		err = d.proposeChange(ctx, term, command.KindMemberRemove, command.MemberRemove{Member: m.ID, Now: true})
+		err = d.proposeChange(ctx, command.KindMemberRemove, command.MemberRemove{Member: m.ID, Now: true})
 	case mustLeave(m):
 		return false, nil
 	case !configured:
-		if _, err = d.node.AddNonvoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
+		if err = d.node.AddNonvoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member joined as a non-voter", "member", m.Name)
 		}
 	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID):
-		if _, err = d.node.AddVoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
+		if err = d.node.AddVoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member is a voter", "member", m.Name)
 		}
 	case string(s.Address) != m.Contact():
@@ -108,7 +108,7 @@ func (d *Duties) reconcileMember(
 		if s.Suffrage == raft.Nonvoter {
 			setAddress = d.node.AddNonvoter
 		}
-		if _, err = setAddress(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
+		if err = setAddress(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member has a new address", "member", m.Name, "address", m.Addr)
 		}
 	default:
@@ -119,8 +119,8 @@ func (d *Duties) reconcileMember(
 
 // proposeChange proposes a change of the members. If the state machine refuses
 // it, no change is tried for a while.
-func (d *Duties) proposeChange(ctx context.Context, term uint64, k command.Kind, body any) error {
-	a, err := d.propose(ctx, term, k, body)
+func (d *duties) proposeChange(ctx context.Context, k command.Kind, body any) error {
+	a, err := d.propose(ctx, k, body)
 	if err == nil && a.Refused != nil {
 		d.pauseUntil = d.node.Boot() + changePause
 		d.log.Warn("change of members refused, will retry", "reason", a.Refused.String())
@@ -131,13 +131,11 @@ func (d *Duties) proposeChange(ctx context.Context, term uint64, k command.Kind,
 // canVote reports whether a non-voter has caught up enough to vote. It must have the state, and
 // the content of all undelivered mail, up to the log index at which this term first saw it. It
 // copies the content of delivered mail later, as a voter.
-func (d *Duties) canVote(id mail.MemberID) bool {
-	beats := d.node.Heartbeats()
-	i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == id })
-	if i < 0 {
+func (d *duties) canVote(id mail.MemberID) bool {
+	beat, hasReported := d.node.Heartbeats()[id]
+	if !hasReported {
 		return false
 	}
-	beat := beats[i]
 	if _, ok := d.joinedAt[id]; !ok {
 		d.joinedAt[id] = beat.Applied + beat.Lag
 	}
@@ -147,7 +145,7 @@ func (d *Duties) canVote(id mail.MemberID) bool {
 // canLeave reports whether the boundary can do without the disk of a member that must leave. A retired member
 // is shut out already, so waiting would not help. Any other voter may have stood in for any shard, so each shard
 // must have its content without this member, up to the log index at which this term first saw the departure.
-func (d *Duties) canLeave(leaving tables.Member) bool {
+func (d *duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
 	after := *v.Settings()
@@ -167,11 +165,10 @@ func (d *Duties) canLeave(leaving tables.Member) bool {
 // and all of them must be complete. If all members of the leaving member's shard are being drained, the shard is being
 // removed: its members leave together, when it has no more mail. Until then one of them is not drained. That may be
 // the leaving member itself if it is down, or a retired member whose messages no other member has taken over.
-func isMailSafe(s *tables.Settings, leaving *tables.Member, beats []cluster.Heartbeat, index uint64) bool {
+func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartbeats, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
-		return slices.ContainsFunc(beats, func(beat cluster.Heartbeat) bool {
-			return beat.Member == m.ID && !beat.Stalled && beat.Complete >= index
-		})
+		beat, hasReported := beats[m.ID]
+		return hasReported && !beat.Stalled && beat.Complete >= index
 	}
 	for _, shard := range s.Shards() {
 		voters := slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
@@ -190,11 +187,11 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats []cluster.Hear
 
 // removeServer removes a member from Raft's configuration. If the member leads, yield makes another member the
 // leader first.
-func (d *Duties) removeServer(ctx context.Context, b tables.Boundary, m tables.Member) error {
+func (d *duties) removeServer(ctx context.Context, b tables.Boundary, m tables.Member) error {
 	if m.ID == d.node.ID() {
 		return nil
 	}
-	if _, err := d.node.RemoveServer(ctx, m.ID, b.ConfigIndex); err != nil {
+	if err := d.node.RemoveServer(ctx, m.ID, b.ConfigIndex); err != nil {
 		return err
 	}
 	d.log.Info("member is no longer a voter", "member", m.Name)

@@ -55,7 +55,7 @@ func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 		{"the mail of a retired member is only on drained ones", withVoters(drained, retired), complete(1), false},
 		{"a shard that is removed is empty", withVoters(drained, other4, other5), complete(4, 5), true},
 	} {
-		if got := isMailSafe(c.remaining, &tables.Member{ID: 9}, c.beats, index); got != c.want {
+		if got := isMailSafe(c.remaining, &tables.Member{ID: 9}, byMember(c.beats...), index); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -66,7 +66,7 @@ func TestLastMemberOfADrainedShardDoesNotLeaveWhileItIsDown(t *testing.T) {
 	s := withVoters(tables.Member{ID: 1, Up: true, Draining: true, Leaving: true, Drained: 1})
 	last := tables.Member{ID: 2, Draining: true, Leaving: true, Remaining: 5}
 	s.Members = append(s.Members, last)
-	if isMailSafe(s, &last, []cluster.Heartbeat{{Member: 1, Complete: 100}}, 100) {
+	if isMailSafe(s, &last, byMember(cluster.Heartbeat{Member: 1, Complete: 100}), 100) {
 		t.Error("the member may leave")
 	}
 }
@@ -95,8 +95,16 @@ func TestOnlyRunningMembersWithoutTheWitnessJudgeCopies(t *testing.T) {
 	} {
 		s := withVoters(c.first, m2, witness)
 		s.Params.FailoverAfter = 30 * time.Second
-		if got := findJudges(s, c.beats, now-c.termAge, now); !slices.Equal(got, c.want) {
+		if got := findJudges(s, byMember(c.beats...), now-c.termAge, now); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
+}
+
+func byMember(list ...cluster.Heartbeat) cluster.Heartbeats {
+	beats := cluster.Heartbeats{}
+	for _, beat := range list {
+		beats[beat.Member] = beat
+	}
+	return beats
 }

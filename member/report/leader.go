@@ -5,6 +5,8 @@ import (
 	"mailraft/cluster"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
+	"maps"
+	"slices"
 )
 
 // LeaderView returns the part of the status that only the leader knows. The leader decides about failovers, so
@@ -24,10 +26,12 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		lv.Suspicions[database] = api.Suspicion(x)
 	}
 	now := cluster.BootTime()
-	for _, r := range node.Heartbeats() {
+	beats := node.Heartbeats()
+	for _, id := range slices.Sorted(maps.Keys(beats)) {
+		r := beats[id]
 		p := api.MemberProgress{ID: r.Member, AppliedIndex: r.Applied, CompleteIndex: r.Complete, Format: r.Format}
-		if at, ok := node.LastGrant(r.Member); ok {
-			p.LastLease = mail.DurationOf(now - at)
+		if r.LastLease != 0 {
+			p.LastLease = mail.DurationOf(now - r.LastLease)
 		}
 		memberClock := r.Wall.Add(now - r.At) // advanced by the time since the heartbeat
 		offset := memberClock.Sub(cluster.WallNow())
