@@ -54,7 +54,7 @@ var controls = []control{
 	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > ticksMax", New: "p.ticks < 0"},
 		[]string{"TestHangingWriteStopsTheProcess"}, "hashicorp/raft #503"},
 	{build.Edit{File: "store/raftlog/vote.go", Old: "s.voteTerm, s.votePending = val, true\n",
-		New: "s.voteTerm, s.votePending = val, true\n_, cand, _ := s.readVote()\nreturn s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, val), cand...)))\n"},
+		New: "s.voteTerm, s.votePending = val, true\ncand, _ := s.Get(keyVoteCand)\nreturn s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, val), cand...)))\n"},
 		[]string{"TestCrashBetweenTermAndCandidateKeepsTheOldVote"}, "hashicorp/raft #661"},
 	{build.Edit{File: "store/raftlog/match.go", Old: "return true, last >= index, nil", New: "return false, false, nil"},
 		[]string{"TestMatchState"}, "hashicorp/raft #697"},

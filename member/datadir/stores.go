@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"iter"
 	"os"
-	"time"
 
 	"mailraft/fsm"
 	"mailraft/fsm/command"
@@ -116,11 +115,6 @@ func (s *Stores) Close() (err error) {
 	return err
 }
 
-// logTimeout limits how long a write to the log may take. When a write takes longer, the
-// process exits, because Raft does not notice it and a leader with a hanging disk would
-// stay leader (hashicorp/raft #503).
-const logTimeout = 10 * time.Second
-
 // OpenLog opens the log, and does not reconcile it with the state.
 func (s *Stores) OpenLog() (err error) {
 	if err := os.MkdirAll(s.config.Path(DirLog), 0o700); err != nil {
@@ -131,7 +125,6 @@ func (s *Stores) OpenLog() (err error) {
 	s.Log, err = raftlog.Open(raftlog.Options{
 		Path:   s.config.Path(DirLog, fileLog),
 		Salt:   binary.NativeEndian.Uint64(salt[:]),
-		Hang:   logTimeout,
 		Fatal:  s.fatal,
 		Logger: s.logger.Named("log"),
 	})

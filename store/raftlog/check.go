@@ -89,12 +89,9 @@ func Check(path string) (summary Summary, err error) {
 		return summary, err
 	}
 	defer unlock()
-	first, err1 := s.FirstIndex()
-	last, err2 := s.LastIndex()
-	if err := errors.Join(err1, err2); err != nil {
-		return summary, err
+	if summary.First, summary.Last, err = indexRange(s); err != nil {
+		return Summary{}, err
 	}
-	summary.First, summary.Last = first, last
 	for i := summary.First; i <= summary.Last && summary.First > 0; i++ {
 		var l raft.Log
 		_ = s.GetLog(i, &l) // the error is in damage

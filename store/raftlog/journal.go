@@ -102,16 +102,11 @@ func (j *journal) open(fs vfs.FS, path string) error {
 // hasJournal returns whether db has recorded that it has a journal (known), and whether the file of
 // the journal exists (found). A known journal without its file is damage.
 func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error) {
-	record, err := db.Get(keyJournal)
-	switch {
-	case err == nil:
-		if _, err := unseal(keyJournal, record); err != nil {
-			return true, false, err
-		}
-		known = true
-	case !errors.Is(err, ErrNotFound):
+	_, err = readSealed(db, keyJournal)
+	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, false, err
 	}
+	known = err == nil
 	_, err = fsys.Stat(path)
 	switch {
 	case err == nil:
@@ -127,9 +122,8 @@ func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error
 // missingInBolt returns the entries of a journal that db does not have. It checks that each entry
 // that is in both places has the same term there.
 func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
-	first, err1 := db.FirstIndex()
-	last, err2 := db.LastIndex()
-	if err := errors.Join(err1, err2); err != nil {
+	first, last, err := indexRange(db)
+	if err != nil {
 		return nil, err
 	}
 	for i, l := range logs {

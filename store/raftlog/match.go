@@ -31,10 +31,9 @@ var ErrMismatch = errors.New("the raft log and the state do not belong together"
 //
 // If the log lacks the entry for any other reason, the error is ErrMismatch.
 func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart bool, err error) {
-	first, err1 := s.FirstIndex()
-	last, err2 := s.LastIndex()
-	current, err3 := s.currentTerm()
-	if err := errors.Join(err1, err2, err3); err != nil {
+	first, last, err1 := indexRange(s)
+	current, err2 := s.currentTerm()
+	if err := errors.Join(err1, err2); err != nil {
 		return false, false, fmt.Errorf("compare the raft log with the state: %w", err)
 	}
 	switch {
@@ -67,9 +66,8 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 // Empty deletes all entries of l. Pass the log that Raft uses, so that its cache forgets
 // them too.
 func Empty(l raft.LogStore) error {
-	first, err1 := l.FirstIndex()
-	last, err2 := l.LastIndex()
-	if err := errors.Join(err1, err2); err != nil || first == 0 {
+	first, last, err := indexRange(l)
+	if err != nil || first == 0 {
 		return err
 	}
 	return l.DeleteRange(first, last)

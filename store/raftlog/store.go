@@ -20,22 +20,16 @@ import (
 // ErrInUse means that another process has the log open.
 var ErrInUse = errors.New("another process holds the data directory")
 
-const (
-	hangDefault = 10 * time.Second
-	lockTimeout = time.Second
-)
+const lockTimeout = time.Second
 
 // ErrNotFound is the error of Bolt.Get for a missing key.
 var ErrNotFound = raftboltdb.ErrKeyNotFound
 
 // Options configure a log.
 type Options struct {
-	Path  string
-	Salt  uint64        // keeps senders of mail from forging journal frames; random, secret, and new for each start
-	Hang  time.Duration // a write that takes longer stops the process; 0 is 10 s
-	Fatal func(error)   // called when the log cannot be used any more; nil prints the error and exits
-	// Ticker is the watchdog's source of time. Nil is time.NewTicker.
-	Ticker func(time.Duration) *time.Ticker
+	Path   string
+	Salt   uint64      // keeps senders of mail from forging journal frames; random, secret, and new for each start
+	Fatal  func(error) // called when the log cannot be used any more; must end the process
 	Logger hclog.Logger
 	// FS has the journal and the directory. Nil is the file system of the host. The database
 	// file is always there, because bbolt needs a real file.
@@ -130,31 +124,17 @@ func Guard(db Bolt, o Options) *Store {
 		o.Fatal(err)
 	}
 	s := &Store{path: o.Path, db: db, fatal: stop}
-	s.watchdog = newWatchdog(o.Hang, o.Ticker, stop)
+	s.watchdog = newWatchdog(time.NewTicker(hangTime/ticksMax), stop)
 	return s
 }
 
 func (o *Options) setDefaults() {
-	if o.Hang <= 0 {
-		o.Hang = hangDefault
-	}
-	if o.Fatal == nil {
-		o.Fatal = exitProcess
-	}
-	if o.Ticker == nil {
-		o.Ticker = time.NewTicker
-	}
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
 	if o.Logger == nil {
 		o.Logger = hclog.NewNullLogger()
 	}
-}
-
-func exitProcess(err error) {
-	fmt.Fprintln(os.Stderr, "mailraft:", err)
-	os.Exit(1)
 }
 
 // Close stops the watchdog and closes the files.
@@ -209,6 +189,14 @@ func (s *Store) LastIndex() (uint64, error) {
 	return s.db.LastIndex()
 }
 
+// indexRange returns the indexes of the first and the last entry of l, or zeros if it is empty.
+func indexRange(l raft.LogStore) (first, last uint64, err error) {
+	if first, err = l.FirstIndex(); err == nil {
+		last, err = l.LastIndex()
+	}
+	return first, last, err
+}
+
 // GetLog implements raft.LogStore. It returns raft.ErrLogNotFound unwrapped, because Raft
 // compares it. A damaged entry stops the process, so that it is neither applied nor sent to
 // other members.
@@ -255,9 +243,8 @@ const deleteBatch = 1000
 // log is deleted in one transaction, because a crash in between would leave a gap, or
 // entries of an old leader behind the gap.
 func (s *Store) DeleteRange(lo, hi uint64) error {
-	first, err1 := s.FirstIndex()
-	last, err2 := s.LastIndex()
-	if err := errors.Join(err1, err2); err != nil {
+	first, last, err := indexRange(s)
+	if err != nil {
 		return err
 	}
 	if lo > first || hi >= last {

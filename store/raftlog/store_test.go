@@ -207,7 +207,7 @@ func TestHangingWriteStopsTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &disk{InmemStore: raft.NewInmemStore(), hang: make(chan struct{})}
 		var f fatals
-		s := Guard(d, Options{Path: "x", Fatal: f.add, Hang: 10 * time.Second})
+		s := Guard(d, Options{Path: "x", Fatal: f.add})
 		go s.StoreLogs(logs(1, 1))
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
@@ -244,15 +244,11 @@ func TestSlowWritesAreAllowed(t *testing.T) {
 func TestPausedProcessContinues(t *testing.T) {
 	ticks := make(chan time.Time)
 	d := &disk{InmemStore: raft.NewInmemStore(), hang: make(chan struct{})}
-	s := Guard(d, Options{
-		Path:  "x",
-		Fatal: func(err error) { t.Errorf("fatal: %v", err) },
-		Ticker: func(time.Duration) *time.Ticker {
-			tk := time.NewTicker(time.Hour)
-			tk.C = ticks
-			return tk
-		},
-	})
+	s := Guard(d, Options{Path: "x", Fatal: func(err error) { t.Errorf("fatal: %v", err) }})
+	ticker := time.NewTicker(time.Hour)
+	ticker.C = ticks
+	s.watchdog.stop()
+	s.watchdog = newWatchdog(ticker, s.fatal)
 	done := make(chan error)
 	go func() { done <- s.StoreLogs(logs(1, 1)) }()
 	start := time.Unix(0, 0)

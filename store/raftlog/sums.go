@@ -65,6 +65,15 @@ func unseal(key, rec []byte) ([]byte, error) {
 	return rec[:n], nil
 }
 
+// readSealed returns the verified value of a key, or ErrNotFound.
+func readSealed(db Bolt, key []byte) ([]byte, error) {
+	rec, err := db.Get(key)
+	if err != nil {
+		return nil, err
+	}
+	return unseal(key, rec)
+}
+
 func recordSum(key, val []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, val)
 }

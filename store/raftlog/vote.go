@@ -55,14 +55,12 @@ func (s *Store) Set(key, val []byte) error {
 // GetUint64 implements raft.StableStore.
 func (s *Store) GetUint64(key []byte) (uint64, error) {
 	if bytes.Equal(key, keyVoteTerm) {
-		term, _, err := s.readVote()
-		return term, err
+		key = keyVote
 	}
-	val, err := s.readKey(key)
+	s.erasing.RLock()
+	defer s.erasing.RUnlock()
+	val, err := readSealed(s.db, key)
 	if err != nil {
-		return 0, err
-	}
-	if val, err = unseal(key, val); err != nil {
 		return 0, err
 	}
 	return binary.BigEndian.Uint64(val), nil
@@ -71,17 +69,16 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 // Get implements raft.StableStore. It returns ErrNotFound unwrapped for a missing key,
 // because Raft compares its text.
 func (s *Store) Get(key []byte) ([]byte, error) {
-	if bytes.Equal(key, keyVoteCand) {
-		_, cand, err := s.readVote()
-		return cand, err
-	}
-	return s.readKey(key)
-}
-
-func (s *Store) readKey(key []byte) ([]byte, error) {
 	s.erasing.RLock()
 	defer s.erasing.RUnlock()
-	return s.db.Get(key)
+	if !bytes.Equal(key, keyVoteCand) {
+		return s.db.Get(key)
+	}
+	vote, err := readSealed(s.db, keyVote)
+	if err != nil {
+		return nil, err
+	}
+	return vote[8:], nil
 }
 
 // keyCurrentTerm is the key that Raft uses for its term.
@@ -103,16 +100,4 @@ func (s *Store) RaiseTerm(term uint64) error {
 		return err
 	}
 	return s.SetUint64(keyCurrentTerm, term)
-}
-
-// readVote returns the last vote, or ErrNotFound.
-func (s *Store) readVote() (term uint64, cand []byte, err error) {
-	rec, err := s.readKey(keyVote)
-	if err != nil {
-		return 0, nil, err
-	}
-	if rec, err = unseal(keyVote, rec); err != nil {
-		return 0, nil, err
-	}
-	return binary.BigEndian.Uint64(rec), rec[8:], nil
 }

@@ -1,10 +1,14 @@
 package raftlog
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"time"
 )
+
+// hangTime limits how long a write to the log may take. Raft does not notice a longer one (hashicorp/raft #503).
+const hangTime = 10 * time.Second
 
 // ticksMax is how many ticks a write may take. The time limit is divided into ticksMax
 // ticks, so that a hanging write is noticed after the limit, at most one tick late.
@@ -16,11 +20,9 @@ const ticksMax = 10
 // The watchdog counts ticks instead of reading a clock, because a clock also counts the time while
 // the process or the virtual machine was paused. A ticker drops all ticks of a pause except one.
 type watchdog struct {
-	hang  time.Duration // time limit of a write
-	fatal func(error)
-	quit  chan struct{} // closed to end run
-	gone  chan struct{} // closed when run has ended
-	once  sync.Once
+	fatal   func(error)
+	quit    context.CancelFunc // ends run
+	running sync.WaitGroup
 
 	mu      sync.Mutex
 	pending map[*pendingWrite]struct{}
@@ -31,15 +33,11 @@ type pendingWrite struct {
 	ticks int
 }
 
-func newWatchdog(hang time.Duration, ticker func(time.Duration) *time.Ticker, fatal func(error)) *watchdog {
-	w := &watchdog{
-		hang:    hang,
-		fatal:   fatal,
-		quit:    make(chan struct{}),
-		gone:    make(chan struct{}),
-		pending: map[*pendingWrite]struct{}{},
-	}
-	go w.run(ticker(hang / ticksMax))
+// newWatchdog starts a watchdog. t must tick ticksMax times in hangTime.
+func newWatchdog(t *time.Ticker, fatal func(error)) *watchdog {
+	ctx, quit := context.WithCancel(context.Background())
+	w := &watchdog{fatal: fatal, quit: quit, pending: map[*pendingWrite]struct{}{}}
+	w.running.Go(func() { w.run(ctx, t) })
 	return w
 }
 
@@ -57,16 +55,15 @@ func (w *watchdog) begin(what string) func() {
 	}
 }
 
-func (w *watchdog) run(t *time.Ticker) {
-	defer close(w.gone)
+func (w *watchdog) run(ctx context.Context, t *time.Ticker) {
 	defer t.Stop()
 	for {
 		select {
-		case <-w.quit:
+		case <-ctx.Done():
 			return
 		case <-t.C:
 			if what, over := w.countTick(); over {
-				w.fatal(fmt.Errorf("%s: no result after %v, so the disk hangs", what, w.hang))
+				w.fatal(fmt.Errorf("%s: no result after %v, so the disk hangs", what, hangTime))
 				return
 			}
 		}
@@ -88,6 +85,6 @@ func (w *watchdog) countTick() (what string, over bool) {
 }
 
 func (w *watchdog) stop() {
-	w.once.Do(func() { close(w.quit) })
-	<-w.gone
+	w.quit()
+	w.running.Wait()
 }
