@@ -29,16 +29,11 @@ const installSize = 64 << 20
 // could not be read to its end, nothing is changed.
 func (d *DB) Replace(lower, upper []byte, rows iter.Seq2[[]byte, []byte], readError func() error) error {
 	w := installWriter{d: d, from: bytes.Clone(lower), upper: upper}
-	for k, v := range rows {
-		if err := w.add(k, v); err != nil {
-			return errors.Join(fmt.Errorf("write new state tables: %w", err), w.discard())
-		}
+	if err := w.writeRows(rows); err != nil {
+		return errors.Join(fmt.Errorf("write new state tables: %w", err), w.discard())
 	}
 	if err := readError(); err != nil {
 		return errors.Join(fmt.Errorf("read new state: %w", err), w.discard())
-	}
-	if err := w.finish(); err != nil {
-		return errors.Join(fmt.Errorf("write new state tables: %w", err), w.discard())
 	}
 	if err := d.countCommit(w.ingest); err != nil {
 		return errors.Join(fmt.Errorf("install new state tables: %w", err), w.discard())
@@ -57,26 +52,22 @@ type installWriter struct {
 	upper []byte
 }
 
-func (w *installWriter) add(k, v []byte) error {
-	if w.table != nil && w.size > installSize {
-		if err := w.closeTable(bytes.Clone(k)); err != nil {
-			return err
-		}
+// writeRows writes the rows to tables. The last table covers the rest of the range, even if there are no rows.
+func (w *installWriter) writeRows(rows iter.Seq2[[]byte, []byte]) error {
+	if err := w.createTable(); err != nil {
+		return err
 	}
-	if w.table == nil {
-		if err := w.createTable(); err != nil {
-			return err
+	for k, v := range rows {
+		if w.size > installSize {
+			if err := w.closeTable(bytes.Clone(k)); err != nil {
+				return err
+			}
+			if err := w.createTable(); err != nil {
+				return err
+			}
 		}
-	}
-	w.size += len(k) + len(v)
-	return w.table.Set(k, v)
-}
-
-// finish closes the last table, which covers the rest of the range. If there are no
-// rows, it creates one.
-func (w *installWriter) finish() error {
-	if w.table == nil {
-		if err := w.createTable(); err != nil {
+		w.size += len(k) + len(v)
+		if err := w.table.Set(k, v); err != nil {
 			return err
 		}
 	}
