@@ -36,9 +36,7 @@ type appended struct {
 
 func (a *appender) run() {
 	defer close(a.stopped)
-	var batch []*request
-	for a.queue.wait() {
-		batch = a.queue.take(batch)
+	for batch := a.queue.take(nil); len(batch) > 0; batch = a.queue.take(batch) {
 		a.writeBatch(batch)
 	}
 	a.rollSegment()
@@ -114,10 +112,7 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	}
 	f, err := a.createFile(r.writer.id)
 	if err != nil {
-		if !isDiskFull(err) {
-			a.fail(err)
-		}
-		return err
+		return a.failUnlessFull(err)
 	}
 	a.file = f
 	a.entries = 0
@@ -163,10 +158,7 @@ func (a *appender) flushGathered() {
 func (a *appender) writeRecords(b []byte) {
 	err := a.failed()
 	if err == nil {
-		err = a.file.write(b)
-	}
-	if err != nil && !isDiskFull(err) {
-		a.fail(err)
+		err = a.failUnlessFull(a.file.write(b))
 	}
 	for _, p := range a.gathered {
 		if err != nil {

@@ -44,14 +44,12 @@ func (s *Store) ReadThrough(
 	} else {
 		f = nil // opening the content returns the reason
 	}
-	var failure error
-	_, err = s.eachEntry(seg, cache, func(e entry) bool {
+	err = s.eachEntry(seg, cache, func(e entry) error {
 		if !wait(e.Size) {
-			failure = ErrClosed
-			return false
+			return ErrClosed
 		}
 		if f != nil && isIntact(f, seg.segmentID, e, b) {
-			return true
+			return nil
 		}
 		// Damage matters only in the instance that readers get. An older instance in this segment is no longer used.
 		ok, err := s.isNewestInstance(e, seg.number, cache)
@@ -61,12 +59,12 @@ func (s *Store) ReadThrough(
 		switch {
 		case errors.Is(err, ErrDamaged):
 			bad(e.Content, err)
-		case err != nil && !errors.Is(err, ErrNotFound): // ErrNotFound: deleted meanwhile
-			failure = err
+		case !errors.Is(err, ErrNotFound): // ErrNotFound: deleted meanwhile
+			return err
 		}
-		return failure == nil
+		return nil
 	})
-	if err = errors.Join(failure, err); err != nil {
+	if err != nil {
 		return 0, fmt.Errorf("read through segment %s: %w", seg.segmentID, err)
 	}
 	return seg.number + 1, nil
@@ -124,10 +122,19 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 	}
 	stats := s.Stats()
 	stats.Contents = 0
-	for c := range s.Contents {
-		if !damaged[c.ID] {
-			stats.Contents++
-			each(c)
+	cache := blockCache{}
+	for _, seg := range s.sealed.segments { // a store that is only read has no open segment
+		err := s.eachEntry(seg, cache, func(e entry) error {
+			isNewest, err := s.isNewestInstance(e, seg.number, cache)
+			if isNewest && !damaged[e.ID] {
+				stats.Contents++
+				each(e.Content)
+			}
+			return err
+		})
+		if err != nil {
+			s.Logger.Error("cannot list all contents", "segment", seg.number, "error", err)
+			break
 		}
 	}
 	return stats, nil

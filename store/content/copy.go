@@ -72,14 +72,6 @@ func (c *copier) writeRecord(h header, b *buffer) error {
 	return c.failUnlessFull(c.file.write(b.b))
 }
 
-// failUnlessFull stops the store after an error, unless the disk is full. It returns err.
-func (c *copier) failUnlessFull(err error) error {
-	if err != nil && !isDiskFull(err) {
-		c.fail(err)
-	}
-	return err
-}
-
 // seal syncs the copied contents and makes look-ups use them. Only then may the old segments be deleted.
 func (c *copier) seal() error {
 	if c.file == nil || len(c.entries) == 0 {

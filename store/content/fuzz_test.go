@@ -43,7 +43,7 @@ var le = binary.LittleEndian
 
 func putSum(b []byte, marker uint64, off uint32) {
 	le.PutUint64(b, marker)
-	le.PutUint32(b[68:], headerSum(b, off))
+	le.PutUint32(b[68:], checksumAt(b[:68], off))
 }
 
 func FuzzExtents(f *testing.F) {

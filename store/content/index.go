@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"slices"
 	"sort"
 
@@ -29,7 +28,7 @@ import (
 const (
 	entryLen     = contentLen + 8
 	blockEntries = 64
-	blockLen     = blockEntries*entryLen + 4 // a block ends with its checksum
+	blockLen     = blockEntries*entryLen + 4 // a block ends with its checksum, which covers the number of the segment
 	fenceLen     = len(mail.ContentID{})
 	trailerLen   = 64
 )
@@ -86,7 +85,7 @@ func appendEntry(b []byte, e entry) []byte {
 func decodeBlock(b []byte, number uint32) ([]entry, error) {
 	n := (len(b) - 4) / entryLen
 	if n <= 0 || len(b) != n*entryLen+4 ||
-		binary.LittleEndian.Uint32(b[n*entryLen:]) != blockSum(b[:n*entryLen], number) {
+		binary.LittleEndian.Uint32(b[n*entryLen:]) != checksumAt(b[:n*entryLen], number) {
 		return nil, fmt.Errorf("index block: %w", errRecord)
 	}
 	entries := make([]entry, n)
@@ -105,14 +104,6 @@ func decodeBlock(b []byte, number uint32) ([]entry, error) {
 	return entries, nil
 }
 
-// blockSum returns the checksum of a block. It includes the number of the segment, so that a block of
-// another index is not accepted.
-func blockSum(b []byte, number uint32) uint32 {
-	var n [4]byte
-	binary.LittleEndian.PutUint32(n[:], number)
-	return crc32.Update(checksum(b), castagnoli, n[:])
-}
-
 // encodeIndex returns the complete index file of seg.
 func encodeIndex(seg *segment) []byte {
 	var b []byte
@@ -121,7 +112,7 @@ func encodeIndex(seg *segment) []byte {
 		for _, e := range block {
 			b = appendEntry(b, e)
 		}
-		b = binary.LittleEndian.AppendUint32(b, blockSum(b[at:], seg.number))
+		b = binary.LittleEndian.AppendUint32(b, checksumAt(b[at:], seg.number))
 	}
 	at := len(b)
 	for _, f := range seg.fences {

@@ -75,20 +75,14 @@ func (q *queue) put(wait bool, r *request) error {
 	return nil
 }
 
-// wait waits for requests. It returns false when the queue is closed and empty.
-func (q *queue) wait() bool {
+// take waits for requests, and removes and returns all of them. It returns none when the queue is closed and empty.
+// To avoid allocations, the queue reuses spare for the next requests.
+func (q *queue) take(spare []*request) []*request {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.items) == 0 && q.err == nil {
 		q.filled.Wait()
 	}
-	return len(q.items) > 0
-}
-
-// take removes and returns all requests. To avoid allocations, the queue reuses spare for the next requests.
-func (q *queue) take(spare []*request) []*request {
-	q.mu.Lock()
-	defer q.mu.Unlock()
 	items := q.items
 	q.items = spare[:0]
 	return items

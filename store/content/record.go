@@ -67,20 +67,21 @@ func (h *header) encode(b []byte, marker uint64, off uint32) {
 	le.PutUint32(b[20:], h.synced)
 	putContent(b[24:], h.content)
 	le.PutUint32(b[64:], h.dataSum)
-	le.PutUint32(b[68:], headerSum(b, off))
+	le.PutUint32(b[68:], checksumAt(b[:68], off))
 }
 
-func headerSum(b []byte, off uint32) uint32 {
+// checksumAt returns a checksum that also covers the place of b, so that it is wrong at any other place.
+func checksumAt(b []byte, place uint32) uint32 {
 	var at [4]byte
-	binary.LittleEndian.PutUint32(at[:], off)
-	return crc32.Update(checksum(b[:68]), castagnoli, at[:])
+	binary.LittleEndian.PutUint32(at[:], place)
+	return crc32.Update(checksum(b), castagnoli, at[:])
 }
 
 // decodeHeader decodes and verifies the header at offset off of the segment with this
 // marker.
 func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 	le := binary.LittleEndian
-	if len(b) < headerLen || le.Uint64(b) != marker || le.Uint32(b[68:]) != headerSum(b, off) {
+	if len(b) < headerLen || le.Uint64(b) != marker || le.Uint32(b[68:]) != checksumAt(b[:68], off) {
 		return header{}, errRecord
 	}
 	h := header{

@@ -5,7 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -21,7 +22,7 @@ type Options struct {
 	FS          vfs.FS
 	Dir         string
 	SegmentSize int64       // when to begin a new segment, in bytes; 0 is 64 MiB, the maximum is 1 GiB
-	Fatal       func(error) // called after a failed write or sync; must end the process. Nil prints the error and exits
+	Fatal       func(error) // called after a failed write or sync; must end the process
 	ReadOnly    bool        // change nothing in Dir; the caller must not write, and must keep other processes out
 	SpaceMin    int64       // free space in bytes below which Create fails with ErrFull
 	SpaceShort  int64       // free space in bytes below which Sweep copies more, in order to free more
@@ -75,12 +76,6 @@ func Open(o Options) (*Store, error) {
 	if o.Logger == nil {
 		o.Logger = hclog.NewNullLogger()
 	}
-	if o.Fatal == nil {
-		o.Fatal = func(err error) {
-			fmt.Fprintln(os.Stderr, "mailraft:", err)
-			os.Exit(1)
-		}
-	}
 	s := &Store{
 		Options:   o,
 		stopped:   make(chan struct{}),
@@ -132,6 +127,14 @@ func (s *Store) fail(err error) {
 		s.queue.close(failure)
 		s.Fatal(err)
 	}
+}
+
+// failUnlessFull stops the store after an error, unless the disk is full. It returns err.
+func (s *Store) failUnlessFull(err error) error {
+	if err != nil && !isDiskFull(err) {
+		s.fail(err)
+	}
+	return err
 }
 
 func (s *Store) failed() error {
@@ -257,10 +260,7 @@ func (s *Store) publishContents(end int64, synced []appended) {
 // any more.
 func (s *Store) sealOpenSegment(segID segmentID, end int64) error {
 	s.mu.RLock()
-	entries := make([]entry, 0, len(s.openIndex))
-	for _, e := range s.openIndex { // sorted by newSegment
-		entries = append(entries, e)
-	}
+	entries := slices.Collect(maps.Values(s.openIndex)) // sorted by newSegment
 	s.mu.RUnlock()
 	seg := newSegment(segID, end, entries)
 	if err := s.saveIndex(seg); err != nil {

@@ -52,11 +52,10 @@ type segmentUse struct {
 // sweep is the state of one call of Sweep.
 type sweep struct {
 	*Store
-	table  table                  // the sealed segments at the beginning
-	openID segmentID              // the segment that was open at the beginning
-	uses   map[uint32]*segmentUse // by the number of the segment
-	cache  blockCache
-	stats  SweepStats
+	table table                  // the sealed segments at the beginning
+	uses  map[uint32]*segmentUse // by the number of the segment
+	cache blockCache
+	stats SweepStats
 }
 
 // Sweep deletes sealed segments in which no content is needed. If a segment has little
@@ -76,7 +75,7 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 		return SweepStats{}, err
 	}
 	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
-	sw.pinOpenContents(sw.pinUploads())
+	sw.pinUploads()
 	sw.setDensity()
 	if err := sw.addUpLive(live); err != nil {
 		return sw.stats, fmt.Errorf("sweep: %w", err)
@@ -101,13 +100,11 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 
 // pinUploads notes the sealed segments, and pins those with chunks of open uploads, in one
 // step. So uploads that are committed during the sweep stay pinned, and later uploads write
-// only to other segments. pinUploads returns the contents of the open segment that begin in sealed
-// segments.
-func (sw *sweep) pinUploads() (open []entry) {
+// only to other segments.
+func (sw *sweep) pinUploads() {
 	sw.mu.Lock()
 	defer sw.mu.Unlock()
 	sw.table = sw.sealed
-	sw.openID = sw.Store.open
 	for _, seg := range sw.table.segments {
 		// After a read error, the index may lack needed contents, so the segment must stay.
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
@@ -119,17 +116,17 @@ func (sw *sweep) pinUploads() (open []entry) {
 			}
 		}
 	}
-	for _, e := range sw.openIndex { // sorted below
+	// A content that ends in the open segment cannot be copied, because the open index would still point to the old chunks.
+	for _, e := range sw.openIndex { // in any order
 		if e.span > 0 {
-			open = append(open, e)
+			sw.pinSegments(e, sw.open)
 		}
 	}
-	sortEntries(open)
 	// The marks of damaged instances (see Forget) are dropped when their segments are gone.
 	if len(sw.table.segments) > 0 {
 		oldest := sw.table.segments[0].number // the open segment may be older, because copies get their own segments
-		if sw.openID != (segmentID{}) {
-			oldest = min(oldest, sw.openID.number)
+		if sw.open != (segmentID{}) {
+			oldest = min(oldest, sw.open.number)
 		}
 		for id, n := range sw.forgotten { // in any order
 			if n.segment < oldest {
@@ -137,7 +134,6 @@ func (sw *sweep) pinUploads() (open []entry) {
 			}
 		}
 	}
-	return open
 }
 
 // setDensity sets how much needed content a segment must have to stay as it is. Mail usually expires in the order of the
@@ -158,37 +154,32 @@ func (sw *sweep) setDensity() {
 // addUpLive adds up the needed content of each segment.
 func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 	for _, seg := range sw.table.segments {
-		var failure error
 		use := sw.uses[seg.number]
-		_, err := sw.eachEntry(seg, sw.cache, func(e entry) bool {
+		err := sw.eachEntry(seg, sw.cache, func(e entry) error {
 			if e.span == 0 && (use.dense || use.pinned) {
-				return true // the answer would not change what happens to a segment
+				return nil // the answer would not change what happens to a segment
 			}
 			isNewest, err := sw.isNewestInstance(e, seg.number, sw.cache)
 			if err != nil {
-				failure = err
-				return false
+				return err
 			}
 			if !isNewest { // an older instance, or a damaged one
-				if _, _, err := sw.find(e.ID); err == nil {
-					return true // a valid instance is in another segment, so this one is not needed
-				} else if !errors.Is(err, ErrNotFound) {
-					failure = err
-					return false
+				if _, _, err := sw.find(e.ID); !errors.Is(err, ErrNotFound) {
+					return err // without an error, a valid instance is in another segment, so this one is not needed
 				}
 			}
 			sw.stats.Asked++
 			if !live(e.Content) {
-				return true
+				return nil
 			}
 			if isNewest {
 				sw.markLive(e, seg.segmentID)
 			} else {
 				sw.pinSegments(e, seg.segmentID) // the only instance is damaged, but a later attempt to read it may succeed
 			}
-			return true
+			return nil
 		})
-		if err = errors.Join(failure, err); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -199,7 +190,7 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 // sweep can delete it. Without new mail, nothing else would close it.
 func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 	sw.mu.RLock()
-	number := sw.Store.open.number
+	number := sw.open.number
 	mayClose := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
 	entries := slices.Collect(maps.Values(sw.openIndex)) // sorted below
 	for _, u := range sw.uploads {                       // in any order
@@ -232,14 +223,6 @@ func (s *Store) Seal() {
 	sealed := make(chan struct{})
 	if s.queue.put(neverWait, &request{roll: true, done: func(error) { close(sealed) }}) == nil {
 		<-sealed
-	}
-}
-
-// pinOpenContents pins the segments of contents that end in the open segment. They cannot
-// be copied, because the open index would still point to the old chunks.
-func (sw *sweep) pinOpenContents(open []entry) {
-	for _, e := range open {
-		sw.pinSegments(e, sw.openID)
 	}
 }
 

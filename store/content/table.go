@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"maps"
 	"math"
 	"slices"
 
@@ -135,7 +134,7 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 			return v.entry, v.open, nil
 		}
 		e, seg, err := s.findSealed(v, id, cache)
-		if err != nil && seg != nil {
+		if err != nil {
 			if _, err = s.rebuildIndex(seg, err); err == nil {
 				continue
 			}
@@ -187,43 +186,6 @@ func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
 	return true
 }
 
-// Contents calls yield for each complete content, in any order, until it returns false.
-// Contents that are committed or deleted meanwhile may be included.
-func (s *Store) Contents(yield func(mail.Content) bool) {
-	s.mu.RLock()
-	sealed := s.sealed
-	open := slices.Collect(maps.Values(s.openIndex)) // sorted below
-	number := s.open.number
-	s.mu.RUnlock()
-	sortEntries(open)
-	cache := blockCache{}
-	var err error
-	yieldNewest := func(number uint32) func(entry) bool {
-		return func(e entry) bool {
-			ok, findErr := s.isNewestInstance(e, number, cache)
-			if findErr != nil {
-				err = findErr
-				return false
-			}
-			return !ok || yield(e.Content)
-		}
-	}
-	for _, seg := range sealed.segments {
-		more, readErr := s.eachEntry(seg, cache, yieldNewest(seg.number))
-		if err = errors.Join(err, readErr); err != nil {
-			s.Logger.Error("cannot list all contents", "segment", seg.number, "error", err)
-		}
-		if !more || err != nil {
-			return
-		}
-	}
-	for _, e := range open {
-		if !yieldNewest(number)(e) {
-			return
-		}
-	}
-}
-
 // isNewestInstance reports whether e, found in segment number, is the instance that counts.
 func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool, error) {
 	_, newest, err := s.findAfter(e.ID, number-1, cache)
@@ -233,23 +195,22 @@ func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool
 	return newest.number == number, err
 }
 
-// eachEntry calls f for each entry of seg until f returns false. It returns whether all calls
-// returned true.
-func (s *Store) eachEntry(seg *segment, cache blockCache, f func(entry) bool) (bool, error) {
+// eachEntry calls f for each entry of seg, and ends at the first error.
+func (s *Store) eachEntry(seg *segment, cache blockCache, f func(entry) error) error {
 	for i := 0; i < seg.blockCount(); i++ {
 		entries, err := s.readBlock(seg, i, cache)
 		if err != nil {
 			if seg, err = s.rebuildIndex(seg, err); seg == nil || err != nil {
-				return true, err // without an error, the segment was deleted
+				return err // without an error, the segment was deleted
 			}
 			i-- // the new index can have fewer entries
 			continue
 		}
 		for _, e := range entries {
-			if !f(e) {
-				return false, nil
+			if err := f(e); err != nil {
+				return err
 			}
 		}
 	}
-	return true, nil
+	return nil
 }
