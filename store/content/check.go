@@ -122,19 +122,10 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 	}
 	stats := s.Stats()
 	stats.Contents = 0
-	cache := blockCache{}
-	for _, seg := range s.sealed.segments { // a store that is only read has no open segment
-		err := s.eachEntry(seg, cache, func(e entry) error {
-			isNewest, err := s.isNewestInstance(e, seg.number, cache)
-			if isNewest && !damaged[e.ID] {
-				stats.Contents++
-				each(e.Content)
-			}
-			return err
-		})
-		if err != nil {
-			s.Logger.Error("cannot list all contents", "segment", seg.number, "error", err)
-			break
+	for c := range s.Contents {
+		if !damaged[c.ID] {
+			stats.Contents++
+			each(c)
 		}
 	}
 	return stats, nil

@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"maps"
-	"slices"
 	"sync"
 	"testing"
 
@@ -174,27 +172,5 @@ func TestReader(t *testing.T) {
 	}
 	if _, err := r.Seek(-1, io.SeekStart); err == nil {
 		t.Error("seek before the beginning: no error")
-	}
-}
-
-// Contents calls yield for each complete content, in any order, until it returns false.
-// Contents that are committed or deleted meanwhile may be included.
-func (s *Store) Contents(yield func(mail.Content) bool) {
-	s.mu.RLock()
-	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex)))
-	segments := append(slices.Clone(s.sealed.segments), open)
-	s.mu.RUnlock()
-	cache := blockCache{}
-	for _, seg := range segments {
-		err := s.eachEntry(seg, cache, func(e entry) error {
-			isNewest, err := s.isNewestInstance(e, seg.number, cache)
-			if isNewest && !yield(e.Content) {
-				return io.EOF
-			}
-			return err
-		})
-		if err != nil {
-			return
-		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 
@@ -184,6 +185,34 @@ func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
 		}
 	}
 	return true
+}
+
+// errEnough ends the walk of Contents when its caller wants no more.
+var errEnough = errors.New("enough contents")
+
+// Contents calls yield for each complete content, in any order, until it returns false.
+// Contents that are committed or deleted meanwhile may be included.
+func (s *Store) Contents(yield func(mail.Content) bool) {
+	s.mu.RLock()
+	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex))) // sorted by newSegment
+	segments := append(slices.Clone(s.sealed.segments), open)
+	s.mu.RUnlock()
+	cache := blockCache{}
+	for _, seg := range segments {
+		err := s.eachEntry(seg, cache, func(e entry) error {
+			isNewest, err := s.isNewestInstance(e, seg.number, cache)
+			if isNewest && !yield(e.Content) {
+				return errEnough
+			}
+			return err
+		})
+		if err != nil {
+			if err != errEnough {
+				s.Logger.Error("cannot list all contents", "segment", seg.number, "error", err)
+			}
+			return
+		}
+	}
 }
 
 // isNewestInstance reports whether e, found in segment number, is the instance that counts.
