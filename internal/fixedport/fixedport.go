@@ -80,9 +80,7 @@ func reserve(port int) (bool, error) {
 	if err == nil {
 		return true, nil // the socket stays open, because it is the reservation
 	}
-	if cerr := unix.Close(fd); cerr != nil {
-		return false, cerr
-	}
+	_ = unix.Close(fd) // it was never used
 	if errors.Is(err, unix.EADDRINUSE) {
 		return false, nil
 	}

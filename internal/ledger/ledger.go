@@ -8,13 +8,12 @@
 package ledger
 
 import (
-	"bufio"
 	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -31,11 +30,10 @@ const Marker = "X-Ledger"
 type Entry struct {
 	Marker   string
 	Sum      [sha256.Size]byte // checksum of the content, with LF as line end
-	Size     int
-	Acked    time.Time // time of the 250, or zero
-	QueueID  string    // from the text of the 250
-	Target   string    // address of the server that sent the 250
-	Attempts int       // number of times that the content was sent, completely or in part
+	Acked    time.Time         // time of the 250, or zero
+	QueueID  string            // from the text of the 250
+	Target   string            // address of the server that sent the 250
+	Attempts int               // number of times that the content was sent, completely or in part
 }
 
 // Ledger records all messages of a test. It is safe for concurrent use.
@@ -112,7 +110,7 @@ type Audit struct {
 
 // Audit reads every Maildir below dirs and compares it with the ledger.
 func (l *Ledger) Audit(dirs ...string) (Audit, error) {
-	seen := map[string]int{}
+	arrived := map[string][][sha256.Size]byte{} // the checksums of the files, by marker
 	var a Audit
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -124,18 +122,13 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 			if err != nil || !d.Type().IsRegular() || !isInMaildir {
 				return err
 			}
-			marker, sum, err := read(path)
+			text, err := os.ReadFile(path)
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			if err != nil || marker == "" {
-				return err
-			}
-			seen[marker]++
-			if e := l.entry(marker); e != nil && e.Sum != sum {
-				a.Damaged = append(a.Damaged, marker)
-			}
-			return nil
+			marker, sum := Read(text)
+			arrived[marker] = append(arrived[marker], sum)
+			return err
 		})
 		if err != nil {
 			return a, fmt.Errorf("audit %s: %w", dir, err)
@@ -144,7 +137,12 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for marker, e := range l.entries {
-		n := seen[marker]
+		for _, sum := range arrived[marker] {
+			if sum != e.Sum {
+				a.Damaged = append(a.Damaged, marker)
+			}
+		}
+		n := len(arrived[marker])
 		switch {
 		case e.Acked.IsZero():
 			if n > 0 {
@@ -155,9 +153,6 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 		default:
 			a.Delivered++
 		}
-		if !e.Acked.IsZero() {
-			a.Accepted++
-		}
 		if n > 1 {
 			a.Duplicates += n - 1
 			if e.Attempts > 1 {
@@ -165,62 +160,33 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 			}
 		}
 	}
+	a.Accepted = a.Delivered + len(a.Lost)
 	return a, nil
 }
 
 // Entries returns copies of all entries, sorted by marker.
-func (l *Ledger) Entries() []Entry {
+func (l *Ledger) Entries() (list []Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	list := make([]Entry, 0, len(l.entries))
-	for _, e := range l.entries { // sorted below
-		list = append(list, *e)
+	for _, marker := range slices.Sorted(maps.Keys(l.entries)) {
+		list = append(list, *l.entries[marker])
 	}
-	slices.SortFunc(list, func(a, b Entry) int { return strings.Compare(a.Marker, b.Marker) })
 	return list
-}
-
-func (l *Ledger) entry(marker string) *Entry {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.entries[marker]
-}
-
-func read(path string) (marker string, sum [sha256.Size]byte, err error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", sum, err
-	}
-	defer f.Close()
-	return Read(f)
 }
 
 // Read returns the marker of a delivered message, and the checksum of the message
 // from the marker to the end. The marker is empty if the ledger did not send the
 // message.
-func Read(in io.Reader) (marker string, sum [sha256.Size]byte, err error) {
-	r := bufio.NewReaderSize(in, 64<<10)
-	h := sha256.New()
-	for {
-		line, err := r.ReadBytes('\n')
-		line = bytes.Replace(line, []byte("\r\n"), []byte("\n"), 1)
-		if marker == "" {
-			if len(line) <= 1 {
-				return "", sum, nil // end of the header
-			}
-			if v, ok := strings.CutPrefix(string(line), Marker+": "); ok {
-				marker = strings.TrimSpace(v)
-			}
-		}
-		if marker != "" {
-			h.Write(line)
-		}
-		if err == io.EOF {
+func Read(text []byte) (marker string, sum [sha256.Size]byte) {
+	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+	for line := range bytes.Lines(text) {
+		if len(line) <= 1 { // end of the header
 			break
 		}
-		if err != nil {
-			return "", sum, err
+		if value, ok := strings.CutPrefix(string(line), Marker+": "); ok {
+			return strings.TrimSpace(value), sha256.Sum256(text)
 		}
+		text = text[len(line):]
 	}
-	return marker, [sha256.Size]byte(h.Sum(nil)), nil
+	return "", sum
 }

@@ -5,13 +5,13 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
 	"net/smtp"
 	"net/textproto"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,9 +46,7 @@ const perSession = 20
 // Run sends until Count messages are acknowledged, or ctx ends. Messages without an
 // acknowledgement stay in the ledger.
 func (s *Sender) Run(ctx context.Context) {
-	var tag [6]byte
-	_, _ = rand.Read(tag[:])
-	s.run = fmt.Sprintf("%x", tag)
+	s.run = rand.Text()[:12]
 	s.next.Store(0)
 	var wg sync.WaitGroup
 	for i := range s.Sessions {
@@ -77,11 +75,10 @@ func (s *Sender) runSession(ctx context.Context, target int) {
 // for the next message, which may be nil.
 func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *int) *conn {
 	text, e := s.compose(n)
-	s.Ledger.add(e)
 	for ctx.Err() == nil {
 		addr := s.Targets[*target%len(s.Targets)]
 		var err error
-		if c == nil || c.addr != addr || c.sent >= perSession {
+		if c == nil || c.sent >= perSession {
 			c.close()
 			c, err = s.dial(ctx, addr)
 		}
@@ -94,8 +91,7 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 			}
 			return c
 		}
-		var refusal *textproto.Error
-		if errors.As(err, &refusal) && refusal.Code >= 500 {
+		if refusal, ok := errors.AsType[*textproto.Error](err); ok && refusal.Code >= 500 {
 			s.Ledger.recordRefusal(refusal.Error())
 		}
 		c.close()
@@ -109,7 +105,6 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 // SendOnce sends message n to a server on a new connection, and does not retry. It returns the marker of the message.
 func (s *Sender) SendOnce(ctx context.Context, addr string, n int) (marker string, err error) {
 	text, e := s.compose(n)
-	s.Ledger.add(e)
 	c, err := s.dial(ctx, addr)
 	if err != nil {
 		return e.Marker, err
@@ -136,7 +131,7 @@ func (s *Sender) sendMessage(c *conn, e *Entry, n int, text []byte) error {
 	return nil
 }
 
-// compose creates a message with random content.
+// compose creates a message with random content, and adds it to the ledger.
 func (s *Sender) compose(n int) ([]byte, *Entry) {
 	marker := fmt.Sprintf("%s-%d", s.run, n)
 	var b bytes.Buffer
@@ -144,15 +139,14 @@ func (s *Sender) compose(n int) ([]byte, *Entry) {
 		Marker, marker, s.From, s.Recipient(n), n, marker)
 	raw := make([]byte, s.Size(n)*3/4)
 	_, _ = rand.Read(raw)
-	body := base64.StdEncoding.EncodeToString(raw)
-	for len(body) > 76 {
-		b.WriteString(body[:76])
-		b.WriteString("\r\n")
-		body = body[76:]
+	for line := range slices.Chunk(raw, 57) { // 76 characters
+		b.WriteString(base64.StdEncoding.EncodeToString(line) + "\r\n")
 	}
-	b.WriteString(body + "\r\n.dot\r\n..dots\r\n") // lines that begin with a dot test SMTP's dot-stuffing
-	sum := sha256.Sum256(bytes.ReplaceAll(b.Bytes(), []byte("\r\n"), []byte("\n")))
-	return b.Bytes(), &Entry{Marker: marker, Sum: sum, Size: b.Len()}
+	b.WriteString(".dot\r\n..dots\r\n") // lines that begin with a dot test SMTP's dot-stuffing
+	_, sum := Read(b.Bytes())
+	e := &Entry{Marker: marker, Sum: sum}
+	s.Ledger.add(e)
+	return b.Bytes(), e
 }
 
 func (s *Sender) timeout() time.Duration { return cmp.Or(s.Timeout, time.Minute) }
@@ -173,11 +167,10 @@ func (s *Sender) dial(ctx context.Context, addr string) (*conn, error) {
 	}
 	_ = nc.SetDeadline(time.Now().Add(s.timeout()))
 	c, err := smtp.NewClient(nc, "localhost")
-	if err != nil {
-		nc.Close()
-		return nil, err
+	if err == nil {
+		err = c.Hello("ledger.invalid")
 	}
-	if err := c.Hello("ledger.invalid"); err != nil {
+	if err != nil {
 		nc.Close()
 		return nil, err
 	}

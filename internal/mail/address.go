@@ -116,14 +116,7 @@ func isDotString(s string) bool {
 }
 
 // isAtom reports whether all characters of s are allowed in an Atom of RFC 5321 §4.1.2.
-func isAtom(s string) bool {
-	for i := 0; i < len(s); i++ {
-		if c := s[i]; c <= ' ' || c == 0x7f || strings.IndexByte(`()<>[]:;@\,"`, c) >= 0 {
-			return false
-		}
-	}
-	return true
-}
+func isAtom(s string) bool { return IsPrintable(s) && !strings.ContainsAny(s, ` ()<>[]:;@\,"`) }
 
 func isValidDomain(d string) bool {
 	if d == "" || len(d) > domainMax {

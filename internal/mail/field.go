@@ -166,33 +166,27 @@ func isDecided(line []byte) bool {
 	if beginsWithFrom(line) {
 		return false // mboxLine needs the whole line
 	}
-	i := 0
-	for i < len(line) && isNameByte(line[i]) {
-		i++
-	}
-	for i > 0 && i < len(line) && isBlank(line[i]) {
-		i++
-	}
+	name, rest := cutFieldName(line)
 	// The byte after the name decides. Only a CR at the very beginning does not, because LF may follow.
-	return i < len(line) && (line[i] != '\r' || i > 0)
+	return len(rest) > 0 && (rest[0] != '\r' || name > 0)
 }
 
 // fieldNameLength returns the length of the field name at the beginning of a line, or 0 if the
 // line does not begin a field. There may be spaces before the colon (RFC 5322 §4.5).
 func fieldNameLength(line []byte) int {
-	line = line[:min(len(line), lineStartMax)]
-	n := 0
-	for n < len(line) && isNameByte(line[n]) {
-		n++
-	}
-	i := n
-	for i < len(line) && isBlank(line[i]) {
-		i++
-	}
-	if i >= len(line) || line[i] != ':' {
+	name, rest := cutFieldName(line[:min(len(line), lineStartMax)])
+	if len(rest) == 0 || rest[0] != ':' {
 		return 0
 	}
-	return n
+	return name
+}
+
+// cutFieldName returns how many bytes at the beginning of a line may be a field name, and the rest without leading blanks.
+func cutFieldName(line []byte) (length int, rest []byte) {
+	for length < len(line) && isNameByte(line[length]) {
+		length++
+	}
+	return length, bytes.TrimLeft(line[length:], " \t")
 }
 
 func isNameByte(c byte) bool { return c > ' ' && c < 0x7f && c != ':' }

@@ -30,14 +30,12 @@ var ErrID = errors.New("malformed id")
 
 // NewID returns the id of the n-th message, from 0, that the log entry at index created at time
 // t.
-func NewID(t Time, index uint64, n int) ID {
-	var b [16]byte
-	binary.BigEndian.PutUint64(b[0:], uint64(t)<<16)
-	var x [8]byte
-	binary.BigEndian.PutUint64(x[:], index)
-	copy(b[6:13], x[1:])
-	binary.BigEndian.PutUint16(b[13:], uint16(n))
-	return ID(b[:15])
+func NewID(t Time, index uint64, n int) (id ID) {
+	// Each number is shifted to the beginning of eight bytes, whose rest the next number overwrites.
+	binary.BigEndian.PutUint64(id[:], uint64(t)<<16)
+	binary.BigEndian.PutUint64(id[6:], index<<8)
+	binary.BigEndian.PutUint16(id[13:], uint16(n))
+	return id
 }
 
 // ParseID parses the text that String returns.
@@ -53,18 +51,10 @@ func ParseID(s string) (ID, error) {
 }
 
 // Time returns the state machine's time when the message was created.
-func (id ID) Time() Time {
-	var b [8]byte
-	copy(b[2:], id[:6])
-	return Time(binary.BigEndian.Uint64(b[:]))
-}
+func (id ID) Time() Time { return Time(binary.BigEndian.Uint64(id[:]) >> 16) }
 
 // Index returns the index of the log entry that created the message.
-func (id ID) Index() uint64 {
-	var b [8]byte
-	copy(b[1:], id[6:13])
-	return binary.BigEndian.Uint64(b[:])
-}
+func (id ID) Index() uint64 { return binary.BigEndian.Uint64(id[6:]) >> 8 }
 
 // IsZero reports whether no id is set.
 func (id ID) IsZero() bool { return id == ID{} }
@@ -84,13 +74,12 @@ func (id ID) MarshalText() ([]byte, error) {
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (id *ID) UnmarshalText(b []byte) error {
+func (id *ID) UnmarshalText(b []byte) (err error) {
 	if len(b) == 0 {
 		*id = ID{}
 		return nil
 	}
-	v, err := ParseID(string(b))
-	*id = v
+	*id, err = ParseID(string(b))
 	return err
 }
 
@@ -136,9 +125,8 @@ func (id ContentID) String() string { return encoding.EncodeToString(id[:]) }
 func (id ContentID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (id *ContentID) UnmarshalText(b []byte) error {
-	v, err := ParseContentID(string(b))
-	*id = v
+func (id *ContentID) UnmarshalText(b []byte) (err error) {
+	*id, err = ParseContentID(string(b))
 	return err
 }
 
@@ -197,12 +185,11 @@ func (m MemberID) MarshalText() ([]byte, error) {
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (m *MemberID) UnmarshalText(b []byte) error {
+func (m *MemberID) UnmarshalText(b []byte) (err error) {
 	if len(b) == 0 {
 		*m = 0
 		return nil
 	}
-	v, err := ParseMemberID(string(b))
-	*m = v
+	*m, err = ParseMemberID(string(b))
 	return err
 }

@@ -1,6 +1,9 @@
 package mail
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // This file has the SMTP parameters with which a sender controls delivery status notifications (DSN,
 // RFC 3461). They are stored with the message, because a notification may be due days later.
@@ -23,16 +26,11 @@ var notifyNames = []string{"NEVER", "SUCCESS", "FAILURE", "DELAY"}
 // repeated, or if NEVER is combined with another keyword.
 func ParseNotify(words []string) (n Notify, ok bool) {
 	for _, w := range words {
-		bit := Notify(0)
-		for i, name := range notifyNames {
-			if strings.EqualFold(w, name) {
-				bit = 1 << i
-			}
-		}
-		if bit == 0 || n&bit != 0 {
+		i := slices.IndexFunc(notifyNames, func(name string) bool { return strings.EqualFold(w, name) })
+		if i < 0 || n&(1<<i) != 0 {
 			return 0, false
 		}
-		n |= bit
+		n |= 1 << i
 	}
 	return n, n != 0 && (n&NotifyNever == 0 || n == NotifyNever)
 }
@@ -83,15 +81,10 @@ const (
 	ReturnHeaders Return = 2
 )
 
-var returnNames = [...]string{ReturnDefault: "", ReturnFull: "FULL", ReturnHeaders: "HDRS"}
+var returnNames = map[Return]string{ReturnFull: "FULL", ReturnHeaders: "HDRS"}
 
 // String returns the value of the parameter, or "" if the sender did not use it.
-func (r Return) String() string {
-	if int(r) >= len(returnNames) {
-		return ""
-	}
-	return returnNames[r]
-}
+func (r Return) String() string { return returnNames[r] }
 
 // MarshalText implements encoding.TextMarshaler.
 func (r Return) MarshalText() ([]byte, error) { return []byte(r.String()), nil }

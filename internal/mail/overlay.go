@@ -30,6 +30,10 @@ func (o *Overlay) Apply(content io.ReadSeeker) io.ReadSeeker {
 	if o == nil {
 		return content
 	}
+	return o.newReader(content)
+}
+
+func (o *Overlay) newReader(content io.ReadSeeker) *overlayReader {
 	return &overlayReader{source: content, overlay: o, out: []byte(o.Added), scanner: FieldScanner{Omit: o.Omit}}
 }
 
@@ -111,12 +115,6 @@ func (r *overlayReader) Seek(offset int64, whence int) (int64, error) {
 	if _, err := r.source.Seek(0, io.SeekStart); err != nil {
 		return 0, err
 	}
-	*r = overlayReader{
-		source:  r.source,
-		overlay: r.overlay,
-		out:     []byte(r.overlay.Added),
-		scanner: FieldScanner{Omit: r.overlay.Omit},
-		buf:     r.buf,
-	}
+	*r = *r.overlay.newReader(r.source)
 	return 0, nil
 }

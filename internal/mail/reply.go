@@ -40,8 +40,8 @@ func (r *Reply) Permanent() bool { return r.Code >= 500 && r.Code < 600 }
 
 // IsPermanent reports whether an error is a 5xx reply.
 func IsPermanent(err error) bool {
-	var r *Reply
-	return errors.As(err, &r) && r.Permanent()
+	r, ok := errors.AsType[*Reply](err)
+	return ok && r.Permanent()
 }
 
 // CutEnhanced separates the enhanced status code from the text of a reply (RFC 3463 §2). If the text

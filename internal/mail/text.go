@@ -1,6 +1,7 @@
 package mail
 
 import (
+	"fmt"
 	"strings"
 	"unicode"
 )
@@ -68,7 +69,6 @@ func Truncate(s string, limit int) string {
 
 const hexDigits = "0123456789ABCDEF"
 
-// isXchar reports whether xtext contains c without encoding it.
 // Prefix returns text after the words before, or "" if there is no text. It adds an optional part to a sentence.
 func Prefix(before, text string) string {
 	if text == "" {
@@ -77,6 +77,7 @@ func Prefix(before, text string) string {
 	return before + text
 }
 
+// isXchar reports whether xtext contains c without encoding it.
 func isXchar(c byte) bool { return c > ' ' && c < 0x7f && c != '+' && c != '=' }
 
 // EncodeXtext encodes s as xtext (RFC 3461 §4): it replaces "+", "=", spaces and all
@@ -87,7 +88,7 @@ func EncodeXtext(s string) string {
 		if isXchar(c) {
 			b.WriteByte(c)
 		} else {
-			b.Write([]byte{'+', hexDigits[c>>4], hexDigits[c&15]})
+			fmt.Fprintf(&b, "+%02X", c)
 		}
 	}
 	return b.String()

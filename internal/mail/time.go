@@ -126,20 +126,17 @@ func ParseDuration(s string) (time.Duration, error) {
 
 // FormatDuration returns the shortest text that ParseDuration accepts.
 func FormatDuration(d time.Duration) string {
-	var b strings.Builder
-	if days := d / (24 * time.Hour); days > 0 {
-		fmt.Fprintf(&b, "%dd", days)
-		d -= days * 24 * time.Hour
+	const day = 24 * time.Hour
+	days := ""
+	if d >= day {
+		days = fmt.Sprintf("%dd", d/day)
+		d %= day
 		if d == 0 {
-			return b.String()
+			return days
 		}
 	}
-	s := d.String()
-	if strings.HasSuffix(s, "m0s") {
-		s = s[:len(s)-2]
-	}
-	if strings.HasSuffix(s, "h0m") {
-		s = s[:len(s)-2]
-	}
-	return b.String() + s
+	return days + withoutZeros.Replace(d.String())
 }
+
+// withoutZeros drops the parts at the end of a duration that are zero, as in 1h0m0s and 1m0s.
+var withoutZeros = strings.NewReplacer("h0m0s", "h", "m0s", "m")

@@ -155,8 +155,8 @@ func (s *sink) serve(c net.Conn) {
 }
 
 func (s *sink) record(text []byte) {
-	marker, sum, err := ledger.Read(bytes.NewReader(text))
-	if err != nil || marker == "" {
+	marker, sum := ledger.Read(text)
+	if marker == "" {
 		return
 	}
 	head, _, _ := bytes.Cut(text, []byte("\n\n"))
