@@ -22,12 +22,12 @@ import (
 
 // openAdmin connects the admin API to the parts of this member, and prepares its listeners. Package admin
 // must not import these parts, so this file adapts them to the interfaces that package admin declares.
-func (m *Member) openAdmin() error {
+func (m *Member) openAdmin() {
 	s := admin.New(admin.Config{
 		Self:       m.id.ID,
 		State:      m.fsm,
-		Proposer:   proposer{m},
-		Contents:   contents{m},
+		Proposer:   host{m},
+		Contents:   host{m},
 		Host:       host{m},
 		Boundary:   m,
 		CA:         m.authority,
@@ -50,7 +50,6 @@ func (m *Member) openAdmin() error {
 	m.openAlerts(s)
 	m.addListeners(s)
 	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
-	return nil
 }
 
 // writeMetrics writes the counters of the components of the member.
@@ -73,26 +72,28 @@ func (m *Member) newSaver() *recovery.Saver {
 	}
 }
 
-// proposer proposes the changes of administrators. Without a quorum it fails with
-// admin.ErrNoQuorum after commit-timeout.
-type proposer struct{ m *Member }
+// host implements admin.Proposer, admin.Contents and admin.Host. It is not the Member itself, because
+// Propose and Ready mean something else there.
+type host struct{ *Member }
 
-func (p proposer) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
-	ctx, cancel := p.m.WithCommitTimeout(ctx)
+// Propose proposes the change of an administrator. Without a quorum it fails with
+// admin.ErrNoQuorum after commit-timeout.
+func (h host) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+	ctx, cancel := h.WithCommitTimeout(ctx)
 	defer cancel()
-	a, err := p.m.Propose(ctx, k, body)
+	a, err := h.Member.Propose(ctx, k, body)
 	if errors.Is(err, cluster.ErrNoQuorum) {
 		err = fmt.Errorf("%w: %w", admin.ErrNoQuorum, err)
 	}
 	if err == nil {
 		// The next request to this member must show the change.
-		err = p.m.WaitApplied(ctx, a.Index)
+		err = h.WaitApplied(ctx, a.Index)
 	}
 	return a, err
 }
 
 // Try returns what the state machine would answer to the entries, for a dry run. Nothing is added to the log.
-func (p proposer) Try(entries [][]byte) []command.Answer { return p.m.fsm.Try(entries) }
+func (h host) Try(entries [][]byte) []command.Answer { return h.fsm.Try(entries) }
 
 // NewToken implements admin.Boundary.
 func (m *Member) NewToken(ctx context.Context, order api.TokenOrder) (string, error) {
@@ -100,7 +101,7 @@ func (m *Member) NewToken(ctx context.Context, order api.TokenOrder) (string, er
 	if err != nil {
 		return "", err
 	}
-	if _, err := proposal.RefusalAsError(proposer{m}.Propose(ctx, command.KindToken, add)); err != nil {
+	if _, err := proposal.RefusalAsError(host{m}.Propose(ctx, command.KindToken, add)); err != nil {
 		return "", err
 	}
 	return token, nil
@@ -118,22 +119,19 @@ func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.Mem
 func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
-	mark, err := proposer{m}.Propose(ctx, command.KindMark, command.Mark{})
+	mark, err := host{m}.Propose(ctx, command.KindMark, command.Mark{})
 	if err != nil {
 		return nil, err
 	}
 	return m.hashes.Collect(ctx, mark.Index), nil
 }
 
-// contents implements admin.Contents.
-type contents struct{ m *Member }
-
 // Unstored lists the messages that would be lost if the given member were removed, because no other has their content.
-func (c contents) Unstored(ctx context.Context, but mail.MemberID) ([]api.Unstored, error) {
-	ctx, cancel := c.m.WithCommitTimeout(ctx)
+func (h host) Unstored(ctx context.Context, but mail.MemberID) ([]api.Unstored, error) {
+	ctx, cancel := h.WithCommitTimeout(ctx)
 	defer cancel()
-	ids, err := c.m.repair.FindUnstored(ctx, but)
-	v := c.m.fsm.View()
+	ids, err := h.repair.FindUnstored(ctx, but)
+	v := h.fsm.View()
 	defer v.Close()
 	list := make([]api.Unstored, 0, len(ids))
 	for _, id := range ids {
@@ -144,6 +142,6 @@ func (c contents) Unstored(ctx context.Context, but mail.MemberID) ([]api.Unstor
 	return list, err
 }
 
-func (c contents) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
-	return c.m.queue.Open(id)
+func (h host) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
+	return h.queue.Open(id)
 }

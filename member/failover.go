@@ -18,7 +18,8 @@ import (
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
 	var tasks sync.WaitGroup
-	tasks.Go(func() { e.driver.Run(ctx, t) })
+	driver := resubmit.NewDriver(t, e.boundaryPressure, e.log.Named("driver"))
+	tasks.Go(func() { driver.Run(ctx) })
 	e.manager.Run(ctx, t)
 	tasks.Wait()
 }

@@ -16,13 +16,12 @@ import (
 
 // openPorts opens the listeners for mail and HTTP, by the first search for faults. Listeners that cannot be
 // opened now are tried again later.
-func (m *Member) openPorts() error {
+func (m *Member) openPorts() {
 	m.faults.Update()
 	m.run(m.faults.Run)
 	if err := datadir.SaveConfig(&m.cfg); err != nil {
 		m.log.Warn("cannot save a copy of the configuration; if the file becomes invalid, the next start fails", "error", err)
 	}
-	return nil
 }
 
 // findFaults opens the listeners that are closed, and describes each file or setting that does

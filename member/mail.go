@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"net"
 	"slices"
 	"strings"
@@ -132,9 +133,9 @@ func (m *Member) newTransport() *remote.Transport {
 	c := m.cfg.Deliver
 	own := &mx.OwnHosts{IsOwnName: m.isOwnName}
 	m.resolver = &mx.Resolver{Servers: c.Resolvers, File: "/etc/resolv.conf", Self: own.Contains}
-	t := &remote.Transport{
-		Host:        m.cfg.Hostname,
-		Source:      c.Sources(),
+	return &remote.Transport{
+		Host:        cmp.Or(c.Hello, m.cfg.Hostname),
+		Source:      c.Sources,
 		MessagesMax: c.MessagesMax,
 		HostMax:     c.ConnectionsHost,
 		MX:          m.resolver,
@@ -142,10 +143,6 @@ func (m *Member) newTransport() *remote.Transport {
 		Hop:         m.queue.NextHop,
 		Credential:  c.Login,
 	}
-	if c.Hello != "" {
-		t.Host = c.Hello
-	}
-	return t
 }
 
 // isOwnName reports whether a host name belongs to this member or another member of the boundary.

@@ -91,7 +91,6 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 	m.faults = &admin.Faults{Find: m.findFaults, Logger: log}
 	defer func() {
 		if err != nil {
-			m.cancel()
 			m.close()
 		}
 	}()
@@ -101,14 +100,14 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 		m.openCluster,
 		m.openTracker,
 		m.openMail,
-		m.openAdmin,
-		m.openPorts,
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
 			return nil, datadir.AddRemedy(&c, err)
 		}
 	}
+	m.openAdmin()
+	m.openPorts()
 	m.startServices()
 	return m, nil
 }
@@ -193,7 +192,7 @@ func (m *Member) openCluster() (err error) {
 		ReportRollback: m.reportRollback,
 		Logger:         m.log.Named("peering"),
 	})
-	m.peers = boundary.NewPeers(m.fsm, m.greeter.Accept)
+	m.peers = &boundary.Peers{State: m.fsm, Accept: m.greeter.Accept}
 	m.port, err = port.Listen(port.Config{
 		Addr:        m.cfg.Cluster.Listen,
 		Credentials: m.id.Credentials,
@@ -227,14 +226,14 @@ func (m *Member) openCluster() (err error) {
 		return err
 	}
 	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // this member does not vote until it has greeted the others
-	m.authority = boundary.NewAuthority(m.ctx, boundary.AuthorityConfig{
+	m.authority = &boundary.Authority{
 		Identity: m.id,
 		State:    m.fsm,
 		Proposer: m.Proposer,
 		Recheck:  m.port.Recheck,
 		Spawn:    m.work.Go,
 		Logger:   m.log,
-	})
+	}
 	return nil
 }
 
@@ -256,9 +255,9 @@ func peerID(c net.Conn) (mail.MemberID, bool) {
 // the certificates of the member. Engine.Serve starts the rest.
 func (m *Member) startServices() {
 	m.Serve(m.port.Listener(port.Content))
-	m.work.Go(func() { m.authority.ServeJoins(m.port.Listener(port.Join)) })
+	m.work.Go(func() { m.authority.ServeJoins(m.ctx, m.port.Listener(port.Join)) })
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
-	m.work.Go(m.authority.MaintainCertificate)
+	m.run(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)
 	m.run(m.stores.CountDeliveries)
 	m.work.Go(m.awaitReady)
@@ -311,7 +310,6 @@ func (m *Member) Stop() {
 	m.stopDelivery() // before Raft stops, because the last results must be recorded
 	m.stopRates()
 	m.handOver()
-	m.cancel()
 	m.close()
 }
 

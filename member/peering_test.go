@@ -179,7 +179,7 @@ func TestLostMembersReturnAfterRecovery(t *testing.T) {
 	h.members[0] = recovered
 	for i := 1; i < 3; i++ {
 		h.stop(i)
-		if reasons, err := recovery.Reinstate(h.configs[i]); err != nil || len(reasons) != 1 {
+		if reasons, err := datadir.Reinstate(h.configs[i].Dir); err != nil || len(reasons) != 1 {
 			t.Errorf("reinstate: %v, %v", reasons, err)
 		}
 	}

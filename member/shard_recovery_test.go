@@ -263,7 +263,7 @@ func (h *testBoundary) checkReadsOtherShard() {
 	body := []byte("Subject: far\r\n\r\nfrom shard 2\r\n")
 	m := h.submit(2, body)
 	h.until("the first member knows the message", func() bool { _, ok := h.row(0, m.ID); return ok })
-	r, err := contents{h.members[0]}.Open(h.ctx, m.Content.ID)
+	r, err := host{h.members[0]}.Open(h.ctx, m.Content.ID)
 	if err != nil {
 		t.Fatal(err)
 	}

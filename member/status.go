@@ -18,15 +18,12 @@ import (
 // "mailraft status" can ask any member. That member collects a report from each of the others, and package
 // admin/status judges the reports. This file fills this member's report from its parts, and collects the others.
 
-// host implements admin.Host.
-type host struct{ m *Member }
-
 // Ready implements admin.Host.
-func (h host) Ready() []api.Check { return report.Checks(&h.m.cfg, h.m.queue, h.m.greeter) }
+func (h host) Ready() []api.Check { return report.Checks(&h.cfg, h.queue, h.greeter) }
 
 // Reports implements admin.Host.
 func (h host) Reports(ctx context.Context) api.Reports {
-	return api.Reports{Self: h.m.id.ID, ByMember: h.m.collectReports(ctx)}
+	return api.Reports{Self: h.id.ID, ByMember: h.collectReports(ctx)}
 }
 
 // describeSelf returns the status of this member. destinations are those of its deliverer.

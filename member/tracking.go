@@ -66,7 +66,7 @@ func (m *Member) trackingSpace(used int64) int64 {
 		return math.MaxInt64
 	}
 	// Deleted records cannot be restored, so they shrink only shortly before mail would be rejected.
-	needed := m.cfg.Disk.Min() + m.cfg.Disk.Min()/2
+	needed := m.cfg.Disk.MinBytes + m.cfg.Disk.MinBytes/2
 	return tracker.LimitSize(used, total, free-needed)
 }
 

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // After a failover or a restore, a mailbox database lacks recent mail, and a resubmit request sends
@@ -76,79 +76,66 @@ type Requests interface {
 	Suspend(ctx context.Context, id uint64, on bool, reason string) error
 }
 
-// Driver advances the resubmit requests, one piece at a time: first those of activations, last those of a
-// helpdesk, and otherwise the oldest. It respects the rate limits, slows down when new mail
+// Driver advances the resubmit requests during one term, one piece at a time: first those of activations, last
+// those of a helpdesk, and otherwise the oldest. It respects the rate limits, slows down when new mail
 // would be delayed, and suspends the requests under back pressure.
 type Driver struct {
+	requests Requests
 	pressure func() (Level, string)
 	log      hclog.Logger
+
+	began  time.Time
+	total  rateLimiter // for all requests together
+	window window
+	paces  map[uint64]*pace // by request
+}
+
+// pace is what a Driver remembers about one request.
+type pace struct {
+	limiter     rateLimiter // used if the request has a rate of its own
+	stall       *stall      // nil after a piece
+	foundNone   bool        // the last piece created no message
+	pausedUntil time.Time   // after a refusal, or when the request had nothing more to do
 }
 
 // NewDriver returns a Driver. pressure returns the highest pressure level among the
 // members, and the reason.
-func NewDriver(pressure func() (Level, string), log hclog.Logger) *Driver {
-	return &Driver{pressure: pressure, log: log}
-}
-
-// termDriver has what a Driver remembers during one term. The maps are by request.
-type termDriver struct {
-	*Driver
-	requests    Requests
-	began       time.Time
-	errorPause  time.Duration
-	total       rateLimiter             // for all requests together
-	limiters    map[uint64]*rateLimiter // of requests with a rate of their own
-	window      window
-	stalls      map[uint64]stall
-	foundNone   map[uint64]bool      // the last piece created no message
-	pausedUntil map[uint64]time.Time // after a refusal, or when the request had nothing more to do
+func NewDriver(r Requests, pressure func() (Level, string), log hclog.Logger) *Driver {
+	return &Driver{requests: r, pressure: pressure, log: log, began: time.Now(), window: window{size: windowMin}, paces: map[uint64]*pace{}}
 }
 
 // Run advances the requests until ctx ends, which must be when the term is over.
-func (d *Driver) Run(ctx context.Context, r Requests) {
-	t := termDriver{
-		Driver:      d,
-		requests:    r,
-		began:       time.Now(),
-		window:      window{size: windowMin},
-		limiters:    map[uint64]*rateLimiter{},
-		stalls:      map[uint64]stall{},
-		foundNone:   map[uint64]bool{},
-		pausedUntil: map[uint64]time.Time{},
-	}
+func (d *Driver) Run(ctx context.Context) {
+	var errorPause time.Duration
 	for ctx.Err() == nil {
-		pause, err := t.doNextPiece(ctx)
+		pause, err := d.doNextPiece(ctx)
 		if err != nil && ctx.Err() == nil {
-			t.errorPause = min(max(2*t.errorPause, errorMin), errorMax)
-			t.log.Debug("cannot advance resubmit requests, will retry", "error", err, "in", t.errorPause)
-			pause = t.errorPause
+			errorPause = min(max(2*errorPause, errorMin), errorMax)
+			d.log.Debug("cannot advance resubmit requests, will retry", "error", err, "in", errorPause)
+			pause = errorPause
 		} else {
-			t.errorPause = 0
+			errorPause = 0
 		}
-		if pause <= 0 {
-			continue
+		if pause > 0 {
+			await.Sleep(ctx, pause)
 		}
-		await.Sleep(ctx, pause)
 	}
 }
 
 // doNextPiece does one piece of a request, if any may continue. It returns the pause
 // before the next call. Without open requests, it first waits for a change.
-func (t *termDriver) doNextPiece(ctx context.Context) (time.Duration, error) {
-	list, rate, changed := t.requests.Open()
+func (d *Driver) doNextPiece(ctx context.Context) (time.Duration, error) {
+	list, rate, changed := d.requests.Open()
 	if len(list) == 0 {
-		clear(t.limiters)
-		clear(t.stalls)
-		clear(t.foundNone)
-		clear(t.pausedUntil)
+		clear(d.paces)
 		select {
 		case <-changed:
 		case <-ctx.Done():
 		}
 		return idleInterval, nil
 	}
-	level, reason := t.pressure()
-	if err := t.applyBackPressure(ctx, list, level, reason); err != nil {
+	level, reason := d.pressure()
+	if err := d.applyBackPressure(ctx, list, level, reason); err != nil {
 		return idleInterval, err
 	}
 	if level >= Medium {
@@ -156,20 +143,20 @@ func (t *termDriver) doNextPiece(ctx context.Context) (time.Duration, error) {
 		list = slices.DeleteFunc(list, func(q Request) bool { return !q.RetriesQueued })
 	}
 	now := time.Now()
-	t.total.fill(now, rate)
-	next, pause := t.chooseRequest(list, now)
+	d.total.fill(now, rate)
+	next, pause := d.chooseRequest(list, now)
 	if next == nil {
 		return pause, nil
 	}
-	return 0, t.advance(ctx, next, now)
+	return 0, d.advance(ctx, next, now)
 }
 
 // applyBackPressure suspends the requests that send mail while there is back pressure,
 // and resumes them afterwards. A new leader resumes them only when it has received the
 // pressure of all members.
-func (t *termDriver) applyBackPressure(ctx context.Context, list []Request, level Level, reason string) error {
+func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Level, reason string) error {
 	suspend := level >= Medium
-	if !suspend && time.Since(t.began) < reportTime {
+	if !suspend && time.Since(d.began) < reportTime {
 		return nil
 	}
 	for _, q := range list {
@@ -178,14 +165,14 @@ func (t *termDriver) applyBackPressure(ctx context.Context, list []Request, leve
 		if !mustSuspend && !mustResume {
 			continue
 		}
-		err := t.requests.Suspend(ctx, q.ID, suspend, reason)
+		err := d.requests.Suspend(ctx, q.ID, suspend, reason)
 		if err != nil && !isRefusal(err) {
 			return fmt.Errorf("apply back pressure to request %d: %w", q.ID, err)
 		}
 		if err == nil && suspend {
-			t.log.Info("resubmit request suspended because of back pressure", "request", q.ID, "reason", reason)
+			d.log.Info("resubmit request suspended because of back pressure", "request", q.ID, "reason", reason)
 		} else if err == nil {
-			t.log.Info("resubmit request resumed after back pressure", "request", q.ID)
+			d.log.Info("resubmit request resumed after back pressure", "request", q.ID)
 		}
 	}
 	return nil
@@ -193,13 +180,13 @@ func (t *termDriver) applyBackPressure(ctx context.Context, list []Request, leve
 
 // isRefusal reports whether the state machine has refused a proposal.
 func isRefusal(err error) bool {
-	r := (*mail.Reply)(nil)
-	return errors.As(err, &r)
+	_, ok := errors.AsType[*mail.Reply](err)
+	return ok
 }
 
 // chooseRequest returns the first request that may continue now. If there is none, it
 // returns the time until one may be able to.
-func (t *termDriver) chooseRequest(list []Request, now time.Time) (*Request, time.Duration) {
+func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Duration) {
 	class := func(q Request) int {
 		switch {
 		case q.Activation:
@@ -215,18 +202,21 @@ func (t *termDriver) chooseRequest(list []Request, now time.Time) (*Request, tim
 	pause := idleInterval
 	for i := range list {
 		q := &list[i]
-		if q.Suspended || !q.Ready || now.Before(t.pausedUntil[q.ID]) {
+		if d.paces[q.ID] == nil {
+			d.paces[q.ID] = &pace{}
+		}
+		p := d.paces[q.ID]
+		if q.Suspended || !q.Ready || now.Before(p.pausedUntil) {
 			continue
 		}
-		if !t.hasRoom(q, now) {
+		if !d.hasRoom(q, now) {
 			pause = min(pause, windowPause)
 			continue
 		}
-		delay := t.total.delay()
+		delay := d.total.delay()
 		if q.Rate > 0 {
-			l := t.limiter(q.ID)
-			l.fill(now, q.Rate)
-			delay = max(delay, l.delay())
+			p.limiter.fill(now, q.Rate)
+			delay = max(delay, p.limiter.delay())
 		}
 		if delay <= 0 {
 			return q, 0
@@ -239,56 +229,48 @@ func (t *termDriver) chooseRequest(list []Request, now time.Time) (*Request, tim
 // hasRoom reports whether more recipients of a request may be in flight. It returns
 // true also after a long stall, until the request has twice the usual maximum in
 // flight.
-func (t *termDriver) hasRoom(q *Request, now time.Time) bool {
-	hasRoom := t.window.room(q) > 0
+func (d *Driver) hasRoom(q *Request, now time.Time) bool {
+	hasRoom := d.window.room(q) > 0
 	settled := q.settled()
-	s, stalled := t.stalls[q.ID]
-	if hasRoom || !stalled || s.settled != settled {
-		t.stalls[q.ID] = stall{settled: settled, since: now} // no stall so far; one would count from now
+	p := d.paces[q.ID]
+	if hasRoom || p.stall == nil || p.stall.settled != settled {
+		p.stall = &stall{settled: settled, since: now} // no stall so far; one would count from now
 		return hasRoom
 	}
-	return now.Sub(s.since) >= stallMax && q.Pending-min(q.Deferred, settled) < 2*windowMax
-}
-
-func (t *termDriver) limiter(id uint64) *rateLimiter {
-	l := t.limiters[id]
-	if l == nil {
-		l = &rateLimiter{}
-		t.limiters[id] = l
-	}
-	return l
+	return now.Sub(p.stall.since) >= stallMax && q.Pending-min(q.Deferred, settled) < 2*windowMax
 }
 
 // advance does one piece of a request. The piece is as large as the rate limits and the
 // window allow. It has the full size if the last piece created no message, because only
 // messages count for the limits.
-func (t *termDriver) advance(ctx context.Context, q *Request, now time.Time) error {
+func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
+	p := d.paces[q.ID]
 	rows := pieceRows
-	if !t.foundNone[q.ID] {
-		rows = min(rows, t.total.available(), max(t.window.room(q), windowMin))
+	if !p.foundNone {
+		rows = min(rows, d.total.available(), max(d.window.room(q), windowMin))
 		if q.Rate > 0 {
-			rows = min(rows, t.limiter(q.ID).available())
+			rows = min(rows, p.limiter.available())
 		}
 	}
 	begun := time.Now()
-	delete(t.stalls, q.ID)
-	p, err := t.requests.Advance(ctx, q.ID, rows)
-	t.window.recordPiece(time.Since(begun), begun)
+	p.stall = nil
+	piece, err := d.requests.Advance(ctx, q.ID, rows)
+	d.window.recordPiece(time.Since(begun), begun)
 	if isRefusal(err) { // for example because the request has ended in the meantime
-		t.log.Debug("resubmit request refused to advance", "request", q.ID, "error", err)
-		t.pausedUntil[q.ID] = now.Add(errorMax)
+		d.log.Debug("resubmit request refused to advance", "request", q.ID, "error", err)
+		p.pausedUntil = now.Add(errorMax)
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("advance request %d: %w", q.ID, err)
 	}
-	t.total.spend(p.Messages)
+	d.total.spend(piece.Messages)
 	if q.Rate > 0 {
-		t.limiter(q.ID).spend(p.Messages)
+		p.limiter.spend(piece.Messages)
 	}
-	t.foundNone[q.ID] = p.Messages == 0 && !q.RetriesQueued
-	if !p.More {
-		t.pausedUntil[q.ID] = now.Add(idleInterval)
+	p.foundNone = piece.Messages == 0 && !q.RetriesQueued
+	if !piece.More {
+		p.pausedUntil = now.Add(idleInterval)
 	}
 	return nil
 }

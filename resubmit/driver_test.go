@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // testRequests implements Requests in memory.
@@ -67,8 +67,8 @@ func (r *testRequests) add(id uint64, left int, change ...func(*testRequest)) *t
 func (r *testRequests) drive(t *testing.T) (endTerm func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	d := NewDriver(func() (Level, string) { r.mu.Lock(); defer r.mu.Unlock(); return r.level, "disk" }, hclog.NewNullLogger())
-	wg.Go(func() { d.Run(ctx, r) })
+	d := NewDriver(r, func() (Level, string) { r.mu.Lock(); defer r.mu.Unlock(); return r.level, "disk" }, hclog.NewNullLogger())
+	wg.Go(func() { d.Run(ctx) })
 	endTerm = func() { cancel(); wg.Wait() }
 	t.Cleanup(endTerm)
 	return endTerm

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 const (
@@ -50,12 +50,12 @@ type copyKey struct{ database, copy string }
 
 // Stuck is a database whose active copy is dead, while no other copy is activated.
 type Stuck struct {
-	Database          string    `json:"database"`
-	Activation        uint64    `json:"activation"`
-	Reason            string    `json:"reason"`
-	Text              string    `json:"text,omitempty"` // details
-	Since             time.Time `json:"since"`
-	ActivationPending bool      `json:"activation_pending,omitempty"` // another copy will be activated automatically
+	Database          string
+	Activation        uint64
+	Reason            string
+	Text              string // details
+	Since             time.Time
+	ActivationPending bool      // another copy will be activated automatically
 	retryAt           time.Time // after a refusal
 }
 
@@ -95,9 +95,7 @@ func (m *Manager) reset(began time.Time) {
 func (m *Manager) Stuck() []Stuck {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	list := slices.AppendSeq([]Stuck{}, maps.Values(m.stuck))
-	slices.SortFunc(list, func(a, b Stuck) int { return strings.Compare(a.Database, b.Database) })
-	return list
+	return slices.SortedFunc(maps.Values(m.stuck), func(a, b Stuck) int { return strings.Compare(a.Database, b.Database) })
 }
 
 // runRound declares new verdicts and then activates copies. In this order, a copy is
@@ -177,10 +175,9 @@ func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *
 		return nil
 	}
 	err := b.Activate(ctx, *a)
-	if r := (*mail.Reply)(nil); errors.As(err, &r) {
+	if r, isRefused := errors.AsType[*mail.Reply](err); isRefused {
 		// The state has changed since it was read, or it knows another reason.
-		m.recordStuck(d, Stuck{Reason: "the activation was refused", Text: r.String()})
-		m.postpone(d)
+		m.recordStuck(d, Stuck{Reason: "the activation was refused", Text: r.String(), retryAt: time.Now().Add(refusedPause)})
 		return nil
 	}
 	if err != nil {
@@ -279,15 +276,7 @@ func (m *Manager) recordStuck(d *Database, s Stuck) {
 	m.stuck[d.Name] = s
 }
 
-// postpone delays the next attempt after a refused activation.
-func (m *Manager) postpone(d *Database) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	s := m.stuck[d.Name]
-	s.retryAt = time.Now().Add(refusedPause)
-	m.stuck[d.Name] = s
-}
-
+// isPostponed reports whether an activation for a database was refused a short time ago.
 func (m *Manager) isPostponed(d *Database) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -69,26 +69,18 @@ type Resource struct {
 // Read takes a new value and returns the resulting level. An unknown value, which is
 // negative, means no pressure.
 func (m *Meter) Read(value int64) Resource {
+	r := Resource{Name: m.Name, Value: value, Medium: m.Medium, High: m.High}
 	switch {
 	case value < 0:
-		m.level = Normal
 	case m.reaches(value, m.High, 0) || m.level == High && m.reaches(value, m.High, m.High/10):
-		m.level = High
+		r.Level = High
 	case m.reaches(value, m.Medium, 0) || m.level >= Medium && m.reaches(value, m.Medium, m.Medium/10):
-		m.level = Medium
-	default:
-		m.level = Normal
-	}
-	r := Resource{Name: m.Name, Value: value, Medium: m.Medium, High: m.High, Level: m.level}
-	if value < 0 {
-		return r
-	}
-	switch m.level {
-	case Normal:
-		r.Headroom = m.distance(value, m.Medium)
-	case Medium:
+		r.Level = Medium
 		r.Headroom = m.distance(value, m.High)
+	default:
+		r.Headroom = m.distance(value, m.Medium)
 	}
+	m.level = r.Level
 	return r
 }
 

@@ -47,13 +47,13 @@ func (t Target) testKey() testKey {
 	return testKey{database: t.Database, addr: t.Addr, mailbox: t.TestMailbox}
 }
 
-// SetSuspects sets the databases whose active copy the leader wants to have tested.
-func (w *Watch) SetSuspects(databases []string) {
+// setSuspects sets the databases whose active copy the leader wants to have tested.
+func (w *Watch) setSuspects(databases []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !slices.Equal(w.suspects, databases) {
 		w.suspects = databases
-		w.requestSend()
+		await.Signal(w.sendNow)
 	}
 }
 
@@ -127,7 +127,7 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestRes
 	if result != test.result {
 		w.Logger.Info("sent a test message", "database", t.Database, "copy", t.Copy, "to", t.TestMailbox, "result", result, "reply", text)
 		test.since = time.Now()
-		w.requestSend()
+		await.Signal(w.sendNow)
 	}
 	test.result = result
 	test.text = text

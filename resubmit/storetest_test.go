@@ -47,10 +47,9 @@ func (s *testSite) start() {
 	wg.Go(func() { s.manager.Run(ctx, s) })
 	for _, id := range s.voters {
 		w := &Watch{Targets: func() ([]Target, time.Duration) { return s.targets(id), failoverAfter }, Probe: s.probe, Test: s.test, Logger: s.log}
-		w.Send = func(_ context.Context, found []Finding) error {
+		w.Send = func(_ context.Context, found []Finding) ([]string, error) {
 			s.manager.RecordReport(id, found, Pressure{})
-			w.SetSuspects(s.manager.Suspects())
-			return nil
+			return s.manager.Suspects(), nil
 		}
 		wg.Go(func() { time.Sleep(time.Duration(id) * 1300 * time.Millisecond); w.Run(ctx) })
 	}

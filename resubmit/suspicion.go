@@ -87,11 +87,11 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 		if !v.isCurrent(s, active, now) {
 			continue
 		}
-		signs = append(signs, v.signs...)
-		if v.test == TestStored {
+		signs = append(signs, v.Signs...)
+		if v.Test == TestStored {
 			signs = append(signs, mail.StorageSign{At: s.Now, Stored: true})
 		}
-		if v.test == TestStored || v.test == TestUnclear {
+		if v.Test == TestStored || v.Test == TestUnclear {
 			inq.testing = false
 		}
 	}

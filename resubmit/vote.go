@@ -1,7 +1,8 @@
 package resubmit
 
 import (
-	"fmt"
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -15,20 +16,14 @@ import (
 // vote is the finding of one member about one copy. Its times are those of the
 // leader's clock.
 type vote struct {
-	addr     string
-	healthy  bool
-	since    time.Time // start of this state; see RecordReport
+	Finding
+	since    time.Time // start of this state; it replaces Finding.For, see RecordReport
 	received time.Time
-	text     string
-
-	storesNothing bool               // the copy answers, but is unhealthy because it does not store a test message
-	test          TestResult         // of the member's test message; empty if there is none
-	signs         []mail.StorageSign // the member's last stored delivery to the copy, and refusals since then
 }
 
 // isCurrent reports whether the vote is recent, and is about the present address of the copy.
 func (v vote) isCurrent(s *State, c *Copy, now time.Time) bool {
-	return v.addr == c.Addr && now.Sub(v.received) <= voteLifetime(s.FailoverAfter)
+	return v.Addr == c.Addr && now.Sub(v.received) <= voteLifetime(s.FailoverAfter)
 }
 
 type receivedPressure struct {
@@ -55,18 +50,10 @@ func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p Pressur
 		k := copyKey{database: f.Database, copy: f.Copy}
 		reported[k] = true
 		claimedSince := now.Add(-max(f.For.Std(), 0))
-		v := vote{
-			addr:          f.Addr,
-			healthy:       f.Healthy,
-			since:         later(m.began, claimedSince),
-			received:      now,
-			text:          mail.CleanText(f.Text, textMax),
-			storesNothing: f.StoresNothing,
-			test:          f.Test,
-			signs:         f.Signs,
-		}
+		f.Text = mail.CleanText(f.Text, textMax)
+		v := vote{Finding: f, since: later(m.began, claimedSince), received: now}
 		last, ok := m.votes[k][from]
-		if ok && (last.addr != v.addr || last.healthy != v.healthy) {
+		if ok && (last.Addr != v.Addr || last.Healthy != v.Healthy) {
 			v.since = later(v.since, last.received)
 		} else if ok {
 			v.since = later(v.since, last.since)
@@ -124,29 +111,25 @@ func (m *Manager) countVotes(s *State, database string, c *Copy, now time.Time) 
 	// The time since the last report does not count: the copy may have changed.
 	isLong := func(v vote) bool { return v.received.Sub(v.since) >= s.FailoverAfter }
 	found := majority{
-		dead:    hasMajority(func(v vote) bool { return !v.healthy && isLong(v) }),
-		healthy: hasMajority(func(v vote) bool { return v.healthy }),
-		steady:  hasMajority(func(v vote) bool { return v.healthy && isLong(v) }),
+		dead:    hasMajority(func(v vote) bool { return !v.Healthy && isLong(v) }),
+		healthy: hasMajority(func(v vote) bool { return v.Healthy }),
+		steady:  hasMajority(func(v vote) bool { return v.Healthy && isLong(v) }),
 
-		storesNothing: hasMajority(func(v vote) bool { return v.storesNothing }),
-		passedTest:    hasMajority(func(v vote) bool { return v.test == TestStored }),
+		storesNothing: hasMajority(func(v vote) bool { return v.StoresNothing }),
+		passedTest:    hasMajority(func(v vote) bool { return v.Test == TestStored }),
 	}
 	// Members may disagree about why the copy is dead. Unless a majority gets no answer at all, the cause counts as
 	// "stores nothing". That is the careful choice: another copy must then store a test message before it is activated.
-	if found.dead && !hasMajority(func(v vote) bool { return !v.healthy && !v.storesNothing }) {
+	if found.dead && !hasMajority(func(v vote) bool { return !v.Healthy && !v.StoresNothing }) {
 		found.storesNothing = true
 	}
-	var withText []mail.MemberID
-	for id, v := range votes {
-		if isCurrent(v) {
+	for _, id := range slices.Sorted(maps.Keys(votes)) { // so that each call returns the same text
+		if v := votes[id]; isCurrent(v) {
 			found.votes++
-			if !v.healthy && v.text != "" {
-				withText = append(withText, id)
+			if !v.Healthy {
+				found.text = cmp.Or(found.text, v.Text)
 			}
 		}
-	}
-	if len(withText) > 0 {
-		found.text = votes[slices.Min(withText)].text
 	}
 	return found
 }
@@ -173,21 +156,13 @@ const pressureLifetime = 30 * time.Second
 
 // Pressure returns the highest level that a member has reported recently, and the
 // reason, which begins with the name of the member.
-func (m *Manager) Pressure(name func(mail.MemberID) string) (Level, string) {
+func (m *Manager) Pressure(name func(mail.MemberID) string) (level Level, reason string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	level, worst := Normal, mail.MemberID(0)
-	for id, p := range m.pressures {
-		if time.Since(p.received) > pressureLifetime {
-			continue
-		}
-		winsTie := p.Level == level && p.Level > Normal && id < worst // so that each call names the same member
-		if p.Level > level || winsTie {
-			level, worst = p.Level, id
+	for _, id := range slices.Sorted(maps.Keys(m.pressures)) { // so that each call names the same member
+		if p := m.pressures[id]; p.Level > level && time.Since(p.received) <= pressureLifetime {
+			level, reason = p.Level, name(id)+": "+p.Reason()
 		}
 	}
-	if level == Normal {
-		return Normal, ""
-	}
-	return level, fmt.Sprintf("%s: %s", name(worst), m.pressures[worst].Reason())
+	return level, reason
 }

@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // To notice a dead copy of a database, every member probes all copies and reports its findings to the leader, which
@@ -74,8 +74,8 @@ type Watch struct {
 	Probe func(ctx context.Context, addr string) error
 	// Test sends a test message to a copy, and returns the result and the reply. It must end when ctx ends.
 	Test func(ctx context.Context, t Target) (TestResult, string)
-	// Send sends the findings to the leader.
-	Send func(ctx context.Context, found []Finding) error
+	// Send sends the findings to the leader, and returns the databases whose active copy the leader wants to have tested.
+	Send func(ctx context.Context, found []Finding) (suspects []string, err error)
 	// Returned is called when an address answers a probe after it has failed one. It may be nil.
 	Returned func(addr string)
 	Logger   hclog.Logger
@@ -117,7 +117,11 @@ func (w *Watch) Run(ctx context.Context) {
 		interval := w.updateProbers(ctx)
 		begun := time.Now()
 		w.sendFindings(ctx, interval)
-		w.waitToSend(ctx, interval-time.Since(begun))
+		select {
+		case <-time.After(max(interval-time.Since(begun), intervalMin/10)):
+		case <-w.sendNow: // a finding has changed
+		case <-ctx.Done():
+		}
 	}
 }
 
@@ -132,10 +136,9 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	for _, t := range targets {
 		wanted[t.Addr] = true
 		if w.probers[t.Addr] == nil {
-			p := &prober{addr: t.Addr}
+			probeCtx, stop := context.WithCancel(ctx)
+			p := &prober{addr: t.Addr, stop: stop}
 			w.probers[t.Addr] = p
-			var probeCtx context.Context
-			probeCtx, p.stop = context.WithCancel(ctx)
 			w.work.Go(func() { w.probeRepeatedly(probeCtx, p) })
 		}
 	}
@@ -149,21 +152,13 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	return Interval(failoverAfter)
 }
 
-// waitToSend waits for the given time, or until a finding has changed.
-func (w *Watch) waitToSend(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(max(d, intervalMin/10))
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-w.sendNow:
-	case <-ctx.Done():
-	}
-}
-
 func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := w.Send(ctx, w.Findings()); err != nil && !errors.Is(ctx.Err(), context.Canceled) {
+	suspects, err := w.Send(ctx, w.Findings())
+	if err == nil {
+		w.setSuspects(suspects)
+	} else if !errors.Is(ctx.Err(), context.Canceled) {
 		w.Logger.Debug("cannot report the health of the copies to the leader, will retry", "error", err)
 	}
 }
@@ -182,7 +177,9 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 		}
 		begun := time.Now()
 		timeout := Timeout(failoverAfter)
-		err := w.probeOnce(ctx, p.addr, timeout)
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		err := w.Probe(limited, p.addr)
+		cancel()
 		<-w.slots
 		if ctx.Err() != nil {
 			return
@@ -204,12 +201,6 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 		}
 		await.Sleep(ctx, max(interval-took, Interval(failoverAfter)/4))
 	}
-}
-
-func (w *Watch) probeOnce(ctx context.Context, addr string, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return w.Probe(ctx, addr)
 }
 
 func (w *Watch) forgetResult(p *prober) {
@@ -236,7 +227,7 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 		} else if p.known && err == nil && !p.healthy {
 			w.Logger.Info("copy answers again", "address", p.addr)
 		}
-		w.requestSend()
+		await.Signal(w.sendNow)
 	}
 	p.known = true
 	p.healthy = err == nil
@@ -251,12 +242,6 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 func (w *Watch) SendNow() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requestSend()
-}
-
-// requestSend never blocks, not even before Run has created the channel. The caller
-// holds mu.
-func (w *Watch) requestSend() {
 	await.Signal(w.sendNow)
 }
 

@@ -32,7 +32,8 @@ type testNetwork struct {
 
 func startWatch(t *testing.T, targets ...Target) (*Watch, *testNetwork) {
 	n := &testNetwork{targets: targets, failoverAfter: failoverAfter, failing: map[string]error{}, delay: map[string]time.Duration{}, probed: map[string]int{}}
-	w := &Watch{Targets: n.listTargets, Probe: n.probe, Send: n.send, Logger: hclog.NewNullLogger()}
+	send := func(ctx context.Context, found []Finding) ([]string, error) { return nil, n.send(ctx, found) }
+	w := &Watch{Targets: n.listTargets, Probe: n.probe, Send: send, Logger: hclog.NewNullLogger()}
 	w.Returned = func(addr string) { n.set(func() { n.returned = append(n.returned, addr) }) }
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"mailraft/member/config"
-	"mailraft/member/recovery"
+	"mailraft/member/datadir"
 
 	"github.com/urfave/cli/v2"
 )
@@ -20,7 +20,7 @@ func boundaryReinstateCommand() *cli.Command {
 			`for example because another one was recovered although it was not needed.
 Stop this member and the recovered one first. Otherwise this member finds out again that the boundary continues without it.`,
 		withMemberConfig(func(c *cli.Context, cfg config.Config) error {
-			reasons, err := recovery.Reinstate(cfg)
+			reasons, err := datadir.Reinstate(cfg.Dir)
 			if err != nil {
 				return err
 			}

@@ -51,7 +51,7 @@ func reloadMember(path string) (config.Config, error) {
 }
 
 func startMember(cfg config.Config) (daemon, error) {
-	setGarbageCollection(cfg.Pressure.Memory())
+	setGarbageCollection(cfg.Pressure.MemoryBytes)
 	log := newLogger(cfg.Name, cfg.LogLevel, cfg.LogJSON)
 	m, err := member.Start(cfg, log, nil)
 	if err != nil {

@@ -141,7 +141,7 @@ func (c *clusterPort) start(id *datadir.Identity) (err error) {
 		},
 		Logger: log,
 	})
-	c.peers = boundary.NewPeers(p.engine.State(), c.greeter.Accept)
+	c.peers = &boundary.Peers{State: p.engine.State(), Accept: c.greeter.Accept}
 	close(c.started)
 
 	row := m.row()

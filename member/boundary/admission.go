@@ -22,7 +22,7 @@ import (
 // administrator has created, and sends a certificate request. This file creates the tokens and answers the requests.
 
 // ServeJoins answers requests to join until the listener is closed.
-func (auth *Authority) ServeJoins(l net.Listener) {
+func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
 	for {
 		conn, err := l.Accept()
 		if err != nil {
@@ -31,18 +31,20 @@ func (auth *Authority) ServeJoins(l net.Listener) {
 		auth.Spawn(func() {
 			defer conn.Close()
 			from := conn.RemoteAddr().String()
-			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.answerJoin(from, r) })
+			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.answerJoin(ctx, from, r) })
 		})
 	}
 }
 
-func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Response {
+func (auth *Authority) answerJoin(ctx context.Context, from string, r enroll.Request) enroll.Response {
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
 	if r.Client != "" {
 		admit, name = auth.admitClient, r.Client
 	}
-	a, err := admit(r)
+	ctx, cancel := context.WithTimeout(ctx, enroll.Time)
+	defer cancel()
+	a, err := admit(ctx, r)
 	if err != nil {
 		auth.Logger.Warn("rejected request to join", "name", name, "from", from, "error", err)
 		return enroll.Response{Error: err.Error()}
@@ -53,7 +55,7 @@ func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Response
 // admitMember adds a member to the boundary, and signs its certificate. The
 // certificate is made first, because the new row in the state contains its serial
 // number. It is sent only if the state machine accepts the token.
-func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) {
+func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	b, at := auth.boundaryAt()
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("the request to join does not name a member")
@@ -78,8 +80,6 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 	if err != nil {
 		return enroll.Response{}, err
 	}
-	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
-	defer cancel()
 	add := command.MemberAdd{Member: req.Member, Token: token.Hash()}
 	if err := auth.propose(ctx, command.KindMemberAdd, add); err != nil {
 		return enroll.Response{}, err
@@ -106,18 +106,16 @@ func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, e
 // newJoinResponse returns what every new member and client receives. b is the boundary at the log index at.
 // While the certificate authority (CA) is being replaced, the host gets both the old and the new one.
 func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
-	return enroll.Response{
-		Boundary: b.Boundary,
-		Cert:     cert,
-		CA:       b.CA,
-		OtherCA:  rotationCA(b),
-		Index:    at,
+	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: at}
+	if b.Rotation != nil {
+		r.OtherCA = b.Rotation.CA
 	}
+	return r
 }
 
 // admitClient signs the certificate of an API client. The certificate is sent only if the
 // state machine accepts the token.
-func (auth *Authority) admitClient(req enroll.Request) (enroll.Response, error) {
+func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
 		return enroll.Response{}, err
@@ -127,16 +125,13 @@ func (auth *Authority) admitClient(req enroll.Request) (enroll.Response, error) 
 	if err != nil {
 		return enroll.Response{}, err
 	}
-	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
-	defer cancel()
-	signer, _ := pinsOf(&b)
 	err = auth.propose(ctx, command.KindPeer, command.PeerChange{
 		Op:        ops.Join,
 		Name:      req.Client,
 		Serial:    issued.Serial,
 		Key:       issued.Key,
 		Token:     token.Hash(),
-		SigningCA: signer,
+		SigningCA: pki.Pin(b.CA),
 	})
 	if err != nil {
 		return enroll.Response{}, err

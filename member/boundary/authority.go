@@ -1,7 +1,6 @@
 package boundary
 
 import (
-	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -31,24 +30,14 @@ import (
 // The CA is the certificate authority of the boundary. To replace the CA is called a rotation. During a rotation, two
 // CAs are trusted: Boundary.CA, which signs, and Boundary.Rotation.CA.
 type Authority struct {
-	AuthorityConfig
-	ctx      context.Context // ends when the member stops
-	secretMu sync.Mutex      // held while the secret of Identity is read or replaced
-}
-
-// AuthorityConfig contains what an Authority needs from its member.
-type AuthorityConfig struct {
 	Identity *datadir.Identity
 	State    *fsm.FSM
 	Proposer *proposal.Proposer
 	Recheck  func()       // checks all connections again, because the trusted CAs have changed
 	Spawn    func(func()) // runs a function in a goroutine; the member waits for it when it stops
 	Logger   hclog.Logger
-}
 
-// NewAuthority returns the authority on a member. ctx ends when the member stops.
-func NewAuthority(ctx context.Context, c AuthorityConfig) *Authority {
-	return &Authority{AuthorityConfig: c, ctx: ctx}
+	secretMu sync.Mutex // held while the secret of Identity is read or replaced
 }
 
 // NewCA creates a new CA for the boundary. Its key is encrypted with a new secret, and
@@ -59,12 +48,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if b.CA == nil {
 		return c, errors.New("the state has no CA yet")
 	}
-	ca, err := pki.NewCA(b.Boundary, auth.certTime())
-	if err != nil {
-		return c, err
-	}
-	secret := pki.NewSecret()
-	sealed, err := ca.Seal(secret)
+	ca, sealed, secret, err := newCA(b.Boundary, auth.certTime())
 	if err != nil {
 		return c, err
 	}
@@ -183,21 +167,10 @@ func memberIdentity(id *datadir.Identity) pki.Identity {
 	return pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}
 }
 
-// pinsOf returns the pins of the CA that signs certificates, and of the newest CA
-// that is trusted. They differ while the CA is being rotated.
-func pinsOf(b *tables.Boundary) (signer, newest string) {
-	signer = pki.Pin(b.CA)
-	if b.Rotation != nil {
-		return signer, b.Rotation.Pin
-	}
-	return signer, signer
-}
-
-// rotationCA returns the other CA that is trusted while the boundary's CA is being
-// rotated, and nil at all other times.
-func rotationCA(b *tables.Boundary) []byte {
+// trustedCAs returns the CA that signs, and during a rotation also the other one.
+func trustedCAs(b *tables.Boundary) [][]byte {
 	if b.Rotation == nil {
-		return nil
+		return [][]byte{b.CA}
 	}
-	return b.Rotation.CA
+	return [][]byte{b.CA, b.Rotation.CA}
 }

@@ -34,18 +34,18 @@ const (
 // lifetime, and follows rotations of the boundary's CA. Every member can sign its own
 // certificate, because the CA's key is in the replicated state. So a member that was
 // down until its certificate expired can return without help.
-func (auth *Authority) MaintainCertificate() {
+func (auth *Authority) MaintainCertificate(ctx context.Context) {
 	var lastAttempt time.Time
 	for {
 		// The age is checked in each round, because a jump of the clocks can end the certificate at any moment.
 		if time.Since(lastAttempt) >= renewEvery && !auth.isStateOutdated() && auth.renewIfDue() {
 			lastAttempt = time.Now()
 		}
-		if err := auth.followCA(); err != nil && auth.ctx.Err() == nil {
+		if err := auth.followCA(ctx); err != nil && ctx.Err() == nil {
 			auth.Logger.Warn("cannot follow the rotation of the CA, will retry", "error", err)
-			await.Sleep(auth.ctx, renewPause)
+			await.Sleep(ctx, renewPause)
 		}
-		if !await.Sleep(auth.ctx, caEvery) {
+		if !await.Sleep(ctx, caEvery) {
 			return
 		}
 	}
@@ -91,18 +91,18 @@ func (auth *Authority) RenewCertificate(now time.Time) error {
 // recordCertificate updates the state if it does not yet contain the serial number of
 // this member's certificate, its signer, and the newest CA that this member trusts. A rotation
 // of the CA takes its next step only when the state shows that the members have followed.
-func (auth *Authority) recordCertificate() {
+func (auth *Authority) recordCertificate(ctx context.Context) {
 	peer, err := pki.IdentityOf(auth.Identity.Credentials().Cert.Leaf)
-	v := auth.State.View()
-	self, ok := v.Member(auth.Identity.ID)
-	b, _ := v.Boundary()
-	v.Close()
-	newest, signer := auth.trustedPins(&b)
-	isRecorded := self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer
-	if err != nil || !ok || isRecorded {
+	settings := auth.State.Settings()
+	self := settings.Member(auth.Identity.ID)
+	if err != nil || self == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(auth.ctx, recordTime)
+	newest, signer := auth.trustedPins(&settings.Boundary)
+	if self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, recordTime)
 	defer cancel()
 	change := command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}
 	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, change); err != nil {
@@ -114,15 +114,11 @@ func (auth *Authority) recordCertificate() {
 // CAs in the state, has its certificate signed by the current one, and records that.
 // If the process dies between two steps, the files always contain a certificate
 // together with the CA that signed it.
-func (auth *Authority) followCA() error {
+func (auth *Authority) followCA(ctx context.Context) error {
 	b, at := auth.boundaryAt()
 	// A state that is older than the CA files on disk may name CAs that were replaced long ago.
 	if b.CA == nil || at < auth.Identity.CAIndex {
 		return nil
-	}
-	want := [][]byte{b.CA}
-	if b.Rotation != nil {
-		want = append(want, b.Rotation.CA)
 	}
 	creds := auth.Identity.Credentials()
 	signed, err := signedBy(creds.Cert.Leaf, b.CA)
@@ -133,17 +129,17 @@ func (auth *Authority) followCA() error {
 	// there is nothing to renew.
 	if !signed && (b.Rotation == nil || b.Rotation.NewCASigns) {
 		// The CA of the present certificate stays trusted until the new certificate is on disk.
-		if err := auth.trustCAs(append(slices.Clone(want), creds.CADER), at); err != nil {
+		if err := auth.trustCAs(append(trustedCAs(&b), creds.CADER), at); err != nil {
 			return err
 		}
 		if err := auth.RenewCertificate(auth.certTime()); err != nil {
 			return err
 		}
 	}
-	if err := auth.trustCAs(want, at); err != nil {
+	if err := auth.trustCAs(trustedCAs(&b), at); err != nil {
 		return err
 	}
-	auth.recordCertificate()
+	auth.recordCertificate(ctx)
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"mailraft/cluster"
 	"mailraft/cluster/enroll"
@@ -69,8 +70,10 @@ type Founder struct {
 
 // NewFounder creates the identity of the first member, and the CA of its boundary.
 func NewFounder(c config.Config) (*Founder, error) {
-	boundary := datadir.NewBoundaryID()
-	ca, sealed, secret, err := newCA(boundary)
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // never fails: crypto/rand ends the process instead
+	boundary := fmt.Sprintf("%x", random)
+	ca, sealed, secret, err := newCA(boundary, cluster.WallTime())
 	if err != nil {
 		return nil, err
 	}
@@ -139,17 +142,10 @@ func memberRow(c *config.Config, id mail.MemberID) tables.Member {
 	}
 }
 
-// Node is the Raft node of the first member.
-type Node interface {
-	Configuration() raft.Configuration
-	Bootstrap(ctx context.Context, servers []raft.Server) error
-	Propose(ctx context.Context, entry []byte) ([]byte, error)
-}
-
 // CompleteInit completes Init on the first start: it creates a Raft configuration
 // with this member only, and proposes the first command. If the process dies before
 // the end, the next start repeats both, which does no harm.
-func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *fsm.FSM) error {
+func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node, state *fsm.FSM) error {
 	path := id.Path(datadir.FileFound)
 	entry, err := os.ReadFile(path)
 	if os.IsNotExist(err) {
@@ -182,10 +178,10 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 	return files.SyncDir(filepath.Dir(path))
 }
 
-// newCA creates the CA of a new boundary. It also returns the CA's key encrypted for
+// newCA creates a CA for a boundary. It also returns the CA's key encrypted for
 // the replicated state, and the secret that decrypts it.
-func newCA(boundary string) (ca *pki.CA, sealed, secret []byte, err error) {
-	if ca, err = pki.NewCA(boundary, cluster.WallTime()); err != nil {
+func newCA(boundary string, now time.Time) (ca *pki.CA, sealed, secret []byte, err error) {
+	if ca, err = pki.NewCA(boundary, now); err != nil {
 		return nil, nil, nil, err
 	}
 	secret = pki.NewSecret()

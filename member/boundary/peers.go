@@ -21,14 +21,9 @@ var ErrFormer = errors.New("is no longer a member of this boundary")
 // enough, because it stays valid after its owner was removed. And the thief of a member's disk can sign
 // certificates with any name. So the replicated state must list the owner, with the key of the certificate.
 type Peers struct {
-	state  *fsm.FSM
-	accept func(mail.MemberID) error
-}
-
-// NewPeers returns the peers of a member. accept returns an error if this member must not
-// exchange content or requests with another one; see package peering.
-func NewPeers(state *fsm.FSM, accept func(mail.MemberID) error) *Peers {
-	return &Peers{state: state, accept: accept}
+	State *fsm.FSM
+	// Accept returns an error if this member must not exchange content or requests with another one; see package peering.
+	Accept func(mail.MemberID) error
 }
 
 // Allow returns an error if the other side of a connection on the cluster port must not use a
@@ -41,7 +36,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 		_, err := p.ClientRole(peer)
 		return err
 	}
-	settings := p.state.Settings()
+	settings := p.State.Settings()
 	row := settings.Member(peer.Member)
 	if row != nil && row.Key != peer.Key {
 		return fmt.Errorf("the certificate does not have the key with which %s has joined", row.Name)
@@ -59,19 +54,23 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if protocol == port.API {
 		return nil
 	}
-	// For content and requests, accept must agree too, which refuses for example a member whose history differs from ours.
-	return p.accept(peer.Member)
+	// For content and requests, Accept must agree too, which refuses for example a member whose history differs from ours.
+	return p.Accept(peer.Member)
 }
 
 // checkFormer returns ErrFormer if a member was removed or replaced.
 func (p *Peers) checkFormer(peer pki.Identity) error {
-	v := p.state.View()
+	v := p.State.View()
 	defer v.Close()
-	if f, isFormer := v.Former(peer.Member); isFormer {
-		return fmt.Errorf("%s (%s) was %s and %w; join anew with: mailraft boundary token%s",
-			f.Name, f.ID, f.Cause, ErrFormer, replaceFlag(f))
+	f, isFormer := v.Former(peer.Member)
+	if !isFormer {
+		return nil
 	}
-	return nil
+	command := "mailraft boundary token"
+	if f.Cause != tables.CauseRemoved { // the name is not free
+		command = mail.ShellCommand(command+" --replace", f.Name)
+	}
+	return fmt.Errorf("%s (%s) was %s and %w; join anew with: %s", f.Name, f.ID, f.Cause, ErrFormer, command)
 }
 
 // isRemoved reports whether a peer must lose its open connections.
@@ -82,22 +81,13 @@ func (p *Peers) isRemoved(peer pki.Identity) bool {
 	return p.Allow(peer, port.API) != nil
 }
 
-// replaceFlag returns the flag that a token needs to bring a former member back under
-// its old name. It is empty if the name is free.
-func replaceFlag(f tables.FormerMember) string {
-	if f.Cause == tables.CauseRemoved {
-		return ""
-	}
-	return mail.ShellCommand(" --replace", f.Name)
-}
-
 // DropRemoved closes the connections of members and clients that
 // were removed, as soon as this member has applied their removal. From then on
 // Allow refuses their handshakes.
 func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	const interval = 100 * time.Millisecond
 	for await.Sleep(ctx, interval) {
-		changed := p.state.Changed()
+		changed := p.State.Changed()
 		refused := map[pki.Identity]bool{} // a peer may have many connections
 		conns.Drop(func(peer pki.Identity) bool {
 			if _, known := refused[peer]; !known {
@@ -116,17 +106,12 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 // ClientRole returns the role of an API client, one of tables.ClientRoles. It returns an error if
 // the boundary does not know the client's certificate, or has removed the client.
 func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
-	v := p.state.View()
+	v := p.State.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	if !ok || !isListed(f, peer) {
+	if !ok || f.Key != peer.Key || !f.HasSerial(peer.Serial) {
 		return "", fmt.Errorf("client %s is not enrolled, or was removed; "+
 			"enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil
-}
-
-// isListed reports whether the row of an API client names a certificate.
-func isListed(row tables.Peer, cert pki.Identity) bool {
-	return row.Key == cert.Key && row.HasSerial(cert.Serial)
 }

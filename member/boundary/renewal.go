@@ -12,13 +12,24 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// renew renews the certificate of an API client. A client lacks the key of the CA, so it
-// must ask a member. Members accept only certificates whose serial numbers are in the replicated state, so the
-// new number is recorded before the certificate is sent.
-func (auth *Authority) renew(ctx context.Context, peer pki.Identity, csr []byte) (r enroll.Renewal, err error) {
-	if auth.isStateOutdated() {
+// RenewClient renews the certificate leaf of an API client, but only when this is due. Otherwise a client with
+// read access could fill the log. A client lacks the key of the CA, so it must ask a member.
+//
+// Members accept only certificates whose serial numbers are in the replicated state, so the new number is
+// recorded before the certificate is sent.
+func (auth *Authority) RenewClient(
+	ctx context.Context, peer pki.Identity, leaf *x509.Certificate, csr []byte,
+) (r enroll.Renewal, err error) {
+	switch {
+	case !pki.SameKey(csr, leaf):
+		return r, mail.Replyf(501, "5.5.4", "the request is not for this certificate's key")
+	case auth.certTime().Before(pki.RenewAt(leaf)) || auth.renewedLately(peer):
+		return r, mail.Replyf(450, "4.5.0", "this certificate is too new to be renewed")
+	case auth.isStateOutdated():
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another")
 	}
+	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime)
+	defer cancel() // a command that is applied later could undo a renewal by another member
 	b, _ := auth.boundaryAt()
 	cert, issued, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
 	if err != nil {
@@ -28,27 +39,7 @@ func (auth *Authority) renew(ctx context.Context, peer pki.Identity, csr []byte)
 	if err := auth.propose(ctx, command.KindPeer, change); err != nil {
 		return r, err
 	}
-	r = enroll.Renewal{Cert: cert, CAs: [][]byte{b.CA}}
-	if other := rotationCA(&b); other != nil {
-		r.CAs = append(r.CAs, other)
-	}
-	return r, nil
-}
-
-// RenewClient renews the certificate leaf of an API client, but only when this is due.
-// Otherwise a client with read access could fill the log.
-func (auth *Authority) RenewClient(
-	ctx context.Context, peer pki.Identity, leaf *x509.Certificate, csr []byte,
-) (r enroll.Renewal, err error) {
-	switch {
-	case !pki.SameKey(csr, leaf):
-		return r, mail.Replyf(501, "5.5.4", "the request is not for this certificate's key")
-	case auth.certTime().Before(pki.RenewAt(leaf)) || auth.renewedLately(peer):
-		return r, mail.Replyf(450, "4.5.0", "this certificate is too new to be renewed")
-	}
-	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime)
-	defer cancel() // a command that is applied later could undo a renewal by another member
-	return auth.renew(ctx, peer, csr)
+	return enroll.Renewal{Cert: cert, CAs: trustedCAs(&b)}, nil
 }
 
 // renewedLately reports whether the client has renewed this certificate less than

@@ -47,9 +47,9 @@ type Config struct {
 	Log      Log            `toml:"log"`
 	Content  Content        `toml:"content"`
 
+	Text     string `toml:"-"` // of the file
+	Restored bool   `toml:"-"` // Text is an earlier version of the file, because the present one is invalid
 	file     string // path of the file that was read; empty in tests
-	text     string // of the file
-	restored bool   // see Restored
 }
 
 // Cluster configures the port for connections between members.
@@ -72,8 +72,8 @@ type HTTP struct {
 type Disk struct {
 	SpaceMin    string `toml:"space-min"`    // below this, new mail is rejected; default 1GiB
 	SpaceMedium string `toml:"space-medium"` // below this, resubmission pauses; default twice space-min
-	spaceMin    int64
-	spaceMedium int64
+	MinBytes    int64  `toml:"-"`            // SpaceMin as a number
+	MediumBytes int64  `toml:"-"`            // SpaceMedium as a number
 }
 
 // Pressure configures the levels of back pressure. At the medium level, resubmission
@@ -85,14 +85,14 @@ type Pressure struct {
 	MemoryHigh   int    `toml:"memory-high"`   // default 75
 	QueueMedium  int64  `toml:"queue-medium"`  // active messages in the boundary; default 100,000
 	QueueHigh    int64  `toml:"queue-high"`    // default 1,000,000
-	memoryMax    int64
+	MemoryBytes  int64  `toml:"-"`             // MemoryMax as a number; 0 if it is unknown or unlimited
 }
 
 // Log configures how much of the Raft log is kept for members that are down. A member
 // that is down for longer receives a snapshot of the state.
 type Log struct {
-	SizeMax string `toml:"size-max"` // default 1GiB; a larger log makes starts slower
-	sizeMax int64
+	SizeMax  string `toml:"size-max"` // default 1GiB; a larger log makes starts slower
+	MaxBytes int64  `toml:"-"`        // SizeMax as a number
 
 	// Only tests set these, to get snapshots after few entries. If they are zero,
 	// the defaults of package cluster apply.
@@ -110,9 +110,11 @@ type Content struct {
 	RefillRate string `toml:"refill-rate"` // default 200MiB; does not apply to messages that are still to be delivered
 	ScrubRate  string `toml:"scrub-rate"`  // default 8MiB; 0 disables the check for damage
 	ScrubEvery string `toml:"scrub-every"` // time from the end of one check to the next; default 1d
-	refillRate int64
-	scrubRate  int64
-	scrubEvery time.Duration
+
+	// Complete sets these from the texts above.
+	RefillBytes int64         `toml:"-"`
+	ScrubBytes  int64         `toml:"-"`
+	ScrubPause  time.Duration `toml:"-"`
 }
 
 // Load reads and checks a configuration file. Errors name the line or the key.
@@ -126,23 +128,10 @@ func Load(path string) (Config, error) {
 
 // Parse reads and checks the text of a configuration file.
 func Parse(path, text string) (Config, error) {
-	c := Config{file: path, text: text}
+	c := Config{file: path, Text: text}
 	err := ingress.Parse(path, text, &c)
 	return c, err
 }
-
-// ParseRestored reads an earlier version of a configuration file that is invalid now.
-func ParseRestored(path, text string) (Config, error) {
-	c, err := Parse(path, text)
-	c.restored = true
-	return c, err
-}
-
-// Restored reports whether the member uses an earlier version of its configuration file.
-func (c *Config) Restored() bool { return c.restored }
-
-// Text returns the text of the configuration file.
-func (c *Config) Text() string { return c.text }
 
 // LoadChanged reads the configuration file again. changed is false if it has the same settings
 // as c.
@@ -151,7 +140,7 @@ func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 		return *c, false, nil
 	}
 	next, err = Load(c.file)
-	next.text = c.text // so that a changed comment is no change
+	next.Text = c.Text // so that a changed comment is no change
 	return next, err != nil || !reflect.DeepEqual(&next, c), err
 }
 
@@ -254,16 +243,16 @@ func (c *Config) Complete() error {
 // parseQuantities parses sizes and durations.
 func (c *Config) parseQuantities() error {
 	err := cmp.Or(
-		parseSize("disk.space-min", &c.Disk.SpaceMin, "1GiB", &c.Disk.spaceMin),
-		parseSize("log.size-max", &c.Log.SizeMax, "1GiB", &c.Log.sizeMax),
-		parseSize("content.refill-rate", &c.Content.RefillRate, "200MiB", &c.Content.refillRate),
-		parseSize("content.scrub-rate", &c.Content.ScrubRate, "8MiB", &c.Content.scrubRate),
+		parseSize("disk.space-min", &c.Disk.SpaceMin, "1GiB", &c.Disk.MinBytes),
+		parseSize("log.size-max", &c.Log.SizeMax, "1GiB", &c.Log.MaxBytes),
+		parseSize("content.refill-rate", &c.Content.RefillRate, "200MiB", &c.Content.RefillBytes),
+		parseSize("content.scrub-rate", &c.Content.ScrubRate, "8MiB", &c.Content.ScrubBytes),
 	)
 	if err != nil {
 		return err
 	}
 	c.Log.EraseEvery = cmp.Or(c.Log.EraseEvery, 6*time.Hour)
-	if c.Content.refillRate < 1 || c.Log.sizeMax < 1 {
+	if c.Content.RefillBytes < 1 || c.Log.MaxBytes < 1 {
 		return errors.New("content.refill-rate and log.size-max: want more than 0")
 	}
 	if err := c.parseLevels(); err != nil {
@@ -277,7 +266,7 @@ func (c *Config) parseQuantities() error {
 	if err != nil {
 		return fmt.Errorf("content.scrub-every: %w", err)
 	}
-	c.Content.scrubEvery = d
+	c.Content.ScrubPause = d
 	return nil
 }
 
@@ -294,8 +283,8 @@ func parseSize(key string, text *string, defaultText string, size *int64) (err e
 func (c *Config) parseLevels() error {
 	p := &c.Pressure
 	err := cmp.Or(
-		parseSize("disk.space-medium", &c.Disk.SpaceMedium, mail.FormatSize(2*c.Disk.spaceMin), &c.Disk.spaceMedium),
-		parseSize("pressure.memory-max", &p.MemoryMax, mail.FormatSize(memoryMax()), &p.memoryMax),
+		parseSize("disk.space-medium", &c.Disk.SpaceMedium, mail.FormatSize(2*c.Disk.MinBytes), &c.Disk.MediumBytes),
+		parseSize("pressure.memory-max", &p.MemoryMax, mail.FormatSize(memoryMax()), &p.MemoryBytes),
 	)
 	if err != nil {
 		return err
@@ -303,7 +292,7 @@ func (c *Config) parseLevels() error {
 	p.MemoryMedium, p.MemoryHigh = cmp.Or(p.MemoryMedium, 50), cmp.Or(p.MemoryHigh, 75)
 	p.QueueMedium, p.QueueHigh = cmp.Or(p.QueueMedium, 100_000), cmp.Or(p.QueueHigh, 1_000_000)
 	switch {
-	case c.Disk.spaceMedium < c.Disk.spaceMin:
+	case c.Disk.MediumBytes < c.Disk.MinBytes:
 		return fmt.Errorf("disk.space-medium: %s is less than space-min, %s", c.Disk.SpaceMedium, c.Disk.SpaceMin)
 	case p.MemoryMedium < 1 || p.MemoryHigh < p.MemoryMedium || p.MemoryHigh > 100:
 		return fmt.Errorf("pressure.memory-medium and memory-high: %d and %d: want percentages, the second not below the first",
@@ -320,30 +309,10 @@ func (c *Config) Path(names ...string) string {
 	return filepath.Join(append([]string{c.Dir}, names...)...)
 }
 
-// Min returns how many bytes must be free on the disk. Below that, new mail is rejected.
-func (d *Disk) Min() int64 { return d.spaceMin }
-
-// Medium returns the free disk space in bytes below which resubmission pauses.
-func (d *Disk) Medium() int64 { return d.spaceMedium }
-
 // Space returns the limits together with the free space of the disk.
 func (d *Disk) Space(free int64) mail.Space {
-	return mail.Space{Free: free, Min: d.spaceMin, Medium: d.spaceMedium}
+	return mail.Space{Free: free, Min: d.MinBytes, Medium: d.MediumBytes}
 }
 
 // Short returns the free disk space in bytes below which the largest clients are deferred.
-func (d *Disk) Short() int64 { return mail.Space{Medium: d.spaceMedium}.ShortBelow() }
-
-// Memory returns how many bytes of memory this process may use, or 0 if this is
-// unknown or unlimited.
-func (p *Pressure) Memory() int64 { return p.memoryMax }
-
-// Max returns how many bytes the log may have.
-func (l *Log) Max() int64 { return l.sizeMax }
-
-// Refill returns how many bytes of missing content may be fetched in a second.
-func (c *Content) Refill() int64 { return c.refillRate }
-
-// Scrub returns how many bytes may be checked for damage in a second, and the time
-// from the end of one check to the next. The rate is 0 if nothing is checked.
-func (c *Content) Scrub() (rate int64, every time.Duration) { return c.scrubRate, c.scrubEvery }
+func (d *Disk) Short() int64 { return mail.Space{Medium: d.MediumBytes}.ShortBelow() }

@@ -35,7 +35,7 @@ func TestDeliverConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := c.Deliver; !slices.Equal(d.sources, []netip.Addr{netip.MustParseAddr("127.0.0.5"), netip.MustParseAddr("::1")}) ||
+	if d := c.Deliver; !slices.Equal(d.Sources, []netip.Addr{netip.MustParseAddr("127.0.0.5"), netip.MustParseAddr("::1")}) ||
 		!slices.Equal(d.Resolvers, []string{"127.0.0.1:53", "[::1]:5353", "[::1]:53"}) {
 		t.Errorf("%+v", d)
 	}
@@ -90,7 +90,7 @@ func TestLevelsOfPressure(t *testing.T) {
 	valid := func() Config { return Config{Name: "m1", Dir: "/d", Cluster: Cluster{Listen: "127.0.0.1:1"}} }
 	c := valid()
 	c.Disk.SpaceMin = "1MiB"
-	if err := c.Complete(); err != nil || c.Disk.spaceMedium != 2<<20 || c.Pressure.memoryMax != memoryMax() || c.Pressure.QueueMedium != 100_000 {
+	if err := c.Complete(); err != nil || c.Disk.MediumBytes != 2<<20 || c.Pressure.MemoryBytes != memoryMax() || c.Pressure.QueueMedium != 100_000 {
 		t.Errorf("defaults: %v, %+v %+v", err, c.Disk, c.Pressure)
 	}
 	for want, change := range map[string]func(*Config){

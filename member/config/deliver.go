@@ -27,7 +27,7 @@ type Deliver struct {
 	Credentials     map[string]Credential `toml:"credential"`
 	DKIM            []DKIM                `toml:"dkim"` // keys for the notices that this member writes
 	IMAP            []IMAP                `toml:"imap"`
-	sources         []netip.Addr
+	Sources         []netip.Addr          `toml:"-"` // SourceAddresses, parsed
 }
 
 // Credential is a login at a next hop. The password is the first line of a file of
@@ -48,10 +48,10 @@ func (d *Deliver) complete() error {
 	for _, s := range d.SourceAddresses {
 		a, err := netip.ParseAddr(s)
 		isSameFamily := func(b netip.Addr) bool { return a.Is4() == b.Is4() }
-		if err != nil || slices.ContainsFunc(d.sources, isSameFamily) {
+		if err != nil || slices.ContainsFunc(d.Sources, isSameFamily) {
 			return fmt.Errorf("deliver.source-address: %q: want one address of IPv4 and one of IPv6 at most", s)
 		}
-		d.sources = append(d.sources, a)
+		d.Sources = append(d.Sources, a)
 	}
 	for i, s := range d.Resolvers {
 		if _, _, err := net.SplitHostPort(s); err != nil {
@@ -73,9 +73,6 @@ func (d *Deliver) complete() error {
 	}
 	return errors.Join(d.completeIMAP(), d.completeDKIM())
 }
-
-// Sources returns the local addresses of connections to other servers.
-func (d *Deliver) Sources() []netip.Addr { return d.sources }
 
 // Check returns an error if a credential cannot be used.
 func (d *Deliver) Check() error {

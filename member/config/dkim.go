@@ -13,9 +13,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/emersion/go-msgauth/dkim"
-
 	"mailraft/internal/mail"
+
+	"github.com/emersion/go-msgauth/dkim"
 )
 
 // DKIM is the private key of a domain (RFC 6376). This member signs the mail that it writes itself with the key,
@@ -144,10 +144,8 @@ func FormatRecord(o *dkim.SignOptions) (string, error) {
 	text := "v=DKIM1; k=" + kind + "; p=" + base64.StdEncoding.EncodeToString(public)
 	const stringMax = 255 // the longest string in a TXT record
 	var parts []string
-	for len(text) > stringMax {
-		parts = append(parts, text[:stringMax])
-		text = text[stringMax:]
+	for part := range slices.Chunk([]byte(text), stringMax) {
+		parts = append(parts, string(part))
 	}
-	parts = append(parts, text)
 	return fmt.Sprintf("%s._domainkey.%s. TXT \"%s\"", o.Selector, o.Domain, strings.Join(parts, `" "`)), nil
 }

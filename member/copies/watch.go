@@ -38,31 +38,23 @@ type WatchConfig struct {
 	Logger     hclog.Logger
 }
 
-// watcher connects a resubmit.Watch to the state, the deliverer and the leader.
-type watcher struct {
-	WatchConfig
-	watch *resubmit.Watch
-}
-
 // NewWatch returns the watch that probes all copies of all databases, if their transport supports that.
 func NewWatch(c WatchConfig) *resubmit.Watch {
-	w := &watcher{WatchConfig: c}
-	w.watch = &resubmit.Watch{
+	return &resubmit.Watch{
 		Targets: func() ([]resubmit.Target, time.Duration) {
-			return w.targets(), c.State.Settings().Params.FailoverAfter
+			return c.targets(), c.State.Settings().Params.FailoverAfter
 		},
 		Probe:    func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
-		Test:     w.sendTest,
-		Send:     w.sendFindings,
+		Test:     c.sendTest,
+		Send:     c.sendFindings,
 		Returned: c.Deliverer.ProbeNow,
 		Logger:   c.Logger,
 	}
-	return w.watch
 }
 
 // targets returns the copies that can be probed. A witness probes none, and a new member waits until it knows that it
 // is no witness.
-func (w *watcher) targets() (list []resubmit.Target) {
+func (w WatchConfig) targets() (list []resubmit.Target) {
 	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
 		return nil
 	}
@@ -90,7 +82,7 @@ func (w *watcher) targets() (list []resubmit.Target) {
 }
 
 // sendTest sends a test message to a copy, and returns the result and the reply.
-func (w *watcher) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
+func (w WatchConfig) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
 	a := w.Deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
 	switch {
 	case a.Reply.Code/100 == 2:
@@ -112,22 +104,16 @@ type findings struct {
 var findingsMethod = link.Method[findings, []string]{Kind: 0x28}
 
 // sendFindings reports to the leader, which replies with the databases that must be tested.
-func (w *watcher) sendFindings(ctx context.Context, found []resubmit.Finding) error {
+func (w WatchConfig) sendFindings(ctx context.Context, found []resubmit.Finding) (suspects []string, err error) {
 	leader, addr := w.Leader()
 	switch leader {
 	case 0:
-		return errors.New("there is no leader")
+		return nil, errors.New("there is no leader")
 	case w.Self:
 		w.Manager.RecordReport(w.Self, found, w.Pressure())
-		w.watch.SetSuspects(w.Manager.Suspects())
-		return nil
+		return w.Manager.Suspects(), nil
 	}
-	suspects, err := findingsMethod.Call(ctx, w.Caller, addr, findings{Copies: found, Pressure: w.Pressure()})
-	if err != nil {
-		return err
-	}
-	w.watch.SetSuspects(suspects)
-	return nil
+	return findingsMethod.Call(ctx, w.Caller, addr, findings{Copies: found, Pressure: w.Pressure()})
 }
 
 // HandleFindings passes the findings of other members to the manager. Only the leader uses them.

@@ -9,7 +9,6 @@ package datadir
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -276,11 +275,4 @@ func (id *Identity) Create(dir string, contents map[string][]byte) error {
 		}
 	}
 	return id.write()
-}
-
-// NewBoundaryID returns a random ID.
-func NewBoundaryID() string {
-	b := make([]byte, 8)
-	_, _ = rand.Read(b) // never fails: crypto/rand ends the process instead
-	return fmt.Sprintf("%x", b)
 }

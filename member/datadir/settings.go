@@ -16,10 +16,10 @@ const fileConfig = "mailraft.toml.valid"
 
 // SaveConfig keeps a copy of the configuration for LoadSavedConfig.
 func SaveConfig(c *config.Config) error {
-	if c.Text() == "" { // not read from a file
+	if c.Text == "" { // not read from a file
 		return nil
 	}
-	return files.WriteFile(c.Path(fileConfig), []byte(c.Text()))
+	return files.WriteFile(c.Path(fileConfig), []byte(c.Text))
 }
 
 // LoadSavedConfig returns the last valid version of a configuration file that is invalid now. It returns an
@@ -38,7 +38,8 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	if err != nil {
 		return config.Config{}, fmt.Errorf("read the last valid configuration: %w", err)
 	}
-	c, err := config.ParseRestored(path, string(saved))
+	c, err := config.Parse(path, string(saved))
+	c.Restored = true
 	if err == nil && filepath.Clean(c.Dir) != filepath.Clean(dir) {
 		err = fmt.Errorf("the last valid configuration in %s is for the data directory %s; correct %s", dir, c.Dir, path)
 	}
@@ -66,7 +67,7 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 	if err := next.Check(); err != nil {
 		return fmt.Sprintf("the configuration file was changed, and names a file that cannot be used: %v", err)
 	}
-	if c.Restored() {
+	if c.Restored {
 		return "the configuration file is valid again, but not in use yet; run: systemctl reload mailraft"
 	}
 	return ""

@@ -92,7 +92,7 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 		FS:         fs,
 		Dir:        c.Path(DirContent),
 		Fatal:      s.fatal,
-		SpaceMin:   c.Disk.Min(),
+		SpaceMin:   c.Disk.MinBytes,
 		SpaceShort: c.Disk.Short(),
 		Logger:     s.logger.Named("content"),
 		Stopwatch:  &s.ContentWrites,

@@ -70,9 +70,17 @@ func (id *Identity) ClearLimits() error {
 	return errors.Join(id.ClearMark(MarkSetBack), id.ClearMark(MarkWaiting))
 }
 
-// Reinstate removes the marks that put a data directory out of use, and returns their
-// reasons. The member sets them again if its history still differs from that of the others at its next connection.
+// Reinstate lets a data directory be used again that its member has put out of use, because the other members had
+// continued without it. An operator does this if that conclusion was wrong, or no longer holds. It is safe, because
+// the member asks the others again at its next start.
+//
+// Reinstate returns the reasons that were recorded, or none if the directory was in use. The member must not be running.
 func Reinstate(dir string) (reasons []string, err error) {
+	unlock, err := files.LockDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
 	id := &Identity{dir: IdentityDir(dir)}
 	for _, mark := range []string{fileUnusable, MarkWaiting} {
 		if reason, ok := id.Mark(mark); ok {

@@ -49,16 +49,12 @@ func (v *verifier) reportDamage(what string, err error) {
 
 func (v *verifier) printf(format string, a ...any) { fmt.Fprintf(v.out, format+"\n", a...) }
 
-func (v *verifier) path(names ...string) string {
-	return filepath.Join(append([]string{v.dir}, names...)...)
-}
-
 // Verify reads a whole data directory, and prints what is wrong with it: identity,
 // state, log and content. It changes nothing. It returns the number of problems, or
 // an error if the directory cannot be checked.
 func Verify(dir string, out io.Writer) (found int, err error) {
 	v := &verifier{dir: dir, out: out}
-	if _, err := os.Stat(v.path("identity")); err != nil {
+	if _, err := os.Stat(IdentityDir(dir)); err != nil {
 		return 0, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
 	}
 	if err := checkLayout(dir); err != nil {
@@ -101,7 +97,7 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	bad := func(err error) { v.reportDamage("state", err) }
 	db, err := state.OpenReadOnly(state.Options{
 		FS:     vfs.Default,
-		Dir:    v.path(DirState),
+		Dir:    filepath.Join(v.dir, DirState),
 		Fatal:  bad,
 		Logger: hclog.NewNullLogger(),
 	})
@@ -134,7 +130,7 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 
 // checkLog checks every log entry, and that none is missing between the state and the log.
 func (v *verifier) checkLog(applied tables.Applied) {
-	r, err := raftlog.Check(v.path(DirLog, fileLog))
+	r, err := raftlog.Check(filepath.Join(v.dir, DirLog, fileLog))
 	if err != nil {
 		v.reportDamage("log", err)
 		return
@@ -153,7 +149,7 @@ func (v *verifier) checkLog(applied tables.Applied) {
 func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	found := func(c mail.Content) { delete(wanted, c.ID) }
 	bad := func(err error) { v.reportDamage("content", err) }
-	r, err := content.Check(vfs.Default, v.path(DirContent), found, bad)
+	r, err := content.Check(vfs.Default, filepath.Join(v.dir, DirContent), found, bad)
 	if errors.Is(err, os.ErrNotExist) {
 		bad(err)
 		return nil

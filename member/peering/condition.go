@@ -114,6 +114,9 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 func (g *Greeter) remember(id mail.MemberID, p peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if p.refused != "" && p.refused != g.peers[id].refused {
+		g.Logger.Warn("a member is refused", "member", p.name, "address", p.Address, "reason", p.refused)
+	}
 	g.peers[id] = p
 	g.review()
 }
@@ -122,13 +125,10 @@ func (g *Greeter) remember(id mail.MemberID, p peer) {
 func (g *Greeter) review() {
 	b := &g.State.Settings().Boundary
 	self := member{id: g.Identity.ID, generation: b.Generation, served: g.hasServed()}
-	for _, s := range lastVoters(b, self.id) {
-		voter, _ := mail.ParseMemberID(string(s.ID))
-		self.voters = append(self.voters, voter)
-	}
+	self.voters, _ = lastVoters(b, self.id)
 	recent := map[mail.MemberID]peer{}
 	for id, p := range g.peers {
-		if time.Since(p.at) < greetingLife {
+		if p.isRecent() {
 			recent[id] = p
 		}
 	}
@@ -141,6 +141,8 @@ func (g *Greeter) review() {
 
 // greetingLife is for how long the greeting of another member counts.
 const greetingLife = 15 * time.Second
+
+func (p peer) isRecent() bool { return time.Since(p.at) < greetingLife }
 
 // enter changes the condition. The caller must hold mu.
 func (g *Greeter) enter(next condition) {
@@ -183,9 +185,9 @@ func (g *Greeter) countUndelivered() string {
 	return english.Plural(int(n), "undelivered message", "")
 }
 
-// lastVoters returns the voters of the last configuration. If this member alone continues
-// after a recovery, these are the voters before, because they may still have a quorum.
-func lastVoters(b *tables.Boundary, self mail.MemberID) []raft.Server {
+// lastVoters returns the voters of the last configuration, and the contacts of the other voters. If this member alone
+// continues after a recovery, these are the voters before, because they may still have a quorum.
+func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID, contacts []string) {
 	config := b.Config
 	r := b.Recovery
 	continuesAlone := r != nil && r.Survivor == self && len(b.Voters) == 1
@@ -193,10 +195,19 @@ func lastVoters(b *tables.Boundary, self mail.MemberID) []raft.Server {
 		config = r.Config
 	}
 	if config == nil {
-		return nil
+		return nil, nil
 	}
-	servers := raft.DecodeConfiguration(config).Servers
-	return slices.DeleteFunc(servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	for _, s := range raft.DecodeConfiguration(config).Servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		id, _ := mail.ParseMemberID(string(s.ID))
+		voters = append(voters, id)
+		if id != self {
+			contacts = append(contacts, string(s.Address))
+		}
+	}
+	return voters, contacts
 }
 
 const (
@@ -254,18 +265,10 @@ func (g *Greeter) needsAnswers() bool {
 
 // survey greets all other voters at the same time.
 func (g *Greeter) survey(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, surveyTime)
-	defer cancel()
 	began := time.Now()
 	applied, _ := g.State.Applied() // before the voters are read
-	voters := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
-	var calls sync.WaitGroup
-	for _, s := range voters {
-		if id, err := mail.ParseMemberID(string(s.ID)); err == nil && id != g.Identity.ID {
-			calls.Go(func() { g.greet(ctx, g.Addresses.Dial, string(s.Address)) })
-		}
-	}
-	calls.Wait()
+	voters, contacts := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
+	g.greetAll(ctx, g.Addresses.Dial, contacts...)
 	own := g.newGreeting()
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -285,18 +288,12 @@ func (g *Greeter) greetRivals(ctx context.Context) {
 	var addrs []string
 	g.mu.Lock()
 	for _, p := range g.peers {
-		if p.isRival(generation) && time.Since(p.at) < greetingLife && g.condition.kind < waiting {
+		if p.isRival(generation) && p.isRecent() && g.condition.kind < waiting {
 			addrs = append(addrs, p.OtherVoters...)
 		}
 	}
 	g.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, surveyTime)
-	defer cancel()
-	var calls sync.WaitGroup
-	for _, addr := range addrs {
-		calls.Go(func() { g.greet(ctx, g.Addresses.dial, addr) })
-	}
-	calls.Wait()
+	g.greetAll(ctx, g.Addresses.dial, addrs...)
 }
 
 const (
@@ -308,10 +305,9 @@ const (
 // every committed entry that this member may have forgotten. A member that was down for a short
 // time only does not wait for members that are down, and no member waits for ever. The caller
 // must hold mu.
-func (g *Greeter) hasAsked(voters []raft.Server, began time.Time, own greeting) bool {
+func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting) bool {
 	answers := 0
-	for _, s := range voters {
-		id, _ := mail.ParseMemberID(string(s.ID))
+	for _, id := range voters {
 		// A voter that is down according to the state counts only if it answers, because its disk may
 		// be newer than this state.
 		if p, ok := g.peers[id]; ok && !p.at.Before(began) {
@@ -332,7 +328,7 @@ func (g *Greeter) hasAsked(voters []raft.Server, began time.Time, own greeting) 
 // Abstains reports whether another member does not vote now, because its disk was set back or it
 // waits for an operator. If too many disks were set back, their members vote all the same.
 func (g *Greeter) Abstains(id mail.MemberID) bool {
-	voters := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
+	voters, _ := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	remembering := len(voters) // voters that have forgotten nothing
@@ -340,13 +336,13 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 		remembering--
 	}
 	for _, p := range g.peers {
-		if p.SetBack && p.agrees() && time.Since(p.at) < greetingLife {
+		if p.SetBack && p.agrees() && p.isRecent() {
 			remembering--
 		}
 	}
 	p := g.peers[id]
 	abstains := p.waits != "" || p.SetBack && remembering > len(voters)/2
-	return abstains && time.Since(p.at) < greetingLife
+	return abstains && p.isRecent()
 }
 
 // MayMove reports whether this member may record a new address in the state. A clone that was
@@ -358,6 +354,17 @@ func (g *Greeter) MayMove() bool {
 	return !g.wasSetBack || time.Since(g.started) > returnTime
 }
 
+// greetAll greets members at the same time, and waits for surveyTime at most.
+func (g *Greeter) greetAll(ctx context.Context, dial DialFunc, contacts ...string) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	defer cancel()
+	var calls sync.WaitGroup
+	for _, contact := range contacts {
+		calls.Go(func() { g.greet(ctx, dial, contact) })
+	}
+	calls.Wait()
+}
+
 // greet opens a connection only to exchange greetings.
 func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 	c, err := dial(ctx, contact, port.Raft)
@@ -366,16 +373,12 @@ func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 		return
 	}
 	defer c.Close()
-	if end, ok := ctx.Deadline(); ok {
-		_ = c.SetDeadline(end) // the conversation fails if the connection is closed
-	}
+	end, _ := ctx.Deadline()
+	_ = c.SetDeadline(end) // the conversation fails if the connection is closed
 	if err := g.Dialled(c); err != nil {
 		g.Logger.Debug("greeting failed", "member", contact, "error", err)
 	}
 }
-
-// errUnknownPeer means that two members have not greeted each other yet.
-var errUnknownPeer = errors.New("the two members have not compared their histories yet")
 
 // Accept returns an error if this member must not exchange content or requests with another
 // one. Content that a clone of a member has stored must not count as stored.
@@ -390,9 +393,7 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 		return nil
 	}
 	// The two members have not greeted each other yet, or the last answer came from a clone.
-	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
-	defer cancel()
-	g.greet(ctx, g.Addresses.Dial, id.Contact(g.Addresses.recorded(id)))
+	g.greetAll(context.Background(), g.Addresses.Dial, id.Contact(g.Addresses.recorded(id)))
 	return g.checkPeer(id)
 }
 
@@ -402,7 +403,7 @@ func (g *Greeter) checkPeer(id mail.MemberID) error {
 	p, ok := g.peers[id]
 	switch {
 	case !ok:
-		return errUnknownPeer
+		return errors.New("the two members have not compared their histories yet")
 	case g.condition.kind == waiting:
 		return errors.New("this member waits for an operator: " + g.condition.reason)
 	case p.refused != "":

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
@@ -63,8 +64,8 @@ type Greeter struct {
 	served  atomic.Int64         // when this process last had a quorum, in nanoseconds since it started; zero if never
 
 	mu     sync.Mutex
-	peers  map[mail.MemberID]peer  // it has the last conversation with each member
-	clones map[string]refusedClone // other processes that used the identity of a running member, by their description
+	peers  map[mail.MemberID]peer   // it has the last conversation with each member
+	clones map[api.Notice]time.Time // when other processes last used the identity of a running member
 	// greeted is set when enough voters were asked since the start of this process; see hasAsked.
 	//
 	// Invariant: the member gives no vote before, because its disk may have been set back without its knowledge.
@@ -107,7 +108,7 @@ func (p peer) agrees() bool { return p.denies == "" && p.refused == "" }
 
 // New returns a greeter.
 func New(c Config) *Greeter {
-	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[string]refusedClone{}}
+	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[api.Notice]time.Time{}}
 	_, _ = rand.Read(g.process[:])
 	g.condition = readCondition(c.Identity)
 	g.rollback = readRollback(c.Identity)
@@ -258,11 +259,9 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 // judge returns this member's verdict about the member that has sent a greeting.
 func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	serving := g.isServing()
-	g.mu.Lock()
-	if g.condition.kind == waiting {
-		mine.Waiting = g.condition.reason
+	if reason, waits := g.Limits(); waits {
+		mine.Waiting = reason
 	}
-	g.mu.Unlock()
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
@@ -301,9 +300,7 @@ func (g *Greeter) findOther(who pki.Identity, theirs *greeting) string {
 	if known || addr == "" {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), askTime)
-	defer cancel()
-	if other, err := g.ask(ctx, addr, who.Member); err == nil && other.Process != theirs.Process {
+	if other, err := g.ask(addr, who.Member); err == nil && other.Process != theirs.Process {
 		return addr
 	}
 	return ""
@@ -313,7 +310,10 @@ func (g *Greeter) findOther(who pki.Identity, theirs *greeting) string {
 const askTime = time.Second
 
 // ask returns the greeting of the member that answers at exactly this address.
-func (g *Greeter) ask(ctx context.Context, addr string, id mail.MemberID) (greeting, error) {
+func (g *Greeter) ask(addr string, id mail.MemberID) (greeting, error) {
+	end := time.Now().Add(askTime)
+	ctx, cancel := context.WithDeadline(context.Background(), end)
+	defer cancel()
 	c, err := g.Addresses.dialMember(ctx, addr, port.Raft, id)
 	if err != nil {
 		return greeting{}, err
@@ -321,9 +321,7 @@ func (g *Greeter) ask(ctx context.Context, addr string, id mail.MemberID) (greet
 	defer c.Close()
 	own := g.newGreeting()
 	own.Question = true
-	if end, ok := ctx.Deadline(); ok {
-		_ = c.SetDeadline(end) // the exchange fails if the connection is closed
-	}
+	_ = c.SetDeadline(end) // the exchange fails if the connection is closed
 	a, err := exchange(c, own)
 	return a.Greeting, err
 }
@@ -361,12 +359,6 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	p.knowsMore = p.agrees() && back.Commit > own.Last
 	if p.refused == "" {
 		g.Addresses.learn(who.Member, theirs.Address)
-	}
-	g.mu.Lock()
-	isNewRefusal := p.refused != "" && p.refused != g.peers[who.Member].refused
-	g.mu.Unlock()
-	if isNewRefusal {
-		g.Logger.Warn("a member is refused", "member", who.Name, "address", theirs.Address, "reason", p.refused)
 	}
 	g.remember(who.Member, p)
 	switch {

@@ -7,10 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
-
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port/porttest"
 	"mailraft/fsm"
@@ -19,6 +15,10 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/store/state"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 )
 
 // loggedTerm describes one term of a log, which has Raft's own entry and then that many entries that open the term.
@@ -130,7 +130,7 @@ func TestMemberThatWasDownBrieflyVotesAtOnce(t *testing.T) {
 		if err := g.Log.(raft.LogStore).StoreLog(&raft.Log{Index: 4, Term: 1, Type: raft.LogCommand, Data: tick}); err != nil {
 			t.Fatal(err)
 		}
-		if got := g.hasAsked(configuration.Servers, g.started, greeting{}); got != want {
+		if got := g.hasAsked([]mail.MemberID{1, 2, 3}, g.started, greeting{}); got != want {
 			t.Errorf("down for %s: votes without an answer of another voter: %v, want %v", downFor, got, want)
 		}
 	}

@@ -1,6 +1,7 @@
 package peering
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -35,10 +36,9 @@ type greeting struct {
 	Unapplied []tables.Term `cbor:"16,keyasint"`
 }
 
-// isOlder reports whether the log ends before that of another member, as in section 5.4.1 of
-// the Raft paper.
-func (g *greeting) isOlder(other *greeting) bool {
-	return g.LastTerm < other.LastTerm || g.LastTerm == other.LastTerm && g.Last < other.Last
+// compareLogs orders members by the ends of their logs, as in section 5.4.1 of the Raft paper.
+func compareLogs(a, b greeting) int {
+	return cmp.Or(cmp.Compare(a.LastTerm, b.LastTerm), cmp.Compare(a.Last, b.Last))
 }
 
 // verdict is what the sender says about the receiver, after it has seen the receiver's greeting.
@@ -79,11 +79,10 @@ func sendMessage(w io.Writer, v any) error {
 }
 
 func readMessage(r io.Reader, v any) error {
-	var size [2]byte
-	if _, err := io.ReadFull(r, size[:]); err != nil {
+	var n uint16
+	if err := binary.Read(r, binary.BigEndian, &n); err != nil {
 		return fmt.Errorf("read greeting: %w", err)
 	}
-	n := binary.BigEndian.Uint16(size[:])
 	if n > messageMax {
 		return fmt.Errorf("read greeting: %d bytes are too many", n)
 	}

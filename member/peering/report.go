@@ -3,6 +3,7 @@ package peering
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -28,12 +29,6 @@ import (
 // an operator should find the reason.
 const cloneReported = time.Hour
 
-// refusedClone is a process that used the identity of a member while that member was running.
-type refusedClone struct {
-	notice api.Notice
-	at     time.Time
-}
-
 // refuseClone remembers that a process was refused because it uses the identity of a running
 // member. It returns the error for the connection.
 func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error {
@@ -41,13 +36,13 @@ func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error
 	if err != nil {
 		host = c.RemoteAddr().String()
 	}
-	text := "a clone of this member at " + host + " was refused: " + reason
+	notice := api.Notice{Member: who.Member, Name: who.Name, Text: "a clone of this member at " + host + " was refused: " + reason}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, known := g.clones[text]; !known {
+	if g.clones[notice].IsZero() {
 		g.Logger.Warn("a clone of a member is refused", "member", who.Name, "host", host, "reason", reason)
 	}
-	g.clones[text] = refusedClone{notice: api.Notice{Member: who.Member, Name: who.Name, Text: text}, at: time.Now()}
+	g.clones[notice] = time.Now()
 	return fmt.Errorf("a clone of %s is refused", who.Name)
 }
 
@@ -66,7 +61,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 			"waits up to a minute for the other members before it votes, because it was down for long")
 	}
 	for id, p := range g.peers {
-		isRecent := time.Since(p.at) < greetingLife
+		isRecent := p.isRecent()
 		recorded := "" // the address in the state; empty if the peer is no member any more
 		if m := g.State.Settings().Member(id); m != nil && m.Retired == 0 {
 			recorded = m.Addr
@@ -88,13 +83,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 				"if this does not change, check advertise in [cluster] of its configuration")
 		}
 	}
-	for key, c := range g.clones {
-		if time.Since(c.at) > cloneReported {
-			delete(g.clones, key)
-			continue
-		}
-		list = append(list, c.notice)
-	}
+	maps.DeleteFunc(g.clones, func(_ api.Notice, at time.Time) bool { return time.Since(at) > cloneReported })
+	list = slices.AppendSeq(list, maps.Keys(g.clones))
 	slices.SortFunc(list, func(a, b api.Notice) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Text, b.Text))
 	})

@@ -61,11 +61,10 @@ func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 
 // reviewVotes updates the rule after all voters were greeted, and ends it when this member has
 // caught up. Only conversations since began count. The caller must hold mu.
-func (g *Greeter) reviewVotes(voters []raft.Server, began time.Time, own greeting) {
+func (g *Greeter) reviewVotes(voters []mail.MemberID, began time.Time, own greeting) {
 	answers := []greeting{own}
 	remembering := 0 // voters that have forgotten nothing
-	for _, s := range voters {
-		id, _ := mail.ParseMemberID(string(s.ID))
+	for _, id := range voters {
 		p, ok := g.peers[id]
 		hasAnswered := ok && !p.at.Before(began)
 		if id == g.Identity.ID || !hasAnswered || !p.agrees() {
@@ -86,7 +85,7 @@ func (g *Greeter) reviewVotes(voters []raft.Server, began time.Time, own greetin
 	g.votes.candidates = nil
 	if all && remembering <= len(voters)/2 { // the exception, see voteRule
 		if !enough && !slices.ContainsFunc(answers, func(a greeting) bool { return a.Leads }) {
-			g.markRollback(newestOf(answers).Time)
+			g.markRollback(slices.MaxFunc(answers, compareLogs).Time)
 		}
 		g.votes.candidates, g.votes.after = findNewest(answers)
 		g.votes.until = began.Add(2 * surveyTime)
@@ -144,24 +143,13 @@ func (g *Greeter) resumeVoting() {
 	g.Logger.Info("this member has caught up and votes again")
 }
 
-// newestOf returns the answer of a member with the newest log.
-func newestOf(answers []greeting) greeting {
-	newest := answers[0]
-	for _, a := range answers {
-		if newest.isOlder(&a) {
-			newest = a
-		}
-	}
-	return newest
-}
-
 // findNewest returns the members with the newest log, and the highest term
 // that any member knows.
 func findNewest(answers []greeting) (ids []mail.MemberID, term uint64) {
-	newest := newestOf(answers)
+	newest := slices.MaxFunc(answers, compareLogs)
 	for _, a := range answers {
 		term = max(term, a.Term)
-		if !a.isOlder(&newest) {
+		if compareLogs(a, newest) == 0 {
 			ids = append(ids, a.sender)
 		}
 	}

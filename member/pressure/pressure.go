@@ -49,14 +49,14 @@ type Gauge struct {
 // New returns a gauge that shows no pressure until Run has measured it.
 func New(c Config) *Gauge {
 	percent := func(n int) int64 {
-		if c.Levels.Memory() == 0 { // unknown or unlimited
+		if c.Levels.MemoryBytes == 0 { // unknown or unlimited
 			return math.MaxInt64
 		}
-		return c.Levels.Memory() / 100 * int64(n)
+		return c.Levels.MemoryBytes / 100 * int64(n)
 	}
 	g := &Gauge{
 		Config: c,
-		disk:   resubmit.Meter{Name: resubmit.Disk, Medium: c.Disk.Medium(), High: c.Disk.Min(), Falling: true},
+		disk:   resubmit.Meter{Name: resubmit.Disk, Medium: c.Disk.MediumBytes, High: c.Disk.MinBytes, Falling: true},
 		memory: resubmit.Meter{Name: resubmit.Memory, Medium: percent(c.Levels.MemoryMedium), High: percent(c.Levels.MemoryHigh)},
 		queue:  resubmit.Meter{Name: resubmit.Queue, Medium: c.Levels.QueueMedium, High: c.Levels.QueueHigh},
 		// The heap in use at the last garbage collection, because the whole heap
@@ -116,11 +116,5 @@ func (g *Gauge) liveHeap() int64 {
 // use or allocated since.
 func (g *Gauge) readHeap() (live, all int64) {
 	metrics.Read(g.heap)
-	bytes := func(s metrics.Sample) int64 {
-		if s.Value.Kind() != metrics.KindUint64 {
-			return 0
-		}
-		return int64(min(s.Value.Uint64(), math.MaxInt64))
-	}
-	return bytes(g.heap[0]), bytes(g.heap[1])
+	return int64(g.heap[0].Value.Uint64()), int64(g.heap[1].Value.Uint64())
 }

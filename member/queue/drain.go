@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"mailraft/deliver"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/await"
@@ -20,14 +21,6 @@ const (
 	finishTime = 10 * time.Second
 )
 
-// Deliverer is the part of package deliver that is needed to drain this member.
-type Deliverer interface {
-	// Pause(true) prevents new deliveries until Pause(false). Running ones continue.
-	Pause(on bool)
-	// InFlight reports whether a message is being delivered at the moment.
-	InFlight(mail.ID) bool
-}
-
 // DrainSelf hands this member's messages over to other members: all of them while an operator drains it or
 // while it keeps restarting, and those that take a detour (detour.go). New deliveries are paused meanwhile, because
 // a message must not be delivered here after another member has taken it over. DrainSelf runs until the member stops.
@@ -40,7 +33,7 @@ type Deliverer interface {
 //  2. The member works normally: deliveries are allowed, except while the messages of a detour are handed over.
 //  3. It is being drained or keeps restarting: deliveries are paused, and all messages are offered to other members.
 //     If some find no taker, deliveries are allowed for finishTime, so that these messages are not stuck.
-func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
+func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 	paused := true
 	for {
 		changed := q.State.Changed() // before the state is read, so that no change is missed
@@ -115,7 +108,7 @@ func (q *Queue) listActive() (ids []mail.ID) {
 
 // handOver offers the messages of h that are not in flight to other members. It returns
 // how many of them no member could take over.
-func (q *Queue) handOver(d Deliverer, h command.HandOver) (left int, err error) {
+func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (left int, err error) {
 	self, _ := q.ownRow(q.Lease)
 	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number once
 	v := q.State.View()

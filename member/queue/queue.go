@@ -135,7 +135,11 @@ const verifyTime = 5 * time.Second
 
 // Verify returns the reply with which the directory refuses a recipient, or nil.
 func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error {
-	return q.ConfirmRefusal(ctx, func() error { return q.verifyRecipient(rcpt, relay) })
+	return q.ConfirmRefusal(ctx, func() error {
+		v := q.State.View()
+		defer v.Close()
+		return directory.Verify(v, rcpt, relay)
+	})
 }
 
 // ConfirmRefusal returns the result of check, which decides about a recipient. Before it rejects the
@@ -166,12 +170,6 @@ func (q *Queue) checkUnderLease(check func() error) error {
 		return reply.Unverified.Reply()
 	}
 	return check()
-}
-
-func (q *Queue) verifyRecipient(rcpt mail.Address, relay bool) error {
-	v := q.State.View()
-	defer v.Close()
-	return directory.Verify(v, rcpt, relay)
 }
 
 // FindUserOfDetail is directory.FindUserOfDetail with the present state.

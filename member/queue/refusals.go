@@ -50,8 +50,7 @@ func (r *results) isTrying(now time.Time) bool { return r.waiting > 0 || now.Sub
 // add counts the result of a message. Permanent replies do not count, because their reason is in the
 // message and not in this member.
 func (r *results) add(now time.Time, err error) {
-	var reply *mail.Reply
-	if errors.As(err, &reply) && reply.Permanent() {
+	if mail.IsPermanent(err) {
 		return
 	}
 	r.mu.Lock()
@@ -73,7 +72,7 @@ func (r *results) add(now time.Time, err error) {
 	r.inARow++
 	r.failed = now
 	r.refusal = "internal error, see the log" // the error may contain addresses, and /readyz is public
-	if reply != nil {
+	if reply, ok := errors.AsType[*mail.Reply](err); ok {
 		r.refusal = reply.String()
 	}
 }

@@ -221,7 +221,8 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 		q.read = m
 	}
 	j := q.newJob(q.read, to)
-	if q.needsReroute(q.read, &j) {
+	hasMoved := func(r deliver.Recipient) bool { return queue.NeedsReroute(q.v.Tables, q.read, r.Index) }
+	if slices.ContainsFunc(j.Recipients, hasMoved) {
 		q.moved = append(q.moved, id)
 		return noMailbox
 	}
@@ -257,13 +258,6 @@ func (q *dueQuery) chooseLine(b *backlog, j deliver.Job) string {
 }
 
 func (q *dueQuery) isFull(mailbox string) bool { return q.Mailboxes[mailbox] >= deliver.MailboxWidth }
-
-// needsReroute reports whether the directory has another destination for a recipient of a job.
-func (q *dueQuery) needsReroute(m *tables.Message, j *deliver.Job) bool {
-	return slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool {
-		return queue.NeedsReroute(q.v.Tables, m, r.Index)
-	})
-}
 
 // newJob returns the job that delivers a message to those of its recipients that are
 // due at the destination.

@@ -1,8 +1,6 @@
 package queue
 
 import (
-	"context"
-
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd"
@@ -32,25 +30,10 @@ func (q *Queue) checkSpace(client mail.Client) error {
 	return nil
 }
 
-// chargedUpload is an upload whose bytes count for its client until it ends.
-type chargedUpload struct {
-	*upload
-	client            mail.Client
-	received, charged int64 // bytes
-}
+var _ smtpd.Charger = (*upload)(nil)
 
-var _ smtpd.Charger = (*chargedUpload)(nil)
-
-// Write implements smtpd.Upload.
-func (u *chargedUpload) Write(p []byte) (int, error) {
-	if err := u.Charge(len(p)); err != nil {
-		return 0, err
-	}
-	return u.upload.Write(p)
-}
-
-// Charge implements smtpd.Charger.
-func (u *chargedUpload) Charge(bytes int) error {
+// Charge implements smtpd.Charger. The bytes count for the client until the upload ends.
+func (u *upload) Charge(bytes int) error {
 	u.received += int64(bytes)
 	if u.received-u.charged < chargeStep {
 		return nil
@@ -59,19 +42,7 @@ func (u *chargedUpload) Charge(bytes int) error {
 	return u.q.checkSpace(u.client)
 }
 
-// Commit implements smtpd.Upload.
-func (u *chargedUpload) Commit(ctx context.Context, s mail.Submission) (mail.ID, error) {
-	defer u.setCharge(0)
-	return u.upload.Commit(ctx, s)
-}
-
-// Abort implements smtpd.Upload.
-func (u *chargedUpload) Abort() {
-	u.setCharge(0)
-	u.upload.Abort()
-}
-
-func (u *chargedUpload) setCharge(bytes int64) {
+func (u *upload) setCharge(bytes int64) {
 	u.q.arrivingMu.Lock()
 	defer u.q.arrivingMu.Unlock()
 	u.q.arriving[u.client] += bytes - u.charged

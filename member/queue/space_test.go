@@ -25,8 +25,8 @@ func TestUnfinishedUploadsCountForTheirClient(t *testing.T) {
 	space := mail.Space{Free: 18 << 20, Min: 10 << 20, Medium: 20 << 20} // 3 MiB are left for strangers
 	q := New(t.Context(), Config{State: s, Space: func() mail.Space { return space }})
 	flood := mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
-	first := &chargedUpload{upload: &upload{q: q}, client: flood}
-	second := &chargedUpload{upload: &upload{q: q}, client: flood}
+	first := &upload{q: q, client: flood}
+	second := &upload{q: q, client: flood}
 
 	first.setCharge(2 << 20)
 	if _, err := second.Write(make([]byte, 2<<20)); err == nil || err.Error() != reply.ShareUsed.Reply().String() {

@@ -50,7 +50,8 @@ func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, erro
 	if err != nil {
 		return nil, err
 	}
-	return &chargedUpload{upload: u, client: client}, nil
+	u.client = client
+	return u, nil
 }
 
 // checkPressure returns the SMTP reply for a resource that is short, or nil.
@@ -94,6 +95,9 @@ type upload struct {
 	id   mail.ContentID
 	u    *replica.Upload
 	size int64 // bytes written so far
+
+	client            mail.Client // is charged for the space, see space.go; zero for notices and salvaged mail, which never wait
+	received, charged int64       // bytes
 }
 
 // Submission returns the ID under which the state machine knows this submission. The
@@ -102,6 +106,9 @@ func (u *upload) Submission() mail.ContentID { return u.id }
 
 // Write implements smtpd.Upload.
 func (u *upload) Write(p []byte) (int, error) {
+	if err := u.Charge(len(p)); err != nil {
+		return 0, err
+	}
 	n, err := u.u.Write(p)
 	u.size += int64(n)
 	if err = u.q.uploadError(err); err != nil {
@@ -111,7 +118,10 @@ func (u *upload) Write(p []byte) (int, error) {
 }
 
 // Abort implements smtpd.Upload.
-func (u *upload) Abort() { u.u.Abort() }
+func (u *upload) Abort() {
+	u.setCharge(0)
+	u.u.Abort()
+}
 
 // storeContent ends the content. When it returns without an error, enough members
 // have written the content to disk.
@@ -129,6 +139,7 @@ func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err
 }
 
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
+	defer u.setCharge(0)
 	done := u.q.results.wait(time.Now())
 	defer done()
 	defer func() { u.q.countResult(err) }()
@@ -142,8 +153,7 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	accept.Submission.Primary = u.q.Self
 	accept.Submission.Holders = holders
 	a, err := u.q.Proposer.Propose(ctx, command.KindAccept, accept)
-	var noQuorum *cluster.NoQuorumError
-	if errors.As(err, &noQuorum) {
+	if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok {
 		if noQuorum.Unknown {
 			u.q.withdrawLater(u.id)
 		}
@@ -221,6 +231,7 @@ func (q *Queue) Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.M
 	if err != nil {
 		return mail.Content{}, nil, err
 	}
+	defer u.setCharge(0)
 	if _, err := io.Copy(u, r); err != nil {
 		u.Abort()
 		return mail.Content{}, nil, fmt.Errorf("upload: %w", err)

@@ -78,7 +78,14 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 		return err
 	}
 	// An entry is certainly committed if it was applied here, or if any member has reported it as committed.
-	r.CertainIndex = min(max(r.AppliedIndex, highestCommit(p.state)), r.LastIndex)
+	committed := r.AppliedIndex
+	for f := range p.state.Members() {
+		committed = max(committed, f.Commit)
+		for range p.state.Active(f.ID) {
+			r.Active++
+		}
+	}
+	r.CertainIndex = min(committed, r.LastIndex)
 	contents := dir.Content.Lookup()
 	for id, c := range p.state.MessageContents(mail.ID{}) {
 		r.Messages++
@@ -89,11 +96,6 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 			r.Elsewhere++
 		} else if _, ok := contents.Stat(c.ID); !ok {
 			p.addUnstored(id)
-		}
-	}
-	for f := range p.state.Members() {
-		for range p.state.Active(f.ID) {
-			r.Active++
 		}
 	}
 	return nil
@@ -116,14 +118,6 @@ func (p *recoveryPlan) addUnstored(id mail.ID) {
 // UnstoredOf describes a message whose content is missing.
 func UnstoredOf(e *tables.Message) api.Unstored {
 	return api.Unstored{ID: e.ID, Sender: e.Envelope.ReversePath, Size: e.Content.Size, Active: e.Active()}
-}
-
-// highestCommit returns the highest commit index that any member has reported.
-func highestCommit(t tables.Tables) (index uint64) {
-	for f := range t.Members() {
-		index = max(index, f.Commit)
-	}
-	return index
 }
 
 // Warnings returns what the operator should know in addition to the figures.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"slices"
 
 	"mailraft/fsm/command"
 	"mailraft/internal/files"
@@ -197,7 +198,8 @@ func (rs *restorer) checkRestored(h backup.Head) error {
 	b, _ := v.Boundary()
 	at := v.Applied()
 	if at.Index != h.Index || at.Term != h.Term || b.Boundary != h.Boundary {
-		return errInconsistent("its state is of entry %d of term %d of boundary %s, and should be of entry %d of term %d of %s",
+		return fmt.Errorf("the backup cannot be restored: its state is of entry %d of term %d of boundary %s, "+
+			"and should be of entry %d of term %d of %s",
 			at.Index, at.Term, b.Boundary, h.Index, h.Term, h.Boundary)
 	}
 	return nil
@@ -238,7 +240,7 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	defer v.Close()
 	b, _ := v.Boundary()
 	if b.Boundary != f.Identity.Boundary {
-		return nil, errInconsistent("its state cannot become that of a new boundary")
+		return nil, errors.New("the backup cannot be restored: its state cannot become that of a new boundary")
 	}
 	r.Boundary, r.Name = b.Boundary, b.Name
 	r.Member, r.MemberID = f.Identity.Name, f.Identity.ID
@@ -261,15 +263,12 @@ func (rs *restorer) firstEntries(f command.Refound, r *Restoration) ([]*raft.Log
 	}
 	r.Unstored = len(missing)
 	log := newSoleMemberLog(f.First, r.Of.Time)
-	err := errors.Join(
-		log.markLost(missing, f.By, "it was not in the backup"),
-		log.addCommand(command.KindRefound, f),
-	)
+	for some := range slices.Chunk(missing, command.ContentLostMax) {
+		lost := command.ContentLost{IDs: some, By: f.By, Reason: "it was not in the backup"}
+		if err := log.addCommand(command.KindContentLost, lost); err != nil {
+			return nil, err
+		}
+	}
+	err := log.addCommand(command.KindRefound, f)
 	return log.logs, err
-}
-
-// errInconsistent returns an error about a backup whose parts are intact, but do not
-// belong together.
-func errInconsistent(format string, a ...any) error {
-	return fmt.Errorf("the backup cannot be restored: "+format, a...)
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"slices"
 
 	"mailraft/admin/api"
@@ -28,7 +29,7 @@ type Salvage struct {
 	boundary tables.Boundary
 	end      tables.Applied
 	terms    []tables.Term
-	messages map[mail.ID]*tables.Message // it has only the undelivered ones
+	messages []*tables.Message // the undelivered ones, the oldest first
 }
 
 // SalvagedMessage describes a message in the directory.
@@ -46,7 +47,7 @@ type SalvagedMessage struct {
 	ContentOnly bool `json:"content_only,omitempty"`
 
 	stranded api.StrandedMessage
-	content  mail.ContentID
+	row      *tables.Message
 }
 
 // OpenSalvage opens the data directory of a member that is not running.
@@ -58,14 +59,15 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	if err != nil {
 		return nil, err
 	}
-	sv := &Salvage{archive: a, end: a.State.Applied(), messages: map[mail.ID]*tables.Message{}}
+	sv := &Salvage{archive: a, end: a.State.Applied()}
 	sv.boundary, _ = a.State.Boundary()
 	sv.terms = slices.Collect(a.State.Terms())
 	for m := range a.State.AllActive() {
 		if isUndelivered(m) {
-			sv.messages[m.ID] = m
+			sv.messages = append(sv.messages, m)
 		}
 	}
+	slices.SortFunc(sv.messages, func(a, b *tables.Message) int { return a.ID.Compare(b.ID) })
 	return sv, nil
 }
 
@@ -111,7 +113,6 @@ func (sv *Salvage) All() (list []SalvagedMessage) {
 		stranded := tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}
 		list = append(list, sv.describe(m, api.StrandedMessage{Stranded: stranded}))
 	}
-	slices.SortFunc(list, compareIDs)
 	return list
 }
 
@@ -138,13 +139,13 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 		}
 		order.Messages = append(order.Messages, e)
 	}
-	slices.SortFunc(order.Messages, func(a, b api.StrandedEntry) int { return a.ID.Compare(b.ID) })
 	var reply api.Salvage
 	if err := c.Post(ctx, "/v1/salvage", nil, order, &reply); err != nil {
 		return "", nil, err
 	}
 	for _, s := range reply.Messages {
-		list = append(list, sv.describe(sv.messages[s.ID], s))
+		m, _ := sv.archive.State.Message(s.ID) // the boundary replies only with messages of the order
+		list = append(list, sv.describe(m, s))
 	}
 	return reply.Name, append(list, sv.findContents(reply.Absent)...), nil
 }
@@ -154,24 +155,21 @@ func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []Salva
 	if sv.archive.Content == nil {
 		return nil
 	}
-	for id, contentID := range absent {
-		c, isHere := sv.archive.Content.Stat(contentID)
+	for _, id := range slices.SortedFunc(maps.Keys(absent), mail.ID.Compare) {
+		c, isHere := sv.archive.Content.Stat(absent[id])
 		if !isHere {
 			continue
 		}
 		m, ok := sv.archive.State.Message(id)
-		if !ok || m.Content.ID != contentID { // content arrives before the log entry, and outlasts the message
+		if !ok || m.Content.ID != absent[id] { // content arrives before the log entry, and outlasts the message
 			m = &tables.Message{ID: id, Content: c}
 		}
 		found := sv.describe(m, api.StrandedMessage{})
 		found.ContentOnly = true
 		list = append(list, found)
 	}
-	slices.SortFunc(list, compareIDs)
 	return list
 }
-
-func compareIDs(a, b SalvagedMessage) int { return a.ID.Compare(b.ID) }
 
 func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
 	missing := sv.archive.Content == nil
@@ -187,7 +185,7 @@ func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMe
 		Size:       m.Content.Size,
 		Missing:    missing,
 		stranded:   s,
-		content:    m.Content.ID,
+		row:        m,
 	}
 }
 
@@ -212,11 +210,12 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 // Send sends a message, or only its content, to a running member. If the content is damaged, or if the boundary
 // refuses the message for good, Refused is set. After an error, the command can be repeated.
 func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
-	if err := sv.archive.Content.Verify(m.content); err != nil {
+	old := m.row
+	if err := sv.archive.Content.Verify(old.Content.ID); err != nil {
 		m.Refused = err.Error()
 		return nil
 	}
-	r, err := sv.archive.Content.Open(m.content)
+	r, err := sv.archive.Content.Open(old.Content.ID)
 	if err != nil {
 		return fmt.Errorf("read content of %s: %w", m.ID, err)
 	}
@@ -224,7 +223,6 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	if m.ContentOnly {
 		return m.upload(ctx, c, api.PathSupplied+m.ID.String(), r)
 	}
-	old := sv.messages[m.ID]
 	s := mail.Submission{
 		Content:  old.Content,
 		Envelope: newEnvelope(old, m.stranded.Recipients),
@@ -247,8 +245,7 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 func (m *SalvagedMessage) upload(ctx context.Context, c *api.Client, path string, body io.Reader) error {
 	var reply api.Salvaged
 	err := c.Upload(ctx, path, body, &reply)
-	var problem *api.Problem
-	if errors.As(err, &problem) && problem.Code/100 == 5 {
+	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code/100 == 5 {
 		m.Refused = problem.Text
 		return nil
 	}

@@ -8,7 +8,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/cluster/repair"
@@ -207,10 +206,9 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 			}
 		}
 	}
-	for _, d := range all {
-		c.Databases = append(c.Databases, *d)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		c.Databases = append(c.Databases, *all[name])
 	}
-	slices.SortFunc(c.Databases, func(a, b backup.Database) int { return strings.Compare(a.Name, b.Name) })
 	return c
 }
 

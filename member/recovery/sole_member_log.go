@@ -1,8 +1,6 @@
 package recovery
 
 import (
-	"slices"
-
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -31,17 +29,5 @@ func (l *soleMemberLog) addCommand(k command.Kind, body any) error {
 	}
 	command.Stamp(e, l.at) // sets the time, as the leader does for other commands
 	l.logs = append(l.logs, &raft.Log{Type: raft.LogCommand, Data: e})
-	return nil
-}
-
-// markLost adds commands that mark messages as lost, because no member has their
-// content.
-func (l *soleMemberLog) markLost(ids []mail.ID, by, reason string) error {
-	for some := range slices.Chunk(ids, command.ContentLostMax) {
-		lost := command.ContentLost{IDs: some, By: by, Reason: reason}
-		if err := l.addCommand(command.KindContentLost, lost); err != nil {
-			return err
-		}
-	}
 	return nil
 }

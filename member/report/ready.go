@@ -40,7 +40,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 		{Name: api.CheckMember, OK: self.Up, Reason: "the boundary has marked this member as down", Command: listMembers},
 		{
 			Name:    api.CheckDisk,
-			OK:      free == api.DiskUnknown || free >= cfg.Disk.Min(),
+			OK:      free == api.DiskUnknown || free >= cfg.Disk.MinBytes,
 			Reason:  fmt.Sprintf("%d bytes are free in %s, space-min is %s", free, cfg.Dir, cfg.Disk.SpaceMin),
 			Command: mail.ShellCommand("df -h", cfg.Dir),
 		},

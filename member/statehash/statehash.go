@@ -38,9 +38,7 @@ func (c *Collector) HandleRequests(mux link.Mux) {
 
 // Collect returns for each member its hash at the mark with a log index, or why the hash is unknown.
 func (c *Collector) Collect(ctx context.Context, index uint64) []api.MemberHash {
-	v := c.State.View()
-	members := slices.Collect(v.Members())
-	v.Close()
+	members := slices.Clone(c.State.Settings().Members)
 	members = slices.DeleteFunc(members, func(m tables.Member) bool { return m.Retired != 0 })
 	hashes := make([]api.MemberHash, len(members))
 	var calls sync.WaitGroup
