@@ -62,7 +62,7 @@ var importTable = []struct {
 	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster", "fsm", "store", "internal/await", "internal/files", "internal/limit", "internal/mail"}, why: "works on a data directory, also without a running member"},
 	{pkg: "member/pressure", only: []string{"member/config", "cluster", "resubmit", "internal/await", "internal/mail"}, why: "measures resources; other packages react"},
 	{pkg: "member/proposal", only: []string{"fsm/command", "fsm/tables", "internal/mail"}, why: "uses the log through an interface"},
-	{pkg: "member/config", only: []string{"smtpd/ingress", "deliver/remote", "deliver/inventory", "internal/mail"}, why: "reads the configuration and starts nothing"},
+	{pkg: "member/config", only: []string{"smtpd/ingress", "deliver/remote", "deliver/inventory", "internal/files", "internal/mail"}, why: "reads the configuration and starts nothing"},
 	{pkg: "member/boundary", only: []string{"fsm", "cluster", "admin/api", "member/config", "member/datadir", "member/proposal", "internal/await", "internal/files", "internal/mail"}, why: "manages identities and certificates, but no mail"},
 	{pkg: "member/recovery", only: []string{"fsm", "cluster/replica", "cluster/repair", "cluster/enroll", "store", "store/backup", "admin/api", "member/boundary", "member/config", "member/datadir", "internal/files", "internal/mail"}, why: "works on a directory; only the backup needs a running member"},
 	{pkg: "member/tracker", only: []string{"admin/view", "cluster", "member/datadir", "admin/api", "fsm/params", "fsm/tables", "store/tracking", "internal/await", "internal/mail"}, why: "reads the state, and never changes it"},

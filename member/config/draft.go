@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"mailraft/internal/files"
 	"mailraft/smtpd/ingress"
 )
 
@@ -102,7 +103,8 @@ func (d *Draft) Save() error {
 	return nil
 }
 
-// replaceFile replaces an existing file in one step, and keeps its owner and its permissions.
+// replaceFile replaces an existing file in one step, and keeps its owner and its permissions. The new text is durable
+// when it returns.
 func replaceFile(path, text string) error {
 	path, err := filepath.EvalSymlinks(path) // otherwise Rename would replace the link
 	if err != nil {
@@ -123,5 +125,8 @@ func replaceFile(path, text string) error {
 	if err != nil {
 		return err
 	}
-	return os.Rename(f.Name(), path)
+	if err := os.Rename(f.Name(), path); err != nil {
+		return err
+	}
+	return files.SyncDir(filepath.Dir(path))
 }
