@@ -84,6 +84,7 @@ type duties struct {
 	lastWork      uint64                          // the result of State.LastWork in the last round
 	busyUntil     time.Duration                   // boot time before which the boundary does not count as idle
 	protectAfter  time.Duration                   // boot time before which protect proposes nothing
+	nextRiskCheck mail.ID                         // findRisk continues with this message
 	lastLapseScan time.Duration                   // boot time at which removeLapsed last ran; 0 before the first time
 	lastExpanded  mail.ID                         // the next round continues with the group after this one
 	joinedAt      map[mail.MemberID]uint64        // per non-voter: the last log index when this term first saw it

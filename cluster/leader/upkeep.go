@@ -9,6 +9,7 @@ import (
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -24,6 +25,7 @@ const (
 	expireRows        = 150                    // messages in one entry; each deletes about eight keys
 	protectRows       = 250                    // messages in one entry
 	protectShare      = 5                      // protect takes at most one in so many seconds
+	riskCheckRows     = 1000                   // messages that one call of findRisk reads
 	groupsPerRound    = 100
 	unshadowedProtect = 10 * tickInterval // interval of protect when shadow redundancy is disabled
 )
@@ -98,22 +100,44 @@ func (d *duties) judgeClocks() command.Clocks {
 //
 // While one member of a shard of two is down, no call can help, and the list may have a whole backlog of mail. So
 // protect pauses after its work, and takes at most a fifth of the time in which members apply entries.
+//
+// The only member of a boundary cannot find a shadow server, so it proposes nothing unless a message lacks more than that.
 func (d *duties) protect(ctx context.Context) error {
 	now := d.node.Boot()
 	v := d.state.View()
-	needed := v.NeedsProtection()
+	isDue := now >= d.protectAfter && v.NeedsProtection()
+	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.Retired == 0 }) == 1
+	mayHelp := isDue && (!isAlone || d.findRisk(v))
 	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {
 		interval = unshadowedProtect // no shadow servers are wanted, so only a missing primary can be helped
 	}
 	v.Close()
-	if !needed || now < d.protectAfter {
+	if !isDue {
 		return nil
 	}
-	err := d.proposeForRound(ctx, command.KindProtect, command.Limit{Rows: protectRows})
+	var err error
+	if mayHelp {
+		err = d.proposeForRound(ctx, command.KindProtect, command.Limit{Rows: protectRows})
+	}
 	took := min(d.node.Boot()-now, roundTime)
 	d.protectAfter = now + max(interval, protectShare*took)
 	return err
+}
+
+// findRisk reports whether one of the next unprotected messages lacks a primary server or holders, as after the other
+// members were lost or removed. A long queue takes several calls.
+func (d *duties) findRisk(v *tables.View) bool {
+	rows := 0
+	for m := range v.Unprotected(d.nextRiskCheck) {
+		rows++
+		if hasRisk := m.Risks != (tables.Risks{}); hasRisk || rows == riskCheckRows {
+			d.nextRiskCheck = m.ID
+			return hasRisk
+		}
+	}
+	d.nextRiskCheck = mail.ID{}
+	return false
 }
 
 // expandGroups adds the next recipients to messages that are addressed to groups too large for

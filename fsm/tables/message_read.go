@@ -137,6 +137,11 @@ func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked
 // too few holders, or an owner that is down.
 func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabNeed)) }
 
+// Unprotected iterates over the messages that the command Protect has to repair, beginning at the ID from.
+func (t Tables) Unprotected(from mail.ID) iter.Seq[*Message] {
+	return LoadEach(t.idsBetween(Tab(TabNeed).Id(from), Tab(TabNeed).End()), t.Message)
+}
+
 // Placement is the part of a message that says which members must store its content. The field numbers are those
 // of Message.
 type Placement struct {
