@@ -24,17 +24,17 @@ const (
 // logAccess returns the handler of a route, which first logs the request with the name of the administrator. The line
 // is written at every log level, because it is the only record of the request. Each download of mail is logged.
 func (s *Server) logAccess(rt route) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		o := api.Order{By: r.Header.Get(api.HeaderAdministrator)}
-		setRequester(&o, r)
-		request := r.Method + " " + r.URL.RequestURI()
+	return s.serve(func(c *call) error {
+		o := api.Order{By: c.r.Header.Get(api.HeaderAdministrator)}
+		setRequester(&o, c.r)
+		request := c.r.Method + " " + c.r.URL.RequestURI()
 		isDownload := rt.media != ""
 		if isDownload || s.logged.add(o.By+"\n"+request) {
 			level := max(hclog.Info, s.Logger.GetLevel())
 			s.Logger.Log(level, "request of an administrator", "by", o.By, "request", request)
 		}
-		rt.handler(w, r)
-	}
+		return rt.handler(c)
+	})
 }
 
 // recentRequests remembers requests for at most repeatPause.

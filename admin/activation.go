@@ -14,26 +14,25 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
 // activateCopy carries out a failover by hand: it activates another copy of a database. The new copy may lack recent
 // mail, so an activation also creates a resubmit request, which sends that mail again from the Safety Net.
-func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Activation, error) {
-	v, as, err := s.openCurrentView(r.Context())
-	if err != nil {
+func activateCopy(c *call, order api.ActivateOrder) (api.Activation, error) {
+	if err := c.openCurrentView(); err != nil {
 		return api.Activation{}, err
 	}
-	reply, activate, err := planActivation(r, v, as, &order)
-	v.Close()
+	reply, activate, err := planActivation(c, order)
 	if err != nil || order.DryRun {
 		return reply, err
 	}
-	if err := s.prepareSwitchover(r.Context(), activate, order.Force); err != nil {
+	if err := c.prepareSwitchover(activate, order.Force); err != nil {
 		return reply, err
 	}
-	err = s.commitActivation(r.Context(), &reply, activate)
+	err = c.commitActivation(&reply, activate)
 	return reply, err
 }
 
@@ -45,31 +44,30 @@ func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Act
 //
 // The command names the copy that is active now, and the number of its activation, which rises with each
 // failover. So the command is refused if another failover comes first.
-func planActivation(r *http.Request, v *tables.View, as api.AsOf,
-	order *api.ActivateOrder) (reply api.Activation, activate command.Activate, err error) {
-	d, err := findDatabase(r, v)
+func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, activate command.Activate, err error) {
+	d, err := c.findDatabase()
 	if err != nil {
 		return reply, activate, err
 	}
 	activate = command.Activate{
 		Database:    d.Name,
 		Copy:        order.Copy,
-		DataThrough: order.DataThrough.Of(as.Time),
+		DataThrough: order.DataThrough.Of(c.now),
 		Reason:      order.Reason,
 		By:          order.By,
 		From:        cmp.Or(order.From, d.Active),
 		Activation:  cmp.Or(order.FromActivation, d.Activation),
 	}
-	if refusal := failover.CheckActivation(d, activate, as.Time); refusal != nil {
+	if refusal := failover.CheckActivation(d, activate, c.now); refusal != nil {
 		problem := problemFromReply(refusal)
 		if refusal.Temporary() { // another copy was activated meanwhile, so repeating the request would not help
 			problem.Status = http.StatusConflict
 		}
 		return reply, activate, problem
 	}
-	start := failover.MissingSince(v.Tables, d, order.Copy, activate.DataThrough, as.Time)
+	start := failover.MissingSince(c.v.Tables, d, order.Copy, activate.DataThrough, c.now)
 	reply = api.Activation{
-		AsOf:           as,
+		AsOf:           c.asOf,
 		DryRun:         order.DryRun,
 		Database:       d.Name,
 		From:           d.Active,
@@ -79,16 +77,16 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 		DataThrough:    start.Through,
 		Start:          start.At,
 		StartReason:    start.Text,
-		End:            as.Time + 1,
+		End:            c.now + 1,
 	}
-	if !isKnownHealthy(v, d, order.Copy) {
+	if !isKnownHealthy(c.v, d, order.Copy) {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
 	if d.ReplicationOf(order.Copy).Unfilled {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
 	}
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
-	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through // 0: ignore the claim
+	known := failover.MissingSince(c.v.Tables, d, order.Copy, 0, c.now).Through // 0: ignore the claim
 	claimsMore := known != 0 && known < activate.DataThrough
 	if order.Copy != d.Active && claimsMore {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
@@ -97,13 +95,13 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 	if !order.DryRun {
 		return reply, activate, nil
 	}
-	isOver, cancel := limitPlanning(r.Context())
+	isOver, cancel := limitPlanning(c.ctx)
 	defer cancel()
-	p, refused := safetynet.PlanActivation(v.Tables, d, start.At, as.Time, isOver)
+	p, refused := safetynet.PlanActivation(c.v.Tables, d, start.At, c.now, isOver)
 	if refused != nil {
 		return reply, activate, problemFromReply(refused)
 	}
-	reply.Plan = view.Plan(v, p, as)
+	reply.Plan = view.Plan(c.v, p, c.asOf)
 	if reply.Plan.Start < reply.Start {
 		reply.Start = reply.Plan.Start
 		reply.StartReason += ", including mail that an earlier activation has not sent yet"
@@ -118,23 +116,22 @@ func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
 }
 
 // commitActivation activates the copy, and adds the results to the reply.
-func (s *Server) commitActivation(ctx context.Context, reply *api.Activation, activate command.Activate) error {
-	done, err := s.propose(ctx, command.KindActivate, activate)
+func (c *call) commitActivation(reply *api.Activation, activate command.Activate) error {
+	done, err := c.propose(command.KindActivate, activate)
 	if err != nil {
 		return err
 	}
 	reply.Index = done.Index
-	v, _ := s.openView()
-	defer v.Close()
-	for row := range v.BoundaryEvents(done.Index - 1) {
+	c.openView()
+	for row := range c.v.BoundaryEvents(done.Index - 1) {
 		event := row.Events[0] // an activation is the first event of its entry
-		if request, ok := v.Request(uint64(event.Count)); ok && row.Index == done.Index {
+		if request, ok := c.v.Request(uint64(event.Count)); ok && row.Index == done.Index {
 			reply.Request = request.Name()
 			reply.Start, reply.End = request.Start, request.End
 			reply.StartReason = event.Detail
 		}
 	}
-	s.logChanges(api.Order{By: activate.By, Reason: activate.Reason}, reply.Index, api.ChangeItem{
+	c.logChanges(reply.Index, api.ChangeItem{
 		Kind:   ops.Database,
 		Name:   reply.Database,
 		Action: ops.Activate,
@@ -161,19 +158,22 @@ const (
 // pollActiveCopy lets programs that read mailboxes follow a failover without delay. It replies at once if the
 // activation number is higher than the parameter "after". Otherwise it waits for the next activation, for at
 // most the time in the parameter "wait".
-func (s *Server) pollActiveCopy(r *http.Request) (active api.ActiveCopy, err error) {
-	q := r.URL.Query()
-	after, wait, err := parsePoll(q.Get("after"), q.Get("wait"))
+func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
+	after, err := strconv.ParseUint(cmp.Or(c.query.Get("after"), "0"), 10, 64)
 	if err != nil {
-		return active, err
+		return active, api.BadRequestf("after: %q is not an activation number", c.query.Get("after"))
 	}
-	waiting, stopWaiting := context.WithTimeout(r.Context(), wait)
+	wait, err := mail.ParseDuration(cmp.Or(c.query.Get("wait"), "0"))
+	if err != nil || wait > pollTimeMax {
+		return active, api.BadRequestf("wait: %q is not a time of at most %s", c.query.Get("wait"), mail.FormatDuration(pollTimeMax))
+	}
+	waiting, stopWaiting := context.WithTimeout(c.ctx, wait)
 	defer stopWaiting()
-	defer context.AfterFunc(s.running, stopWaiting)()
+	defer context.AfterFunc(c.running, stopWaiting)()
 	for {
 		isLast := waiting.Err() != nil
-		changed := s.State.Changed() // before the state is read, so that no change is missed
-		active, err := s.readActiveCopy(r)
+		changed := c.State.Changed() // before the state is read, so that no change is missed
+		active, err := c.readActiveCopy()
 		if err != nil || active.Activation > after || isLast {
 			return active, err
 		}
@@ -181,38 +181,20 @@ func (s *Server) pollActiveCopy(r *http.Request) (active api.ActiveCopy, err err
 		case <-changed:
 		case <-waiting.Done():
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-waiting.Done():
-		}
+		await.Sleep(waiting, pollInterval)
 	}
 }
 
-func parsePoll(after, wait string) (number uint64, d time.Duration, err error) {
-	if after != "" {
-		if number, err = strconv.ParseUint(after, 10, 64); err != nil {
-			return 0, 0, api.BadRequestf("after: %q is not an activation number", after)
-		}
-	}
-	if wait != "" {
-		d, err = mail.ParseDuration(wait)
-	}
-	if err != nil || d > pollTimeMax {
-		return 0, 0, api.BadRequestf("wait: %q is not a time of at most %s", wait, mail.FormatDuration(pollTimeMax))
-	}
-	return number, d, nil
-}
-
-func (s *Server) readActiveCopy(r *http.Request) (a api.ActiveCopy, err error) {
-	v, as := s.openView()
-	defer v.Close()
-	d, err := findDatabase(r, v)
+func (c *call) readActiveCopy() (a api.ActiveCopy, err error) {
+	c.openView()
+	defer c.closeView()
+	d, err := c.findDatabase()
 	if err != nil {
 		return a, err
 	}
-	a = api.ActiveCopy{AsOf: as, Database: d.Name, Activation: d.Activation, Copy: d.Active, Since: d.Since}
-	if c := d.ActiveCopy(); c != nil {
-		a.Address, a.Site = c.Addr, c.Site
+	a = api.ActiveCopy{AsOf: c.asOf, Database: d.Name, Activation: d.Activation, Copy: d.Active, Since: d.Since}
+	if active := d.ActiveCopy(); active != nil {
+		a.Address, a.Site = active.Addr, active.Site
 	}
 	return a, nil
 }

@@ -15,36 +15,33 @@ const backupStallMax = time.Minute
 // serveBackup streams a backup of this member's state and of all mail to an administrator. Unless the request
 // allows a stale backup, the member first catches up with the leader. After an error in the middle it aborts
 // the connection. The client can then tell that the backup is incomplete, because its end is missing.
-func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
-	if err := s.refuseOnWitness("it has no mail to back up"); err != nil {
-		writeProblem(w, err)
-		return
+func serveBackup(c *call) error {
+	if err := c.refuseOnWitness("it has no mail to back up"); err != nil {
+		return err
 	}
-	if !isTrue(r.URL.Query(), "stale") {
-		v, _, err := s.openCurrentView(r.Context())
-		if err != nil {
-			writeProblem(w, s.explainNoQuorum(r.Context(), err))
-			return
+	if !c.isTrue("stale") {
+		if err := c.openCurrentView(); err != nil {
+			return c.explainNoQuorum(err)
 		}
-		v.Close()
+		c.closeView()
 	}
-	w.Header().Set("Content-Type", api.TypeBackup)
+	c.w.Header().Set("Content-Type", api.TypeBackup)
 	start := time.Now()
-	out := &backupWriter{reply: w, controller: http.NewResponseController(w)}
+	out := &backupWriter{reply: c.w, controller: http.NewResponseController(c.w)}
 	buffer := bufio.NewWriterSize(out, 256<<10)
-	err := s.Backup.Save(r.Context(), buffer)
+	err := c.Backup.Save(c.ctx, buffer)
 	if err == nil {
 		err = buffer.Flush()
 	}
 	if err == nil {
-		s.Logger.Info("backup sent", "bytes", out.written, "took", time.Since(start).String())
-		return
+		c.Logger.Info("backup sent", "bytes", out.written, "took", time.Since(start).String())
+		return nil
 	}
-	s.Logger.Warn("backup failed", "bytes", out.written, "took", time.Since(start).String(), "error", err)
+	c.Logger.Warn("backup failed", "bytes", out.written, "took", time.Since(start).String(), "error", err)
 	if out.written > 0 {
 		panic(http.ErrAbortHandler)
 	}
-	writeProblem(w, err)
+	return err
 }
 
 // backupWriter limits the time for each write instead of the time for the whole reply.

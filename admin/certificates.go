@@ -2,7 +2,6 @@ package admin
 
 import (
 	"iter"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -22,11 +21,11 @@ import (
 
 // showCA returns the CA, and which members are ready for the next step of its
 // rotation.
-func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInfo, error) {
-	b, _ := v.Boundary()
-	info := api.CAInfo{AsOf: as, Rotation: b.Rotation, Members: []api.CAMember{}}
-	info.Pin, info.Expires = s.CA.CAEnd(b.CA)
-	for m := range v.Members() {
+func showCA(c *call) (api.CAInfo, error) {
+	b, _ := c.v.Boundary()
+	info := api.CAInfo{AsOf: c.asOf, Rotation: b.Rotation, Members: []api.CAMember{}}
+	info.Pin, info.Expires = c.CA.CAEnd(b.CA)
+	for m := range c.v.Members() {
 		if m.Retired == 0 {
 			info.Members = append(info.Members, api.CAMember{
 				Name:      m.Name,
@@ -41,25 +40,25 @@ func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInf
 }
 
 // planCA starts a rotation of the CA, or takes its next step.
-func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p plan, err error) {
-	b, _ := v.Boundary()
-	if pathOp(r) == ops.Rotate {
+func planCA(p *plan, order api.CAOrder) error {
+	b, _ := p.v.Boundary()
+	if p.op == ops.Rotate {
 		if b.Rotation != nil {
-			return p, api.Conflictf("a rotation of the CA is already in progress; see: mailraft boundary ca show")
+			return api.Conflictf("a rotation of the CA is already in progress; see: mailraft boundary ca show")
 		}
-		c, err := s.CA.NewCA()
+		c, err := p.CA.NewCA()
 		if err != nil {
-			return p, err
+			return err
 		}
 		c.By, c.Reason = order.By, order.Reason
 		p.addChange(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
-		return p, nil
+		return nil
 	}
 	if b.Rotation == nil {
-		return p, api.Conflictf("no rotation of the CA is in progress")
+		return api.Conflictf("no rotation of the CA is in progress")
 	}
-	if p.warnings, err = s.checkRotation(r, v, order.Now); err != nil {
-		return p, err
+	if err := p.checkRotation(order.Now); err != nil {
+		return err
 	}
 	op := b.Rotation.Next()
 	if op == ops.Use {
@@ -72,75 +71,76 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 		By:     order.By,
 		Reason: order.Reason,
 	})
-	return p, nil
+	return nil
 }
 
 // checkRotation refuses the next step of a rotation while members are behind. If
-// now is true, it returns warnings about them instead.
-func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warnings []string, err error) {
-	info, err := s.showCA(r, v, api.AsOf{})
+// now is true, it warns about them instead.
+func (p *plan) checkRotation(now bool) error {
+	info, err := showCA(p.call)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for _, m := range info.Members {
 		getToken := mail.ShellCommand("mailraft boundary token --replace", m.Name)
 		switch {
 		case !m.Behind:
 		case now:
-			warnings = append(warnings, m.Name+" will be rejected, and must join again with a new token: "+getToken)
+			p.warn(m.Name + " will be rejected, and must join again with a new token: " + getToken)
 		default:
-			return nil, api.Conflictf("%s is not ready; start it, or use --now, after which it must join again", m.Name)
+			return api.Conflictf("%s is not ready; start it, or use --now, after which it must join again", m.Name)
 		}
 	}
-	return warnings, nil
+	return nil
 }
 
 // planClientRemoval plans to remove a client of the API, after which its certificate is refused.
-func planClientRemoval(r *http.Request, v *tables.View, order api.PeerOrder) (p plan, err error) {
-	f, ok := v.Peer(r.PathValue("name"))
+func planClientRemoval(p *plan, order api.PeerOrder) error {
+	name := p.r.PathValue("name")
+	f, ok := p.v.Peer(name)
 	switch {
 	case !ok && !order.Stolen:
-		return p, api.NotFoundf("there is no client %q", r.PathValue("name"))
+		return api.NotFoundf("there is no client %q", name)
 	case !ok: // a thief must not escape by changing names faster than the operator types them
-		f.Name = r.PathValue("name")
+		f.Name = name
 		p.warnf("there is no client %q; if the name is mistyped, the stolen certificate is still valid", f.Name)
 		p.warnf(theftWarning)
 	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
-	p.addChange(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: pathOp(r), From: f.Serial}, command.KindPeer, command.PeerChange{
+	p.addChange(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: p.op, From: f.Serial}, command.KindPeer, command.PeerChange{
 		Op:     ops.Remove,
 		Name:   f.Name,
 		Stolen: order.Stolen,
 		By:     order.By,
 		Reason: order.Reason,
 	})
-	return p, nil
+	return nil
 }
 
 // theftWarning says what else an order with Stolen removes, because the thief may have created tokens and clients.
 const theftWarning = "all tokens and all clients of the role client are removed too; " +
 	"find out what the thief has added or changed with: mailraft boundary events"
 
-// openTokens returns the tokens with which a host can still join.
-func openTokens(v *tables.View) iter.Seq[api.TokenInfo] {
+// listTokens returns the tokens with which a host can still join.
+func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
 	var list []api.TokenInfo
-	for k := range v.Tokens() {
-		if k.Uses > 0 && v.Tables.Applied().Time < k.Until {
+	for k := range c.v.Tokens() {
+		if k.Uses > 0 && c.now < k.Until {
 			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, Uses: k.Uses, Until: k.Until, By: k.By})
 		}
 	}
-	return slices.Values(list)
+	return slices.Values(list), nil
 }
 
 // planRevocation plans to delete a token. Hosts that have joined with it keep their access.
-func planRevocation(r *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
-	for k := range v.Tokens() {
-		if k.ID() == r.PathValue("id") {
+func planRevocation(p *plan, _ api.Order) error {
+	for k := range p.v.Tokens() {
+		if k.ID() == p.r.PathValue("id") {
 			p.addChange(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},
 				command.KindToken, command.TokenAdd{Hash: k.Hash, Revoke: true})
-			return p, nil
+			return nil
 		}
 	}
-	return p, api.NotFoundf("there is no token %q; see: mailraft boundary tokens", r.PathValue("id"))
+	return api.NotFoundf("there is no token %q; see: mailraft boundary tokens", p.r.PathValue("id"))
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -15,6 +14,8 @@ import (
 // plan from the current state, so that a dry run can show exactly what the real run would do. A large change
 // needs several log entries, so a plan can have several steps.
 type plan struct {
+	*call                         // its view has the state from which the plan is made
+	op           ops.Op           // the operation in the path, if there is one
 	items        []api.ChangeItem // what the administrator sees: one item for each object
 	steps        []step           // what the state machine gets
 	warnings     []string
@@ -49,8 +50,13 @@ func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
 	}
 }
 
+// hasConsent reports whether the administrator has accepted a loss by typing a name. A dry run needs no consent.
+func (p *plan) hasConsent(consent, name string) bool {
+	return p.order.DryRun || strings.EqualFold(consent, name)
+}
+
 // extend appends another plan.
-func (p *plan) extend(other plan) {
+func (p *plan) extend(other *plan) {
 	for _, st := range other.steps {
 		st.done += len(p.items)
 		p.steps = append(p.steps, st)
@@ -91,11 +97,12 @@ func putItem(item api.ChangeItem, exists bool) api.ChangeItem {
 // isChange reports whether the item is a change, and not one that is skipped or unnecessary.
 func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action != ops.None }
 
-// commitPlan commits a plan, or with DryRun reports the expected change. If a step fails, the
+// commit carries out the plan, or with DryRun reports the expected change. If a step fails, the
 // steps before it stay committed, and the error gives their number. Repeating the request continues the
 // change.
-func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p plan) (api.Change, error) {
-	change := api.Change{AsOf: as, DryRun: order.DryRun, Items: p.items, Warnings: p.warnings, NeedsConsent: p.needsConsent}
+func (p *plan) commit() (api.Change, error) {
+	p.closeView() // before the commands are tried or applied
+	change := api.Change{AsOf: p.asOf, DryRun: p.order.DryRun, Items: p.items, Warnings: p.warnings, NeedsConsent: p.needsConsent}
 	if change.Items == nil {
 		change.Items = []api.ChangeItem{}
 	}
@@ -107,8 +114,8 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 	if change.Count == 0 {
 		return change, nil
 	}
-	if order.DryRun {
-		answers, err := s.trySteps(p.steps)
+	if p.order.DryRun {
+		answers, err := p.trySteps(p.steps)
 		for i, answer := range answers {
 			change.Warnings = p.steps[i].addWarnings(change.Warnings, answer)
 		}
@@ -118,9 +125,9 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 	for n, st := range p.steps {
 		items := p.items[recorded:st.done] // the items of this step, which go into the audit trail with it
 		var answer command.Answer
-		err := s.prepareSwitchover(r.Context(), st.body, p.isForced)
+		err := p.prepareSwitchover(st.body, p.isForced)
 		if err == nil {
-			answer, err = s.propose(r.Context(), st.kind, addRecord(order, st.body, items))
+			answer, err = p.propose(st.kind, st.body, items...)
 		}
 		if err != nil {
 			if n > 0 {
@@ -131,7 +138,7 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 			return change, err
 		}
 		change.Index = answer.Index
-		s.logChanges(order, change.Index, items...)
+		p.logChanges(change.Index, items...)
 		recorded = st.done
 		change.Warnings = st.addWarnings(change.Warnings, answer)
 	}

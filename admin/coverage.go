@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"net/http"
 	"time"
 
 	"mailraft/admin/api"
@@ -16,36 +15,36 @@ import (
 // describeCoverage tells an administrator how well a failover is covered. For each mailbox database it sums up
 // the Safety Net, which keeps delivered mail for the hold time, and the part of that mail that each passive
 // copy would get again if it were activated now. With disk=true, it also measures the disk usage.
-func (s *Server) describeCoverage(r *http.Request, v *tables.View, as api.AsOf) (api.CoverageList, error) {
-	sums := s.State.Coverage()
+func describeCoverage(c *call) (api.CoverageList, error) {
+	sums := c.State.Coverage()
 	list := api.CoverageList{
-		AsOf:     as,
-		HoldTime: mail.FormatDuration(v.Params().SafetyNetHoldTime),
-		Gaps:     view.Gaps(v),
+		AsOf:     c.asOf,
+		HoldTime: mail.FormatDuration(c.v.Params().SafetyNetHoldTime),
+		Gaps:     view.Gaps(c.v),
 		Counting: !sums.Complete(),
 		Items:    []api.Coverage{},
 	}
 	if list.Counting { // after its start, the member first has to add up the Safety Net
 		return list, nil
 	}
-	for d := range v.Databases() {
+	for d := range c.v.Databases() {
 		total := sums.Total(d.Name)
-		c := api.Coverage{
+		item := api.Coverage{
 			Database:   d.Name,
 			Deliveries: total.Deliveries,
 			Bytes:      total.Bytes,
-			Hours:      listHours(v, sums.Hours(d.Name), as.Time),
+			Hours:      listHours(c.v, sums.Hours(d.Name), c.now),
 			Missing:    []api.MissingMail{},
 		}
 		for i := range d.Copies {
 			if name := d.Copies[i].Name; name != d.Active {
-				c.Missing = append(c.Missing, findMissingMail(v, sums, d, name, as.Time))
+				item.Missing = append(item.Missing, findMissingMail(c.v, sums, d, name, c.now))
 			}
 		}
-		list.Items = append(list.Items, c)
+		list.Items = append(list.Items, item)
 	}
-	if isTrue(r.URL.Query(), "disk") {
-		return list, measureDisk(r.Context(), v, list.Items, as.Time)
+	if c.isTrue("disk") {
+		return list, c.measureDisk(list.Items)
 	}
 	return list, nil
 }

@@ -21,10 +21,10 @@ func lookUpDatabase(v *tables.View, name string) (api.Database, bool) {
 }
 
 // findDatabase returns the database that the path names.
-func findDatabase(r *http.Request, v *tables.View) (tables.Database, error) {
-	d, ok := v.Database(r.PathValue("name"))
+func (c *call) findDatabase() (tables.Database, error) {
+	d, ok := c.v.Database(c.r.PathValue("name"))
 	if !ok {
-		return d, api.NotFoundf("there is no database %q", r.PathValue("name"))
+		return d, api.NotFoundf("there is no database %q", c.r.PathValue("name"))
 	}
 	return d, nil
 }
@@ -34,37 +34,37 @@ func noSuchCopy(d tables.Database, name string) error {
 }
 
 // planDatabase plans to add, change or remove a database, or some of its copies.
-func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.DatabaseOrder) (p plan, err error) {
-	old, exists := v.Database(order.Name)
+func planDatabase(p *plan, order api.DatabaseOrder) error {
+	old, exists := p.v.Database(order.Name)
 	if !exists && order.Op != ops.Add {
-		return p, api.NotFoundf("there is no database %q", order.Name)
+		return api.NotFoundf("there is no database %q", order.Name)
 	}
 	switch order.Op {
 	case ops.Add, ops.Set:
-		return s.planPut(r, v, old, order)
+		return planPut(p, old, order)
 	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
 		if len(order.Copies) == 0 {
-			return p, api.BadRequestf("%s needs at least one copy", order.Op)
+			return api.BadRequestf("%s needs at least one copy", order.Op)
 		}
-		return s.planPut(r, v, old, order)
+		return planPut(p, old, order)
 	case ops.Remove:
 		p.removeDatabase(old)
-		return p, nil
+		return nil
 	case ops.SuspendActivation, ops.ResumeActivation:
-		return planActivationStop(old, order)
+		return planActivationStop(p, old, order)
 	}
-	return p, api.BadRequestf("there is no operation %q for databases", order.Op)
+	return api.BadRequestf("there is no operation %q for databases", order.Op)
 }
 
 // planPut plans the orders that change the settings or the copies of a database. old is zero for a new database.
 // An "add" may be repeated, but is refused if it would change something.
-func (s *Server) planPut(r *http.Request, v *tables.View, old tables.Database, order api.DatabaseOrder) (p plan, err error) {
+func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
 	put := command.DatabaseChange{Name: order.Name, Verify: order.Verify, TestMailbox: order.TestMailbox}
 	isAdd := order.Op == ops.Add || order.Op == ops.CopyAdd
 	for _, c := range order.Copies {
 		switch isKnown := old.Copy(c.Name) != nil; {
 		case !isKnown && !isAdd:
-			return p, noSuchCopy(old, c.Name)
+			return noSuchCopy(old, c.Name)
 		case order.Op == ops.CopyRemove:
 			put.RemoveCopies = append(put.RemoveCopies, c.Name)
 			continue
@@ -73,29 +73,28 @@ func (s *Server) planPut(r *http.Request, v *tables.View, old tables.Database, o
 		}
 		put.Copies = append(put.Copies, c)
 	}
-	check := s.newVerifyCheck(r, v)
-	if err := s.putDatabase(&p, check, put); err != nil {
-		return p, err
+	check := newVerifyCheck(p.call)
+	if err := p.putDatabase(check, put); err != nil {
+		return err
 	}
 	p.warn(check.warnings...)
 	for _, item := range p.items {
 		switch {
 		case order.Op == ops.Add && old.Name != "" && isChange(item):
-			return p, api.Conflictf("there is already a database %s, with other settings", old.Name)
+			return api.Conflictf("there is already a database %s, with other settings", old.Name)
 		case order.Op == ops.CopyAdd && item.Action == ops.Set:
-			return p, api.Conflictf("copy %s has other settings; change it with copy set", item.Name)
+			return api.Conflictf("copy %s has other settings; change it with copy set", item.Name)
 		}
 	}
-	return p, nil
+	return nil
 }
 
 // putDatabase adds a put to a plan. The state machine has all rules for databases, so putDatabase lets it try the
 // command, and describes the difference. Parameters that the plan changes first are tried too.
-func (s *Server) putDatabase(p *plan, check *verifyCheck, put command.DatabaseChange) error {
-	v := check.v
+func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error {
 	put.Op = ops.Put
 	steps := slices.DeleteFunc(slices.Clone(p.steps), func(st step) bool { return st.kind != command.KindConfigure })
-	answers, err := s.trySteps(append(steps, step{kind: command.KindDatabase, body: put}))
+	answers, err := p.trySteps(append(steps, step{kind: command.KindDatabase, body: put}))
 	if err != nil {
 		return err
 	}
@@ -103,7 +102,7 @@ func (s *Server) putDatabase(p *plan, check *verifyCheck, put command.DatabaseCh
 		return api.Problemf(http.StatusServiceUnavailable, "the state has changed meanwhile; try again")
 	}
 	next := *answers[len(steps)].Database
-	old, exists := v.Database(put.Name)
+	old, exists := p.v.Database(put.Name)
 	if err := check.checkDatabase(old, next); err != nil {
 		return err
 	}
@@ -127,7 +126,7 @@ func (s *Server) putDatabase(p *plan, check *verifyCheck, put command.DatabaseCh
 	}
 	if slices.ContainsFunc(p.items[first:], isChange) {
 		p.addStep(command.KindDatabase, put)
-		p.warn(s.warnResends(v, next, changed)...)
+		p.warnResends(next, changed...)
 	}
 	return nil
 }
@@ -149,21 +148,20 @@ func formatCopy(d tables.Database, name string) string {
 	return ""
 }
 
-// warnResends returns a warning for each of the given copies of which it is unknown which mail it has. A failover
+// warnResends adds a warning for each of the given copies of which it is unknown which mail it has. A failover
 // to such a copy would send all delivered mail in the Safety Net again, and users would get duplicates.
-func (s *Server) warnResends(v *tables.View, d tables.Database, copies []api.Copy) (warnings []string) {
-	doc := view.Database(v, d)
+func (p *plan) warnResends(d tables.Database, copies ...api.Copy) {
+	doc := view.Database(p.v, d)
 	for _, c := range copies {
-		if view.ResendsAll(v, d, c) {
-			warnings = append(warnings, doc.DescribeResends(c, s.reporter.CountDeliveries(v, d.Name)))
+		if view.ResendsAll(p.v, d, c) {
+			p.warn(doc.DescribeResends(c, p.reporter.CountDeliveries(p.v, d.Name)))
 		}
 	}
-	return warnings
 }
 
 // planActivationStop suspends or resumes automatic activation, of some copies or of the whole
 // database.
-func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err error) {
+func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) error {
 	op := ops.Suspend
 	if order.Op == ops.ResumeActivation {
 		op = ops.Resume
@@ -182,11 +180,11 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 	for _, c := range order.Copies {
 		known := d.Copy(c.Name)
 		if known == nil {
-			return plan{}, noSuchCopy(d, c.Name)
+			return noSuchCopy(d, c.Name)
 		}
 		addItem(ops.Copy, d.Name+"/"+c.Name, known.Suspended)
 		change.Copies = append(change.Copies, api.Copy{Name: c.Name})
 	}
 	p.addStep(command.KindDatabase, change)
-	return p, nil
+	return nil
 }

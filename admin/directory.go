@@ -2,7 +2,6 @@ package admin
 
 import (
 	"iter"
-	"net/http"
 	"slices"
 
 	"mailraft/admin/api"
@@ -55,8 +54,8 @@ const membersPerStep = 1000
 
 // resolveAddresses returns the recipients for each address in the query, with the members of
 // groups. Each address is resolved as if it were the only recipient of a message.
-func (s *Server) resolveAddresses(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.Resolution], error) {
-	addresses := r.URL.Query()["address"]
+func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
+	addresses := c.query["address"]
 	if len(addresses) == 0 {
 		return nil, api.BadRequestf("address is missing")
 	}
@@ -67,7 +66,7 @@ func (s *Server) resolveAddresses(r *http.Request, v *tables.View, _ api.AsOf) (
 	}
 	return func(yield func(api.Resolution) bool) {
 		for _, text := range addresses {
-			if !s.resolveAddress(v, text, yield) {
+			if !c.resolveAddress(text, yield) {
 				return
 			}
 		}
@@ -76,12 +75,12 @@ func (s *Server) resolveAddresses(r *http.Request, v *tables.View, _ api.AsOf) (
 
 // resolveAddress calls yield for each recipient of an address. It returns false if yield did. The recipients are
 // those for a client that may relay (send to any domain). RCPT adds the reply for a client that may not.
-func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Resolution) bool) bool {
+func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
 	const mayRelay = false
-	rcpt, _ := directory.Verify(v.Tables, a, mayRelay).(*mail.Reply) // the refusal that a stranger would get at RCPT
+	rcpt, _ := directory.Verify(c.v.Tables, a, mayRelay).(*mail.Reply) // the refusal that a stranger would get at RCPT
 	seen := map[string]bool{}
-	resolved, rest := directory.Resolve(v.Tables, []string{text}, true, membersPerStep)
+	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, true, membersPerStep)
 	for {
 		for _, x := range resolved {
 			seen[x.Key()] = true
@@ -94,7 +93,7 @@ func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Reso
 				Via:      x.Via,
 				Reply:    x.Reply,
 				RCPT:     rcpt,
-				Server:   s.describeAnswers(v, x.Address),
+				Server:   c.describeAnswers(x.Address),
 			}
 			if !yield(resolution) {
 				return false
@@ -103,13 +102,13 @@ func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Reso
 		if len(rest) == 0 {
 			return true
 		}
-		resolved, rest = directory.Expand(v.Tables, rest, membersPerStep, func(k string) bool { return seen[k] })
+		resolved, rest = directory.Expand(c.v.Tables, rest, membersPerStep, func(k string) bool { return seen[k] })
 	}
 }
 
 // exportDirectory returns the settings of the boundary as a document that can be imported again. It leaves
 // out what changes during operation: which copy is active, suspensions, and up to which time copies are complete.
-func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.ExportedDocument, error) {
+func exportDirectory(c *call) (api.ExportedDocument, error) {
 	doc := api.Document{
 		Parameters: map[string]string{},
 		Databases:  []api.DocumentDatabase{},
@@ -119,9 +118,9 @@ func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.Exported
 		NextHops:   []api.NextHop{},
 	}
 	for _, x := range params.Parameters {
-		doc.Parameters[x.Name] = x.Text(v.Params())
+		doc.Parameters[x.Name] = x.Text(c.v.Params())
 	}
-	for x := range v.Databases() {
+	for x := range c.v.Databases() {
 		copies := append([]api.Copy{}, x.Copies...)
 		for i := range copies {
 			copies[i].Suspended, copies[i].DataThrough = nil, 0
@@ -129,17 +128,17 @@ func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.Exported
 		database := api.DocumentDatabase{Name: x.Name, Verify: &x.Verify, TestMailbox: &x.TestMailbox, Copies: copies}
 		doc.Databases = append(doc.Databases, database)
 	}
-	doc.Domains = slices.AppendSeq(doc.Domains, v.Domains())
-	for m := range uniqueMailboxes(v) {
+	doc.Domains = slices.AppendSeq(doc.Domains, c.v.Domains())
+	for m := range uniqueMailboxes(c.v) {
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{
 			Address:  m.Address,
 			Database: m.Database,
 			Aliases:  append([]string{}, m.Aliases...),
 		})
 	}
-	for g := range v.Groups() {
+	for g := range c.v.Groups() {
 		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
 	}
-	doc.NextHops = slices.AppendSeq(doc.NextHops, v.NextHops())
-	return api.ExportedDocument{AsOf: as, Document: doc}, nil
+	doc.NextHops = slices.AppendSeq(doc.NextHops, c.v.NextHops())
+	return api.ExportedDocument{AsOf: c.asOf, Document: doc}, nil
 }

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -10,7 +11,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -19,13 +19,13 @@ import (
 // planDirectory plans an administrator's change of the directory: the domains, mailboxes, groups and next hops
 // that decide which recipients are accepted, and where their mail goes. A mistake here makes mail bounce, so
 // the whole order is checked first, and all its problems are reported at once.
-func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.DirectoryOrder) (plan, error) {
+func planDirectory(p *plan, order api.DirectoryOrder) error {
 	switch order.Mode {
 	case "", ops.Add, ops.Set:
 	default:
-		return plan{}, api.BadRequestf("mode: %q is neither add nor set", order.Mode)
+		return api.BadRequestf("mode: %q is neither add nor set", order.Mode)
 	}
-	d := &directoryPlan{v: v, mode: order.Mode, force: order.Force, verifyCheck: s.newVerifyCheck(r, v)}
+	d := &directoryPlan{plan: p, mode: order.Mode, force: order.Force, verifyCheck: newVerifyCheck(p.call)}
 	d.addNextHops(order.NextHops, order.Remove)
 	d.addDomains(order.Domains, order.Remove)
 	for _, m := range order.Mailboxes {
@@ -63,15 +63,16 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 // it unless the order has "force", and is then only a warning. The log entries come in an order in which no object
 // refers to a missing one: next hops, new and changed domains, mailboxes and groups, and last the removed domains.
 type directoryPlan struct {
-	v           *tables.View
+	*plan
 	mode        ops.Op       // ops.Add refuses to change objects, ops.Set refuses new objects, and "" allows both
 	force       bool         // also remove objects that are in use
 	verifyCheck *verifyCheck // asks mailbox servers whether they can verify recipients
-	plan
+
 	domains    command.Directory   // changes of domains
 	changes    []addressChange     // changes of mailboxes and groups
 	removed    []string            // keys of the addresses that no object has after the changes
-	problems   []*api.Problem      // reasons why the plan is invalid; each concerns one object
+	problems   []api.ObjectProblem // reasons why the plan is invalid
+	status     int                 // HTTP status of the first problem
 	needsForce []api.ObjectProblem // reasons why the plan needs "force"
 
 	// These fields are set only for imports.
@@ -82,9 +83,8 @@ type directoryPlan struct {
 
 // fail adds a problem of an object.
 func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {
-	text := fmt.Sprintf(format, a...)
-	objects := []api.ObjectProblem{{Kind: kind, Name: name, Text: text}}
-	d.problems = append(d.problems, &api.Problem{Status: status, Text: text, Objects: objects})
+	d.status = cmp.Or(d.status, status)
+	d.problems = append(d.problems, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
 
 // requireForce notes a harmful effect of the plan, which is then carried out only with "force".
@@ -204,13 +204,17 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 	return putItem(item, exists)
 }
 
-// finishPlan returns the plan, or an error with all problems.
-func (d *directoryPlan) finishPlan() (plan, error) {
+// finishPlan adds the remaining steps to the plan, or returns an error with all problems.
+func (d *directoryPlan) finishPlan() error {
 	d.checkAddresses()
 	d.checkShrinking()
 	d.checkDomains()
 	if len(d.problems) > 0 {
-		return plan{}, joinProblems(d.problems)
+		p := &api.Problem{Status: d.status, Objects: d.problems, Text: "nothing was changed:"}
+		if len(d.problems) == 1 {
+			p.Text = d.problems[0].Text
+		}
+		return p
 	}
 	if len(d.needsForce) > 0 && !d.force {
 		p := &api.Problem{
@@ -222,7 +226,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 		if len(d.needsForce) == 1 {
 			p.Text = d.needsForce[0].Text + "; to do it anyway, use --force"
 		}
-		return plan{}, p
+		return p
 	}
 	d.warn(d.verifyCheck.warnings...)
 	for _, u := range d.needsForce {
@@ -239,19 +243,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 	if len(d.domains.Remove) > 0 {
 		d.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.force})
 	}
-	return d.plan, nil
-}
-
-// joinProblems returns one problem that lists the objects of all given problems.
-func joinProblems(list []*api.Problem) *api.Problem {
-	if len(list) == 1 {
-		return list[0]
-	}
-	all := &api.Problem{Status: list[0].Status, Text: "nothing was changed:"}
-	for _, p := range list {
-		all.Objects = append(all.Objects, p.Objects...)
-	}
-	return all
+	return nil
 }
 
 // checkDomains finds removed domains that are in use. This includes a domain with the option Verify, whose recipients
@@ -293,13 +285,13 @@ func (d *directoryPlan) countVerified(domain string) (n int) {
 // canonicalDatabase returns the name of a database as the state spells it. Deliveries are indexed
 // by the name that the directory contains.
 func (d *directoryPlan) canonicalDatabase(name string) string {
-	if x, _, exists := d.verifyCheck.findDatabase(name); exists {
+	if x, _, exists := d.verifyCheck.findPlanned(name); exists {
 		return x.Name
 	}
 	return name
 }
 
 func (d *directoryPlan) hasDatabase(name string) bool {
-	_, _, exists := d.verifyCheck.findDatabase(name)
+	_, _, exists := d.verifyCheck.findPlanned(name)
 	return exists
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"iter"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,8 +23,8 @@ type eventFilter struct {
 	database   string
 }
 
-func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error) {
-	q := r.URL.Query()
+func parseEventFilter(c *call) (f eventFilter, err error) {
+	q := c.query
 	if text := q.Get("after"); text != "" {
 		if f.after, err = strconv.ParseUint(text, 10, 64); err != nil {
 			return f, api.BadRequestf("after: %q is not the index of an event", text)
@@ -35,7 +34,7 @@ func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error)
 		return f, api.BadRequestf("kind: %v", err)
 	}
 	f.by, f.objects, f.database = q.Get("made_by"), q["object"], q.Get("database")
-	f.start, f.end, err = api.ParsePeriod(q, now)
+	f.start, f.end, err = api.ParsePeriod(q, c.now)
 	return f, err
 }
 
@@ -54,16 +53,16 @@ func concerns(e api.BoundaryEvent, object string) bool {
 }
 
 // listBoundaryEvents returns the events of the boundary, the newest first.
-func listBoundaryEvents(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.BoundaryEvent], error) {
-	f, err := parseEventFilter(r, as.Time)
+func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
+	f, err := parseEventFilter(c)
 	if err != nil {
 		return nil, err
 	}
-	if _, existed := v.LastActivation(f.database); f.database != "" && !existed {
+	if _, existed := c.v.LastActivation(f.database); f.database != "" && !existed {
 		return nil, api.NotFoundf("there is no database %q, and there never was", f.database)
 	}
 	return func(yield func(api.BoundaryEvent) bool) {
-		for row := range v.BoundaryEvents(f.after) {
+		for row := range c.v.BoundaryEvents(f.after) {
 			if row.At < f.start {
 				return
 			}
@@ -92,7 +91,7 @@ func (s *Server) Failovers(after mail.Time) []api.BoundaryEvent {
 }
 
 func (s *Server) findEvents(after mail.Time, matches func(api.BoundaryEvent) bool) (found []api.BoundaryEvent) {
-	v, _ := s.openView()
+	v := s.State.View()
 	defer v.Close()
 	for row := range v.BoundaryEvents(0) {
 		if row.At <= after {

@@ -37,18 +37,17 @@ func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 	for _, pattern := range helpdeskRequests {
 		mux.Handle(pattern, all)
 	}
-	mux.Handle(helpdeskResend, s.logAccess(orderRoute(s, helpdeskResend, "", s.addHelpdeskRequest)))
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		writeProblem(w, api.Forbiddenf(
-			"a helpdesk can only search, retry, and send a user's mail again to that user; ask an administrator"))
-	})
+	mux.Handle(helpdeskResend, s.logAccess(orderRoute(helpdeskResend, addHelpdeskRequest)))
+	mux.Handle("/", s.serve(func(*call) error {
+		return api.Forbiddenf("a helpdesk can only search, retry, and send a user's mail again to that user; ask an administrator")
+	}))
 	return mux
 }
 
 // addHelpdeskRequest adds a resubmit request for the mail of one mailbox. An address can have led to other mailboxes
 // in the past, as an alias or a forwarding. The directory does not know this, so the state machine checks each
 // delivery (OwnMail).
-func (s *Server) addHelpdeskRequest(r *http.Request, order api.AddRequestOrder) (added api.AddedRequest, err error) {
+func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err error) {
 	order.OwnMail = true
 	allowed := api.AddRequestOrder{
 		Order:     order.Order,
@@ -63,13 +62,12 @@ func (s *Server) addHelpdeskRequest(r *http.Request, order api.AddRequestOrder) 
 	if order != allowed {
 		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the Message-ID and the time")
 	}
-	v, _ := s.openView()
+	c.openView()
 	const listed = true
-	mailbox, ok := directory.Relocate(v, order.Recipient, listed)
-	v.Close()
+	mailbox, ok := directory.Relocate(c.v, order.Recipient, listed)
 	if !ok || mailbox.Kind != directory.ToMailbox {
 		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user, and %q is none", order.Recipient)
 	}
 	order.Recipient = mailbox.Address // the caller may have named an alias
-	return s.addRequest(r, order)
+	return addRequest(c, order)
 }

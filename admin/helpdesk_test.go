@@ -44,7 +44,7 @@ func TestHelpdeskIsRefusedOnAllOtherRoutes(t *testing.T) {
 	}
 	b := admintest.New(t)
 	var allowed []string
-	for _, rt := range newServer(b).routes() {
+	for _, rt := range routes {
 		for _, op := range append([]ops.Op{ops.Retry}, rt.ops...) {
 			request := strings.Replace(rt.pattern, "{op}", string(op), 1)
 			if askAsHelpdesk(b, request, `{"recipient":"bob@example.test"}`).Code != http.StatusForbidden {

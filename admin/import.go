@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"errors"
-	"net/http"
 	"slices"
 
 	"mailraft/admin/api"
@@ -21,23 +20,22 @@ import (
 // such as a table of Postfix, is usually imported again and again by a timer, so no person sees an error. If
 // such an import is refused because it needs "force", the consent of an administrator, the refusal is therefore
 // stored. The command "check" reports it until an import of that source succeeds.
-func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.Change, err error) {
-	v, as, err := s.openCurrentView(r.Context())
-	if err != nil {
-		return c, err
+func importDirectory(c *call, order api.ImportOrder) (change api.Change, err error) {
+	if err := c.openCurrentView(); err != nil {
+		return change, err
 	}
-	p, err := s.planImport(r, v, order)
+	p := &plan{call: c}
+	err = planImport(p, order)
 	isOfSource := func(refusal tables.ImportRefusal) bool { return refusal.Source == order.Source }
-	wasRefused := slices.ContainsFunc(slices.Collect(v.ImportRefusals()), isOfSource)
-	v.Close() // before the commands are applied
+	wasRefused := slices.ContainsFunc(slices.Collect(c.v.ImportRefusals()), isOfSource)
 	if err == nil {
-		c, err = s.commitPlan(r, as, order.Order, p)
+		change, err = p.commit()
 	}
 	var problem *api.Problem
 	refusal := tables.ImportRefusal{Source: order.Source, By: order.By}
 	switch {
 	case order.DryRun || order.Source == "":
-		return c, err
+		return change, err
 	case errors.As(err, &problem) && problem.Forceable:
 		refusal.Text = mail.Truncate(problem.Objects[0].Text, refusalMax)
 		if more := len(problem.Objects) - 1; more > 0 {
@@ -45,10 +43,10 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 		}
 	case err == nil && wasRefused: // a refusal without a text removes the stored refusal
 	default: // a success with nothing to remove, or an error that "force" would not overcome
-		return c, err
+		return change, err
 	}
-	_, failed := s.propose(r.Context(), command.KindDirectory, command.Directory{Refused: []tables.ImportRefusal{refusal}})
-	return c, cmp.Or(err, failed)
+	_, failed := c.propose(command.KindDirectory, command.Directory{Refused: []tables.ImportRefusal{refusal}})
+	return change, cmp.Or(err, failed)
 }
 
 // refusalMax limits the bytes of the reason that is stored for a refused import.
@@ -56,24 +54,25 @@ const refusalMax = 500
 
 // planImport adds the objects of a document, and changes those that differ. With a source, it removes the addresses that
 // only earlier imports of this source have added. Without one, the document has the settings of the boundary.
-func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrder) (plan, error) {
+func planImport(p *plan, order api.ImportOrder) error {
 	if order.Prune && order.Source != "" {
-		return plan{}, api.BadRequestf("--prune is for the output of \"directory export\", without --source")
+		return api.BadRequestf("--prune is for the output of \"directory export\", without --source")
 	}
-	d := &directoryPlan{v: v, force: order.Force, database: order.Database, verifyCheck: s.newVerifyCheck(r, v)}
+	d := &directoryPlan{plan: p, force: order.Force, database: order.Database, verifyCheck: newVerifyCheck(p.call)}
 	doc := order.Document
 	surplus := d.findSurplus(order)
-	parameters, err := s.importParameters(r, v, order, surplus)
+	parameters := &plan{call: p.call}
+	shortensHoldTime, err := importParameters(parameters, order, surplus)
 	if err != nil {
-		return plan{}, err
+		return err
 	}
 	// No copy may lag by more than the hold time. So a longer hold time comes before the copies, and a shorter one last.
-	if !parameters.shortensHoldTime {
-		d.extend(parameters.plan)
+	if !shortensHoldTime {
+		p.extend(parameters)
 	}
 	for _, x := range doc.Databases {
-		if err := s.putDatabase(&d.plan, d.verifyCheck, d.newImportedPut(x, surplus)); err != nil {
-			return plan{}, err
+		if err := p.putDatabase(d.verifyCheck, d.newImportedPut(x, surplus)); err != nil {
+			return err
 		}
 	}
 	d.addNextHops(doc.NextHops, surplus.objects)
@@ -95,20 +94,19 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 		own := d.dropForeign(doc, order.SkipForeign)
 		d.importAddresses(own, order.Source)
 	}
-	p, err := d.finishPlan()
-	if err != nil {
-		return p, err
+	if err := d.finishPlan(); err != nil {
+		return err
 	}
 	for _, x := range surplus.databases {
 		p.removeDatabase(x)
 	}
-	if parameters.shortensHoldTime {
-		p.extend(parameters.plan)
+	if shortensHoldTime {
+		p.extend(parameters)
 	}
 	if len(doc.Parameters)+len(doc.Databases) > 0 { // so that a refusal of the state machine leaves no half of the settings
-		_, err = s.trySteps(p.steps)
+		_, err = p.trySteps(p.steps)
 	}
-	return p, err
+	return err
 }
 
 // completeMailbox chooses the database for a mailbox that names none. An existing mailbox stays in its

@@ -2,8 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"maps"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -109,17 +107,20 @@ func changesParameter(v *tables.View, name, value string) bool {
 }
 
 // importParameters plans the parameters that differ. The others are left out, so that they follow a new default.
-func (s *Server) importParameters(r *http.Request, v *tables.View, order api.ImportOrder, lacking surplus) (parameterPlan, error) {
+func importParameters(p *plan, order api.ImportOrder, lacking surplus) (shortensHoldTime bool, err error) {
 	set := map[string]string{}
-	maps.Copy(set, order.Document.Parameters)
-	maps.DeleteFunc(set, func(name, value string) bool { return !changesParameter(v, name, value) })
+	for name, value := range order.Document.Parameters {
+		if changesParameter(p.v, name, value) {
+			set[name] = value
+		}
+	}
 	for _, name := range lacking.parameters {
 		set[name] = ""
 	}
 	if len(set) == 0 {
-		return parameterPlan{}, nil
+		return false, nil
 	}
-	return s.planValues(r.Context(), v, api.ParameterOrder{Order: order.Order, Consent: order.Consent}, set)
+	return planValues(p, set, order.Consent)
 }
 
 // newImportedPut returns the command for a database of a document.

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"fmt"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -19,20 +18,16 @@ import (
 // afterwards (ops.Return). To move a database means to activate its copy on another server. During the
 // maintenance, automatic failover to the copies on the host is suspended. These suspensions are marked as
 // Vacated, so that the return ends only them, and not a suspension that an administrator has set by hand.
+// ops.Resume ends the suspensions like ops.Return, but moves no database.
 type hostPlan struct {
-	plan
-	server *Server
-	v      *tables.View
-	now    mail.Time
+	*plan
 	host   string
-	op     ops.Op // ops.Resume ends the suspensions like ops.Return, but moves no database
-	by     string
 	reason string
 }
 
 // planMailboxHost plans the operation in the path for all copies on a host.
-func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.HostOrder) (plan, error) {
-	p := hostPlan{server: s, v: v, now: v.Tables.Applied().Time, host: r.PathValue("host"), op: pathOp(r), by: order.By}
+func planMailboxHost(base *plan, order api.HostOrder) error {
+	p := hostPlan{plan: base, host: base.r.PathValue("host")}
 	p.isForced = order.Force
 	p.reason = "back to " + p.host
 	if p.op == ops.Vacate {
@@ -41,7 +36,7 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Host
 	p.reason += mail.Prefix(": ", order.Reason)
 	var others []string // hosts of the other copies, as a hint if the name is misspelled
 	found := false
-	for d := range v.Databases() {
+	for d := range p.v.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
 				if h := hostOf(c); h != "" {
@@ -59,11 +54,11 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Host
 	}
 	if !found {
 		slices.Sort(others)
-		return plan{}, api.NotFoundf(
+		return api.NotFoundf(
 			"no database has a copy on %s; their hosts are: %s",
 			p.host, strings.Join(slices.Compact(others), ", "))
 	}
-	return p.plan, nil
+	return nil
 }
 
 // hostOf returns the host and port in the address of a copy, or "" for a Maildir.
@@ -131,7 +126,7 @@ func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op op
 		Op:     op,
 		Name:   d.Name,
 		Copies: []api.Copy{{Name: c.Name}},
-		By:     p.by,
+		By:     p.order.By,
 		Reason: p.reason,
 		Vacate: p.op == ops.Vacate,
 	})
@@ -146,13 +141,13 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	}
 	to := fmt.Sprintf("%s, with the mail delivered since %s", c.Name, missing.At)
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
-	p.warn(p.server.warnResends(p.v, d, []api.Copy{c})...)
+	p.warnResends(d, c)
 	p.addStep(command.KindActivate, command.Activate{
 		Database:   d.Name,
 		Copy:       c.Name,
 		From:       d.Active,
 		Activation: d.Activation,
-		By:         p.by,
+		By:         p.order.By,
 		Reason:     p.reason,
 		Vacate:     p.op == ops.Vacate,
 	})
@@ -160,6 +155,5 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 
 // stay tells the administrator why a database is not moved.
 func (p *hostPlan) stay(d tables.Database, reason string) {
-	item := api.ChangeItem{Kind: ops.Database, Name: d.Name}
-	p.add(skipItem(item, reason))
+	p.add(skipItem(api.ChangeItem{Kind: ops.Database, Name: d.Name}, reason))
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"iter"
 	"net/http"
@@ -26,8 +25,8 @@ import (
 // that it can stop without delaying mail. A change that would lose mail, or stop the acceptance of mail, is refused
 // unless the administrator insists.
 
-func (s *Server) listMembers(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.MemberInfo], error) {
-	return slices.Values(status.Members(v, s.Host.Reports(r.Context()))), nil
+func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
+	return slices.Values(status.Members(c.v, c.Host.Reports(c.ctx))), nil
 }
 
 // findMember returns the member with a name or queue database ID.
@@ -42,39 +41,39 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 
 // planMember plans to drain a member, to end its draining, or to remove it. A former member can still be reported as stolen,
 // or be given up.
-func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrder) (p plan, err error) {
-	m, err := findMember(v, r.PathValue("name"))
-	if err != nil && pathOp(r) == ops.Remove {
-		return planFormerRemoval(v, r.PathValue("name"), order, err)
+func planMember(p *plan, order api.MemberOrder) error {
+	m, err := findMember(p.v, p.r.PathValue("name"))
+	if err != nil && p.op == ops.Remove {
+		return planFormerRemoval(p, p.r.PathValue("name"), order, err)
 	}
 	if err != nil {
-		return p, err
+		return err
 	}
-	item := newItem(ops.Member, m.Name, pathOp(r))
-	drain := command.Drain{Member: m.ID, Stop: item.Action == ops.Undrain, By: order.By, Reason: order.Reason}
-	switch item.Action {
+	item := newItem(ops.Member, m.Name, p.op)
+	drain := command.Drain{Member: m.ID, Stop: p.op == ops.Undrain, By: order.By, Reason: order.Reason}
+	switch p.op {
 	case ops.Remove:
-		return s.planRemoval(r.Context(), v, m, order)
+		return planRemoval(p, m, order)
 	case ops.Drain:
 		if m.Draining {
 			item = skipItem(item, "already being drained")
-		} else if err := s.checkShadowServers(r.Context(), v, m); err != nil && !order.Now {
-			return p, err
+		} else if err := p.checkShadowServers(m); err != nil && !order.Now {
+			return err
 		}
-		p.warnings = warnTooFewMembers(v, m)
+		p.warnTooFewMembers(m)
 	case ops.Undrain:
 		if !m.Draining {
 			item = skipItem(item, "not being drained")
 		}
 	}
 	p.addChange(item, command.KindDrain, drain)
-	return p, nil
+	return nil
 }
 
 // planFormerRemoval plans to record the theft of a member that was already removed, replaced or lost, or to give up a
 // member that a recovery has shut out. It returns notFound if neither applies.
-func planFormerRemoval(v *tables.View, name string, order api.MemberOrder, notFound error) (p plan, err error) {
-	for f := range v.Formers() {
+func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound error) error {
+	for f := range p.v.Formers() {
 		isNamed := strings.EqualFold(f.Name, name) || f.ID.String() == name
 		if !isNamed || !order.Stolen && !f.IsAwaited() {
 			continue
@@ -82,54 +81,54 @@ func planFormerRemoval(v *tables.View, name string, order api.MemberOrder, notFo
 		warning := "mail that only the disk of " + f.Name + " has counts as lost, and resubmit requests no longer wait for it"
 		if order.Stolen {
 			warning = theftWarning
-		} else if !order.DryRun && !strings.EqualFold(order.Consent, f.Name) {
-			return p, api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
+		} else if !p.hasConsent(order.Consent, f.Name) {
+			return api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
 		}
 		p.warn(warning)
 		remove := command.MemberRemove{Member: f.ID, Now: !order.Stolen, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 		p.addChange(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
-		return p, nil
+		return nil
 	}
 	if order.Stolen {
-		return p, api.NotFoundf("there is no member or former member %q", name)
+		return api.NotFoundf("there is no member or former member %q", name)
 	}
-	return p, notFound
+	return notFound
 }
 
 // findMovedMember makes this member look for another member at a new address. It needs no quorum, because
 // the old address may be the reason why there is none. If there is a leader, the address is also recorded in
 // the state.
-func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.Change, err error) {
-	v, as := s.openView()
-	m, err := findMember(v, r.PathValue("name"))
-	v.Close()
+func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err error) {
+	c.openView()
+	m, err := findMember(c.v, c.r.PathValue("name"))
+	c.closeView()
 	if err != nil {
-		return c, err
+		return change, err
 	}
 	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Set, From: m.Addr, To: order.Address}
-	c = api.Change{AsOf: as, DryRun: order.DryRun, Count: 1, Items: []api.ChangeItem{item}}
+	change = api.Change{AsOf: c.asOf, DryRun: order.DryRun, Count: 1, Items: []api.ChangeItem{item}}
 	if order.DryRun {
-		return c, nil
+		return change, nil
 	}
-	if err := s.FindMember(r.Context(), m.ID, order.Address); err != nil {
-		return c, api.Conflictf("%s does not answer at %s: %v", m.Name, order.Address, err)
+	if err := c.FindMember(c.ctx, m.ID, order.Address); err != nil {
+		return change, api.Conflictf("%s does not answer at %s: %v", m.Name, order.Address, err)
 	}
-	if s.Host.Reports(r.Context()).Own().Leader != 0 { // the leader may still lack the new address
+	if c.Host.Reports(c.ctx).Own().Leader != 0 { // the leader may still lack the new address
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
-		a, err := s.propose(r.Context(), command.KindMemberSet, addRecord(order.Order, set, c.Items))
+		a, err := c.propose(command.KindMemberSet, set, item)
 		if err != nil {
-			return c, err
+			return change, err
 		}
-		c.Index = a.Index
+		change.Index = a.Index
 	}
-	s.logChanges(order.Order, c.Index, item)
-	return c, nil
+	c.logChanges(change.Index, item)
+	return change, nil
 }
 
 // planRemoval plans to remove a member. A member that is up is drained first, unless the order
 // says otherwise.
-func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Member, order api.MemberOrder) (p plan, err error) {
-	p.warnings = warnTooFewMembers(v, m)
+func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
+	p.warnTooFewMembers(m)
 	if order.Stolen {
 		order.Now = true
 		p.warnf(theftWarning)
@@ -140,19 +139,19 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 		isDead = order.Dead
 	}
 	if isDead {
-		err = s.planContentLoss(ctx, &p, m, order)
+		err = planContentLoss(p, m, order)
 	} else if !order.Now {
-		err = s.checkShadowServers(ctx, v, m)
+		err = p.checkShadowServers(m)
 	}
 	if err == nil {
-		err = planSingleDisk(&p, v, m, order)
+		err = planSingleDisk(p, m, order)
 	}
 	if err != nil {
-		return p, err
+		return err
 	}
 	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
-	return p, nil
+	return nil
 }
 
 // lostPerEntry limits the number of messages in one log entry.
@@ -161,12 +160,12 @@ const lostPerEntry = 1000
 // planContentLoss gives up the messages whose content only the dead member has, if the administrator consents.
 // Otherwise the remaining members would wait for that content forever. They would never count as complete, and
 // so no other member could be removed.
-func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Member, order api.MemberOrder) error {
+func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 	if dead.Up {
 		return api.Conflictf("%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
 			"try again when shadow-resubmit-time-span is over", dead.Name)
 	}
-	list, err := s.Contents.Unstored(ctx, dead.ID)
+	list, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
 			"%v; to remove %s without checking whether other members have its content, use --now",
@@ -202,7 +201,7 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 	text := fmt.Sprintf("only %s has the content of %s (%d bytes), such as %s; "+
 		"without it they stay in the queue, and are neither delivered nor bounced",
 		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
-	if !order.DryRun && !strings.EqualFold(order.Consent, dead.Name) {
+	if !p.hasConsent(order.Consent, dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To give them up, use %s",
 			text, mail.ShellCommand("--consent", dead.Name))
 	}
@@ -211,28 +210,26 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 }
 
 // warnTooFewMembers warns if fewer members than min-voters would be in service once a member is gone.
-func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
-	n := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
-	if n >= v.Params().MinVoters {
-		return nil
+func (p *plan) warnTooFewMembers(removed tables.Member) {
+	n := tables.Count(p.v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
+	if least := p.v.Params().MinVoters; n < least {
+		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the boundary",
+			removed.Name, english.Plural(n, "member is", "members are"), least)
 	}
-	return []string{fmt.Sprintf(
-		"without %s only %s in service, fewer than min-voters (%d); another failure may stop the boundary",
-		removed.Name, english.Plural(n, "member is", "members are"), v.Params().MinVoters)}
 }
 
 // checkShadowServers refuses to remove or drain a member if the remaining members could not accept mail.
 // Each message needs a shadow server: a second member that stores it, and delivers it if the first one fails.
-func (s *Server) checkShadowServers(ctx context.Context, v *tables.View, removed tables.Member) error {
-	reports := s.Host.Reports(ctx)
+func (c *call) checkShadowServers(removed tables.Member) error {
+	reports := c.Host.Reports(c.ctx)
 	leader, _ := reports.OfLeader()
-	n := tables.Count(status.Members(v, reports), func(m api.MemberInfo) bool {
+	n := tables.Count(status.Members(c.v, reports), func(m api.MemberInfo) bool {
 		report, hasReplied := reports.ByMember[m.ID]
 		hasJustFailed := !hasReplied && leader.Unreachable[m.ID] > 0
 		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.SetBack
 		return m.ID != removed.ID && isReliable && m.CanStore()
 	})
-	needsShadow := v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure
+	needsShadow := c.v.Params().ShadowRedundancyEnabled && c.v.Params().RejectMessageOnShadowFailure
 	if n > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
@@ -242,22 +239,22 @@ func (s *Server) checkShadowServers(ctx context.Context, v *tables.View, removed
 }
 
 // transferLeader makes the named member, or any member that can lead, the Raft leader.
-func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.Leader, err error) {
-	v, _ := s.openView()
-	names := view.NamesOf(v)
-	before, _ := v.Boundary()
+func transferLeader(c *call, order api.LeaderOrder) (l api.Leader, err error) {
+	c.openView()
+	names := view.NamesOf(c.v)
+	before, _ := c.v.Boundary()
 	var to tables.Member
 	if order.Member != "" {
-		to, err = findMember(v, order.Member)
+		to, err = findMember(c.v, order.Member)
 	}
-	v.Close()
+	c.closeView()
 	l = api.Leader{Member: to.Name, DryRun: order.DryRun}
 	if err != nil || order.DryRun {
 		return l, err
 	}
-	id, err := s.Boundary.TransferLeader(r.Context(), to.ID)
+	id, err := c.Boundary.TransferLeader(c.ctx, to.ID)
 	if err != nil {
-		s.Logger.Warn("cannot transfer the leadership", "to", to.Name, "by", order.By, "error", err)
+		c.Logger.Warn("cannot transfer the leadership", "to", to.Name, "by", order.By, "error", err)
 		return l, withoutQuorum(err, "the leadership was not transferred in time")
 	}
 	l.Member = names.Name(id)
@@ -266,16 +263,16 @@ func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.L
 	}
 	item := newItem(ops.Member, l.Member, ops.Lead)
 	// A Tick changes nothing. It only carries the record for the events of the boundary.
-	done, err := s.propose(r.Context(), command.KindTick, addRecord(order.Order, command.Tick{}, []api.ChangeItem{item}))
+	done, err := c.propose(command.KindTick, command.Tick{}, item)
 	if err != nil {
-		s.Logger.Warn("the transfer of the leadership is not in the list of events", "error", err)
+		c.Logger.Warn("the transfer of the leadership is not in the list of events", "error", err)
 	}
-	s.logChanges(order.Order, done.Index, item)
+	c.logChanges(done.Index, item)
 	return l, nil
 }
 
-func (s *Server) testAlert(r *http.Request, order api.Order) (api.AlertTest, error) {
-	t, err := s.TestAlert(r.Context(), order.DryRun)
+func testAlert(c *call, order api.Order) (api.AlertTest, error) {
+	t, err := c.TestAlert(c.ctx, order.DryRun)
 	if err != nil {
 		return t, api.Conflictf("%v", err)
 	}
@@ -288,7 +285,7 @@ var tokenRoles = append([]tables.Role{tables.RoleMember}, tables.ClientRoles...)
 const tokenLifeMax = 7 * 24 * time.Hour
 
 // createToken returns a secret with which a new host can get its certificate.
-func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token, err error) {
+func createToken(c *call, order api.TokenOrder) (t api.Token, err error) {
 	t = api.Token{
 		Role:     cmp.Or(order.Role, tables.RoleMember),
 		Uses:     cmp.Or(order.Uses, 1),
@@ -304,24 +301,23 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > tokenLifeMax:
 		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	}
-	if err := s.checkShard(order, t.Role); err != nil {
+	c.openView()
+	if err := c.checkShard(order, t.Role); err != nil {
 		return t, err
 	}
-	if err := s.checkReplacement(r, order.Replace); err != nil || order.DryRun {
+	if err := c.checkReplacement(order.Replace); err != nil || order.DryRun {
 		return t, err
 	}
+	self, _ := c.v.Member(c.Self)
+	c.closeView()
 	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime
-	if t.Token, err = s.Boundary.NewToken(r.Context(), order); err != nil {
+	if t.Token, err = c.Boundary.NewToken(c.ctx, order); err != nil {
 		return t, withoutQuorum(err, "no token was created")
 	}
-	v := s.State.View()
-	if self, ok := v.Member(s.Host.Reports(r.Context()).Self); ok {
-		t.Address = self.Addr
-	}
-	v.Close()
+	t.Address = self.Addr
 	const noIndex = 0 // NewToken does not tell its log entry
 	limits := fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))
-	s.logChanges(order.Order, noIndex, api.ChangeItem{
+	c.logChanges(noIndex, api.ChangeItem{
 		Kind:   ops.Token,
 		Name:   string(t.Role),
 		Action: ops.Add,
@@ -332,12 +328,10 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 
 // checkShard refuses an order for a token unless it is clear which mail the new member will store. A member stays in
 // its shard for life, so a wrong guess could be corrected only by removing the member.
-func (s *Server) checkShard(order api.TokenOrder, role tables.Role) error {
-	v := s.State.View()
-	defer v.Close()
+func (c *call) checkShard(order api.TokenOrder, role tables.Role) error {
 	isNewMember := role == tables.RoleMember && order.Replace == ""
 	isChosen := order.Shard != 0 || order.Witness
-	shards := v.Settings().Shards()
+	shards := c.v.Settings().Shards()
 	hasOtherShard := slices.ContainsFunc(shards, func(shard tables.Shard) bool { return shard != tables.FirstShard })
 	switch {
 	case isChosen && !isNewMember:
@@ -353,8 +347,8 @@ func (s *Server) checkShard(order api.TokenOrder, role tables.Role) error {
 }
 
 // compareStates checks that the replicated state is the same on all members, by comparing its hashes.
-func (s *Server) compareStates(r *http.Request, _ api.Order) (api.Hashes, error) {
-	list, err := s.Boundary.StateHash(r.Context())
+func compareStates(c *call, _ api.Order) (api.Hashes, error) {
+	list, err := c.Boundary.StateHash(c.ctx)
 	slices.SortFunc(list, func(a, b api.MemberHash) int { return cmp.Compare(a.Member, b.Member) })
 	h := api.Hashes{Equal: len(list) > 0, Items: list}
 	for _, m := range list {
@@ -365,40 +359,40 @@ func (s *Server) compareStates(r *http.Request, _ api.Order) (api.Hashes, error)
 }
 
 // planConfirmation ends the warning that mail may be missing because the members continued with older disks.
-func planConfirmation(_ *http.Request, v *tables.View, order api.Order) (p plan, err error) {
-	b, _ := v.Boundary()
+func planConfirmation(p *plan, order api.Order) error {
+	b, _ := p.v.Boundary()
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {
-		return p, api.Conflictf("there is nothing to confirm: no mail is reported as missing")
+		return api.Conflictf("there is nothing to confirm: no mail is reported as missing")
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
 		command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
-	return p, nil
+	return nil
 }
 
 // planTimeConfirmation lets the common time follow clocks that have jumped ahead.
-func planTimeConfirmation(_ *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
-	b, _ := v.Boundary()
+func planTimeConfirmation(p *plan, _ api.Order) error {
+	b, _ := p.v.Boundary()
 	if b.FollowJumpAt == 0 {
-		return p, api.Conflictf("there is nothing to confirm: the clocks have not jumped ahead")
+		return api.Conflictf("there is nothing to confirm: the clocks have not jumped ahead")
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
-	return p, nil
+	return nil
 }
 
 // planUpgradeFinish ends the wait for a newer format. It refuses while a member does not answer, because the leader
 // begins the format only when all members report that they know it.
-func (s *Server) planUpgradeFinish(r *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
-	b, _ := v.Boundary()
+func planUpgradeFinish(p *plan, _ api.Order) error {
+	b, _ := p.v.Boundary()
 	if b.NextFormat == 0 {
-		return p, api.Conflictf("there is no newer format that all members know; see \"mailraft boundary members\"")
+		return api.Conflictf("there is no newer format that all members know; see \"mailraft boundary members\"")
 	}
-	reports := s.Host.Reports(r.Context())
-	for m := range v.Members() {
+	reports := p.Host.Reports(p.ctx)
+	for m := range p.v.Members() {
 		if _, replied := reports.ByMember[m.ID]; !replied && m.Retired == 0 {
-			return p, api.Conflictf("%s does not answer, and may return with the old version; start or remove it first", m.Name)
+			return api.Conflictf("%s does not answer, and may return with the old version; start or remove it first", m.Name)
 		}
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
-		command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: v.Tables.Applied().Time})
-	return p, nil
+		command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: p.now})
+	return nil
 }

@@ -3,7 +3,6 @@ package admin
 import (
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -38,14 +37,14 @@ const idsPerEntry = 500
 
 // planMessages plans an operation on the selected messages. It skips messages that the operation
 // would not change, and those for which it would affect more recipients than the operator has asked for.
-func (s *Server) planMessages(r *http.Request, v *tables.View, order api.MessageOrder) (p plan, err error) {
-	op := pathOp(r)
-	selection, err := selectForChange(r, v, order)
+func planMessages(p *plan, order api.MessageOrder) error {
+	op := p.op
+	selection, err := p.selectForChange(order)
 	if err != nil {
-		return p, err
+		return err
 	}
 	if order.Text != "" && op != ops.Bounce {
-		return p, api.BadRequestf("only bounce takes a text for the sender")
+		return api.BadRequestf("only bounce takes a text for the sender")
 	}
 	change := command.MessageChange{
 		Op:       op,
@@ -58,12 +57,12 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 	if op == ops.Remove {
 		change.Op = ops.Delete // its name in log entries
 	}
-	to, err := resolveRedirect(v, &change)
+	to, err := resolveRedirect(p.v, &change)
 	if err != nil {
-		return p, err
+		return err
 	}
-	limit, _ := api.ParseLimit(r.URL.Query()) // selectForChange has checked it
-	p.add(skipUnselected(v, selection, op)...)
+	limit, _ := api.ParseLimit(p.query) // selectForChange has checked it
+	p.skipUnselected(selection)
 	waiting := map[mail.QueueKey]bool{} // queues of the messages that are to be delivered now
 	changed := 0
 	recipients := 0 // of the messages in change.IDs
@@ -108,8 +107,8 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		}
 	}
 	p.addMessages(&change, nil)
-	p.warnings = warnSuspended(v, slices.Sorted(maps.Keys(waiting))...)
-	return p, nil
+	p.warnSuspended(slices.Sorted(maps.Keys(waiting))...)
+	return nil
 }
 
 // addMessages adds a command that changes the messages in c.IDs, unless there are none, and empties c.IDs.
@@ -126,8 +125,8 @@ func (p *plan) addMessages(c *command.MessageChange, recipients []string) {
 
 // selectForChange returns the messages that an order selects by IDs, by the filter in the query, or by
 // All. In a redirect to an address (order.To), All has another meaning: all recipients of the selected messages.
-func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*view.Selection, error) {
-	filter, err := api.ParseFilter(r.URL.Query())
+func (c *call) selectForChange(order api.MessageOrder) (*view.Selection, error) {
+	filter, err := api.ParseFilter(c.query)
 	if err != nil {
 		return nil, err
 	}
@@ -143,19 +142,18 @@ func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*
 	if err := checkSelection(selected, order.All && order.To == ""); err != nil {
 		return nil, err
 	}
-	return view.NewSelection(v, filter)
+	return view.NewSelection(c.v, filter)
 }
 
-// skipUnselected returns an item for each message that the selection names by its ID, but excludes by
+// skipUnselected adds an item for each message that the selection names by its ID, but excludes by
 // another condition, such as a recipient that the message does not have.
-func skipUnselected(v *tables.View, s *view.Selection, op ops.Op) (items []api.ChangeItem) {
+func (p *plan) skipUnselected(s *view.Selection) {
 	for _, id := range s.IDs {
-		if m, ok := v.Message(id); ok && !s.Match(m) {
-			item := newItem(ops.Message, id.String(), op)
-			items = append(items, skipItem(item, "it does not match the other filters"))
+		if m, ok := p.v.Message(id); ok && !s.Match(m) {
+			item := newItem(ops.Message, id.String(), p.op)
+			p.add(skipItem(item, "it does not match the other filters"))
 		}
 	}
-	return items
 }
 
 // addQueues adds the queues in which a message waits.

@@ -90,8 +90,7 @@ const (
 
 // documentedRoutes returns the routes of the server, and the one that only Remote serves.
 func documentedRoutes() []route {
-	return append(New(Config{}).routes(), route{pattern: "POST " + api.PathRenew, summary: "Renew the certificate of the client",
-		order: enroll.RenewRequest{}, reply: enroll.Renewal{}})
+	return append(slices.Clone(routes), route{pattern: "POST " + api.PathRenew, order: enroll.RenewRequest{}, reply: enroll.Renewal{}})
 }
 
 // errorDocs describes the errors of the API, by HTTP status.
@@ -111,7 +110,7 @@ func errorsOf(r *route) []int {
 	switch {
 	case r.order != nil:
 		return slices.Sorted(maps.Keys(errorDocs))
-	case r.media != "" || len(r.query) > 0 || strings.Contains(r.pattern, "{"):
+	case r.media != "" || len(routeDocs[r.pattern].query) > 0 || strings.Contains(r.pattern, "{"):
 		return []int{http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusServiceUnavailable}
 	}
 	return []int{http.StatusForbidden}
@@ -156,10 +155,21 @@ var parameterTypes = map[string]object{
 	"address": {"type": "array", "items": object{"type": "string"}},
 }
 
+func TestEachRouteIsDescribed(t *testing.T) {
+	var patterns []string
+	for _, r := range documentedRoutes() {
+		patterns = append(patterns, r.pattern)
+	}
+	slices.Sort(patterns)
+	if described := slices.Sorted(maps.Keys(routeDocs)); !slices.Equal(described, patterns) {
+		t.Errorf("routeDocs describes\n%q, want\n%q", described, patterns)
+	}
+}
+
 func TestParameterDocsAreUsed(t *testing.T) {
 	used := map[string]bool{}
 	for _, r := range documentedRoutes() {
-		for _, name := range r.query {
+		for _, name := range routeDocs[r.pattern].query {
 			used[name] = true
 		}
 	}
@@ -231,7 +241,7 @@ func (g *generator) operation(r *route, method, path string) object {
 		}
 		parameters = append(parameters, object{"name": name, "in": "path", "required": true, "schema": schema})
 	}
-	for _, name := range r.query {
+	for _, name := range routeDocs[r.pattern].query {
 		if parameterDocs[name] == "" {
 			g.t.Errorf("parameterDocs does not describe %s", name)
 		}
@@ -248,7 +258,7 @@ func (g *generator) operation(r *route, method, path string) object {
 	for _, status := range errorsOf(r) {
 		responses[fmt.Sprint(status)] = object{"$ref": "#/components/responses/" + errorName(status)}
 	}
-	op := object{"summary": r.summary, "responses": responses, "security": security}
+	op := object{"summary": routeDocs[r.pattern].summary, "responses": responses, "security": security}
 	if parameters != nil {
 		op["parameters"] = parameters
 	}

@@ -1,9 +1,7 @@
 package admin
 
 import (
-	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -24,9 +22,9 @@ const (
 )
 
 // checkLosses returns an error if the next parameters delete or return mail at once, and the order has no
-// consent. If it has consent, or is a dry run, checkLosses returns the losses as a warning.
-func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Params, order api.ParameterOrder) ([]string, error) {
-	old, soon := v.Params(), v.Tables.Applied().Time.Add(atOnce)
+// consent. If it has consent, or is a dry run, checkLosses warns of the losses.
+func (p *plan) checkLosses(next params.Params, consent string) error {
+	old, soon := p.v.Params(), p.now.Add(atOnce)
 	var losses []string
 	add := func(format string, count int, more bool) {
 		amount := english.Plural(count, "message", "")
@@ -38,32 +36,34 @@ func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Pa
 		}
 	}
 	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
-		n := countFinishedBefore(v, soon.Add(-next.SafetyNetHoldTime))
+		n := countFinishedBefore(p.v, soon.Add(-next.SafetyNetHoldTime))
 		add("deletes %s from the Safety Net", n, n == lossCountMax)
 	}
 	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
-		n := countQueuedBefore(v, soon.Add(-next.MessageExpirationTimeout))
+		n := countQueuedBefore(p.v, soon.Add(-next.MessageExpirationTimeout))
 		add("returns %s from the queue after one more attempt", n, n == lossCountMax)
 	}
-	if next.TrackingHoldTime < old.TrackingHoldTime && s.Tracking != nil {
+	if next.TrackingHoldTime < old.TrackingHoldTime {
 		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: lossRecordsMax}
-		found, err := s.Tracking(ctx, expiring)
+		found, err := p.Tracking(p.ctx, expiring)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		add("deletes the tracking records of %s", len(found.Items), found.More || len(found.Unreachable) > 0)
 	}
 	if len(losses) == 0 {
-		return nil, nil
+		return nil
 	}
 	text := "this change " + english.WordSeries(losses, "and")
-	return []string{text}, checkConsent(v, order.Order, order.Consent, text)
+	p.needsConsent = true
+	return p.requireConsent(consent, text)
 }
 
-// checkConsent returns an error that describes a loss, unless the order is a dry run or consent is the name of the boundary.
-func checkConsent(v *tables.View, order api.Order, consent, loss string) error {
-	name := v.Settings().Boundary.Name
-	if order.DryRun || strings.EqualFold(consent, name) {
+// requireConsent adds a warning about a loss. It returns the loss as an error, unless consent is the name of the boundary.
+func (p *plan) requireConsent(consent, loss string) error {
+	p.warn(loss)
+	name := p.v.Settings().Boundary.Name
+	if p.hasConsent(consent, name) {
 		return nil
 	}
 	return api.Forbiddenf("%s. Nothing was changed. Check the values; if you mean them, add %s",

@@ -2,8 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"context"
-	"fmt"
 	"iter"
 	"maps"
 	"net/http"
@@ -21,8 +19,8 @@ import (
 // state. Many are modeled on Microsoft Exchange Server, whose names for them are accepted too.
 
 // listParameters returns all parameters, or those that the query names.
-func listParameters(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.Parameter], error) {
-	p, wanted := v.Params(), r.URL.Query()["name"]
+func listParameters(c *call) (iter.Seq[api.Parameter], error) {
+	p, wanted := c.v.Params(), slices.Clone(c.query["name"])
 	for i, name := range wanted {
 		wanted[i], _ = params.FromExchange(name, "")
 		if _, err := findParameter(wanted[i]); err != nil {
@@ -55,64 +53,54 @@ func findParameter(name string) (params.Parameter, error) {
 }
 
 // planParameters plans to set parameters, and warns if the new values put mail at risk.
-func (s *Server) planParameters(r *http.Request, v *tables.View, order api.ParameterOrder) (p plan, err error) {
+func planParameters(p *plan, order api.ParameterOrder) error {
 	set, err := params.AllFromExchange(order.Set)
 	if err != nil {
-		return p, api.BadRequestf("%v", err)
+		return api.BadRequestf("%v", err)
 	}
 	switch order.Preset {
 	case "":
 	case "exchange":
-		set = params.ExchangePreset(v.Settings().Boundary.Uses)
+		set = params.ExchangePreset(p.v.Settings().Boundary.Uses)
 	default:
-		return p, api.NotFoundf("there is no preset %q, only exchange", order.Preset)
+		return api.NotFoundf("there is no preset %q, only exchange", order.Preset)
 	}
 	if len(set) == 0 {
-		return p, api.BadRequestf("no parameter given; want NAME=VALUE")
+		return api.BadRequestf("no parameter given; want NAME=VALUE")
 	}
-	values, err := s.planValues(r.Context(), v, order, set)
-	return values.plan, err
-}
-
-// parameterPlan is a plan that changes parameters.
-type parameterPlan struct {
-	plan
-	shortensHoldTime bool
+	_, err = planValues(p, set, order.Consent)
+	return err
 }
 
 // planValues plans to give parameters the values in set, where an empty value is the default.
-func (s *Server) planValues(
-	ctx context.Context, v *tables.View, order api.ParameterOrder, set map[string]string,
-) (p parameterPlan, err error) {
-	old, next := v.Params(), v.Params()
+func planValues(p *plan, set map[string]string, consent string) (shortensHoldTime bool, err error) {
+	old := p.v.Params()
+	next := old
 	for _, name := range slices.Sorted(maps.Keys(set)) {
 		d, err := findParameter(name)
 		if err != nil {
-			return p, err
+			return false, err
 		}
 		if err := d.Set(&next, cmp.Or(set[name], d.Default)); err != nil {
-			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
+			return false, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
 		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
-	p.warnings = append(warnRisks(next, slices.Collect(v.Databases())), warnRefusals(v.Settings(), next)...)
-	losses, err := s.checkLosses(ctx, v, next, order)
-	if err != nil {
-		return p, err
+	if err := p.checkLosses(next, consent); err != nil {
+		return false, err
 	}
-	p.warnings = append(losses, p.warnings...)
-	p.needsConsent = len(losses) > 0
-	p.shortensHoldTime = next.SafetyNetHoldTime < old.SafetyNetHoldTime
-	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: order.Reason})
-	return p, nil
+	p.warnRisks(next)
+	p.warnRefusals(p.v.Settings(), next)
+	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: p.order.Reason})
+	return next.SafetyNetHoldTime < old.SafetyNetHoldTime, nil
 }
 
 // warnRefusals names the members that will accept no mail with the next parameters. Each message needs a shadow server,
 // and the parameters may allow no member for that.
-func warnRefusals(current *tables.Settings, next params.Params) (warnings []string) {
+func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
 	needsShadow := next.ShadowRedundancyEnabled && next.RejectMessageOnShadowFailure
 	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // this preference allows every member
-		return nil
+		return
 	}
 	s := tables.Settings{Params: next, Boundary: current.Boundary, Members: current.Members}
 	for _, m := range s.Members {
@@ -121,27 +109,25 @@ func warnRefusals(current *tables.Settings, next params.Params) (warnings []stri
 		switch {
 		case !s.Voter(m.ID) || !m.CanDeliver(), slices.ContainsFunc(s.Members, canShadowInShard):
 		case slices.ContainsFunc(s.Members, canShadow):
-			warnings = append(warnings, fmt.Sprintf(
+			p.warnf(
 				"all mail of %s will also fill the disk of the witness or of another shard: "+
 					"with shadow-message-preference=%s, no running member of its shard can be its shadow server",
-				m.Name, next.ShadowMessagePreference))
+				m.Name, next.ShadowMessagePreference)
 		default:
-			warnings = append(warnings, fmt.Sprintf(
+			p.warnf(
 				"%s will accept no mail: with shadow-message-preference=%s, no running member can be its shadow server",
-				m.Name, next.ShadowMessagePreference))
+				m.Name, next.ShadowMessagePreference)
 		}
 	}
-	return warnings
 }
 
 // warnRisks warns if the parameters weaken the protection of mail, for example if a failover of a
 // database may need older mail than the Safety Net keeps.
-func warnRisks(p params.Params, databases []tables.Database) (warnings []string) {
-	if !p.ShadowRedundancyEnabled {
-		warnings = append(warnings, "UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted when only one member has it")
+func (p *plan) warnRisks(next params.Params) {
+	if !next.ShadowRedundancyEnabled {
+		p.warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted when only one member has it")
 	}
-	for _, d := range databases {
-		warnings = append(warnings, safetynet.HoldWarnings(p, d.Name, d.Copies...)...)
+	for d := range p.v.Databases() {
+		p.warn(safetynet.HoldWarnings(next, d.Name, d.Copies...)...)
 	}
-	return warnings
 }

@@ -71,7 +71,7 @@ func lacksQuorum(err error) bool {
 
 // explainNoQuorum adds to an error about a missing quorum which members do not answer, since when, and
 // what to do. It returns other errors unchanged.
-func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
+func (c *call) explainNoQuorum(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -79,10 +79,9 @@ func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
 	if p.Code != noQuorumCode || p.Enhanced != noQuorumEnhanced {
 		return err
 	}
-	v, _ := s.openView()
-	defer v.Close()
+	c.openView()
 	var silent []string
-	for _, m := range view.Members(v, s.Host.Reports(ctx)) {
+	for _, m := range view.Members(c.v, c.Host.Reports(c.ctx)) {
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			away := mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))
 			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, away))

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 
 	"github.com/dustin/go-humanize"
@@ -12,7 +11,6 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -21,26 +19,26 @@ import (
 // mail. Purged mail cannot be sent again after a failover, so the change needs consent.
 
 // planPurge plans to delete the selected messages from the Safety Net.
-func planPurge(r *http.Request, v *tables.View, order api.PurgeOrder) (p plan, err error) {
-	filter, err := api.ParseFilter(r.URL.Query())
+func planPurge(p *plan, order api.PurgeOrder) error {
+	filter, err := api.ParseFilter(p.query)
 	if err != nil {
-		return p, err
+		return err
 	}
 	if filter.Client == "" && filter.Sender == "" {
-		return p, api.BadRequestf("nothing is selected; use --client or --sender")
+		return api.BadRequestf("nothing is selected; use --client or --sender")
 	}
 	filter.States = []api.State{api.StateAll} // so that the preview also lists the messages that stay in the queue
-	selection, err := view.NewSelection(v, filter)
+	selection, err := view.NewSelection(p.v, filter)
 	if err != nil {
-		return p, err
+		return err
 	}
-	requests := slices.Collect(v.OpenRequests())
+	requests := slices.Collect(p.v.OpenRequests())
 	var ids []mail.ID
 	var kept []api.ChangeItem
 	var bytes int64
 	for m := range selection.Messages() {
 		item := newItem(ops.Message, m.ID.String(), ops.Purge)
-		if reason, isKept := safetynet.WhyKept(v.Tables, m, requests); isKept {
+		if reason, isKept := safetynet.WhyKept(p.v.Tables, m, requests); isKept {
 			kept = append(kept, skipItem(item, reason))
 			continue
 		}
@@ -49,16 +47,15 @@ func planPurge(r *http.Request, v *tables.View, order api.PurgeOrder) (p plan, e
 		bytes += m.ChargedBytes()
 	}
 	done := 0
-	for _, some := range v.Batches(ids, idsPerEntry) {
+	for _, some := range p.v.Batches(ids, idsPerEntry) {
 		done += len(some)
 		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: some}, done: done})
 	}
 	p.add(kept...)
 	if len(ids) == 0 {
-		return p, nil
+		return nil
 	}
 	loss := fmt.Sprintf("this change deletes %s (%s) from the Safety Net, so that a failover cannot send this mail again",
 		english.Plural(len(ids), "message", ""), humanize.IBytes(uint64(bytes)))
-	p.warnings = []string{loss}
-	return p, checkConsent(v, order.Order, order.Consent, loss)
+	return p.requireConsent(order.Consent, loss)
 }

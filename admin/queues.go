@@ -2,10 +2,8 @@ package admin
 
 import (
 	"cmp"
-	"fmt"
 	"iter"
 	"maps"
-	"net/http"
 	"slices"
 
 	"mailraft/admin/api"
@@ -27,12 +25,12 @@ import (
 // for which the directory has no destination, and NoticeQueue has messages whose sender is due a notice.
 
 // listQueues returns the queues that have selected mail, and those that are suspended even if they are empty.
-func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Queue], error) {
-	selection, err := parseSelection(r, v)
+func listQueues(c *call) (iter.Seq[api.Queue], error) {
+	selection, err := c.parseSelection()
 	if err != nil {
 		return nil, err
 	}
-	groups, err := groupRecipients(r, selection, as, api.ByDestination)
+	groups, err := c.groupRecipients(selection, api.ByDestination)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +38,7 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 	for name, g := range groups {
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup}
 	}
-	for suspension := range v.Suspensions() {
+	for suspension := range c.v.Suspensions() {
 		isSelected := len(selection.Queues) == 0 || slices.Contains(selection.Queues, suspension.Key)
 		if !isSelected && suspension.Key != mail.EveryQueue {
 			continue
@@ -60,16 +58,16 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 
 // summarizeQueues shows what a backlog consists of. It groups pending mail by a property, such as the sender or
 // the error, and returns the largest group first.
-func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.QueueGroup], error) {
-	by := cmp.Or(api.Grouping(r.URL.Query().Get("by")), api.ByDestination)
+func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
+	by := cmp.Or(api.Grouping(c.query.Get("by")), api.ByDestination)
 	if !slices.Contains(api.Groupings(), by) {
 		return nil, api.BadRequestf("by: %q is not one of %s", by, ops.List(api.Groupings()))
 	}
-	selection, err := parseSelection(r, v)
+	selection, err := c.parseSelection()
 	if err != nil {
 		return nil, err
 	}
-	groups, err := groupRecipients(r, selection, as, by)
+	groups, err := c.groupRecipients(selection, by)
 	if err != nil {
 		return nil, err
 	}
@@ -84,22 +82,22 @@ func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (
 }
 
 // groupRecipients groups the selected pending recipients by a property, one of api.Groupings.
-func groupRecipients(r *http.Request, selection *view.Selection, as api.AsOf, by api.Grouping) (map[string]*groupCount, error) {
+func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[string]*groupCount, error) {
 	groups := map[string]*groupCount{}
 	for m := range selection.Messages() {
-		if r.Context().Err() != nil {
-			return nil, r.Context().Err()
+		if c.ctx.Err() != nil {
+			return nil, c.ctx.Err()
 		}
 		for i := range m.Recipients {
 			rc := &m.Recipients[i]
 			if rc.State != tables.Pending || !selection.MatchRecipient(rc) {
 				continue
 			}
-			name := groupName(by, m, rc, selection.Names, as.Time)
+			name := groupName(by, m, rc, selection.Names, c.now)
 			if groups[name] == nil {
 				groups[name] = &groupCount{QueueGroup: newQueueGroup(name)}
 			}
-			groups[name].add(m, rc, as.Time)
+			groups[name].add(m, rc, c.now)
 		}
 	}
 	return groups, nil
@@ -168,19 +166,19 @@ func newQueueGroup(name string) api.QueueGroup {
 }
 
 // planQueues plans to suspend, resume or retry the deliveries of whole queues.
-func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrder) (p plan, err error) {
-	op := pathOp(r)
+func planQueues(p *plan, order api.QueueOrder) (err error) {
+	op := p.op
 	if err := checkSelection(len(order.Keys) > 0, order.All); err != nil {
-		return p, err
+		return err
 	}
 	if slices.Contains(order.Keys, "") {
-		return p, api.BadRequestf("the name of a queue is empty; to change all queues, use --all")
+		return api.BadRequestf("the name of a queue is empty; to change all queues, use --all")
 	}
 	if op == ops.Retry {
-		return planQueueRetry(v, order)
+		return planQueueRetry(p, order)
 	}
 	suspended := map[mail.QueueKey]bool{}
-	for sp := range v.Suspensions() {
+	for sp := range p.v.Suspensions() {
 		suspended[sp.Key] = true
 	}
 	keys := order.Keys
@@ -192,12 +190,12 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 	}
 	for _, k := range keys {
 		if !suspended[k] { // the queue of a removed database can still be resumed
-			if k, err = view.QueueName(v, string(k)); err != nil {
-				return p, err
+			if k, err = view.QueueName(p.v, string(k)); err != nil {
+				return err
 			}
 		}
 		if k == mail.FailQueue || k == mail.UnroutedQueue {
-			return p, api.BadRequestf("the queue %s cannot be suspended", k)
+			return api.BadRequestf("the queue %s cannot be suspended", k)
 		}
 		item := newItem(ops.Queue, cmp.Or(string(k), api.AllQueues), op)
 		if op == ops.Resume && !suspended[k] {
@@ -210,17 +208,17 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 			By:      order.By,
 		})
 	}
-	return p, nil
+	return nil
 }
 
 // planQueueRetry plans an immediate attempt for the messages of queues that wait for a later attempt.
 // An unreachable destination is still tried at most once a minute.
-func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
+func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
 	waiting := map[mail.QueueKey][]mail.ID{}
-	for m := range v.Members() { // each member has its own queues, for the messages that it delivers
-		for _, key := range v.Destinations(m.ID) {
-			for w := range v.Due(m.ID, key) {
-				if key != mail.NoticeQueue && w.Next > v.Tables.Applied().Time {
+	for m := range p.v.Members() { // each member has its own queues, for the messages that it delivers
+		for _, key := range p.v.Destinations(m.ID) {
+			for w := range p.v.Due(m.ID, key) {
+				if key != mail.NoticeQueue && w.Next > p.now {
 					waiting[key] = append(waiting[key], w.ID)
 				}
 			}
@@ -232,8 +230,8 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 	}
 	for _, k := range keys {
 		if waiting[k] == nil { // k may be a short name, such as that of a database
-			if k, err = view.QueueName(v, string(k)); err != nil {
-				return p, err
+			if k, err = view.QueueName(p.v, string(k)); err != nil {
+				return err
 			}
 		}
 		item := api.ChangeItem{
@@ -244,12 +242,11 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 		}
 		if len(waiting[k]) == 0 {
 			item = skipItem(item, "no message waits for a later attempt")
+		} else {
+			p.warnSuspended(k)
 		}
 		p.add(item)
-		if len(waiting[k]) > 0 {
-			p.warn(warnSuspended(v, k)...)
-		}
-		for _, batch := range v.Batches(waiting[k], idsPerEntry) {
+		for _, batch := range p.v.Batches(waiting[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,
 				IDs:    batch,
@@ -260,16 +257,15 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 		}
 		delete(waiting, k) // an order that repeats a name must not multiply the log entries
 	}
-	return p, nil
+	return nil
 }
 
-// warnSuspended returns a warning for each of the queues that is suspended, because its mail is not
+// warnSuspended adds a warning for each of the queues that is suspended, because its mail is not
 // delivered although an administrator has asked for it.
-func warnSuspended(v *tables.View, queues ...mail.QueueKey) (warnings []string) {
+func (p *plan) warnSuspended(queues ...mail.QueueKey) {
 	for _, k := range queues {
-		if v.Settings().IsSuspended(k) {
-			warnings = append(warnings, fmt.Sprintf("the queue %s is suspended, so its mail waits; see: mailraft queue list", k))
+		if p.v.Settings().IsSuspended(k) {
+			p.warnf("the queue %s is suspended, so its mail waits; see: mailraft queue list", k)
 		}
 	}
-	return warnings
 }

@@ -1,8 +1,6 @@
 package admin
 
 import (
-	"context"
-	"net/http"
 	"strings"
 
 	"mailraft/admin/api"
@@ -22,26 +20,17 @@ import (
 // verifyCheck checks a change that switches verification on. It refuses the change if the mailbox server cannot
 // tell a real recipient from an invented address, because verification would then be useless.
 type verifyCheck struct {
-	ctx        context.Context
-	v          *tables.View
-	recipients Recipients                 // asks the servers; if it is nil, every server passes
-	cannotAsk  error                      // why this member must not connect to the servers, or nil
-	databases  map[string]tables.Database // that the same change adds or sets, by name in lower case
-	warnings   []string
+	*call
+	databases map[string]tables.Database // that the same change adds or sets, by name in lower case
+	warnings  []string
 }
 
-func (s *Server) newVerifyCheck(r *http.Request, v *tables.View) *verifyCheck {
-	return &verifyCheck{
-		ctx:        r.Context(),
-		v:          v,
-		recipients: s.Recipients,
-		cannotAsk:  s.refuseOnWitness("it never connects to mailbox servers"),
-		databases:  map[string]tables.Database{},
-	}
+func newVerifyCheck(c *call) *verifyCheck {
+	return &verifyCheck{call: c, databases: map[string]tables.Database{}}
 }
 
-// findDatabase returns a database as it is after the change, and the address of its active copy.
-func (c *verifyCheck) findDatabase(name string) (d tables.Database, server string, exists bool) {
+// findPlanned returns a database as it is after the change, and the address of its active copy.
+func (c *verifyCheck) findPlanned(name string) (d tables.Database, server string, exists bool) {
 	if d, exists = c.databases[strings.ToLower(name)]; !exists {
 		d, exists = c.v.Database(name)
 	}
@@ -57,7 +46,7 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
 		var database tables.Database
-		database, server, _ = c.findDatabase(d.Database)
+		database, server, _ = c.findPlanned(d.Database)
 		verify = verify || database.Verify
 	}
 	old, _ := c.v.Domain(d.Key())
@@ -72,10 +61,10 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	if d.Name == directory.DefaultRoute { // it does not inherit Verify from its database
 		return nil
 	}
-	if c.recipients == nil || c.cannotAsk != nil {
-		return c.cannotAsk
+	if err := c.refuseOnWitness("it never connects to mailbox servers"); err != nil {
+		return err
 	}
-	if err := c.recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
+	if err := c.Recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
 		return api.Conflictf("domain %s: nothing was changed: %v", d.Name, err)
 	}
 	// An accepted domain never refuses postmaster at RCPT (RFC 5321 §4.5.1), so that address must lead to a mailbox.
@@ -83,7 +72,7 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	_, isMailbox := c.v.Mailbox(postmaster)
 	_, isGroup := c.v.Group(postmaster, directory.CurrentVersion)
 	isUnlisted := d.Kind == directory.Accepted && !isMailbox && !isGroup
-	if isUnlisted && c.recipients.IsUnknown(c.ctx, server, postmaster) {
+	if isUnlisted && c.Recipients.IsUnknown(c.ctx, server, postmaster) {
 		c.warnings = append(c.warnings, "the mailbox server does not know "+postmaster+", whose mail is accepted and then returned, "+
 			"unless you forward it: "+mail.ShellCommand("mailraft directory group add", postmaster, "--member", "ADDRESS"))
 	}
@@ -94,7 +83,7 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 // checks the server for each domain of the database that was not verified yet.
 func (c *verifyCheck) checkDatabase(old, next tables.Database) error {
 	c.databases[strings.ToLower(next.Name)] = next
-	_, server, _ := c.findDatabase(next.Name)
+	_, server, _ := c.findPlanned(next.Name)
 	startsVerifying := next.Verify && !old.Verify
 	for x := range c.v.Domains() {
 		if startsVerifying && !x.Verify && x.Database == next.Name {
@@ -118,43 +107,41 @@ func formatSettings(d tables.Database) string {
 }
 
 // describeAnswers returns the last answer of the mailbox server about a recipient, or nil if it is not asked.
-func (s *Server) describeAnswers(v *tables.View, address string) *api.ServerAnswers {
+func (c *call) describeAnswers(address string) *api.ServerAnswers {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return nil
 	}
-	if _, asked := directory.FindUnlisted(v, a); !asked {
+	if _, asked := directory.FindUnlisted(c.v, a); !asked {
 		return nil
 	}
-	known, _ := v.KnownRecipient(directory.RecipientKey(a))
+	known, _ := c.v.KnownRecipient(directory.RecipientKey(a))
 	answers := &api.ServerAnswers{
 		Since:    known.Since,
 		Accepted: known.Accepted,
 		Refused:  known.Refused,
 		Refusal:  known.Reply,
 	}
-	if s.Recipients != nil {
-		answers.Last, answers.LastTime = s.Recipients.LastAnswer(a)
-	}
+	answers.Last, answers.LastTime = c.Recipients.LastAnswer(a)
 	return answers
 }
 
 // planForgetting discards the remembered answers of mailbox servers about recipients.
-func planForgetting(_ *http.Request, v *tables.View, order api.RecipientsOrder) (p plan, err error) {
+func planForgetting(p *plan, order api.RecipientsOrder) error {
 	if len(order.Addresses) == 0 || len(order.Addresses) > command.RecipientsPerRow {
-		return p, api.BadRequestf("want 1 to %d addresses", command.RecipientsPerRow)
+		return api.BadRequestf("want 1 to %d addresses", command.RecipientsPerRow)
 	}
 	for _, text := range order.Addresses {
 		a, err := mail.ParseAddress(text)
 		if err != nil {
-			return p, api.BadRequestf("%q is not an address", text)
+			return api.BadRequestf("%q is not an address", text)
 		}
-		if _, asked := directory.FindUnlisted(v, a); !asked {
-			return p, api.Conflictf("no mailbox server is asked for %s; see: %s",
+		if _, asked := directory.FindUnlisted(p.v, a); !asked {
+			return api.Conflictf("no mailbox server is asked for %s; see: %s",
 				text, mail.ShellCommand("mailraft directory resolve", text))
 		}
 		p.add(newItem(ops.Recipient, text, ops.Forget))
 	}
 	p.addStep(command.KindRecipients, command.RecipientAnswers{Forget: order.Addresses, By: order.By, Reason: order.Reason})
-	return p, nil
+	return nil
 }

@@ -16,30 +16,20 @@ import (
 
 // logChanges writes a line to the log of this member for each object that an administrator has changed.
 // index is the log entry of the change. The values may be logged, because the state contains no passwords.
-func (s *Server) logChanges(o api.Order, index uint64, items ...api.ChangeItem) {
+func (c *call) logChanges(index uint64, items ...api.ChangeItem) {
 	for _, i := range items {
 		if !isRecorded(i) {
 			continue
 		}
 		from, to := shortenValues(i.From, i.To)
-		s.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action,
-			"from", from, "to", to, "by", o.By, "reason", o.Reason, "index", index)
+		c.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action,
+			"from", from, "to", to, "by", c.order.By, "reason", c.order.Reason, "index", index)
 	}
 }
 
 // isRecorded reports whether an item belongs into the log and the events. Reports about copies do not,
 // because programs send them every few seconds.
 func isRecorded(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
-
-// addRecord wraps a command with the list of the objects that it changes, so that the change and its event are
-// committed together. If no item is worth recording, it returns the command itself.
-func addRecord(o api.Order, body any, items []api.ChangeItem) any {
-	r := newRecord(o, items)
-	if len(r.Changes) == 0 {
-		return body
-	}
-	return command.Recorded{Command: body, Record: r}
-}
 
 // Limits of the record in one log entry.
 const (

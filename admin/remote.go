@@ -23,13 +23,14 @@ type Clients interface {
 // client's certificate decides what the client may do: a mailbox server may only report about its copies, a
 // monitor sees only numbers, a helpdesk looks after the mail of single users, a reader sees everything except the
 // content of mail, and a client may do everything.
-func (s *Server) Remote(c Clients) http.Handler {
+func (s *Server) Remote(clients Clients) http.Handler {
 	handler := s.API()
 	health := s.Health()
 	reports := s.newReportHandler()
 	helpdesk := s.newHelpdeskHandler(handler)
+	renew := s.serve(func(c *call) error { return renewCertificate(c, clients) })
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		role, err := c.Role(r)
+		role, err := clients.Role(r)
 		w.Header().Set(api.HeaderRole, string(role))
 		if role != tables.RoleClient {
 			r = limitRequest(w, r)
@@ -38,7 +39,7 @@ func (s *Server) Remote(c Clients) http.Handler {
 		case err != nil:
 			writeProblem(w, api.Forbiddenf("%v", err))
 		case r.URL.Path == api.PathRenew && r.Method == http.MethodPost:
-			renewCertificate(w, r, c)
+			renew(w, r)
 		case role == tables.RoleMailbox:
 			reports.ServeHTTP(w, r)
 		case role == tables.RoleHelpdesk:
@@ -81,13 +82,11 @@ func limitRequest(w http.ResponseWriter, r *http.Request) *http.Request {
 // spelling of a path can reach another route.
 func (s *Server) newReportHandler() http.Handler {
 	mux := http.NewServeMux()
-	for _, rt := range []route{s.reportRoute(), s.rolesRoute()} {
-		mux.HandleFunc(rt.pattern, rt.handler)
-	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		writeProblem(w, api.Forbiddenf(
-			"this certificate is for a mailbox server, and allows only database report; run other commands on a member"))
-	})
+	mux.Handle(reportRoute.pattern, s.serve(reportRoute.handler))
+	mux.Handle(rolesRoute.pattern, s.serve(rolesRoute.handler))
+	mux.Handle("/", s.serve(func(*call) error {
+		return api.Forbiddenf("this certificate is for a mailbox server, and allows only database report; run other commands on a member")
+	}))
 	return mux
 }
 
@@ -102,23 +101,25 @@ func (s *Server) Monitor() http.Handler {
 // serveMonitor replies to a request for the status, and answers every other request with the refusal.
 func (s *Server) serveMonitor(w http.ResponseWriter, r *http.Request, refusal string) {
 	if r.Method == http.MethodGet && r.URL.Path == "/v1/status" {
-		writeReply(w, status.ForMonitor(s.Status(r.Context())), nil)
+		writeReply(w, status.ForMonitor(s.Status(r.Context())))
 		return
 	}
 	writeProblem(w, api.Forbiddenf("%s", refusal))
 }
 
 // renewCertificate gives a client a new certificate. Every role may ask for one.
-func renewCertificate(w http.ResponseWriter, r *http.Request, c Clients) {
+func renewCertificate(c *call, clients Clients) error {
 	var order struct {
 		CSR []byte `json:"csr"`
 	}
-	if err := readOrder(w, r, &order); err != nil {
-		writeProblem(w, err)
-		return
+	if err := c.readOrder(&order); err != nil {
+		return err
 	}
-	reply, err := c.Renew(r, order.CSR)
-	writeReply(w, reply, err)
+	reply, err := clients.Renew(c.r, order.CSR)
+	if err == nil {
+		writeReply(c.w, reply)
+	}
+	return err
 }
 
 // isReadOnly reports whether clients with the role tables.RoleReader may send a request: it

@@ -67,7 +67,7 @@ func TestReadersCannotChangeAnythingOrReadMail(t *testing.T) {
 func TestMailboxServersCanOnlyReport(t *testing.T) {
 	s := newServer(admintest.New(t))
 	h := s.Remote(clients(tables.RoleMailbox))
-	for _, r := range s.routes() {
+	for _, r := range routes {
 		method, path, _ := strings.Cut(r.pattern, " ")
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(method, path, http.NoBody))

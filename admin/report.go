@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"net/http"
 	"slices"
 
 	"mailraft/admin/api"
@@ -20,22 +19,22 @@ import (
 //
 // Mailbox servers get the reply, and are less trusted than administrators. So the reply must say nothing
 // about the boundary except for the names and times of the copies.
-func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p plan, err error) {
-	d, err := findDatabase(r, v)
+func planCopyReport(p *plan, order api.CopyReport) error {
+	d, err := p.findDatabase()
 	if err != nil {
-		return p, err
+		return err
 	}
 	if order.DataThrough.IsZero() && len(order.Failed) == 0 && order.RunState == (api.RunState{}) {
-		return p, api.BadRequestf("data_through is missing: the time up to which the copy is complete")
+		return api.BadRequestf("data_through is missing: the time up to which the copy is complete")
 	}
 	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.SetBack, tables.Emptied}, order.Damage) {
-		return p, api.BadRequestf("damage must be %q or %q", tables.SetBack, tables.Emptied)
+		return api.BadRequestf("damage must be %q or %q", tables.SetBack, tables.Emptied)
 	}
 	if err := completeReport(d, &order); err != nil {
-		return p, err
+		return err
 	}
 	c := d.Copy(order.Copy)
-	through := order.DataThrough.Of(v.Tables.Applied().Time)
+	through := order.DataThrough.Of(p.now)
 	item := api.ChangeItem{
 		Kind:   ops.Copy,
 		Name:   d.Name + "/" + c.Name,
@@ -63,7 +62,7 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
 	p.addStep(command.KindDatabase, change)
-	return p, nil
+	return nil
 }
 
 // completeReport adds the names that a report may leave out if the database has two copies. It

@@ -1,11 +1,9 @@
 package admin
 
 import (
-	"context"
 	"crypto/rand"
 	"fmt"
 	"iter"
-	"net/http"
 	"strings"
 
 	"mailraft/admin/api"
@@ -22,23 +20,22 @@ import (
 
 // listRequests returns the open resubmit requests. With all=true, it includes those that have
 // ended.
-func listRequests(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Request], error) {
-	q := r.URL.Query()
-	database := q.Get("database")
-	if _, ok := v.Database(database); database != "" && !ok {
+func listRequests(c *call) (iter.Seq[api.Request], error) {
+	database := c.query.Get("database")
+	if _, ok := c.v.Database(database); database != "" && !ok {
 		return nil, api.NotFoundf("there is no database %q", database)
 	}
-	requests := v.OpenRequests()
-	if isTrue(q, "all") {
-		requests = v.Requests(0)
+	requests := c.v.OpenRequests()
+	if c.isTrue("all") {
+		requests = c.v.Requests(0)
 	}
-	n := view.NamesOf(v)
+	n := view.NamesOf(c.v)
 	return func(yield func(api.Request) bool) {
 		for x := range requests {
 			if database != "" && !strings.EqualFold(x.Database, database) {
 				continue
 			}
-			if !yield(view.Request(v, x, n, as.Time)) {
+			if !yield(view.Request(c.v, x, n, c.now)) {
 				return
 			}
 		}
@@ -47,17 +44,17 @@ func listRequests(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Re
 
 // showRequest returns a request with its shadow requests. These are the parts of a request that other members
 // serve in place of the member that first delivered the mail.
-func showRequest(r *http.Request, v *tables.View, as api.AsOf) (one api.OneRequest, err error) {
-	request, err := view.FindRequest(v, r.PathValue("id"))
+func showRequest(c *call) (one api.OneRequest, err error) {
+	request, err := view.FindRequest(c.v, c.r.PathValue("id"))
 	if err != nil {
 		return one, err
 	}
-	n := view.NamesOf(v)
-	one = api.OneRequest{AsOf: as, Request: view.Request(v, request, n, as.Time)}
+	n := view.NamesOf(c.v)
+	one = api.OneRequest{AsOf: c.asOf, Request: view.Request(c.v, request, n, c.now)}
 	one.Total.Add(&one.Request)
 	for _, id := range request.Children {
-		if c, ok := v.Request(id); ok {
-			shadow := view.Request(v, c, n, as.Time)
+		if child, ok := c.v.Request(id); ok {
+			shadow := view.Request(c.v, child, n, c.now)
 			one.Shadows = append(one.Shadows, shadow)
 			one.Total.Add(&shadow)
 		}
@@ -66,46 +63,32 @@ func showRequest(r *http.Request, v *tables.View, as api.AsOf) (one api.OneReque
 }
 
 // addRequest adds a resubmit request, or with DryRun plans it.
-func (s *Server) addRequest(r *http.Request, order api.AddRequestOrder) (added api.AddedRequest, err error) {
-	v, as, err := s.openCurrentView(r.Context())
-	if err != nil {
+func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err error) {
+	if err := c.openCurrentView(); err != nil {
 		return added, err
 	}
-	added = api.AddedRequest{AsOf: as, DryRun: order.DryRun}
-	c := requestCommand(&order, as.Time)
+	added = api.AddedRequest{AsOf: c.asOf, DryRun: order.DryRun}
+	add := requestCommand(&order, c.now)
 	if order.DryRun {
-		added.Plan, err = planRequest(r.Context(), v, as, c)
-	} else {
-		added.Warnings = warnExpired(v, c, as.Time)
+		isOver, cancel := limitPlanning(c.ctx)
+		defer cancel()
+		p, refused := safetynet.PlanRequest(c.v.Tables, add, c.now, isOver)
+		if refused != nil {
+			return added, problemFromReply(refused)
+		}
+		added.Plan = view.Plan(c.v, p, c.asOf)
+		return added, nil
 	}
-	v.Close()
-	if err != nil || order.DryRun {
-		return added, err
-	}
-	c.IdempotencyKey = rand.Text() // if the command is committed twice, it still creates only one request
-	a, err := s.propose(r.Context(), command.KindRequestAdd, c)
+	added.Warnings = warnExpired(c.v, add, c.now)
+	add.IdempotencyKey = rand.Text() // if the command is committed twice, it still creates only one request
+	a, err := c.propose(command.KindRequestAdd, add)
 	if err != nil {
 		return added, err
 	}
 	added.Index, added.ID = a.Index, a.Text
-	scope := "database=" + c.Database + " start=" + c.Start.String()
-	s.logChanges(order.Order, added.Index, api.ChangeItem{
-		Kind:   ops.Request,
-		Name:   added.ID,
-		Action: ops.Add,
-		To:     scope,
-	})
+	scope := "database=" + add.Database + " start=" + add.Start.String()
+	c.logChanges(added.Index, api.ChangeItem{Kind: ops.Request, Name: added.ID, Action: ops.Add, To: scope})
 	return added, nil
-}
-
-func planRequest(ctx context.Context, v *tables.View, as api.AsOf, c command.RequestAdd) (*api.Plan, error) {
-	isOver, cancel := limitPlanning(ctx)
-	defer cancel()
-	p, refused := safetynet.PlanRequest(v.Tables, c, as.Time, isOver)
-	if refused != nil {
-		return nil, problemFromReply(refused)
-	}
-	return view.Plan(v, p, as), nil
 }
 
 func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
@@ -143,15 +126,15 @@ func warnExpired(v *tables.View, c command.RequestAdd, now mail.Time) []string {
 }
 
 // planRequests changes all requests of the order. If one does not exist, it changes none.
-func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder) (p plan, err error) {
-	op := pathOp(r)
+func planRequests(p *plan, order api.ChangeRequestsOrder) error {
+	op := p.op
 	if len(order.IDs) == 0 {
-		return p, api.BadRequestf("ids: no request given")
+		return api.BadRequestf("ids: no request given")
 	}
 	for _, id := range order.IDs {
-		x, err := view.FindRequest(v, id)
+		x, err := view.FindRequest(p.v, id)
 		if err != nil {
-			return plan{}, err
+			return err
 		}
 		item := api.ChangeItem{Kind: ops.Request, Name: x.Name(), Action: op, From: x.State.String()}
 		if reason := explainSkippedRequest(x, op); reason != "" {
@@ -164,7 +147,7 @@ func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder
 			By:      order.By,
 		})
 	}
-	return p, nil
+	return nil
 }
 
 // explainSkippedRequest returns the reason why an operation would have no effect on a request. It

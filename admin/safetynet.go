@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"context"
 	"strings"
 	"time"
 
@@ -16,32 +15,32 @@ const growthTime = time.Hour
 // measureDisk tells an administrator how much disk space the Safety Net needs now, and will need if mail keeps arriving
 // at the present rate. measureDisk adds the result to the item of each database. It reads all messages, because the
 // running sums of fsm/coverage do not know which deliveries share their content.
-func measureDisk(ctx context.Context, v *tables.View, items []api.Coverage, now mail.Time) error {
+func (c *call) measureDisk(items []api.Coverage) error {
 	usages := map[string]*api.DiskUsage{} // by the name of the database in lower case
 	for i := range items {
 		items[i].Disk = &api.DiskUsage{}
 		usages[strings.ToLower(items[i].Database)] = items[i].Disk
 	}
-	for row := range v.HeldRows() {
-		if ctx.Err() != nil {
-			return ctx.Err()
+	for row := range c.v.HeldRows() {
+		if c.ctx.Err() != nil {
+			return c.ctx.Err()
 		}
-		size := ownContentSize(v, row)
+		size := ownContentSize(c.v, row)
 		for _, r := range row.Recipients {
 			if !r.Held() { // this delivery is not in the Safety Net
 				continue
 			}
 			if usage := usages[strings.ToLower(r.Database)]; usage != nil {
-				addDelivery(usage, r, size, now)
+				addDelivery(usage, r, size, c.now)
 			}
 			size = 0 // the content counts only for the first delivery
 		}
 	}
-	b, _ := v.Boundary()
-	measured := min(max(now.Sub(b.Created), time.Minute), growthTime) // a new boundary has had less time to grow
+	b, _ := c.v.Boundary()
+	measured := min(max(c.now.Sub(b.Created), time.Minute), growthTime) // a new boundary has had less time to grow
 	for _, usage := range usages {
 		usage.HourBytes = int64(float64(usage.HourBytes) / measured.Hours())
-		usage.Projected = int64(float64(usage.HourBytes) * v.Params().SafetyNetHoldTime.Hours())
+		usage.Projected = int64(float64(usage.HourBytes) * c.v.Params().SafetyNetHoldTime.Hours())
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"io"
-	"net/http"
 	"slices"
 
 	"mailraft/admin/api"
@@ -23,43 +22,38 @@ import (
 
 // findStranded returns the messages of a data directory that the boundary has never received. Unless it is a
 // dry run, it also stores their list in the replicated state, which allows acceptSalvaged to accept them.
-func (s *Server) findStranded(r *http.Request, order api.SalvageOrder) (reply api.Salvage, err error) {
-	if err := s.refuseOnWitness("it accepts no mail"); err != nil {
+func findStranded(c *call, order api.SalvageOrder) (reply api.Salvage, err error) {
+	if err := c.refuseOnWitness("it accepts no mail"); err != nil {
 		return reply, err
 	}
-	v, _, err := s.openCurrentView(r.Context())
-	if err != nil {
+	if err := c.openCurrentView(); err != nil {
 		return reply, err
 	}
-	defer func() { v.Close() }() // v is replaced below
-	b, _ := v.Boundary()
+	b, _ := c.v.Boundary()
 	reply.Name, reply.Messages = b.Name, []api.StrandedMessage{}
-	if reply.CommonIndex, err = findCommonIndex(v, &b, order); err != nil {
+	if reply.CommonIndex, err = findCommonIndex(c.v, &b, order); err != nil {
 		return reply, err
 	}
-	reply.Absent = s.Repair.ListAbsent()
+	reply.Absent = c.Repair.ListAbsent()
 	commands := listStranded(order, reply.CommonIndex)
 	if !order.DryRun {
 		count := english.Plural(len(order.Messages), "undelivered message", "")
 		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: count}}
-		for _, c := range commands {
-			a, err := s.propose(r.Context(), command.KindSalvage, addRecord(order.Order, c, items))
+		for _, salvage := range commands {
+			a, err := c.propose(command.KindSalvage, salvage, items...)
 			if err != nil {
 				return reply, err
 			}
-			s.logChanges(order.Order, a.Index, items...)
+			c.logChanges(a.Index, items...)
 			items = nil // it is one change, with several commands
 		}
-		updated, _, err := s.openCurrentView(r.Context())
-		if err != nil {
+		if err := c.openCurrentView(); err != nil {
 			return reply, err
 		}
-		v.Close()
-		v = updated
 	}
-	for _, c := range commands {
-		for _, m := range queue.FindStranded(v.Tables, c) {
-			reply.Messages = append(reply.Messages, api.StrandedMessage{Stranded: m, Term: c.Term})
+	for _, salvage := range commands {
+		for _, m := range queue.FindStranded(c.v.Tables, salvage) {
+			reply.Messages = append(reply.Messages, api.StrandedMessage{Stranded: m, Term: salvage.Term})
 		}
 	}
 	return reply, nil
@@ -121,23 +115,24 @@ func listStranded(o api.SalvageOrder, common uint64) (list []command.Salvage) {
 }
 
 // acceptSalvaged accepts a message from a data directory that is out of use.
-func (s *Server) acceptSalvaged(r *http.Request) (reply api.Salvaged, err error) {
-	d := tables.Dec.NewDecoder(r.Body)
-	var c command.Accept
-	if err := d.Decode(&c); err != nil || c.Salvages == nil {
+func acceptSalvaged(c *call) (reply api.Salvaged, err error) {
+	d := tables.Dec.NewDecoder(c.r.Body)
+	var accept command.Accept
+	if err := d.Decode(&accept); err != nil || accept.Salvages == nil {
 		return reply, api.BadRequestf("the body does not begin with an Accept command for a stranded message: %v", err)
 	}
-	reply.ID, err = s.Salvage(r.Context(), c, io.MultiReader(d.Buffered(), r.Body))
+	reply.ID, err = c.Salvage(c.ctx, accept, io.MultiReader(d.Buffered(), c.r.Body))
 	if err == nil {
-		s.Logger.Info("message accepted from a data directory that is out of use", "id", reply.ID.String(), "was", c.Salvages.ID.String())
+		c.Logger.Info("message accepted from a data directory that is out of use",
+			"id", reply.ID.String(), "was", accept.Salvages.ID.String())
 	}
 	return reply, err
 }
 
 // supplyContent stores a content that this member lacks.
-func (s *Server) supplyContent(r *http.Request) (reply api.Salvaged, err error) {
-	if reply.ID, err = mail.ParseID(r.PathValue("id")); err != nil {
+func supplyContent(c *call) (reply api.Salvaged, err error) {
+	if reply.ID, err = mail.ParseID(c.r.PathValue("id")); err != nil {
 		return reply, api.BadRequestf("%v", err)
 	}
-	return reply, s.Repair.Supply(reply.ID, r.Body)
+	return reply, c.Repair.Supply(reply.ID, c.r.Body)
 }

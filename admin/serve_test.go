@@ -29,8 +29,21 @@ func moment(text string) api.Moment {
 func at(t mail.Time) api.Moment { return moment(t.String()) }
 
 func newServer(b *admintest.Boundary) *Server {
-	return New(Config{Self: b.Member.ID, State: b, Proposer: b, Contents: b, Host: b, Boundary: b, CA: b, Logger: hclog.NewNullLogger()})
+	return New(Config{
+		Self: b.Member.ID, State: b, Proposer: b, Contents: b, Host: b, Boundary: b, CA: b,
+		CatchUp:    func(context.Context) error { return nil },
+		Tracking:   func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil },
+		Recipients: passingServers{},
+		Logger:     hclog.NewNullLogger(),
+	})
 }
+
+// passingServers are mailbox servers that pass every check, and were never asked about a recipient.
+type passingServers struct{}
+
+func (passingServers) Check(context.Context, string, string) error    { return nil }
+func (passingServers) IsUnknown(context.Context, string, string) bool { return false }
+func (passingServers) LastAnswer(mail.Address) (string, mail.Time)    { return "", 0 }
 
 func newClient(t *testing.T, b *admintest.Boundary) *api.Client {
 	t.Helper()
@@ -57,7 +70,7 @@ func clientOf(t *testing.T, s *Server) *api.Client {
 // checkErrors returns the handler of the API, and reports errors that docs/openapi.json does not list for the
 // route.
 func checkErrors(t *testing.T, s *Server) http.Handler {
-	api, routes := s.API(), s.routes()
+	api := s.API()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		recorder := &statusRecorder{ResponseWriter: w}
 		api.ServeHTTP(recorder, r)

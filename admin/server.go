@@ -2,15 +2,12 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net/http"
 
 	"mailraft/admin/api"
 	"mailraft/admin/status"
-	"mailraft/admin/view"
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -30,8 +27,7 @@ type Config struct {
 	Backup   Backup
 	Repair   Repair
 	// CatchUp returns when the state of this member includes everything that was committed before
-	// the call. Without a quorum it fails after commit-timeout. If it is nil, changes are planned
-	// from the state as it is.
+	// the call. Without a quorum it fails after commit-timeout.
 	CatchUp func(ctx context.Context) error
 	// FindMember makes this member look for another member at an address. It returns an error if that
 	// member does not answer there.
@@ -42,7 +38,7 @@ type Config struct {
 	Salvage func(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error)
 	// TestAlert sends a test alert from this member. For a dry run, it only returns the text.
 	TestAlert func(ctx context.Context, dryRun bool) (api.AlertTest, error)
-	// Tracking searches the tracking records of all members. If it is nil, there are none.
+	// Tracking searches the tracking records of all members.
 	Tracking func(ctx context.Context, q api.Filter) (api.Tracked, error)
 	// Rates returns the mail of the boundary in the last minutes.
 	Rates   func(minutes int) api.Rates
@@ -94,11 +90,11 @@ func (s *Server) Status(ctx context.Context) api.Status {
 
 // showStatus returns the status of the boundary. It counts the queue again, unless the queue is long
 // or the client accepts recent numbers.
-func (s *Server) showStatus(r *http.Request, v *tables.View, _ api.AsOf) (api.Status, error) {
-	if isTrue(r.URL.Query(), "recent") {
-		return s.reporter.RecentStatus(r.Context(), v), nil
+func showStatus(c *call) (api.Status, error) {
+	if c.isTrue("recent") {
+		return c.reporter.RecentStatus(c.ctx, c.v), nil
 	}
-	return s.reporter.Status(r.Context(), v), nil
+	return c.reporter.Status(c.ctx, c.v), nil
 }
 
 // Stop ends the requests that wait for an event, so that the HTTP server can shut down.
@@ -108,7 +104,7 @@ func (s *Server) Stop() { s.stop() }
 // only on the Unix socket, and through Remote.
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
-	for _, r := range s.routes() {
+	for _, r := range routes {
 		mux.HandleFunc(r.pattern, s.logAccess(r))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
@@ -119,56 +115,3 @@ func (s *Server) API() http.Handler {
 
 // Health returns the handler of the health listener.
 func (s *Server) Health() http.Handler { return s.reporter.Health() }
-
-// openView opens the state as it is, which is good enough for information. The caller must close
-// the view.
-func (s *Server) openView() (*tables.View, api.AsOf) {
-	v := s.State.View()
-	return v, view.AsOf(v)
-}
-
-// readView calls read with the state as it is. If read does not find an object, this member may only be behind
-// the leader. readView then catches up and calls read again, so that a client finds a message as soon as any
-// member has accepted it.
-func (s *Server) readView(ctx context.Context, read func(*tables.View, api.AsOf) error) error {
-	var known mail.Time
-	readOnce := func() error {
-		v, as := s.openView()
-		defer v.Close()
-		known = as.Time
-		return read(v, as)
-	}
-	err := readOnce()
-	problem, isProblem := errors.AsType[*api.Problem](err)
-	isNotFound := isProblem && problem.Status == http.StatusNotFound
-	if !isNotFound || s.CatchUp == nil {
-		return err
-	}
-	if s.CatchUp(ctx) != nil {
-		return api.Problemf(http.StatusServiceUnavailable, "no quorum: this member knows only the state of %s, in which %v", known, err)
-	}
-	return readOnce()
-}
-
-// openCurrentView opens a state that includes everything that was committed before the call.
-// Changes are planned from it. The caller must close the view.
-func (s *Server) openCurrentView(ctx context.Context) (*tables.View, api.AsOf, error) {
-	if s.CatchUp != nil {
-		if err := s.CatchUp(ctx); err != nil {
-			s.Logger.Debug("cannot read the current state", "error", err)
-			return nil, api.AsOf{}, noQuorum("nothing was changed, because this member cannot tell whether it has the current state")
-		}
-	}
-	v, as := s.openView()
-	return v, as, nil
-}
-
-// propose returns the result of a command. If the state machine refuses the command, it returns an
-// error.
-func (s *Server) propose(ctx context.Context, kind command.Kind, body any) (command.Answer, error) {
-	a, err := s.Proposer.Propose(ctx, kind, body)
-	if err == nil && a.Refused != nil {
-		err = problemFromReply(a.Refused)
-	}
-	return a, err
-}

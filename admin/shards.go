@@ -1,9 +1,7 @@
 package admin
 
 import (
-	"net/http"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
@@ -16,21 +14,20 @@ import (
 
 // planSingleDisk requires consent to a removal that leaves mail on fewer than two disks. The removal of a stolen member
 // only gets a warning, because it is urgent.
-func planSingleDisk(p *plan, v *tables.View, removed tables.Member, order api.MemberOrder) error {
+func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
-	if !removed.Witness && !slices.ContainsFunc(findRemaining(v.Settings(), removed), staysInShard) {
+	if !removed.Witness && !slices.ContainsFunc(findRemaining(p.v.Settings(), removed), staysInShard) {
 		p.warnf("the tracking records of shard %d are lost with its last member; \"mailraft message track\" then no longer finds its mail",
 			removed.Shard.Number())
 	}
 	text := "without " + removed.Name + ", some mail is no longer on two disks"
-	switch countDisksLeft(v, removed, order.Now) {
+	switch countDisksLeft(p.v, removed, order.Now) {
 	case enoughDisks:
 		return nil
 	case 0:
 		text = "without " + removed.Name + ", some mail may be LOST, because no other member is known to have it"
 	}
-	hasConsent := order.DryRun || order.Stolen || strings.EqualFold(order.Consent, removed.Name)
-	if !hasConsent {
+	if !order.Stolen && !p.hasConsent(order.Consent, removed.Name) {
 		return api.Forbiddenf(
 			"%s. First add a member to its shard and let it copy the mail, or start the members that are down. "+
 				"If %s has failed, replace it instead. "+
@@ -42,15 +39,13 @@ func planSingleDisk(p *plan, v *tables.View, removed tables.Member, order api.Me
 }
 
 // checkReplacement refuses a token that would shut out a working member whose disk is still needed.
-func (s *Server) checkReplacement(r *http.Request, name string) error {
-	v := s.State.View()
-	defer v.Close()
-	m, isMember := v.MemberNamed(name)
+func (c *call) checkReplacement(name string) error {
+	m, isMember := c.v.MemberNamed(name)
 	if !isMember {
 		return nil
 	}
 	const atOnce = true // the member is shut out as soon as its successor joins
-	if _, isRunning := s.Host.Reports(r.Context()).ByMember[m.ID]; !isRunning || countDisksLeft(v, m, atOnce) == enoughDisks {
+	if _, isRunning := c.Host.Reports(c.ctx).ByMember[m.ID]; !isRunning || countDisksLeft(c.v, m, atOnce) == enoughDisks {
 		return nil
 	}
 	return api.Conflictf(

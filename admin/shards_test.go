@@ -119,7 +119,9 @@ func TestRemoteOnlyWarnsIfAllMailGoesToTheWitness(t *testing.T) {
 	defer v.Close()
 	next := v.Params()
 	next.ShadowMessagePreference = "remote-only"
-	warnings := warnRefusals(v.Settings(), next)
+	var p plan
+	p.warnRefusals(v.Settings(), next)
+	warnings := p.warnings
 	if len(warnings) != 2 || !strings.HasPrefix(warnings[0], "all mail of m1 will also fill the disk of the witness") {
 		t.Errorf("want a warning each for m1 and m2: %q", warnings)
 	}

@@ -2,11 +2,11 @@ package admin
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -26,28 +26,27 @@ const switchoverTime = 2 * time.Minute
 
 // prepareSwitchover returns nil as soon as a command may be proposed. It waits only if the command is a switchover
 // between two partners, and is not forced.
-func (s *Server) prepareSwitchover(ctx context.Context, body any, isForced bool) error {
+func (c *call) prepareSwitchover(body any, isForced bool) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation || isForced {
 		return nil
 	}
-	v, _ := s.openView()
-	d, _ := v.Database(activate.Database)
-	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(v, d, activate.From)
-	v.Close()
+	c.openView()
+	d, _ := c.v.Database(activate.Database)
+	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.v, d, activate.From)
 	if !isNeeded {
 		return nil
 	}
 	change := command.DatabaseChange{Op: ops.Switchover, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}
-	if _, err := s.propose(ctx, command.KindDatabase, change); err != nil {
+	if _, err := c.propose(command.KindDatabase, change); err != nil {
 		return err
 	}
-	fault := s.awaitLastRun(ctx, activate)
+	fault := c.awaitLastRun(activate)
 	if fault == "" {
 		return nil
 	}
 	change.Wait = 0
-	_, _ = s.propose(context.WithoutCancel(ctx), command.KindDatabase, change) // if this fails, the deadline passes
+	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline passes
 	problem := api.Conflictf("the users of %s stay on copy %s, because %s; "+
 		"to switch without their last changes, add --force", d.Name, activate.From, fault)
 	problem.Forceable = true
@@ -56,14 +55,14 @@ func (s *Server) prepareSwitchover(ctx context.Context, body any, isForced bool)
 
 // awaitLastRun waits for the report that answers a switchover. It returns why users would miss something on the new
 // copy, or "". It also returns "" after another activation, which makes the state machine refuse this one.
-func (s *Server) awaitLastRun(ctx context.Context, activate command.Activate) (fault string) {
+func (c *call) awaitLastRun(activate command.Activate) (fault string) {
 	const margin = 5 * time.Second // the activation must come before users return
-	ctx, cancel := context.WithTimeout(ctx, switchoverTime-margin)
+	ctx, cancel := context.WithTimeout(c.ctx, switchoverTime-margin)
 	defer cancel()
 	for {
-		v, _ := s.openView()
-		d, _ := v.Database(activate.Database)
-		v.Close()
+		c.openView()
+		d, _ := c.v.Database(activate.Database)
+		c.closeView()
 		switch r := d.ReplicationOf(activate.Copy); {
 		case d.Activation != activate.Activation:
 			return ""
@@ -74,29 +73,22 @@ func (s *Server) awaitLastRun(ctx context.Context, activate command.Activate) (f
 		case r.Switchover == d.Switchover:
 			return (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, pollInterval) {
 			return "the service mailraft-dovecot has not ended a synchronization in time"
 		}
 	}
 }
 
-// rolesRoute tells the replication which copy is active. The reply needs a quorum, because the replication replaces
+// showRoles tells the replication which copy is active. The reply needs a quorum, because the replication replaces
 // damaged mailboxes of the copy that it takes for the passive one.
-func (s *Server) rolesRoute() route {
-	const summary = "Get the direction in which the copies of a database are replicated"
-	return jsonRoute("GET /v1/databases/{name}/roles", summary, func(r *http.Request) (roles api.Roles, err error) {
-		v, as, err := s.openCurrentView(r.Context())
-		if err != nil {
-			return roles, err
-		}
-		defer v.Close()
-		d, err := findDatabase(r, v)
-		roles = api.Roles{Active: d.Active, Activation: d.Activation}
-		if d.Switchover > as.Time {
-			roles.Switchover = d.Switchover
-		}
+func showRoles(c *call) (roles api.Roles, err error) {
+	if err := c.openCurrentView(); err != nil {
 		return roles, err
-	})
+	}
+	d, err := c.findDatabase()
+	roles = api.Roles{Active: d.Active, Activation: d.Activation}
+	if d.Switchover > c.now {
+		roles.Switchover = d.Switchover
+	}
+	return roles, err
 }

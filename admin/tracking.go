@@ -3,29 +3,27 @@ package admin
 import (
 	"cmp"
 	"math"
-	"net/http"
 	"net/netip"
 	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
 // searchTracking answers the question "what became of this mail?". It searches the tracking records, which
 // members keep for longer than the messages, and also for mail that they have rejected.
-func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (found api.Tracked, err error) {
-	if v.Params().TrackingHoldTime == 0 {
+func searchTracking(c *call) (found api.Tracked, err error) {
+	if c.v.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(
 			`nothing is recorded, because tracking-hold-time is 0; for messages in the queue or the Safety Net, see "mailraft message list"`)
 	}
-	q, err := parseTracking(r, v, as.Time)
+	q, err := parseTracking(c)
 	if err != nil {
 		return found, err
 	}
-	found, err = s.Tracking(r.Context(), q)
-	found.NoSubjects = q.Words != "" && !v.Params().TrackingSubjects
+	found, err = c.Tracking(c.ctx, q)
+	found.NoSubjects = q.Words != "" && !c.v.Params().TrackingSubjects
 	if found.Items == nil {
 		found.Items = []api.Message{} // an empty list in JSON, not null
 	}
@@ -36,11 +34,11 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 const trackingLimit = 50
 
 // parseTracking returns the filter of a search. It returns an error if the records cannot answer it.
-func parseTracking(r *http.Request, v *tables.View, now mail.Time) (f api.Filter, err error) {
-	if f, err = api.ParseFilter(r.URL.Query()); err != nil {
+func parseTracking(c *call) (f api.Filter, err error) {
+	if f, err = api.ParseFilter(c.query); err != nil {
 		return f, err
 	}
-	if text := r.URL.Query().Get("before"); text != "" {
+	if text := c.query.Get("before"); text != "" {
 		if f.Before, err = mail.ParseID(text); err != nil {
 			return f, api.BadRequestf("before: %v", err)
 		}
@@ -49,34 +47,31 @@ func parseTracking(r *http.Request, v *tables.View, now mail.Time) (f api.Filter
 	switch {
 	case f.Client != "" && notIP != nil:
 		return f, api.BadRequestf("client: %q is not an IP address", f.Client)
-	case f.Subject != "" && !v.Params().TrackingSubjects:
+	case f.Subject != "" && !c.v.Params().TrackingSubjects:
 		return f, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
 	case len(f.IDs) > 1:
 		return f, api.BadRequestf("a search can have only one ID")
 	}
 	f.Limit = cmp.Or(f.Limit, trackingLimit)
 	// All members and all pages of the search must use the same period.
-	f.Newer, f.Older = api.MomentAt(f.Newer.Of(now)), api.MomentAt(f.Older.Of(now))
-	_, err = view.SelectRecords(v, f)
+	f.Newer, f.Older = api.MomentAt(f.Newer.Of(c.now)), api.MomentAt(f.Older.Of(c.now))
+	_, err = view.SelectRecords(c.v, f)
 	return f, err
 }
 
-// findTrackedEvents returns the events in the tracking records, and the members that did not reply. ids may
-// be empty, and only its first ID counts.
-func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api.Event, silent []string, err error) {
-	q := api.Filter{MessageID: r.URL.Query().Get("message_id"), Records: true, Limit: math.MaxInt}
+// findTrackedEvents returns the events in the tracking records, and notes the members that did not reply.
+// ids may be empty, and only its first ID counts.
+func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) {
+	q := api.Filter{MessageID: c.query.Get("message_id"), Records: true, Limit: math.MaxInt}
 	if len(ids) > 0 {
 		q.IDs = ids[:1]
 	}
-	if s.Tracking == nil {
-		return nil, nil, nil
-	}
-	found, err := s.Tracking(r.Context(), q)
+	found, err := c.Tracking(c.ctx, q)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if found.More {
-		return nil, nil, api.BadRequestf(`there are too many messages to list their events; add --limit N to "mailraft message track"`)
+		return nil, api.BadRequestf(`there are too many messages to list their events; add --limit N to "mailraft message track"`)
 	}
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
@@ -94,7 +89,8 @@ func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api
 			}
 		}
 	}
-	return events, found.Unreachable, nil
+	c.silent = found.Unreachable
+	return events, nil
 }
 
 // explainNoRecord returns the error for a message that was not found. silent has the members that did not reply.

@@ -36,25 +36,19 @@ type verification struct {
 const failuresMax = 10
 
 // serveVerification sends the result for each mailbox as soon as it is known, because all of them can take an hour.
-func (s *Server) serveVerification(w http.ResponseWriter, r *http.Request) {
-	var job verification
-	var asOf api.AsOf
-	err := s.readView(r.Context(), func(v *tables.View, as api.AsOf) (err error) {
-		if err := s.refuseOnWitness("it never connects to mailbox servers"); err != nil {
-			return err
-		}
-		asOf = as
-		job, err = planVerification(r, v, as)
+func serveVerification(c *call) error {
+	if err := c.refuseOnWitness("it never connects to mailbox servers"); err != nil {
 		return err
-	})
-	if err != nil {
-		writeProblem(w, err)
-		return
 	}
+	job, err := readView(c, planVerification)
+	if err != nil {
+		return err
+	}
+	c.closeView()
 	checks := func(yield func(api.MailboxCheck) bool) {
 		failures := 0
 		for i, mailbox := range slices.Sorted(maps.Keys(job.deliveries)) {
-			check := job.checkMailbox(r.Context(), s.Inventory, mailbox)
+			check := job.checkMailbox(c, mailbox)
 			check.Remaining = len(job.deliveries) - i - 1
 			failures++
 			if check.Error == "" {
@@ -63,42 +57,42 @@ func (s *Server) serveVerification(w http.ResponseWriter, r *http.Request) {
 			if !yield(check) || failures == failuresMax {
 				return
 			}
-			_ = http.NewResponseController(w).Flush() // after an error, the next write fails as well
+			_ = http.NewResponseController(c.w).Flush() // after an error, the next write fails as well
 		}
 	}
-	writeList(w, r, asOf, checks, api.NoLimit, nil)
+	writeList(c, checks, api.NoLimit)
+	return nil
 }
 
 // planVerification collects the deliveries that a request selects.
-func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verification, err error) {
-	d, err := findDatabase(r, v)
+func planVerification(c *call) (job verification, err error) {
+	d, err := c.findDatabase()
 	if err != nil {
 		return job, err
 	}
-	name := cmp.Or(r.URL.Query().Get("copy"), d.Active)
-	c := d.Copy(name)
-	if c == nil {
+	name := cmp.Or(c.query.Get("copy"), d.Active)
+	found := d.Copy(name)
+	if found == nil {
 		return job, noSuchCopy(d, name)
 	}
-	if c.IMAP == "" && !strings.HasPrefix(c.Addr, "maildir:") {
+	if found.IMAP == "" && !strings.HasPrefix(found.Addr, "maildir:") {
 		return job, api.Conflictf("copy %s of %s cannot be asked which mail it has; allow it with: %s",
 			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}
-	query := r.URL.Query()
-	filter, err := api.ParseFilter(query)
+	filter, err := api.ParseFilter(c.query)
 	if err != nil {
 		return job, err
 	}
-	job = verification{copy: *c, deliveries: map[string]map[mail.ID]mail.Time{}}
-	recipient := directory.AddressKey(query.Get("recipient"))
-	for x := range v.SafetyNet(d.Name, filter.Start.Of(as.Time), 0) {
-		m, _ := v.Message(x.ID)
+	job = verification{copy: *found, deliveries: map[string]map[mail.ID]mail.Time{}}
+	recipient := directory.AddressKey(c.query.Get("recipient"))
+	for x := range c.v.SafetyNet(d.Name, filter.Start.Of(c.now), 0) {
+		m, _ := c.v.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]
 		isNamed := recipient == directory.AddressKey(rc.Address) || recipient == directory.AddressKey(rc.Original)
-		if query.Has("recipient") && !isNamed {
+		if c.query.Has("recipient") && !isNamed {
 			continue
 		}
-		if database, ok := directory.FindDatabase(v, rc.Address); !ok || !tables.SameName(database, d.Name) {
+		if database, ok := directory.FindDatabase(c.v, rc.Address); !ok || !tables.SameName(database, d.Name) {
 			continue // mailboxes that were moved or removed are not expected to be in this copy
 		}
 		if job.deliveries[rc.Address] == nil {
@@ -111,12 +105,12 @@ func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verific
 }
 
 // checkMailbox compares one mailbox with its deliveries.
-func (job *verification) checkMailbox(ctx context.Context, read InventoryFunc, mailbox string) api.MailboxCheck {
+func (job *verification) checkMailbox(c *call, mailbox string) api.MailboxCheck {
 	delivered := job.deliveries[mailbox]
 	ids := slices.SortedFunc(maps.Keys(delivered), func(a, b mail.ID) int { return slices.Compare(a[:], b[:]) })
 	check := api.MailboxCheck{Mailbox: mailbox, Delivered: len(ids)}
 	oldest := ids[0].Time() // a queue id begins with the time of acceptance
-	folders, err := read(ctx, job.copy, mailbox, oldest)
+	folders, err := c.Inventory(c.ctx, job.copy, mailbox, oldest)
 	if err != nil {
 		check.Error = err.Error()
 		return check

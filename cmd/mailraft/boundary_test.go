@@ -87,6 +87,9 @@ func (b *testBoundary) listen(path string) (func(), error) {
 		return errors.New("connection refused")
 	}})
 	s.TestAlert, s.Rates = b.testAlert, b.rates
+	s.Self = m1
+	s.CatchUp = func(context.Context) error { return nil }
+	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil }
 	srv, done := &http.Server{Handler: s.API()}, make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(l) }()
 	return func() { srv.Close(); <-done }, nil
