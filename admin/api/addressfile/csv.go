@@ -41,13 +41,15 @@ func (r *reader) readCSV(content []byte) {
 		case err == io.EOF:
 			return
 		case errors.As(err, &syntax):
-			r.fail(syntax.StartLine, "%v", syntax.Err)
+			r.line = syntax.StartLine
+			r.fail("%v", syntax.Err)
 			return
 		case err != nil:
-			r.fail(wholeFile, "%v", err)
+			r.line = wholeFile
+			r.fail("%v", err)
 			return
 		}
-		line, _ := c.FieldPos(0)
+		r.line, _ = c.FieldPos(0)
 		if columns == nil {
 			columns = findColumns(row)
 			if _, ok := columns["address"]; ok {
@@ -55,17 +57,17 @@ func (r *reader) readCSV(content []byte) {
 				continue
 			}
 			if !strings.Contains(row[0], "@") {
-				r.fail(line, "the first row has no column %q", "address")
+				r.fail("the first row has no column %q", "address")
 				return
 			}
 			columns["address"] = 0
 		}
-		r.addRow(line, columns, names, row)
+		r.addRow(columns, names, row)
 	}
 }
 
 // addRow adds the mailbox or group of a row. Without a column for aliases, a mailbox keeps those that it has.
-func (r *reader) addRow(line int, columns map[string]int, names, row []string) {
+func (r *reader) addRow(columns map[string]int, names, row []string) {
 	if strings.TrimSpace(strings.Join(row, "")) == "" {
 		return
 	}
@@ -77,19 +79,18 @@ func (r *reader) addRow(line int, columns map[string]int, names, row []string) {
 			rest[i] = ""
 		}
 	}
-	address, ok := r.parseAddress(line, cells["address"])
+	address, ok := r.parseAddress(cells["address"])
 	if !ok {
 		return
 	}
 	// Addresses of other systems may contain spaces, so the words without "@" are no aliases.
 	proxies := slices.DeleteFunc(splitCell(cells["proxies"]), func(word string) bool { return !strings.Contains(word, "@") })
 	if len(proxies) == 0 && cells["proxies"] != "" {
-		r.fail(line, "%s has %q instead of its addresses; export them joined by spaces", address, cells["proxies"])
+		r.fail("%s has %q instead of its addresses; export them joined by spaces", address, cells["proxies"])
 	}
 	x := record{
-		line:      line,
-		addresses: r.parseAddresses(line, slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),
-		targets:   r.parseAddresses(line, splitCell(cells["members"])),
+		addresses: r.parseAddresses(slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),
+		targets:   r.parseAddresses(splitCell(cells["members"])),
 		class:     cells["class"],
 		others:    map[string][]string{},
 	}
@@ -107,9 +108,9 @@ func (r *reader) addRow(line int, columns map[string]int, names, row []string) {
 	case len(x.targets) > 0:
 		r.addForwarding(x)
 	case hasAliases || hasProxies:
-		r.addMailbox(line, address, cells["database"], x.addresses[1:])
+		r.addMailbox(address, cells["database"], x.addresses[1:])
 	default:
-		r.addMailbox(line, address, cells["database"], nil)
+		r.addMailbox(address, cells["database"], nil)
 	}
 }
 

@@ -76,8 +76,8 @@ type Problem struct {
 // problemTextMax limits the text of a problem, which quotes the file.
 const problemTextMax = 500
 
-func newProblem(line int, format string, a ...any) Problem {
-	return Problem{Line: line, Text: mail.CleanText(fmt.Sprintf(format, a...), problemTextMax)}
+func (r *reader) newProblem(format string, a ...any) Problem {
+	return Problem{Line: r.line, Text: mail.CleanText(fmt.Sprintf(format, a...), problemTextMax)}
 }
 
 // String returns the line and the text.
@@ -104,7 +104,8 @@ func Parse(content []byte, o Options) *File {
 		r.readCSV(content)
 	}
 	if len(f.Document.Mailboxes)+len(f.Document.Groups)+len(f.Problems) == 0 {
-		r.fail(wholeFile, "the file contains no addresses")
+		r.line = wholeFile
+		r.fail("the file contains no addresses")
 	}
 	slices.SortStableFunc(f.Problems, func(a, b Problem) int { return cmp.Compare(a.Line, b.Line) })
 	return f
@@ -174,47 +175,48 @@ func Detect(name string, content []byte) string {
 type reader struct {
 	*File
 	Options
+	line int // of the entry that is being read; its objects and problems get this number
 }
 
-func (r *reader) fail(line int, format string, a ...any) {
-	r.Problems = append(r.Problems, newProblem(line, format, a...))
+func (r *reader) fail(format string, a ...any) {
+	r.Problems = append(r.Problems, r.newProblem(format, a...))
 }
 
-func (r *reader) warn(line int, format string, a ...any) {
-	r.Warnings = append(r.Warnings, newProblem(line, format, a...))
+func (r *reader) warn(format string, a ...any) {
+	r.Warnings = append(r.Warnings, r.newProblem(format, a...))
 }
 
 // refuse reports an entry that is valid, but asks for something that mailraft cannot do. Unlike a mistake in the
 // file (fail), such an entry is only left out if Options.Skip is set.
-func (r *reader) refuse(line int, format string, a ...any) {
+func (r *reader) refuse(format string, a ...any) {
 	if r.Skip {
-		r.Skipped = append(r.Skipped, newProblem(line, format, a...))
+		r.Skipped = append(r.Skipped, r.newProblem(format, a...))
 	} else {
-		r.fail(line, format+"; to leave out such entries, use --skip-unsupported", a...)
+		r.fail(format+"; to leave out such entries, use --skip-unsupported", a...)
 	}
 }
 
 // parseAddress returns an address with a domain, or false after it has reported a problem.
-func (r *reader) parseAddress(line int, text string) (string, bool) {
+func (r *reader) parseAddress(text string) (string, bool) {
 	text = strings.TrimSuffix(strings.TrimPrefix(text, "<"), ">")
 	if !strings.Contains(text, "@") {
 		if r.Domain == "" {
-			r.fail(line, "%s has no domain; use --domain NAME", text)
+			r.fail("%s has no domain; use --domain NAME", text)
 			return "", false
 		}
 		text = mail.Address{Local: text, Domain: r.Domain}.String()
 	}
 	a, err := mail.ParseAddress(text)
 	if err != nil || a.Domain == "" {
-		r.fail(line, "%q is not an address", text)
+		r.fail("%q is not an address", text)
 		return "", false
 	}
 	return a.String(), true
 }
 
 // addMailbox adds a mailbox. Without a list of aliases, the existing ones stay.
-func (r *reader) addMailbox(line int, address, database string, aliases []string) {
-	if r.isNew(ops.Mailbox, address, object{line: line, values: append([]string{database}, aliases...)}) {
+func (r *reader) addMailbox(address, database string, aliases []string) {
+	if r.isNew(ops.Mailbox, address, append([]string{database}, aliases...)) {
 		mailbox := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
 		r.Document.Mailboxes = append(r.Document.Mailboxes, mailbox)
 	}
@@ -222,30 +224,30 @@ func (r *reader) addMailbox(line int, address, database string, aliases []string
 
 // addTargets adds an address whose mail goes to the targets, as a group. If the address is one of its own targets,
 // it is a mailbox.
-func (r *reader) addTargets(line int, address string, targets []string) {
+func (r *reader) addTargets(address string, targets []string) {
 	isMailbox := containsFold(targets, address) && !strings.HasPrefix(address, directory.Wildcard+"@")
 	if isMailbox {
-		r.addMailbox(line, address, "", nil)
+		r.addMailbox(address, "", nil)
 	}
 	hasOthers := slices.ContainsFunc(targets, func(t string) bool { return !strings.EqualFold(t, address) })
 	if len(targets) > 0 && !isMailbox && !hasOthers {
-		r.warn(line, "%s leads only to itself, and is left out", address)
+		r.warn("%s leads only to itself, and is left out", address)
 	}
-	if hasOthers && r.isNew(ops.Group, address, object{line: line, values: targets}) {
+	if hasOthers && r.isNew(ops.Group, address, targets) {
 		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: targets})
 	}
 }
 
 // isNew reports whether the file lists an object for the first time, and then remembers it. A file
 // may repeat an object, but the same address with other values is a problem.
-func (r *reader) isNew(kind ops.Object, address string, o object) bool {
+func (r *reader) isNew(kind ops.Object, address string, values []string) bool {
 	name := objectName{kind: kind, address: strings.ToLower(address)}
 	first, isKnown := r.objects[name]
 	switch {
 	case !isKnown:
-		r.objects[name] = o
-	case !slices.Equal(first.values, o.values):
-		r.fail(o.line, "%s is already in line %d, with another value", address, first.line)
+		r.objects[name] = object{line: r.line, values: values}
+	case !slices.Equal(first.values, values):
+		r.fail("%s is already in line %d, with another value", address, first.line)
 	}
 	return !isKnown
 }

@@ -43,18 +43,20 @@ func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 func (r *reader) readLines(content []byte) []logicalLine {
 	lines, orphan := logicalLines(content)
 	if orphan != 0 {
-		r.fail(orphan, "the first entry must not begin with white space")
+		r.line = orphan
+		r.fail("the first entry must not begin with white space")
 	}
 	return lines
 }
 
 // readTable calls add for each entry of a Postfix table. Besides white space, one of the separators can end a key, as in
 // the rows of an SQL export.
-func (r *reader) readTable(content []byte, separators string, add func(line int, key, value string)) {
+func (r *reader) readTable(content []byte, separators string, add func(key, value string)) {
 	for _, l := range r.readLines(content) {
+		r.line = l.number
 		isRegexp := l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ")
 		if isRegexp {
-			r.refuse(l.number, "regular expressions are not possible")
+			r.refuse("regular expressions are not possible")
 			continue
 		}
 		key, value := l.text, ""
@@ -62,7 +64,7 @@ func (r *reader) readTable(content []byte, separators string, add func(line int,
 		if i := at + strings.IndexAny(l.text[at:], " \t"+separators); i > at && l.text[0] != '"' {
 			key, value = l.text[:i], strings.TrimSpace(l.text[i+1:])
 		}
-		add(l.number, key, value)
+		add(key, value)
 	}
 }
 
@@ -72,20 +74,20 @@ var transportValue = regexp.MustCompile(`^(smtp|lmtp|relay|error|discard|local|v
 // readRecipients reads a table whose keys are valid addresses. Its values have no meaning, but a value that looks like a
 // route shows that the file is a transport table.
 func (r *reader) readRecipients(content []byte) {
-	r.readTable(content, "|", func(line int, key, value string) {
+	r.readTable(content, "|", func(key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
 		if isRoute {
-			r.refuse(line, "%s has a route, not a mailbox; add each domain with --next-hop or --database", key)
+			r.refuse("%s has a route, not a mailbox; add each domain with --next-hop or --database", key)
 			return
 		}
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
-			r.refuse(line, "%s accepts all addresses; for this, run: %s", key,
+			r.refuse("%s accepts all addresses; for this, run: %s", key,
 				mail.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
 			return
 		}
-		if address, ok := r.parseAddress(line, key); ok {
-			r.addMailbox(line, address, "", nil)
+		if address, ok := r.parseAddress(key); ok {
+			r.addMailbox(address, "", nil)
 		}
 	})
 }
@@ -95,56 +97,63 @@ func (r *reader) readRecipients(content []byte) {
 // value @DOMAIN stands for the same user in that domain. A key gets the targets of all its lines, because an SQL export
 // has one row for each target.
 func (r *reader) readVirtual(content []byte) {
-	var records []*record
-	byAddress := map[string]*record{}
+	type alias struct {
+		line    int
+		address string
+		targets []string
+	}
+	var aliases []*alias
+	byAddress := map[string]*alias{}
 	hasJoined := false
-	r.readTable(content, "|,", func(line int, key, value string) {
+	r.readTable(content, "|,", func(key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		switch {
 		case strings.HasPrefix(key, "@"):
 			key = directory.Wildcard + key
 		case looksLikeDomain && !strings.Contains(value, "@"):
-			r.warn(line, "%s is taken for a domain, and is left out", key)
+			r.warn("%s is taken for a domain, and is left out", key)
 			return
 		}
 		if len(splitTargets(value)) == 0 {
-			r.fail(line, "%s has no value", key)
+			r.fail("%s has no value", key)
 			return
 		}
 		if strings.HasPrefix(value, "@") && len(splitTargets(value)) == 1 {
 			user, _, _ := strings.Cut(key, "@")
 			value = user + value
 		}
-		address, ok := r.parseAddress(line, key)
+		address, ok := r.parseAddress(key)
 		if !ok {
 			return
 		}
 		x := byAddress[strings.ToLower(address)]
 		if x == nil {
-			x = &record{line: line, addresses: []string{address}}
+			x = &alias{line: r.line, address: address}
 			byAddress[strings.ToLower(address)] = x
-			records = append(records, x)
+			aliases = append(aliases, x)
 		} else if !hasJoined {
 			hasJoined = true
-			r.warn(line, "lines with the same address are joined, as rows of SQL are; in a text file, Postfix uses only the first")
+			r.warn("lines with the same address are joined, as rows of SQL are; in a text file, Postfix uses only the first")
 		}
-		x.targets = append(x.targets, r.parseTargets(line, key, value)...)
+		x.targets = append(x.targets, r.parseTargets(key, value)...)
 	})
-	for _, x := range records {
-		r.addTargets(x.line, x.addresses[0], slices.Compact(x.targets))
+	for _, x := range aliases {
+		r.line = x.line
+		r.addTargets(x.address, slices.Compact(x.targets))
 	}
 }
 
 // readAliases reads aliases(5).
 func (r *reader) readAliases(content []byte) {
 	for _, l := range r.readLines(content) {
+		r.line = l.number
 		name, value, ok := cutName(l.text)
 		if !ok || len(splitTargets(value)) == 0 {
-			r.fail(l.number, "%q is not an alias: want NAME: ADDRESS, ADDRESS", l.text)
+			r.fail("%q is not an alias: want NAME: ADDRESS, ADDRESS", l.text)
 			continue
 		}
-		if address, ok := r.parseAddress(l.number, name); ok {
-			r.addTargets(l.number, address, r.parseTargets(l.number, name, value))
+		if address, ok := r.parseAddress(name); ok {
+			r.addTargets(address, r.parseTargets(name, value))
 		}
 	}
 }
@@ -162,18 +171,18 @@ func cutName(s string) (name, value string, ok bool) {
 
 // parseTargets returns the addresses to which an alias leads. It leaves out programs, files and
 // lists in other files.
-func (r *reader) parseTargets(line int, name, value string) (targets []string) {
+func (r *reader) parseTargets(name, value string) (targets []string) {
 	for _, t := range splitTargets(value) {
 		switch {
 		case strings.HasPrefix(t, "|"):
-			r.refuse(line, "%s starts the program %s, which is not possible", name, strings.TrimSpace(t[1:]))
+			r.refuse("%s starts the program %s, which is not possible", name, strings.TrimSpace(t[1:]))
 		case strings.HasPrefix(t, "/"):
-			r.refuse(line, "%s writes to the file %s, which is not possible", name, t)
+			r.refuse("%s writes to the file %s, which is not possible", name, t)
 		case strings.HasPrefix(strings.ToLower(t), ":include:"):
-			r.refuse(line, "%s includes the file %s, which is not possible", name, t[len(":include:"):])
+			r.refuse("%s includes the file %s, which is not possible", name, t[len(":include:"):])
 		default:
 			// A backslash keeps Postfix from expanding further aliases.
-			if address, ok := r.parseAddress(line, strings.TrimPrefix(t, `\`)); ok {
+			if address, ok := r.parseAddress(strings.TrimPrefix(t, `\`)); ok {
 				targets = append(targets, address)
 			}
 		}

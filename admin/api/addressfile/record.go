@@ -29,7 +29,6 @@ var (
 
 // record is a row of CSV.
 type record struct {
-	line      int
 	addresses []string            // the object has these addresses, the main one first
 	targets   []string            // where its mail goes; empty for a mailbox
 	class     string              // kind of object in the other system
@@ -48,18 +47,18 @@ func (r *reader) isUnderstood(x record) bool {
 			isSet := value != "" && !strings.EqualFold(value, "false")
 			switch {
 			case len(x.targets) > 0 && isSet && restriction.MatchString(field):
-				r.refuse(x.line, "%s is not open to all senders (%s), which is not possible", name, field)
+				r.refuse("%s is not open to all senders (%s), which is not possible", name, field)
 				return false
 			case isOtherAddress && directsMail.MatchString(field):
-				r.refuse(x.line, "%s has %s in %s, whose meaning is not known", name, address, field)
+				r.refuse("%s has %s in %s, whose meaning is not known", name, address, field)
 				return false
 			case isOtherAddress && !isLoginName.MatchString(field):
-				r.warn(x.line, "%s in %s is ignored", address, field)
+				r.warn("%s in %s is ignored", address, field)
 			}
 		}
 	}
 	if len(x.targets) == 0 && noMailbox.MatchString(strings.ToLower(x.class)) {
-		r.refuse(x.line, "%s is no mailbox, and has no members with a mail address", name)
+		r.refuse("%s is no mailbox, and has no members with a mail address", name)
 		return false
 	}
 	return len(x.addresses) > 0
@@ -67,23 +66,23 @@ func (r *reader) isUnderstood(x record) bool {
 
 // addForwarding adds a record with targets. Its further addresses lead to the main one.
 func (r *reader) addForwarding(x record) {
-	r.addTargets(x.line, x.addresses[0], x.targets)
+	r.addTargets(x.addresses[0], x.targets)
 	for _, alias := range x.addresses[1:] {
 		if !containsFold(x.targets, alias) { // otherwise mail would go round in a circle
-			r.addTargets(x.line, alias, x.addresses[:1])
+			r.addTargets(alias, x.addresses[:1])
 		}
 	}
 }
 
 // parseAddresses returns the different addresses among the texts, without those of other systems, such as X400:….
 // The result is never nil.
-func (r *reader) parseAddresses(line int, texts []string) []string {
+func (r *reader) parseAddresses(texts []string) []string {
 	list, isKnown := []string{}, map[string]bool{}
 	for _, text := range texts {
 		if text = trimProxy(text); text == "" {
 			continue
 		}
-		if a, ok := r.parseAddress(line, text); ok && !isKnown[strings.ToLower(a)] {
+		if a, ok := r.parseAddress(text); ok && !isKnown[strings.ToLower(a)] {
 			isKnown[strings.ToLower(a)] = true
 			list = append(list, a)
 		}
