@@ -132,7 +132,7 @@ func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, 
 
 // findMailbox returns the mailbox with an address that is not an alias.
 func (d *directoryPlan) findMailbox(address string) (api.Mailbox, bool) {
-	key := api.Mailbox{Address: address}.Key()
+	key := directory.AddressKey(address)
 	m, ok := d.v.Mailbox(key)
 	if !ok || m.Key() != key {
 		return api.Mailbox{}, false
@@ -282,7 +282,7 @@ func (d *directoryPlan) addEntries() {
 
 // connectChanges returns the changes in sets. Changes are in the same set if an address moves from
 // one of their objects to the other.
-func connectChanges(changes []addressChange) (sets [][]addressChange) {
+func connectChanges(changes []addressChange) [][]addressChange {
 	parent := make([]int, len(changes)) // union-find: the root of a set is its first change
 	find := func(i int) int {
 		for parent[i] != i {
@@ -303,16 +303,10 @@ func connectChanges(changes []addressChange) (sets [][]addressChange) {
 			}
 		}
 	}
-	index := map[int]int{} // sets by their roots
+	sets := make([][]addressChange, len(changes)) // by their roots
 	for i, c := range changes {
 		root := find(i)
-		n, ok := index[root]
-		if !ok {
-			n = len(sets)
-			index[root] = n
-			sets = append(sets, nil)
-		}
-		sets[n] = append(sets[n], c)
+		sets[root] = append(sets[root], c)
 	}
-	return sets
+	return slices.DeleteFunc(sets, func(set []addressChange) bool { return set == nil })
 }

@@ -19,11 +19,11 @@ func lookUpDomain(v *tables.View, name string) (api.Domain, bool) {
 }
 
 func lookUpMailbox(v *tables.View, address string) (api.Mailbox, bool) {
-	return v.Mailbox(api.Mailbox{Address: address}.Key())
+	return v.Mailbox(directory.AddressKey(address))
 }
 
 func lookUpGroup(v *tables.View, address string) (api.AddressGroup, bool) {
-	return v.Group(api.AddressGroup{Address: address}.Key(), directory.CurrentVersion)
+	return v.Group(directory.AddressKey(address), directory.CurrentVersion)
 }
 
 // uniqueMailboxes returns each mailbox once. The table has the same row for the address and for

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/internal/await"
+
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -26,14 +28,8 @@ const checkEvery = 5 * time.Second
 
 // Run looks for faults until ctx ends.
 func (f *Faults) Run(ctx context.Context) {
-	ticks := time.Tick(checkEvery)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks:
-			f.Update()
-		}
+	for await.Sleep(ctx, checkEvery) {
+		f.Update()
 	}
 }
 

@@ -134,7 +134,7 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 // existing aliases, unless the document uses them for something else.
 func (d *directoryPlan) keepAliases(doc api.Document) []api.Mailbox {
 	used := usedAddresses(doc)
-	isUsed := func(alias string) bool { return used[api.Mailbox{Address: alias}.Key()] }
+	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))
 	for i, m := range doc.Mailboxes {
 		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
@@ -154,7 +154,7 @@ func usedAddresses(doc api.Document) map[string]bool {
 		}
 	}
 	for _, g := range doc.Groups {
-		used[(api.AddressGroup{Address: g.Address}).Key()] = true
+		used[directory.AddressKey(g.Address)] = true
 	}
 	return used
 }

@@ -88,13 +88,13 @@ func listObjectKeys(doc api.Document) map[api.ObjectName]bool {
 		listed[api.ObjectName{Kind: ops.NextHop, Name: strings.ToLower(x.Address)}] = true
 	}
 	for _, x := range doc.Domains {
-		listed[api.ObjectName{Kind: ops.Domain, Name: directory.DomainKey(x.Name)}] = true
+		listed[api.ObjectName{Kind: ops.Domain, Name: x.Key()}] = true
 	}
 	for _, x := range doc.Mailboxes {
-		listed[api.ObjectName{Kind: ops.Mailbox, Name: api.Mailbox{Address: x.Address}.Key()}] = true
+		listed[api.ObjectName{Kind: ops.Mailbox, Name: directory.AddressKey(x.Address)}] = true
 	}
 	for _, x := range doc.Groups {
-		listed[api.ObjectName{Kind: ops.Group, Name: api.AddressGroup{Address: x.Address}.Key()}] = true
+		listed[api.ObjectName{Kind: ops.Group, Name: directory.AddressKey(x.Address)}] = true
 	}
 	return listed
 }

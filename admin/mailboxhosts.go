@@ -39,8 +39,8 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 	for d := range p.v.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
-				if h := hostOf(c); h != "" {
-					others = append(others, h)
+				if u, err := url.Parse(c.Addr); err == nil && u.Host != "" { // a Maildir has no host
+					others = append(others, u.Host)
 				}
 				continue
 			}
@@ -59,15 +59,6 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 			p.host, strings.Join(slices.Compact(others), ", "))
 	}
 	return nil
-}
-
-// hostOf returns the host and port in the address of a copy, or "" for a Maildir.
-func hostOf(c api.Copy) string {
-	u, err := url.Parse(c.Addr)
-	if err != nil {
-		return ""
-	}
-	return u.Host
 }
 
 // isOnHost reports whether a copy is on a host, which may be given with its port.
