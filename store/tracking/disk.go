@@ -41,10 +41,8 @@ type tableFS struct {
 // would try again at once and without end, and use the last free space of the disk each time.
 func (f *tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if strings.HasSuffix(name, ".sst") && f.failed.Swap(false) {
-		pause := time.NewTimer(retryPause)
-		defer pause.Stop()
 		select {
-		case <-pause.C:
+		case <-time.After(retryPause):
 		case <-f.closing:
 		}
 	}
@@ -77,12 +75,10 @@ func flush(db *pebble.DB) error {
 	if err != nil {
 		return err
 	}
-	limit := time.NewTimer(flushTime)
-	defer limit.Stop()
 	select {
 	case <-flushed:
 		return nil
-	case <-limit.C:
+	case <-time.After(flushTime):
 		return errMemory
 	}
 }

@@ -1,7 +1,6 @@
 package tracking
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2"
+	"golang.org/x/sync/errgroup"
 )
 
 // This file finds tracking records for an administrator who asks what became of a message. Each day has
@@ -112,20 +112,17 @@ func daysFor(view *pebble.Snapshot, q Query) (days []day, err error) {
 // searchDay calls yield with the selected records of a day, until it returns false. Before the first call, it reads at
 // most batch records.
 func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Record) bool) error {
-	matches, err := openLists(view, d, q.Terms)
-	defer matches.close()
-	if err != nil {
-		return err
-	}
 	var at ref
 	if !q.Before.IsZero() && d == dayOf(q.Before) {
 		at = refOf(q.Before).next()
 	}
-	if err := matches.begin(at); err != nil {
-		return err
-	}
 	if len(q.Terms) == 0 {
-		return matches[0][0].scan(d, q.Since, yield)
+		return scanDay(view, d, at, q.Since, yield)
+	}
+	matches, err := openLists(view, d, q.Terms, at)
+	defer matches.close()
+	if err != nil {
+		return err
 	}
 	for at != noRef {
 		var refs []ref
@@ -156,51 +153,54 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 	return nil
 }
 
+// scanDay calls yield with all records of a day, from a reference on. This is much faster than looking up each record.
+func scanDay(view *pebble.Snapshot, d day, from ref, since mail.Time, yield func(Record) bool) error {
+	all := recordsOf(d)
+	rows, err := view.NewIter(&pebble.IterOptions{LowerBound: all, UpperBound: all.ref(noRef)})
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.SeekGE(all.ref(from)); rows.Valid(); rows.Next() {
+		r := decodeRecord(d, ref(rows.Key()[len(all):]), slices.Clone(rows.Value()))
+		if r.ID.IsZero() {
+			continue
+		}
+		if r.ID.Time() < since || !yield(r) {
+			break
+		}
+	}
+	return rows.Error()
+}
+
 // readRecords returns records in the order of their references.
 func readRecords(view *pebble.Snapshot, d day, refs []ref) ([]Record, error) {
-	records, errs := make([]Record, len(refs)), make([]error, len(refs))
-	var reading sync.WaitGroup
+	records := make([]Record, len(refs))
+	var reading errgroup.Group
 	for i, at := range refs {
-		reading.Go(func() { records[i].ID, records[i].Body, errs[i] = readRecord(view, d, at) })
+		reading.Go(func() (err error) {
+			records[i], err = readRecord(view, d, at)
+			return err
+		})
 	}
-	reading.Wait()
-	return records, errors.Join(errs...)
+	return records, reading.Wait()
 }
 
 // noRef is greater than the references of all records.
 var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// list iterates over the references of the records of one day that have a term, or over those of all its records.
+// list iterates over the references of the records of one day that have a term.
 type list struct {
-	rows     *pebble.Iterator
-	prefix   key
-	hasBegun bool // seek was called
-	at       ref  // the present reference, or noRef at the end of the list
+	rows   *pebble.Iterator
+	prefix key
+	at     ref // the present reference, or noRef at the end of the list
 }
 
 // seek moves the list to the first reference that is not before target.
 func (l *list) seek(target ref) error {
-	if l.hasBegun && compareRefs(l.at, target) >= 0 {
-		return nil
-	}
-	l.hasBegun, l.at = true, noRef
+	l.at = noRef
 	if l.rows.SeekGE(l.prefix.ref(target)) {
 		l.at = ref(l.rows.Key()[len(l.prefix):])
-	}
-	return l.rows.Error()
-}
-
-// scan calls yield with the rest of the list of all records of a day. This is much faster than looking up each record.
-func (l *list) scan(d day, since mail.Time, yield func(Record) bool) error {
-	for ; l.rows.Valid(); l.rows.Next() {
-		v := l.rows.Value()
-		if len(v) < 4 {
-			continue
-		}
-		id := ref(l.rows.Key()[len(l.prefix):]).id(d, binary.BigEndian.Uint32(v))
-		if id.Time() < since || !yield(Record{ID: id, Body: slices.Clone(v[4:])}) {
-			break
-		}
 	}
 	return l.rows.Error()
 }
@@ -209,32 +209,24 @@ func (l *list) scan(d day, since mail.Time, yield func(Record) bool) error {
 // condition.
 type conditions [][]*list
 
-// openLists opens the lists for the terms of a query, or the list of all records if there are no
-// terms. The caller must close them, also after an error.
-func openLists(view *pebble.Snapshot, d day, terms [][]string) (c conditions, err error) {
-	open := func(prefix key) (*list, error) {
-		end := prefix.ref(noRef)
-		rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: end})
-		return &list{rows: rows, prefix: prefix}, err
-	}
-	if len(terms) == 0 {
-		l, err := open(recordsOf(d))
-		if err != nil {
-			return nil, err
-		}
-		return conditions{{l}}, nil
-	}
-	for _, alternatives := range terms {
-		c = append(c, nil)
+// openLists opens the lists for the terms of a query, and moves them to the first reference from target on. It moves
+// the lists concurrently, because each list waits for the disk. The caller must close them, also after an error.
+func openLists(view *pebble.Snapshot, d day, terms [][]string, target ref) (conditions, error) {
+	c := make(conditions, len(terms))
+	var seeking errgroup.Group
+	for i, alternatives := range terms {
 		for _, text := range alternatives {
-			l, err := open(termOf(d, text))
+			prefix := termOf(d, text)
+			rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.ref(noRef)})
 			if err != nil {
-				return c, err
+				return c, errors.Join(err, seeking.Wait())
 			}
-			c[len(c)-1] = append(c[len(c)-1], l)
+			l := &list{rows: rows, prefix: prefix}
+			c[i] = append(c[i], l)
+			seeking.Go(func() error { return l.seek(target) })
 		}
 	}
-	return c, nil
+	return c, seeking.Wait()
 }
 
 func (c conditions) close() {
@@ -243,19 +235,6 @@ func (c conditions) close() {
 			_ = l.rows.Close()
 		}
 	}
-}
-
-// begin moves all lists to the first reference from target on. It moves the lists concurrently, because each list
-// waits for the disk.
-func (c conditions) begin(target ref) error {
-	lists := slices.Concat(c...)
-	errs := make([]error, len(lists))
-	var seeking sync.WaitGroup
-	for i, l := range lists {
-		seeking.Go(func() { errs[i] = l.seek(target) })
-	}
-	seeking.Wait()
-	return errors.Join(errs...)
 }
 
 // seek returns the first reference from target on that meets all conditions, or noRef. The conditions take
@@ -267,8 +246,10 @@ func (c conditions) seek(target ref) (ref, error) {
 	for turn, met := 0, 0; met < len(c) && target != noRef && turn < turnsMax; turn++ {
 		first := noRef
 		for _, l := range c[turn%len(c)] {
-			if err := l.seek(target); err != nil {
-				return noRef, err
+			if compareRefs(l.at, target) < 0 {
+				if err := l.seek(target); err != nil {
+					return noRef, err
+				}
 			}
 			if compareRefs(l.at, first) < 0 {
 				first = l.at

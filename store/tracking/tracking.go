@@ -146,8 +146,7 @@ func (s *Store) Write(records []Record, position []byte) error {
 
 // addRecords adds the records, and then their terms.
 func addRecords(b *pebble.Batch, records []Record) error {
-	for i := range records {
-		r := &records[i]
+	for _, r := range records {
 		// The value begins with the high bytes of the log index, which are not in the key.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
 		value = append(value, r.Body...)
@@ -166,15 +165,15 @@ func addRecords(b *pebble.Batch, records []Record) error {
 
 // makeTermKeys returns the keys by which Search finds the records. The keys are sorted, because Pebble inserts
 // a key faster if it is near the previous key.
-func makeTermKeys(records []Record) (keys []key) {
+func makeTermKeys(records []Record) (keys [][]byte) {
 	for _, r := range records {
 		day, at := dayOf(r.ID), refOf(r.ID)
 		for _, text := range r.Terms {
 			keys = append(keys, append(termOf(day, text), at[:]...))
 		}
 	}
-	slices.SortFunc(keys, func(a, b key) int { return bytes.Compare(a, b) })
-	return slices.CompactFunc(keys, func(a, b key) bool { return bytes.Equal(a, b) })
+	slices.SortFunc(keys, bytes.Compare)
+	return slices.CompactFunc(keys, bytes.Equal)
 }
 
 // Position returns the position that was stored last. It is nil in a new store.
@@ -192,22 +191,27 @@ func (s *Store) Position() (position []byte, err error) {
 // Get returns the body of the record with an ID, or nil if there is none.
 func (s *Store) Get(id mail.ID) (body []byte, err error) {
 	err = s.use(func(db *pebble.DB) error {
-		found, b, err := readRecord(db, dayOf(id), refOf(id))
-		if found == id {
-			body = b
+		r, err := readRecord(db, dayOf(id), refOf(id))
+		if r.ID == id {
+			body = r.Body
 		}
 		return err
 	})
 	return body, err
 }
 
-// readRecord returns a record and its ID. The ID is zero if there is no such record.
-func readRecord(r pebble.Reader, day day, at ref) (id mail.ID, body []byte, err error) {
-	v, err := get(r, recordsOf(day).ref(at))
-	if err != nil || len(v) < 4 {
-		return id, nil, err
+// readRecord returns a record. Its ID is zero if there is no such record.
+func readRecord(r pebble.Reader, d day, at ref) (Record, error) {
+	value, err := get(r, recordsOf(d).ref(at))
+	return decodeRecord(d, at, value), err
+}
+
+// decodeRecord returns the record with a value that addRecords has written. The ID is zero if there is no value.
+func decodeRecord(d day, at ref, value []byte) Record {
+	if len(value) < 4 {
+		return Record{}
 	}
-	return at.id(day, binary.BigEndian.Uint32(v)), v[4:], nil
+	return Record{ID: at.id(d, binary.BigEndian.Uint32(value)), Body: value[4:]}
 }
 
 // get returns a copy of a value, or nil if the key does not exist.

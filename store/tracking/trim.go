@@ -4,11 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"slices"
 
 	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2"
+	"golang.org/x/sync/errgroup"
 )
 
 // Trim keeps the tracking records within their limits of age and size, so that they do not take the disk
@@ -19,14 +20,13 @@ import (
 // All keys begin with their day, so whole days are one range of keys. Within a day, the key of a record ends
 // with a reference (ref), which sorts the newest record first.
 func (s *Store) Trim(before mail.Time, sizeMax int64) error {
-	var surplus []span
-	err := s.use(func(db *pebble.DB) (err error) {
-		surplus, err = findSurplus(db, before, sizeMax)
+	err := s.use(func(db *pebble.DB) error {
+		surplus, err := findSurplus(db, before, sizeMax)
+		for _, keys := range surplus {
+			err = errors.Join(err, deleteSpan(db, keys))
+		}
 		return err
 	})
-	for _, keys := range surplus {
-		err = errors.Join(err, s.deleteSpan(keys))
-	}
 	if err != nil {
 		return fmt.Errorf("delete old tracking records: %w", err)
 	}
@@ -38,12 +38,14 @@ type span struct{ begin, end key }
 
 // findSurplus returns the keys that Trim must delete.
 func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (surplus []span, err error) {
-	days, err := daysOf(db)
-	if err != nil {
-		return nil, err
-	}
 	var size int64
-	for i, d := range days { // the newest first
+	for i, end := 0, keyPosition; ; i++ { // the days that have records, the newest first
+		last, err := findKey(db, span{end: end}, (*pebble.Iterator).Last)
+		if last == nil {
+			return surplus, err
+		}
+		d := dayIn(last)
+		end = d.key()
 		used, err := db.EstimateDiskUsage(d.key(), (d + 1).key())
 		if err != nil {
 			return nil, err
@@ -60,7 +62,6 @@ func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (surplus []span
 			}
 		}
 	}
-	return surplus, nil
 }
 
 // findOlderHalf returns the older half of the records of a day if they need more than sizeMax bytes. Their terms stay
@@ -70,20 +71,12 @@ func findOlderHalf(db *pebble.DB, d day, sizeMax uint64) ([]span, error) {
 	if used, err := db.EstimateDiskUsage(all, all.ref(noRef)); err != nil || used <= sizeMax {
 		return nil, err
 	}
-	rows, err := db.NewIter(&pebble.IterOptions{LowerBound: all, UpperBound: all.ref(noRef)})
-	if err != nil {
+	newest, newestErr := findTime(db, d, (*pebble.Iterator).First)
+	oldest, oldestErr := findTime(db, d, (*pebble.Iterator).Last)
+	if err := errors.Join(newestErr, oldestErr); err != nil || oldest == 0 {
 		return nil, err
 	}
-	defer rows.Close()
-	if !rows.First() {
-		return nil, rows.Error()
-	}
-	newest := idInKey(d, rows.Key())
-	if !rows.Last() {
-		return nil, rows.Error()
-	}
-	oldest := idInKey(d, rows.Key())
-	middle := mail.NewID((newest.Time()+oldest.Time())/2+1, 0, 0)
+	middle := mail.NewID((newest+oldest)/2+1, 0, 0)
 	if dayOf(middle) != d {
 		return nil, nil // all records are from the last millisecond of the day
 	}
@@ -92,21 +85,19 @@ func findOlderHalf(db *pebble.DB, d day, sizeMax uint64) ([]span, error) {
 
 // deleteSpan deletes keys, and rewrites the files that have them, because Pebble would keep their space for long. If
 // rewriting takes longer than flushTime, Pebble does the rest later.
-func (s *Store) deleteSpan(keys span) error {
-	err := s.use(func(db *pebble.DB) error { return db.DeleteRange(keys.begin, keys.end, pebble.NoSync) })
-	if err != nil {
+func deleteSpan(db *pebble.DB, keys span) error {
+	if err := db.DeleteRange(keys.begin, keys.end, pebble.NoSync); err != nil {
 		return err
 	}
-	if err := s.Flush(); err != nil {
+	if err := flush(db); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
 	defer cancel()
-	err = s.use(func(db *pebble.DB) error { return db.Compact(ctx, keys.begin, keys.end, false) })
-	if errors.Is(err, context.DeadlineExceeded) {
-		return nil
+	if err := db.Compact(ctx, keys.begin, keys.end, false); !errors.Is(err, context.DeadlineExceeded) {
+		return err
 	}
-	return err
+	return nil
 }
 
 // Size returns the bytes that the store needs on disk, including deleted records whose space is not freed yet.
@@ -118,71 +109,60 @@ func (s *Store) Size() (bytes int64, err error) {
 	return bytes, err
 }
 
-// idInKey returns the ID in the key of a record, without the first bytes of its log index.
-func idInKey(d day, k key) mail.ID { return ref(k[len(k)-len(ref{}):]).id(d, 0) }
-
 // Oldest returns the time of the oldest record, or zero if there are no records.
 func (s *Store) Oldest() (at mail.Time, err error) {
-	err = s.use(func(db *pebble.DB) (err error) {
-		at, err = findOldest(db)
+	err = s.use(func(db *pebble.DB) error {
+		d, _, err := firstAndLastDay(db)
+		if err == nil {
+			at, err = findTime(db, d, (*pebble.Iterator).Last)
+		}
 		return err
 	})
 	return at, err
 }
 
-func findOldest(db *pebble.DB) (mail.Time, error) {
-	d, _, err := firstAndLastDay(db)
-	if err != nil {
-		return 0, err
-	}
-	rows, err := db.NewIter(&pebble.IterOptions{LowerBound: recordsOf(d), UpperBound: recordsOf(d).ref(noRef)})
-	if err != nil {
-		return 0, fmt.Errorf("read the oldest tracking record: %w", err)
-	}
-	defer rows.Close()
-	if !rows.Last() {
-		return 0, rows.Error()
-	}
-	return idInKey(d, rows.Key()).Time(), nil
-}
-
 // firstAndLastDay returns the first and the last day that have records. Both are zero if there are none.
 func firstAndLastDay(r pebble.Reader) (first, last day, err error) {
-	var errs [2]error
-	var reading sync.WaitGroup
-	reading.Go(func() { first, errs[0] = dayAt(r, (*pebble.Iterator).First) })
-	reading.Go(func() { last, errs[1] = dayAt(r, (*pebble.Iterator).Last) })
-	reading.Wait()
-	if err = errors.Join(errs[:]...); err != nil {
+	var reading errgroup.Group
+	findDay := func(d *day, move edge) {
+		reading.Go(func() error {
+			k, err := findKey(r, span{end: keyPosition}, move)
+			if k != nil {
+				*d = dayIn(k)
+			}
+			return err
+		})
+	}
+	findDay(&first, (*pebble.Iterator).First)
+	findDay(&last, (*pebble.Iterator).Last)
+	if err = reading.Wait(); err != nil {
 		err = fmt.Errorf("find the first and the last day of tracking records: %w", err)
 	}
 	return first, last, err
 }
 
-// dayAt returns the day of the key to which move moves an iterator, or zero if there is none.
-func dayAt(r pebble.Reader, move func(*pebble.Iterator) bool) (day, error) {
-	rows, err := r.NewIter(&pebble.IterOptions{UpperBound: keyPosition})
-	if err != nil {
+// edge moves an iterator to its first or its last key.
+type edge func(*pebble.Iterator) bool
+
+// findTime returns the time of the record at an edge of a day, or zero if the day has none. The first record is the newest.
+func findTime(r pebble.Reader, d day, move edge) (mail.Time, error) {
+	all := recordsOf(d)
+	k, err := findKey(r, span{begin: all, end: all.ref(noRef)}, move)
+	if k == nil {
 		return 0, err
+	}
+	return ref(k[len(all):]).id(d, 0).Time(), nil
+}
+
+// findKey returns the key at an edge of a span. It returns nil if the span is empty, and after an error.
+func findKey(r pebble.Reader, keys span, move edge) (key, error) {
+	rows, err := r.NewIter(&pebble.IterOptions{LowerBound: keys.begin, UpperBound: keys.end})
+	if err != nil {
+		return nil, err
 	}
 	defer rows.Close()
 	if !move(rows) {
-		return 0, rows.Error()
+		return nil, rows.Error()
 	}
-	return dayIn(rows.Key()), nil
-}
-
-// daysOf returns the days that have records, the newest first. It is slow, because it waits for the disk for each day.
-func daysOf(r pebble.Reader) (days []day, err error) {
-	rows, err := r.NewIter(&pebble.IterOptions{UpperBound: keyPosition})
-	if err != nil {
-		return nil, fmt.Errorf("list the days of tracking records: %w", err)
-	}
-	defer rows.Close()
-	for ok := rows.Last(); ok; {
-		d := dayIn(rows.Key())
-		days = append(days, d)
-		ok = rows.SeekLT(d.key())
-	}
-	return days, rows.Error()
+	return slices.Clone(rows.Key()), nil
 }
