@@ -72,6 +72,6 @@ func (m *Member) trackingSpace(used int64) int64 {
 
 // recordRejection implements smtpd.Config.Rejected.
 func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply string) {
-	rejection := tracker.Rejection{Client: client, Envelope: e, Reply: reply, Attempts: 1}
+	rejection := tracker.Rejection{Client: client, Envelope: e, Reply: reply}
 	m.tracker.Reject(cluster.WallNow(), rejection)
 }

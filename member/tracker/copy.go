@@ -40,11 +40,11 @@ const kindCopy byte = 0x2a
 // HandleRequests registers the handlers that answer the trackers of other members.
 func (t *Tracker) HandleRequests(mux link.Mux) {
 	searchMethod.Handle(mux, t.HandleSearch)
-	mux.Add(kindCopy, func(_ context.Context, _ pki.Identity, body []byte) ([]byte, error) { return t.HandleCopy(body) })
+	mux.Add(kindCopy, t.HandleCopy)
 }
 
 // HandleCopy answers the copyRequest of another member.
-func (t *Tracker) HandleCopy(request []byte) ([]byte, error) {
+func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) ([]byte, error) {
 	var q copyRequest
 	if err := tables.Dec.Unmarshal(request, &q); err != nil {
 		return nil, mail.Replyf(501, "5.5.4", "malformed request for tracking records")
@@ -86,9 +86,7 @@ type copier struct {
 // copyGap copies the records of the present gap. It asks all other members of the shard, because each of them may have
 // been down, or have deleted old records for lack of space. The gap stays until all of them have replied.
 func (t *Tracker) copyGap(ctx context.Context, c *copier) {
-	t.mu.Lock()
-	missing := t.at.Missing
-	t.mu.Unlock()
+	missing := t.reached().Missing
 	if missing.Before.IsZero() {
 		return
 	}
@@ -96,9 +94,7 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 		*c = copier{gap: missing, asked: map[mail.MemberID]bool{}}
 	}
 	shard, _ := t.Shard() // it is known, because Follow has found the gap
-	v := t.State.View()
-	settings := v.Settings()
-	v.Close()
+	settings := t.State.Settings()
 	waiting := false
 	for id, addr := range t.Peers() {
 		if peer := settings.Member(id); c.asked[id] || peer != nil && !peer.InShard(shard) {
@@ -157,9 +153,7 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 
 // storeCopied stores the copied records that this member lacks.
 func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error {
-	v := t.State.View()
-	p := v.Params()
-	v.Close()
+	p := t.State.Settings().Params
 	if p.TrackingHoldTime == 0 { // records are kept for no time, so tracking is off
 		return nil
 	}

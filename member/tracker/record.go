@@ -63,6 +63,12 @@ func decodeRow(id mail.ID, row []byte) (*keptRow, error) {
 	return kept, nil
 }
 
+// outcome is the part of a recipient that a search can ask for. Its field numbers are those of tables.Recipient.
+type outcome struct {
+	Address string                `cbor:"1,keyasint"`
+	State   tables.RecipientState `cbor:"5,keyasint"`
+}
+
 // record returns the tracking record, after it has removed the details that are not kept.
 func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 	if !subjects {
@@ -71,22 +77,15 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 	k.Content = mail.Content{Size: k.Content.Size}
 	k.Trace.Client = mail.Client{}
 	k.Fields.Date, k.Trace.Helo, k.Trace.By = "", "", ""
-	var outcomes []struct { // with the field numbers of tables.Recipient
-		Address string                `cbor:"1,keyasint"`
-		State   tables.RecipientState `cbor:"5,keyasint"`
-	}
+	var outcomes []outcome
 	if err := tables.Dec.Unmarshal(k.Recipients, &outcomes); err != nil {
 		return tracking.Record{}, fmt.Errorf("decode the recipients of %s: %w", k.id, err)
-	}
-	m := tables.Message{Envelope: k.Envelope, Trace: k.Trace, Fields: k.Fields, Origin: k.Origin, Request: k.Request}
-	for _, o := range outcomes {
-		m.Recipients = append(m.Recipients, tables.Recipient{Address: o.Address, State: o.State})
 	}
 	body, err := tables.Enc.Marshal(k)
 	if err != nil {
 		return tracking.Record{}, fmt.Errorf("encode the tracking record of %s: %w", k.id, err)
 	}
-	return tracking.Record{ID: k.id, Terms: termsOf(&m), Body: body}, nil
+	return tracking.Record{ID: k.id, Terms: termsOf(k, outcomes), Body: body}, nil
 }
 
 // A term is a key in the index of the records. It begins with one of these prefixes, which says what kind of value follows.
@@ -102,16 +101,14 @@ const (
 )
 
 // termsOf returns the terms by which a search finds a message. Some may be repeated.
-func termsOf(m *tables.Message) []string {
+func termsOf(m *keptRow, outcomes []outcome) []string {
 	terms := make([]string, 0, 16) // most messages have fewer
 	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
 		terms = appendAddress(terms, termRecipient, address)
 	}
-	for i := range m.Recipients {
-		r := &m.Recipients[i]
-		// m.Recipients are the addresses after aliases and groups were resolved. Those of the envelope are added
-		// already.
+	for i, r := range outcomes {
+		// The outcomes have the addresses after aliases and groups were resolved. Those of the envelope are added already.
 		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
 			terms = appendAddress(terms, termRecipient, r.Address)
 		}

@@ -33,13 +33,11 @@ const (
 	otherSenders = "other senders"
 )
 
-// Rejection is mail that was rejected with the same reply, once or several times. Empty fields of the envelope are
-// unknown.
+// Rejection is mail that was rejected. Empty fields of the envelope are unknown.
 type Rejection struct {
 	Client   mail.Trace
 	Envelope mail.Envelope
 	Reply    string
-	Attempts int
 }
 
 // rejections has one record for each client and sender whose mail was rejected in the present hour.
@@ -72,17 +70,15 @@ type rejection struct {
 
 // Reject counts rejected mail in memory, so that an SMTP reply never waits for the disk. Run and Close
 // write the records.
-func (t *Tracker) Reject(now mail.Time, all ...Rejection) {
+func (t *Tracker) Reject(now mail.Time, x Rejection) {
 	r := &t.rejected
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if hour := hourOf(now); hour != r.hour {
 		r.beginHour(hour)
 	}
-	for _, x := range all {
-		record := r.recordOf(now, &x)
-		record.add(now, x, len(r.records))
-	}
+	record := r.recordOf(now, &x)
+	record.add(now, x, len(r.records))
 }
 
 func hourOf(t mail.Time) mail.Time { return t.Truncate(time.Hour) }
@@ -135,7 +131,7 @@ func (r *rejections) addRecord(m tables.Message) *rejection {
 	return c
 }
 
-// add adds attempts to the record. records is the number of all records in memory.
+// add adds an attempt to the record. records is the number of all records in memory.
 func (rej *rejection) add(now mail.Time, x Rejection, records int) {
 	rej.changed = true
 	rej.message.Trace, rej.message.Finished = x.Client, now
@@ -146,14 +142,19 @@ func (rej *rejection) add(now mail.Time, x Rejection, records int) {
 	if records > rejectedCrowd {
 		limit = crowdRecipientsMax
 	}
+	code, text, _ := strings.Cut(x.Reply, " ")
+	number, _ := strconv.Atoi(code)
 	for _, address := range recipients {
-		rej.count(now, address, x.Reply, limit, x.Attempts)
+		r := rej.findRecipient(address, limit)
+		r.Attempts++
+		r.Done = now
+		r.Reply = &mail.Reply{Code: number, Text: tables.Short(text)}
 	}
 }
 
-// count counts attempts for a recipient. If the record has limit recipients or more, attempts for
-// all further ones count for the empty address.
-func (rej *rejection) count(now mail.Time, address, reply string, limit, times int) {
+// findRecipient returns the recipient for which an attempt counts, and adds it if it is new. If the record has limit
+// recipients or more, attempts for all further ones count for the empty address.
+func (rej *rejection) findRecipient(address string, limit int) *tables.Recipient {
 	all := rej.message.Recipients
 	isSame := func(r tables.Recipient) bool { return r.Address == address }
 	if len(all) >= limit && !slices.ContainsFunc(all, isSame) {
@@ -162,14 +163,9 @@ func (rej *rejection) count(now mail.Time, address, reply string, limit, times i
 	i := slices.IndexFunc(all, isSame)
 	if i < 0 {
 		i = len(all)
-		all = append(all, tables.Recipient{Address: address, State: tables.Rejected})
+		rej.message.Recipients = append(all, tables.Recipient{Address: address, State: tables.Rejected})
 	}
-	code, text, _ := strings.Cut(reply, " ")
-	number, _ := strconv.Atoi(code)
-	all[i].Attempts += times
-	all[i].Done = now
-	all[i].Reply = &mail.Reply{Code: number, Text: tables.Short(text)}
-	rej.message.Recipients = all
+	return &rej.message.Recipients[i]
 }
 
 // Values for the argument all of writeRejections and flush.
@@ -200,9 +196,7 @@ func (t *Tracker) writeRecords(some []*rejection) error {
 	r := &t.rejected
 	r.writing.Lock()
 	defer r.writing.Unlock()
-	v := t.State.View()
-	p := v.Params()
-	v.Close()
+	p := t.State.Settings().Params
 	if p.TrackingHoldTime == 0 {
 		r.forget()
 		return nil
@@ -240,8 +234,7 @@ func (r *rejections) encode(c *rejection, subjects bool) (tracking.Record, error
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c.changed = false
-	m := c.message
-	return NewRecord(&m, subjects)
+	return NewRecord(&c.message, subjects)
 }
 
 // resumeRejections loads the records of the last hour in which this member has rejected mail. So a restart within

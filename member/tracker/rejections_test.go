@@ -23,7 +23,7 @@ import (
 
 // rejectionOf returns one rejected attempt of a client.
 func rejectionOf(client string, recipients ...string) Rejection {
-	return Rejection{Client: mail.Trace{Address: client}, Envelope: mail.Envelope{ReversePath: "x@example.com", Recipients: recipients}, Reply: "550 5.1.1 unknown", Attempts: 1}
+	return Rejection{Client: mail.Trace{Address: client}, Envelope: mail.Envelope{ReversePath: "x@example.com", Recipients: recipients}, Reply: "550 5.1.1 unknown"}
 }
 
 // rejected returns the recipients of all rejected mail of a client, and the number of its records and attempts.
@@ -206,7 +206,9 @@ func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {
 			round[c] = rejectionOf(fmt.Sprintf("2001:db8::%x", c), fmt.Sprintf("u%d@example.org", i))
 			round[c].Envelope.ReversePath = fmt.Sprintf("s%d@example.com", i)
 		}
-		tr.Reject(b.at.Time, round...)
+		for _, x := range round {
+			tr.Reject(b.at.Time, x)
+		}
 	}
 	if err := errors.Join(tr.flush(false), tr.trim()); err != nil {
 		t.Fatal(err)

@@ -53,9 +53,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if !q.Before.IsZero() {
 		before = olderID(before, q.Before)
 	}
-	t.mu.Lock()
-	recorded := t.at.Created // the newest message that has a record
-	t.mu.Unlock()
+	recorded := t.reached().Created // the newest message that has a record
 	if len(q.States) > 0 && q.ActiveOnly() {
 		s.readState(mail.ID{}, before) // all active messages are in the state
 	} else {

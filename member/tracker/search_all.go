@@ -1,6 +1,7 @@
 package tracker
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -105,10 +106,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 // keeps one that has finished.
 func mergeTracked(all []api.Message) []api.Message {
 	slices.SortStableFunc(all, func(a, b api.Message) int {
-		if byID := b.ID.Compare(a.ID); byID != 0 {
-			return byID
-		}
-		return int(b.Finished - a.Finished)
+		return cmp.Or(b.ID.Compare(a.ID), cmp.Compare(b.Finished, a.Finished))
 	})
 	return slices.CompactFunc(all, func(a, b api.Message) bool { return a.ID == b.ID })
 }

@@ -137,7 +137,8 @@ func TestPagesLeaveOutNothingOfOneMillisecond(t *testing.T) {
 	b.at.Index = 1<<24 - 10 // the store sorts by the low bits of an index, so these messages come before the rejected mail
 	want := len(b.acceptAtOnce(3, "anna@example.org")) + 2
 	follow(t, tr)
-	tr.Reject(b.at.Time, rejectionOf("192.0.2.8", "bob@example.org"), rejectionOf("192.0.2.9", "bob@example.org"))
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.8", "bob@example.org"))
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.9", "bob@example.org"))
 	seen := map[mail.ID]bool{}
 	q := api.Filter{Limit: 1}
 	for range want {

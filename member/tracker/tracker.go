@@ -26,13 +26,19 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// State is the replicated state, which the records follow.
+type State interface {
+	View() *tables.View
+	Settings() *tables.Settings
+}
+
 // Config has what a Tracker needs.
 type Config struct {
 	Self   mail.MemberID
 	Name   string      // of this member
 	Caller link.Caller // sends requests to other members
 	Store  *tracking.Store
-	State  interface{ View() *tables.View }
+	State  State
 	// SizeMax returns the size limit of the records in bytes. used is their present size.
 	SizeMax func(used int64) int64
 	// Shard returns the shard of this member. It returns false on a witness, and until a new member knows its shard.
@@ -108,18 +114,16 @@ func (t *Tracker) Run(ctx context.Context) {
 	background.Go(func() { t.copyMissing(ctx) })
 	background.Go(func() { t.flushRegularly(ctx) })
 	defer background.Wait()
-	follow, trim := time.NewTicker(followEvery), time.NewTicker(trimEvery)
-	defer follow.Stop()
-	defer trim.Stop()
+	follow, trim := time.Tick(followEvery), time.Tick(trimEvery)
 	for ctx.Err() == nil {
 		var err error
 		select {
 		case <-ctx.Done():
-		case <-follow.C:
+		case <-follow:
 			if err = t.replaceDamaged(); err == nil {
 				err = t.Follow(ctx)
 			}
-		case <-trim.C:
+		case <-trim:
 			err = t.trim()
 		}
 		if err != nil && ctx.Err() == nil {
@@ -235,16 +239,11 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		return nil
 	}
 	now := v.Applied().Time
-	t.mu.Lock()
-	isBehind := now < t.at.Seen // the state is applied again, for example after damage, and must not replace newer records
-	t.mu.Unlock()
-	if isBehind {
-		return nil
+	if now < t.reached().Seen {
+		return nil // the state is applied again, for example after damage, and must not replace newer records
 	}
 	t.findGap(now, p)
-	t.mu.Lock()
-	at := t.at
-	t.mu.Unlock()
+	at := t.reached()
 	// Messages that have a record get a new one if they have finished. addPinned and addAged find those that
 	// FinishedBetween misses, because they are kept longer than usual. addCreated adds the new messages.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, began: time.Now()}
@@ -254,8 +253,12 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		}
 		w.addOnce(id, at) // also if other recipients are pending, so that it is found by this result
 	}
-	w.addPinned(at, now)
-	w.addAged(at, now.Add(-p.SafetyNetHoldTime))
+	if v.Any(tables.Tab(tables.TabPinned)) {
+		w.addPinned(at, now)
+		w.addAged(at, now.Add(-p.SafetyNetHoldTime))
+	} else {
+		t.aged = nil
+	}
 	at = w.addCreated(at)
 	if hourOf(now) != hourOf(at.Seen) { // once an hour is enough, because an old value only makes a gap larger
 		at.Active = findOldestActive(v, now)
@@ -282,6 +285,13 @@ func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 func yieldProcessor(ctx context.Context, began time.Time) error {
 	await.Sleep(ctx, 4*time.Since(began))
 	return ctx.Err()
+}
+
+// reached returns the present position.
+func (t *Tracker) reached() position {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.at
 }
 
 // store writes records and a position. The caller must hold t.mu.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/cluster/pki"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/store/state"
@@ -42,6 +43,18 @@ func newBoundary(t testing.TB) *boundary {
 func (b *boundary) View() *tables.View {
 	v := b.db.View()
 	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: func(err error) { b.t.Error(err) }}, V: v}
+}
+
+// viewer is a replicated state that does not cache its settings.
+type viewer interface{ View() *tables.View }
+
+// viewedState implements State for a viewer.
+type viewedState struct{ viewer }
+
+func (s viewedState) Settings() *tables.Settings {
+	v := s.View()
+	defer v.Close()
+	return v.Settings()
 }
 
 // apply changes the state one second later.
@@ -87,19 +100,19 @@ func (b *boundary) newTracker(self mail.MemberID, others ...*Tracker) *Tracker {
 	return newTracker(b.t, b, self, others...)
 }
 
-func newTracker(t testing.TB, state interface{ View() *tables.View }, self mail.MemberID, others ...*Tracker) *Tracker {
+func newTracker(t testing.TB, state viewer, self mail.MemberID, others ...*Tracker) *Tracker {
 	t.Helper()
 	return openTracker(t, vfs.NewMem(), state, self, others...)
 }
 
 // openTracker returns a tracker with the store of a disk.
-func openTracker(t testing.TB, disk vfs.FS, state interface{ View() *tables.View }, self mail.MemberID, others ...*Tracker) *Tracker {
+func openTracker(t testing.TB, disk vfs.FS, state viewer, self mail.MemberID, others ...*Tracker) *Tracker {
 	t.Helper()
 	store, err := tracking.Open(disk, "tracking", hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
-	tracker, err := New(Config{Self: self, Store: store, State: state, MayCopy: func() bool { return true }, Logger: hclog.NewNullLogger(),
+	tracker, err := New(Config{Self: self, Store: store, State: viewedState{state}, MayCopy: func() bool { return true }, Logger: hclog.NewNullLogger(),
 		SizeMax: func(int64) int64 { return 1 << 30 },
 		Shard:   func() (tables.Shard, bool) { return tables.FirstShard, true },
 		Peers: func() map[mail.MemberID]string {
@@ -109,9 +122,9 @@ func openTracker(t testing.TB, disk vfs.FS, state interface{ View() *tables.View
 			}
 			return peers
 		},
-		Caller: copyCaller(func(_ context.Context, addr string, request []byte) ([]byte, error) {
+		Caller: copyCaller(func(ctx context.Context, addr string, request []byte) ([]byte, error) {
 			i := slices.IndexFunc(others, func(o *Tracker) bool { return o.Self.String() == addr })
-			return others[i].HandleCopy(request)
+			return others[i].HandleCopy(ctx, pki.Identity{}, request)
 		})})
 	if err != nil {
 		t.Fatal(err)
@@ -379,7 +392,7 @@ func TestANewMemberCopiesRecords(t *testing.T) {
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
 		t.Errorf("after copying, it found %q", got)
 	}
-	if b, err := old.HandleCopy(mustEncode(t, copyRequest{gap{Before: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
+	if b, err := old.HandleCopy(t.Context(), pki.Identity{}, mustEncode(t, copyRequest{gap{Before: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
 		t.Errorf("a member does not return its records: %v", err)
 	}
 }

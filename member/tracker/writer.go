@@ -39,8 +39,7 @@ const (
 // addCreated adds the messages that were created after at.Created, and returns the new position.
 func (w *writer) addCreated(at position) position {
 	messages := tables.Tab(tables.TabMessage)
-	end := messages.End()
-	for key, row := range w.view.Scan(messages.Id(at.Created), end) {
+	for key, row := range w.view.Scan(messages.Id(at.Created), messages.End()) {
 		if tables.LastID(key) == at.Created {
 			continue
 		}
@@ -96,13 +95,10 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	return kept
 }
 
-// addPinned adds the messages that were delivered since the last call, if any message is kept for a resubmit request
-// after its hold time. FinishedBetween does not return such messages.
+// addPinned adds the messages that were delivered since the last call. FinishedBetween does not return those of them
+// that are kept for a resubmit request after their hold time.
 func (w *writer) addPinned(at position, now mail.Time) {
 	v := w.view
-	if !v.Any(tables.Tab(tables.TabPinned)) {
-		return
-	}
 	for d := range v.Databases() {
 		for x := range v.SafetyNet(d.Name, at.Seen, now+1) {
 			if x.ID.Compare(at.Created) <= 0 { // otherwise addCreated adds it
@@ -120,10 +116,6 @@ func (w *writer) addPinned(at position, now mail.Time) {
 // ones.
 func (w *writer) addAged(at position, expired mail.Time) {
 	t, v := w.tracker, w.view
-	if !v.Any(tables.Tab(tables.TabPinned)) {
-		t.aged = nil
-		return
-	}
 	aged := findAged(v, expired)
 	for id := range t.aged {
 		if !aged[id] {
