@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/await"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 
@@ -72,16 +73,9 @@ const (
 
 // Run sends alerts until ctx ends.
 func (a *Alerter) Run(ctx context.Context) {
-	ticks := time.NewTicker(checkInterval)
-	defer ticks.Stop()
 	var w *watch         // nil while another member is responsible
 	var failed time.Time // when an alert could not be sent last
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks.C:
-		}
+	for await.Sleep(ctx, checkInterval) {
 		if !a.isResponsible(ctx) {
 			w = nil
 			continue
@@ -103,13 +97,12 @@ func (a *Alerter) Run(ctx context.Context) {
 		if !w.isDue(now, a.Last(), &st) {
 			continue
 		}
-		if !a.sendAlert(ctx, newMessage(&st, w.changes)) {
+		alert := w.newAlert(now)
+		alert.At = max(alert.At, a.Last().At+1) // later than that of a member whose clock is ahead
+		if !a.sendAlert(ctx, newMessage(&st, w.changes), alert) {
 			failed = now
 			continue
 		}
-		sent := w.newAlert(now)
-		sent.At = max(sent.At, a.Last().At+1) // later than that of a member whose clock is ahead
-		a.recordLast([]api.Alert{sent})
 		w.sent = now
 		w.changes = nil
 	}
@@ -126,11 +119,7 @@ func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 	if len(failovers) == 0 {
 		return true
 	}
-	if !a.sendAlert(ctx, newFailoverMessage(st, failovers)) {
-		return false
-	}
-	a.recordLast([]api.Alert{{Failover: failovers[len(failovers)-1].Time}})
-	return true
+	return a.sendAlert(ctx, newFailoverMessage(st, failovers), api.Alert{Failover: failovers[len(failovers)-1].Time})
 }
 
 // reportOutages sends one alert about all outages that no member has reported. It returns false if that fails.
@@ -142,11 +131,7 @@ func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
 	if len(outages) == 0 || st.Time.Sub(last) < alertInterval {
 		return true
 	}
-	if !a.sendAlert(ctx, newOutageMessage(st, outages)) {
-		return false
-	}
-	a.recordLast([]api.Alert{{Outage: st.Time}})
-	return true
+	return a.sendAlert(ctx, newOutageMessage(st, outages), api.Alert{Outage: st.Time})
 }
 
 // isResponsible reports whether this member sends the alerts, if there is a place to send them to.
@@ -155,7 +140,7 @@ func (a *Alerter) isResponsible(ctx context.Context) bool {
 	if a.Address() == "" && a.Command == "" {
 		return false
 	}
-	a.recordLast(a.LastAlerts(ctx))
+	a.recordLast(a.LastAlerts(ctx)...)
 	leader := a.Leader()
 	return leader == 0 || leader == a.Self
 }
@@ -168,7 +153,7 @@ func (a *Alerter) Last() api.Alert {
 }
 
 // recordLast records the latest of these alerts, and the latest failover and outage that they have reported.
-func (a *Alerter) recordLast(alerts []api.Alert) {
+func (a *Alerter) recordLast(alerts ...api.Alert) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	known := a.last
@@ -194,8 +179,9 @@ func (a *Alerter) recordLast(alerts []api.Alert) {
 
 // sendAlert sends an alert, and returns true if the command succeeded or a server has accepted the mail for any
 // recipient. One success is enough, because otherwise one wrong address in a group would cause the rest of the
-// group to get the mail again and again. Repeated failures are logged only once.
-func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage) (succeeded bool) {
+// group to get the mail again and again. After a success, sendAlert records the alert as the last one.
+// Repeated failures are logged only once.
+func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.Alert) (succeeded bool) {
 	failing := false
 	for _, r := range a.send(ctx, m) {
 		// A result with both an error and a reply is a mail that only some recipients got.
@@ -210,6 +196,9 @@ func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage) (succeeded
 		}
 	}
 	a.failing = failing
+	if succeeded {
+		a.recordLast(alert)
+	}
 	return succeeded
 }
 

@@ -136,6 +136,8 @@ func (w *watch) findProblems(st *api.Status) map[string]string {
 		problems = maps.Clone(w.lasting)
 		delete(problems, degraded)
 		delete(problems, critical)
+	} else {
+		maps.Copy(problems, st.Problems)
 	}
 	// A critical boundary has both keys, so that a change between degraded and critical does not count as healthy.
 	if st.Health != healthy {
@@ -143,9 +145,6 @@ func (w *watch) findProblems(st *api.Status) map[string]string {
 	}
 	if st.Health == critical {
 		problems[critical] = critical
-	}
-	if st.Member.Leader != 0 {
-		maps.Copy(problems, st.Problems)
 	}
 	return problems
 }

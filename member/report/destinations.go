@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -48,11 +49,7 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 			flows[queue] = f
 		}
 	}
-	list := make([]api.Outflow, 0, len(flows))
-	for _, queue := range slices.Sorted(maps.Keys(flows)) {
-		list = append(list, flows[queue])
-	}
-	return list
+	return slices.SortedFunc(maps.Values(flows), func(a, b api.Outflow) int { return cmp.Compare(a.Queue, b.Queue) })
 }
 
 // SplitDetours returns the destinations to which this member delivers by itself, and a notice for each reason why

@@ -17,8 +17,13 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	ahead, trusted := node.Trusted()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.DurationOf(max(ahead, 0))}
 	lv.TimeBehind = mail.DurationOf(max(-ahead, 0))
-	for _, x := range manager.Stuck() {
-		lv.Stuck = append(lv.Stuck, stuckView(x))
+	for _, x := range manager.Stuck() { // databases whose active copy is dead, and that cannot be activated elsewhere
+		lv.Stuck = append(lv.Stuck, api.StuckDatabase{
+			Database:          x.Database,
+			Reason:            x.Reason + mail.Prefix(": ", x.Text),
+			Since:             mail.At(x.Since),
+			ActivationPending: x.ActivationPending,
+		})
 	}
 	// A suspicion means that the active mailbox server of a database answers, but seems to store no mail.
 	lv.Suspicions = map[string]api.Suspicion{}
@@ -39,13 +44,4 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		lv.Progress = append(lv.Progress, p)
 	}
 	return lv
-}
-
-// stuckView describes a database whose active copy is dead, and that cannot be activated elsewhere.
-func stuckView(x resubmit.Stuck) api.StuckDatabase {
-	why := x.Reason
-	if x.Text != "" {
-		why += ": " + x.Text
-	}
-	return api.StuckDatabase{Database: x.Database, Reason: why, Since: mail.At(x.Since), ActivationPending: x.ActivationPending}
 }

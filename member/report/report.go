@@ -69,20 +69,16 @@ func Milters(milters []*milter.Filter) (views []api.Milter) {
 
 // Shortages describes the shared resources that clients have used up.
 func Shortages(server *smtpd.Server, clusterPort *port.Port, d *deliver.Deliverer) (list []string) {
-	handshakes, joins := clusterPort.Shortages()
-	for _, r := range []struct {
-		name     string
-		shortage limit.Shortage
-	}{
-		{"all SMTP sessions are in use (smtp.limits.sessions-max)", server.Shortage()},
-		{"too many hosts connect to the cluster port without an identity; allow only your own hosts in the firewall", handshakes},
-		{"too many hosts join at once; allow only your own hosts on the cluster port in the firewall", joins},
-		{"too many mail servers of others do not answer (deliver.connections-max)", d.Shortage()},
-	} {
-		if text := r.shortage.String(); text != "" {
-			list = append(list, r.name+": "+text)
+	add := func(name string, shortage limit.Shortage) {
+		if text := shortage.String(); text != "" {
+			list = append(list, name+": "+text)
 		}
 	}
+	handshakes, joins := clusterPort.Shortages()
+	add("all SMTP sessions are in use (smtp.limits.sessions-max)", server.Shortage())
+	add("too many hosts connect to the cluster port without an identity; allow only your own hosts in the firewall", handshakes)
+	add("too many hosts join at once; allow only your own hosts on the cluster port in the firewall", joins)
+	add("too many mail servers of others do not answer (deliver.connections-max)", d.Shortage())
 	return list
 }
 
