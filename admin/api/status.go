@@ -37,6 +37,16 @@ type Status struct {
 // Now returns the present time of the boundary. Without a leader, the time of the state stands still.
 func (st *Status) Now() mail.Time { return st.Time.Add(st.Member.StateAge.Std()) }
 
+// Self returns the member that replies, or an empty member if the state does not have it yet.
+func (st *Status) Self() MemberInfo {
+	for _, m := range st.Members {
+		if m.ID == st.Member.ID {
+			return m
+		}
+	}
+	return MemberInfo{}
+}
+
 // FindDatabase returns the database with a name, or nil.
 func (st *Status) FindDatabase(name string) *Database {
 	for i := range st.Databases {

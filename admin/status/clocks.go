@@ -39,7 +39,7 @@ func (j *judgement) judgeClocks() {
 				key:      m.Name + ": its clock is wrong",
 				text:     fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", m.Name, offset),
 				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", m.Name, offset),
-				remedies: checkClock("Look at the clock of "+m.Name, j.hostOf(m.ID)),
+				remedies: checkClock("Look at the clock of "+m.Name, hostOf(&m)),
 			})
 		}
 	}

@@ -37,12 +37,14 @@ func (j *judgement) judgeDatabases() {
 	}
 }
 
-// findStuck returns the leader's explanation of why it has not replaced the dead active copy, or nil.
-func (j *judgement) findStuck(d *api.Database) *api.StuckDatabase {
-	if i := slices.IndexFunc(j.LeaderView.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
-		return &j.LeaderView.Stuck[i]
+// findStuck returns the leader's explanation of why it has not replaced the dead active copy, which is empty if there is none.
+func (j *judgement) findStuck(d *api.Database) api.StuckDatabase {
+	for _, s := range j.LeaderView.Stuck {
+		if s.Database == d.Name {
+			return s
+		}
 	}
-	return nil
+	return api.StuckDatabase{}
 }
 
 // findObstacle returns why mail for a database waits until an administrator does something, or "".
@@ -53,9 +55,9 @@ func (j *judgement) findObstacle(d *api.Database) string {
 		return "no copy is healthy"
 	case state != api.DatabaseDead:
 		return ""
-	case stuck != nil && stuck.ActivationPending: // the leader will soon activate another copy by itself
+	case stuck.ActivationPending: // the leader will soon activate another copy by itself
 		return ""
-	case stuck != nil:
+	case stuck.Database != "":
 		return stuck.Reason
 	case d.Suspended != nil: // the leader has given no reason, but the state shows this one
 		return "its activation is suspended"
@@ -162,9 +164,7 @@ func (j *judgement) judgeCopies(d *api.Database) {
 
 // judgeActivation reports what delays or prevents the automatic activation of another copy.
 func (j *judgement) judgeActivation(d *api.Database) {
-	stuck := j.findStuck(d)
-	isPending := stuck != nil && stuck.ActivationPending
-	if isPending && d.State() == api.DatabaseDead {
+	if stuck := j.findStuck(d); stuck.ActivationPending && d.State() == api.DatabaseDead {
 		key := "database " + d.Name + ": another copy will be activated"
 		j.warnAs(key, key+": "+stuck.Reason)
 	}

@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -126,7 +127,7 @@ func TestEachProblemHasRemedy(t *testing.T) {
 
 func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	st := api.Status{Boundary: api.BoundaryInfo{Voters: 1, VotersUp: 0}, Checks: []api.Check{{Name: "quorum"}}}
-	judge(&st, facts{minVoters: 3})
+	judge(&st, facts{Params: params.Params{MinVoters: 3}})
 	if want := (api.Headline{Value: api.ValueNone, Text: "This boundary is being set up: 1 of 3 members has joined."}); st.Headline != want {
 		t.Errorf("headline %+v, want %+v", st.Headline, want)
 	}

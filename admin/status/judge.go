@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -17,15 +18,16 @@ import (
 
 // problem is a fault of the boundary with its remedies.
 type problem struct {
-	critical   bool        // some mail is not accepted or delivered now, or may be lost
-	text       string      // one line for Status.Reasons
-	key        string      // names the problem for alerts, if text has parts that change while the problem lasts
-	headline   string      // the fault and its effect on mail, in full sentences; if it is empty, text is used
-	answers    api.Answers // only the answers that the problem changes
-	stopped    []string    // databases that get no mail because of the problem
-	since      mail.Time   // since when these databases get no mail
-	remedies   []remedy    // the most likely remedy first
-	lastResort []remedy    // remedies that may lose mail
+	critical   bool      // some mail is not accepted or delivered now, or may be lost
+	text       string    // one line for Status.Reasons
+	key        string    // names the problem for alerts, if text has parts that change while the problem lasts
+	headline   string    // the fault and its effect on mail, in full sentences; if it is empty, text is used
+	stopped    []string  // databases that get no mail because of the problem
+	since      mail.Time // since when these databases get no mail
+	remedies   []remedy  // the most likely remedy first
+	lastResort []remedy  // remedies that may lose mail
+
+	accepted, delivered, protected api.StatusAnswer // empty unless the problem changes the answer
 }
 
 // health returns the health of a boundary that has only this problem.
@@ -58,24 +60,22 @@ func (r remedy) withEffect(effect string) remedy {
 
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
-	reports      map[mail.MemberID]api.MemberReport // it lacks the members that have not replied
-	day          dayCount                           // mail of the last 24 hours
-	peers        []tables.Peer                      // clients of the API
-	awaited      []string                           // members that a recovery has shut out, and that may still join again
-	minVoters    int                                // the parameter min-voters
-	expiration   time.Duration                      // the parameter message-expiration-timeout
-	holdTime     time.Duration                      // the parameter safety-net-hold-time
-	needsHolders bool                               // mail is refused if too few members can store it
-	filling      map[mail.MemberID]bool             // these new members still fetch the delivered mail of their shard
-	suspensions  []tables.Suspension                // operators have suspended these queues
-	waiting      map[string]int                     // it counts the active messages of each database
-	largest      []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
+	params.Params
+	reports     map[mail.MemberID]api.MemberReport // it lacks the members that have not replied
+	day         dayCount                           // mail of the last 24 hours
+	peers       []tables.Peer                      // clients of the API
+	awaited     []string                           // members that a recovery has shut out, and that may still join again
+	filling     map[mail.MemberID]bool             // these new members still fetch the delivered mail of their shard
+	suspensions []tables.Suspension                // operators have suspended these queues
+	waiting     map[string]int                     // it counts the active messages of each database
+	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
 }
 
 // judgement collects the problems of a boundary.
 type judgement struct {
 	facts
-	*api.Status // the status has the other facts, and gets the verdict
+	*api.Status                // the status has the other facts, and gets the verdict
+	self        api.MemberInfo // the member that replies; empty if the state does not have it yet
 	shards      []api.Shard
 	now         mail.Time
 	problems    []problem
@@ -83,7 +83,7 @@ type judgement struct {
 
 // judge sets the health of the boundary, the reasons for it, the headline, the answers and the remedies.
 func judge(st *api.Status, f facts) {
-	j := judgement{facts: f, Status: st, shards: st.Shards(), now: st.Now()}
+	j := judgement{facts: f, Status: st, self: st.Self(), shards: st.Shards(), now: st.Now()}
 	base := j.describeAnswers()
 	switch {
 	case st.Boundary.Opened:
@@ -94,7 +94,7 @@ func judge(st *api.Status, f facts) {
 		text := st.Member.Name + " accepts and delivers no mail until it has the state again. Ask another member."
 		unknown := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
 		base = api.Answers{Accepted: unknown, Delivered: unknown, Protected: unknown}
-		j.add(problem{critical: true, text: text, answers: base})
+		j.add(problem{critical: true, text: text, accepted: unknown, delivered: unknown, protected: unknown})
 	default:
 		base = j.judgeSetup()
 	}
@@ -153,7 +153,7 @@ const actionsMax = 5
 func (j *judgement) report(base api.Answers) {
 	j.answerForStopped()
 	slices.SortStableFunc(j.problems, func(a, b problem) int {
-		return cmp.Or(b.health()-a.health(), severityOf(b.answers)-severityOf(a.answers))
+		return cmp.Or(b.health()-a.health(), b.severity()-a.severity())
 	})
 	st := j.Status
 
@@ -163,9 +163,9 @@ func (j *judgement) report(base api.Answers) {
 	for _, p := range j.problems {
 		st.Reasons = append(st.Reasons, p.text)
 		st.Problems[cmp.Or(p.key, p.text)] = p.text
-		worsen(&st.Answers.Accepted, p.answers.Accepted)
-		worsen(&st.Answers.Delivered, p.answers.Delivered)
-		worsen(&st.Answers.Protected, p.answers.Protected)
+		worsen(&st.Answers.Accepted, p.accepted)
+		worsen(&st.Answers.Delivered, p.delivered)
+		worsen(&st.Answers.Protected, p.protected)
 	}
 	st.Actions = j.chooseActions()
 	st.Warnings = j.findWarnings()
@@ -176,7 +176,7 @@ func (j *judgement) report(base api.Answers) {
 	}
 	worst := j.problems[0]
 	st.Health = api.HealthName(worst.health())
-	st.Headline.Value = severities[max(severityOf(worst.answers), slices.Index(severities, api.ValueWarn))]
+	st.Headline.Value = severities[max(worst.severity(), slices.Index(severities, api.ValueWarn))]
 	headline := cmp.Or(worst.headline, sentence(worst.text))
 	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // replies of servers may have several lines
 }
@@ -215,18 +215,17 @@ func (j *judgement) chooseActions() (actions []api.Action) {
 // severities has the values of answers, from the best to the worst.
 var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo}
 
-// severityOf returns the index in severities of the worst answer.
-func severityOf(a api.Answers) int {
-	worst := 0
-	for _, answer := range a.List() {
-		worst = max(worst, slices.Index(severities, answer.Value))
-	}
-	return worst
+// severityOf returns the index of an answer in severities. It is negative for an empty answer.
+func severityOf(a api.StatusAnswer) int { return slices.Index(severities, a.Value) }
+
+// severity returns the index in severities of the worst answer, which is the best value if the problem changes none.
+func (p *problem) severity() int {
+	return max(0, severityOf(p.accepted), severityOf(p.delivered), severityOf(p.protected))
 }
 
 // worsen replaces the answer a with the answer by, if by is worse.
 func worsen(a *api.StatusAnswer, by api.StatusAnswer) {
-	if slices.Index(severities, by.Value) > slices.Index(severities, a.Value) {
+	if severityOf(by) > severityOf(*a) {
 		*a = by
 	}
 }

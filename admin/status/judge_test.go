@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -175,7 +176,7 @@ func TestDeadMemberThatWasReplacedIsReported(t *testing.T) {
 			Members:    []api.MemberInfo{{Name: "m1", State: "up", Role: api.RoleLeader}, {ID: admintest.M2, Name: "m2", State: "down", Role: api.RoleVoter}},
 			Member:     api.MemberStatus{Leader: admintest.M1},
 			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
-		judge(&st, facts{minVoters: 3})
+		judge(&st, facts{Params: params.Params{MinVoters: 3}})
 		remove := func(a api.Action) bool { return a.Command == "mailraft boundary remove m2" }
 		if slices.ContainsFunc(st.Actions, remove) != c.want {
 			t.Errorf("%d voters are up: %+v", c.up, st.Actions)
@@ -191,7 +192,7 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.voters, VotersUp: c.voters, Tolerance: (c.voters - 1) / 2},
 			Member:     api.MemberStatus{Leader: admintest.M1},
 			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
-		judge(&st, facts{minVoters: c.min})
+		judge(&st, facts{Params: params.Params{MinVoters: c.min}})
 		if text := strings.Join(st.Reasons, "; "); (c.want == "") != (st.Health == "healthy") || !strings.Contains(text, c.want) {
 			t.Errorf("%d voters of %d: %s, %s", c.voters, c.min, st.Health, text)
 		}

@@ -105,9 +105,9 @@ func (j *judgement) judgeBoundary() {
 			critical: true,
 			text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues",
 				b.Restored.BackupTime),
-			headline: text,
-			answers:  api.Answers{Delivered: no(unknownSince, text)},
-			remedies: []remedy{advise("Start to deliver", resumeAll)},
+			headline:  text,
+			delivered: no(unknownSince, text),
+			remedies:  []remedy{advise("Start to deliver", resumeAll)},
 		})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
@@ -129,10 +129,10 @@ func (j *judgement) judgeBoundary() {
 	if !b.Protected {
 		text := "Other members do not store new mail, because shadow-redundancy-enabled is false."
 		j.add(problem{
-			text:     "UNPROTECTED: shadow-redundancy-enabled is false",
-			headline: text,
-			answers:  api.Answers{Protected: no(unknownSince, text)},
-			remedies: []remedy{advise("Protect mail again", "mailraft config set shadow-redundancy-enabled=true")},
+			text:      "UNPROTECTED: shadow-redundancy-enabled is false",
+			headline:  text,
+			protected: no(unknownSince, text),
+			remedies:  []remedy{advise("Protect mail again", "mailraft config set shadow-redundancy-enabled=true")},
 		})
 	}
 	replaceCA := advise("Replace the CA", "mailraft boundary ca rotate")
@@ -260,7 +260,7 @@ func (j *judgement) answerForStopped() {
 	databases = slices.Compact(databases)
 	for i := range j.problems {
 		if p := &j.problems[i]; len(p.stopped) > 0 {
-			p.answers.Delivered = j.deliveredExcept(since, databases)
+			p.delivered = j.deliveredExcept(since, databases)
 		}
 	}
 }
@@ -298,7 +298,7 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 // judgeQueue reports messages that are stuck, or that are less protected than they should be.
 func (j *judgement) judgeQueue() {
 	q := &j.Queue
-	if until := j.Boundary.GraceUntil; q.Oldest != 0 && q.Oldest.Add(j.expiration) < until {
+	if until := j.Boundary.GraceUntil; q.Oldest != 0 && q.Oldest.Add(j.MessageExpirationTimeout) < until {
 		j.warnAs("old mail gets more attempts",
 			fmt.Sprintf("queued mail has become too old during an outage or a jump of the time; it is tried until %s, and then returned", until),
 			advise("See which mail waits, and why", listQueues))
@@ -312,7 +312,7 @@ func (j *judgement) judgeQueue() {
 		j.add(problem{
 			key:        "messages wait for their content",
 			text:       text,
-			answers:    api.Answers{Delivered: yesBut("", unknownSince, sentence(text))},
+			delivered:  yesBut("", unknownSince, sentence(text)),
 			remedies:   []remedy{listMessages(api.StateWaiting), salvageContent},
 			lastResort: j.giveUpAwaited(),
 		})
@@ -326,10 +326,10 @@ func (j *judgement) judgeQueue() {
 		if n > 0 && j.Boundary.Protected {
 			text := english.Plural(n, "message", "") + " " + predicate
 			j.add(problem{
-				key:      "messages have the state " + string(state),
-				text:     text,
-				answers:  api.Answers{Protected: yesBut("", unknownSince, sentence(text))},
-				remedies: []remedy{listMessages(state)},
+				key:       "messages have the state " + string(state),
+				text:      text,
+				protected: yesBut("", unknownSince, sentence(text)),
+				remedies:  []remedy{listMessages(state)},
 			})
 		}
 	}
@@ -338,15 +338,15 @@ func (j *judgement) judgeQueue() {
 	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
 
 	// Overdue mail is a problem of its own only if no other problem explains it.
-	explainsDelay := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }
+	explainsDelay := func(p problem) bool { return p.delivered.Value != "" || len(p.stopped) > 0 }
 	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, explainsDelay) {
 		text := fmt.Sprintf("no member delivers %s for mailbox databases, due for more than %s",
 			english.Plural(q.Overdue, "message", ""), mail.FormatDuration(overdueMax))
 		j.add(problem{
-			key:      "messages are overdue",
-			critical: true,
-			text:     text,
-			answers:  api.Answers{Delivered: no(unknownSince, sentence(text))},
+			key:       "messages are overdue",
+			critical:  true,
+			text:      text,
+			delivered: no(unknownSince, sentence(text)),
 			remedies: []remedy{
 				advise("See which queues are late", listQueues),
 				advise("See what the members report", "journalctl -u mailraft -p warning"),
@@ -361,9 +361,9 @@ func (j *judgement) judgeSuspensions() {
 		return
 	}
 	oldest := slices.MinFunc(j.suspensions, func(a, b tables.Suspension) int { return cmp.Compare(a.At, b.At) })
-	var queues, databases []string
+	queues := j.Suspensions // their names
+	var databases []string
 	for _, s := range j.suspensions {
-		queues = append(queues, cmp.Or(string(s.Key), api.AllQueues))
 		if s.Key.Kind() == mail.QueueDatabase {
 			databases = append(databases, s.Key.Name())
 		}
@@ -381,7 +381,7 @@ func (j *judgement) judgeSuspensions() {
 	if slices.Contains(queues, api.AllQueues) {
 		subject = "All queues have"
 		p.remedies[0].Command = resumeAll
-		p.answers.Delivered = no(oldest.At, "All queues are suspended, and their mail waits.")
+		p.delivered = no(oldest.At, "All queues are suspended, and their mail waits.")
 	} else {
 		p.stopped = databases
 		p.since = oldest.At

@@ -28,7 +28,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		m := &members[i]
 		j := judgement{now: now}
 		report := reports.ByMember[m.ID]
-		j.judgeMember(&report.MemberStatus, m.Host, m.Witness)
+		j.judgeMember(&report.MemberStatus, m)
 		for _, p := range j.problems {
 			m.Problems = append(m.Problems, p.text)
 		}
@@ -40,7 +40,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 // the member that replies.
 func (j *judgement) judgeReports() {
 	self := &j.Member
-	j.judgeMember(self, j.hostOf(self.ID), j.isWitness(self.ID))
+	j.judgeMember(self, &j.self)
 	// If this member has back pressure itself, judgePressure has reported it.
 	if reason := j.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
 		j.warnAs("resubmission waits because of back pressure",
@@ -48,13 +48,14 @@ func (j *judgement) judgeReports() {
 	}
 	for _, m := range j.Members {
 		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
-			j.judgeMember(&report.MemberStatus, j.hostOf(m.ID), m.Witness)
+			j.judgeMember(&report.MemberStatus, &m)
 		}
 	}
 }
 
-// judgeMember reports the problems in the report of one member. The remedies are to be run on host.
-func (j *judgement) judgeMember(m *api.MemberStatus, host string, isWitness bool) {
+// judgeMember reports the problems in the report of one member. The remedies are to be run on its host.
+func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
+	host := hostOf(info)
 	for _, n := range m.Notices {
 		j.warnOf(n.Name, n.Text)
 	}
@@ -73,7 +74,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, host string, isWitness bool
 			})
 		}
 	}
-	if !isWitness { // it has no clients and resubmits nothing; judgeAcceptance reports if its disk is full
+	if !info.Witness { // it has no clients and resubmits nothing; judgeAcceptance reports if its disk is full
 		j.judgePressure(m, host)
 		j.judgeSpace(m, host)
 	}
@@ -112,7 +113,7 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		if left <= 0 {
 			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
 			p.headline = fmt.Sprintf("The SMTP certificate of %s has expired. Clients that check it send no mail.", m.Name)
-			p.answers.Accepted = yesBut("", c.NotAfter, fmt.Sprintf("Clients that check certificates send no mail to %s.", m.Name))
+			p.accepted = yesBut("", c.NotAfter, fmt.Sprintf("Clients that check certificates send no mail to %s.", m.Name))
 		}
 		j.add(p)
 	}
@@ -166,17 +167,17 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	}
 	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
 	state := "All of them were replaced from other members."
-	var answers api.Answers
+	var protected api.StatusAnswer
 	if left > 0 {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
-		answers.Protected = yesBut("", m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
+		protected = yesBut("", m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
 	}
 	key := m.Name + ": its disk has damaged stored content"
 	j.add(problem{
-		key:      key,
-		text:     key + ": " + m.Scrub.LastDamage,
-		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
-		answers:  answers,
+		key:       key,
+		text:      key + ": " + m.Scrub.LastDamage,
+		headline:  fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
+		protected: protected,
 		remedies: []remedy{
 			advise("Look for errors of the disk", "journalctl --dmesg --priority=err").on(host),
 			replaceMember("If there are any, replace the disk and the member", m.Name),

@@ -34,19 +34,10 @@ func replaceMember(label, member string) remedy {
 	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a token with which the new host joins.")
 }
 
-// hostOf returns the name of the host on which a member runs, or its address.
-func (j *judgement) hostOf(id mail.MemberID) string {
-	i := slices.IndexFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == id })
-	if i < 0 {
-		return ""
-	}
-	m := &j.Members[i]
+// hostOf returns the name of the host on which a member runs, or its address. It returns "" for an empty member.
+func hostOf(m *api.MemberInfo) string {
 	host, _, _ := net.SplitHostPort(m.Address)
 	return cmp.Or(m.Host, host, m.Name)
-}
-
-func (j *judgement) isWitness(id mail.MemberID) bool {
-	return slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == id && m.Witness })
 }
 
 // judgeSetup reports that SMTP is not open yet, because too few members have joined the new boundary. It returns
@@ -56,18 +47,20 @@ func (j *judgement) judgeSetup() api.Answers {
 		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
 	}
 	voters := j.Boundary.Voters
-	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.minVoters, english.PluralWord(voters, "has", "have"))
+	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.MinVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{
 		Accepted:  notYet(joined + ". SMTP opens when all of them have."),
 		Delivered: notYet("No mail was accepted yet."),
 		Protected: notYet("Mail is protected as soon as all members have joined."),
 	}
 	j.add(problem{
-		key:      "SMTP is not open yet",
-		text:     fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
-		headline: "This boundary is being set up: " + joined + ".",
-		answers:  a,
-		remedies: []remedy{addMember("Add the next member")},
+		key:       "SMTP is not open yet",
+		text:      fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.MinVoters),
+		headline:  "This boundary is being set up: " + joined + ".",
+		accepted:  a.Accepted,
+		delivered: a.Delivered,
+		protected: a.Protected,
+		remedies:  []remedy{addMember("Add the next member")},
 	})
 	return a
 }
@@ -97,22 +90,22 @@ func (j *judgement) judgeQuorum() {
 	case b.Voters == 2:
 		j.add(problem{
 			key:      "the failure of one voter stops the boundary",
-			text:     fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
-			headline: fmt.Sprintf("Mail flows, but it stops if one of the %d members fails.", b.Voters),
+			text:     "with 2 voters, the failure of one stops the boundary",
+			headline: "Mail flows, but it stops if one of the 2 members fails.",
 			remedies: []remedy{addAnother},
 		})
 	}
 	switch {
-	case b.Voters < j.minVoters && b.Voters == 1:
+	case b.Voters < j.MinVoters && b.Voters == 1:
 		j.add(problem{
-			critical: true,
-			text:     fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
-			headline: singleDisk,
-			answers:  api.Answers{Protected: no(unknownSince, singleDisk)},
-			remedies: []remedy{addAnother},
+			critical:  true,
+			text:      fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.MinVoters),
+			headline:  singleDisk,
+			protected: no(unknownSince, singleDisk),
+			remedies:  []remedy{addAnother},
 		})
-	case b.Voters < j.minVoters:
-		j.warnAs("fewer voters than min-voters", fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addAnother)
+	case b.Voters < j.MinVoters:
+		j.warnAs("fewer voters than min-voters", fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.MinVoters), addAnother)
 	}
 }
 
@@ -170,13 +163,13 @@ func (j *judgement) limitToOwnView() {
 	self := j.Member.Name
 	for i := range j.problems {
 		p := &j.problems[i]
-		if p.answers.Accepted.Value != api.ValueNo {
+		if p.accepted.Value != api.ValueNo {
 			continue
 		}
 		p.headline = fmt.Sprintf("%s accepts no mail, and cannot reach %s. Mail flows only if they work without it.",
 			self, english.WordSeries(silent, "or"))
-		p.answers.Accepted.Short = "Not on " + self
-		p.answers.Delivered.Short = "Not on " + self // counts only if the problem gives this answer a value
+		p.accepted.Short = "Not on " + self
+		p.delivered.Short = "Not on " + self // counts only if the problem gives this answer a value
 	}
 }
 
@@ -184,21 +177,13 @@ func (j *judgement) limitToOwnView() {
 func (j *judgement) majorityLostSince(down []*api.MemberInfo, majority int) mail.Time {
 	var times []mail.Time
 	for _, m := range down {
-		times = append(times, j.downSince(m))
+		times = append(times, m.Since)
 	}
 	slices.Sort(times)
 	if spare := j.Boundary.Voters - majority; spare >= 0 && spare < len(times) {
 		return times[spare]
 	}
 	return unknownSince
-}
-
-// downSince returns when a member stopped answering, or else when it was marked as down.
-func (j *judgement) downSince(m *api.MemberInfo) mail.Time {
-	if m.UnreachableFor != 0 {
-		return j.now.Add(-m.UnreachableFor.Std())
-	}
-	return m.Since
 }
 
 // sendersRetry explains what happens to new mail while no member accepts it.
@@ -235,30 +220,27 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	}
 	anyDown := english.WordSeries(names, "or")
 	p := problem{
-		key:      "no quorum",
-		critical: true,
-		text:     j.describeNoQuorum(),
-		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.Member.Name, anyDown, needed),
-		answers: api.Answers{
-			Accepted:  no(since, sendersRetry),
-			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
-			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
-				b.Holders, b.Voters, anyDown)),
-		},
+		key:       "no quorum",
+		critical:  true,
+		text:      j.describeNoQuorum(),
+		headline:  fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.Member.Name, anyDown, needed),
+		accepted:  no(since, sendersRetry),
+		delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
+		protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
+			b.Holders, b.Voters, anyDown)),
 		lastResort: []remedy{advise("Only if the disks of "+english.WordSeries(names, "and")+" are destroyed",
 			"mailraft boundary recover --help").
-			on(j.hostOf(j.Member.ID)).withEffect("Explains how to continue without them.")},
+			on(hostOf(&j.self)).withEffect("Explains how to continue without them.")},
 	}
 	const restartsShown = 3
 	for i, m := range down[:min(len(down), restartsShown)] {
 		a := j.restartMember(m)
-		if j.isHeard(m) {
-			p.remedies = append(p.remedies, a)
-			continue
-		}
-		a.Label += ", or connect it again"
-		a.Effect = "Mail flows again in about a minute, or in seconds if all members are up."
-		if i >= missing {
+		switch {
+		case j.isHeard(m): // it needs no restart
+		case i < missing:
+			a.Label += ", or connect it again"
+			a.Effect = "Mail flows again in about a minute, or in seconds if all members are up."
+		default:
 			a.Label = "Or restart " + m.Name
 			a.Effect = fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
 		}
@@ -281,11 +263,9 @@ func (j *judgement) reportNoLeader() {
 		text:     j.describeNoQuorum(),
 		headline: "Mail has stopped, because the members have no leader. " +
 			"An election takes seconds, or a minute if one of them was down for long.",
-		answers: api.Answers{
-			Accepted:  no(unknownSince, sendersRetry),
-			Delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
-		},
-		remedies: []remedy{advise("If it lasts longer, look for the reason", recentWarnings).on(j.hostOf(j.Member.ID))},
+		accepted:  no(unknownSince, sendersRetry),
+		delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
+		remedies:  []remedy{advise("If it lasts longer, look for the reason", recentWarnings).on(hostOf(&j.self))},
 	})
 }
 
@@ -302,11 +282,12 @@ func (j *judgement) reportLeftOut() {
 		advice = "Mail flows on " + english.WordSeries(working, "and") + "."
 	}
 	j.add(problem{
-		critical: true,
-		text:     self + ": it has no contact to the leader",
-		headline: self + " accepts no mail, because it has no contact to the leader. " + advice,
-		answers:  api.Answers{Accepted: elsewhere, Delivered: elsewhere},
-		remedies: []remedy{advise("Check its firewall", "nft list ruleset").on(j.hostOf(j.Member.ID))},
+		critical:  true,
+		text:      self + ": it has no contact to the leader",
+		headline:  self + " accepts no mail, because it has no contact to the leader. " + advice,
+		accepted:  elsewhere,
+		delivered: elsewhere,
+		remedies:  []remedy{advise("Check its firewall", "nft list ruleset").on(hostOf(&j.self))},
 	})
 }
 
@@ -331,22 +312,23 @@ func (j *judgement) reportVotersDown() {
 		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
 		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
+	silent := slices.DeleteFunc(slices.Clone(down), j.isHeard)
+	state := " down."
+	if len(silent) == 0 {
+		state = " running, but out of service."
+	}
 	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	p := problem{
-		key:      "voters are down",
-		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
-		headline: subject + " down. Mail still flows, " + spare + "." + j.describeStandIns(),
-		answers:  api.Answers{Protected: yesBut("", j.downSince(down[0]), protection)},
+		key:       "voters are down",
+		text:      fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
+		headline:  subject + state + " Mail still flows, " + spare + "." + j.describeStandIns(),
+		protected: yesBut("", down[0].Since, protection),
 	}
 	for _, m := range down {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
-	silent := slices.DeleteFunc(slices.Clone(down), j.isHeard)
-	for _, name := range namesOf(silent) {
-		p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+name+" is lost, replace it", name))
-	}
-	if len(silent) == 0 {
-		p.headline = subject + " running, but out of service. Mail still flows, " + spare + "." + j.describeStandIns()
+	for _, m := range silent {
+		p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+m.Name+" is lost, replace it", m.Name))
 	}
 	j.add(p)
 }
@@ -365,9 +347,9 @@ func (j *judgement) isHeard(m *api.MemberInfo) bool {
 func (j *judgement) restartMember(m *api.MemberInfo) remedy {
 	if j.isHeard(m) {
 		label := m.Name + " is running: check the network and the firewall between it and the other members"
-		return advise(label, recentWarnings).on(j.hostOf(m.ID))
+		return advise(label, recentWarnings).on(hostOf(m))
 	}
-	return advise("Restart "+m.Name, restartCommand).on(j.hostOf(m.ID)).withEffect("It catches up by itself.")
+	return advise("Restart "+m.Name, restartCommand).on(hostOf(m)).withEffect("It catches up by itself.")
 }
 
 // judgeMembers reports members that do not reply, and members whose resources are used up. It suggests
@@ -379,7 +361,7 @@ func (j *judgement) judgeMembers() {
 			j.warnOf(m.Name, text)
 		}
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
-		if isDeadVoter && j.Boundary.VotersUp >= j.minVoters && j.isSurplus(m) {
+		if isDeadVoter && j.Boundary.VotersUp >= j.MinVoters && j.isSurplus(m) {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				advise("If "+m.Name+" will not return, remove it", "mailraft boundary remove", m.Name))
 		}
@@ -437,25 +419,25 @@ func (j *judgement) judgeAcceptance() {
 	if j.Member.Leader == 0 {
 		return // judgeQuorum has the reason
 	}
-	if j.needsHolders && countStoring(j.Members) < min(j.Boundary.Holders, j.Boundary.VotersUp) {
+	if j.RequiresShadow() && countStoring(j.Members) < min(j.Boundary.Holders, j.Boundary.VotersUp) {
 		accepting = nil // a member with room passes its own checks, but finds no other holder
 	}
 	for _, c := range j.Checks { // this member reports its own checks, even while it is drained
 		if !c.OK {
-			j.reportRefusal(j.Member.ID, j.Member.Name, c, accepting)
+			j.reportRefusal(&j.self, j.Member.Name, c, accepting)
 		}
 	}
 	for _, m := range refusing {
 		if m.ID != j.Member.ID || !slices.ContainsFunc(j.Checks, isFailed) {
-			j.reportRefusal(m.ID, m.Name, *m.Refusal, accepting)
+			j.reportRefusal(m, m.Name, *m.Refusal, accepting)
 		}
 	}
 	// Drained members report only their own refusal, so a witness would otherwise not notice that no member is left.
-	if len(accepting)+len(refusing) == 0 && j.isWitness(j.Member.ID) {
+	if len(accepting)+len(refusing) == 0 && j.self.Witness {
 		j.add(problem{
 			critical: true,
 			text:     "no member accepts mail",
-			answers:  api.Answers{Accepted: no(unknownSince, sendersRetry)},
+			accepted: no(unknownSince, sendersRetry),
 			remedies: j.endDrains(),
 		})
 	}
@@ -478,8 +460,9 @@ func countStoring(members []api.MemberInfo) int {
 	return tables.Count(members, api.MemberInfo.CanStore)
 }
 
-// reportRefusal reports that a member accepts no mail because of a failed check.
-func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, accepting []string) {
+// reportRefusal reports that a member accepts no mail because of a failed check. member is its name, which
+// m lacks if the state does not have the member yet.
+func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check, accepting []string) {
 	p := problem{
 		key:  member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason)),
 		text: member + ": " + c.Describe(),
@@ -488,29 +471,29 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 	others := english.WordSeries(accepting, "and")
 	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.",
 		member, why, others, english.PluralWord(len(accepting), "does", "do"))
-	p.answers.Accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
+	p.accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
 		others, english.PluralWord(len(accepting), "accepts", "accept"), member))
 	cause := fmt.Sprintf("%s does not, because %s.", member, why)
-	if j.isWitness(id) {
+	if m.Witness {
 		cause = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
 		p.headline = cause
-		p.answers = api.Answers{}
+		p.accepted = api.StatusAnswer{}
 	}
 	if len(accepting) == 0 {
 		p.critical = true
 		p.headline = "No member accepts mail. " + cause
-		p.answers.Accepted = no(unknownSince, sendersRetry)
+		p.accepted = no(unknownSince, sendersRetry)
 		p.remedies = j.endDrains()
 	}
 	switch {
-	case c.Name == api.CheckDisk && j.isWitness(id):
-		p.remedies = append(p.remedies, j.freeWitness(id, member)...)
+	case c.Name == api.CheckDisk && m.Witness:
+		p.remedies = append(p.remedies, j.freeWitness(m)...)
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
-		p.remedies = append(p.remedies, j.freeDisk(j.hostOf(id))...)
+		p.remedies = append(p.remedies, j.freeDisk(hostOf(m))...)
 	case c.Name == api.CheckHolders && !p.critical && countStoring(j.Members) < j.Boundary.VotersUp:
 		return // the member that is full has the remedy
 	default:
-		p.remedies = append(p.remedies, advise("See more", cmp.Or(c.Command, recentWarnings)).on(j.hostOf(id)))
+		p.remedies = append(p.remedies, advise("See more", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
 	}
 	j.add(p)
 }

@@ -39,13 +39,8 @@ var (
 
 // scans has the latest scan of the queue.
 type scans struct {
-	long     atomic.Bool // the last scan found longQueue messages
-	scanning sync.Mutex  // held during a scan
-
-	mu     sync.Mutex
-	result *queueScan    // guarded by mu
-	end    time.Time     // guarded by mu; the last scan ended at this time
-	took   time.Duration // guarded by mu; the last scan took this long
+	latest   atomic.Pointer[queueScan] // nil before the first scan
+	scanning sync.Mutex                // held during a scan
 }
 
 // recentQueue returns a scan of the queue that may be as old as monitorPace allows.
@@ -56,7 +51,7 @@ func (s *scans) recentQueue(v *tables.View) *queueScan {
 // currentQueue returns a new scan of the queue. If the queue is long, the scan may be as old as watchPace allows.
 func (s *scans) currentQueue(v *tables.View) *queueScan {
 	var p pace // no reuse
-	if s.long.Load() {
+	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueue {
 		p = watchPace
 	}
 	return s.get(p, func() *queueScan { return scanQueue(v, queueScanMax) })
@@ -65,9 +60,9 @@ func (s *scans) currentQueue(v *tables.View) *queueScan {
 // get returns the result of the last scan, or calls scan if the result is too old. While one caller scans, other
 // callers get the last result, because a scan of a long queue can take seconds on a busy host.
 func (s *scans) get(p pace, scan func() *queueScan) *queueScan {
-	result, due := s.last(p)
+	result := s.latest.Load()
 	switch {
-	case !due:
+	case result.isFresh(p):
 		return result
 	case result == nil: // there is nothing to return yet, so wait for the first scan
 		s.scanning.Lock()
@@ -75,31 +70,28 @@ func (s *scans) get(p pace, scan func() *queueScan) *queueScan {
 		return result
 	}
 	defer s.scanning.Unlock()
-	if result, due = s.last(p); !due { // another caller has scanned since
+	if result = s.latest.Load(); result.isFresh(p) { // another caller has scanned since
 		return result
 	}
 	begun := time.Now()
 	result = scan()
-	s.long.Store(result.total.Messages >= longQueue)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.result = result
-	s.end = time.Now()
-	s.took = s.end.Sub(begun)
+	result.end = time.Now()
+	result.took = result.end.Sub(begun)
+	s.latest.Store(result)
 	return result
 }
 
-// last returns the last result, and whether another scan is due.
-func (s *scans) last(p pace) (result *queueScan, due bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	pause := max(p.least, min(p.factor*s.took, p.most))
-	return s.result, s.result == nil || time.Since(s.end) >= pause
+// isFresh reports whether there is a scan, and p allows reusing it.
+func (q *queueScan) isFresh(p pace) bool {
+	return q != nil && time.Since(q.end) < max(p.least, min(p.factor*q.took, p.most))
 }
 
 // queueScan has the totals of the active messages. Except in total, a message with pending recipients in
 // several databases or destinations counts once for each of them.
 type queueScan struct {
+	end  time.Time     // of the scan
+	took time.Duration // the scan took this long
+
 	now         mail.Time
 	quorumSince mail.Time // when the quorum returned after the last outage; zero if that was long ago
 

@@ -55,8 +55,10 @@ func TestOnlyLongQueueIsNotCountedForEachStatus(t *testing.T) {
 		before := s.currentQueue(v)
 		v.Close()
 		b.AcceptSamples()
-		s.long.Store(long)
-		s.took = time.Hour // as if the scan had taken so long
+		if long {
+			before.total.Messages = longQueue
+		}
+		before.took = time.Hour // as if the scan had taken so long
 		v = b.View()
 		after := s.currentQueue(v)
 		v.Close()

@@ -37,7 +37,7 @@ func (j *judgement) judgeShards() {
 		default:
 			continue
 		}
-		p.answers.Protected = yesBut("", unknownSince, sentence(p.text))
+		p.protected = yesBut("", unknownSince, sentence(p.text))
 		j.add(p)
 	}
 }
@@ -51,8 +51,8 @@ func (j *judgement) reportShardDown(s api.Shard) {
 		effect := "Its mail waits for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "its content") + "."
 		p.critical = true
 		p.headline = sentence(p.text) + " " + effect
-		p.answers.Delivered = yesBut(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
-		p.answers.Protected = yesBut("", unknownSince, fmt.Sprintf("Do not erase the disks of shard %d, which have its mail.", s.Number))
+		p.delivered = yesBut(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
+		p.protected = yesBut("", unknownSince, fmt.Sprintf("Do not erase the disks of shard %d, which have its mail.", s.Number))
 	}
 	for _, m := range s.Members {
 		p.remedies = append(p.remedies, j.restartMember(m))
@@ -91,7 +91,7 @@ func (j *judgement) findWarnings() (warnings []string) {
 			voters[m.Site]++
 		}
 		standsInFirst := m.Witness && len(j.shards) == 1
-		if hours, isKnown := j.estimateRoom(m.ID); standsInFirst && isKnown && hours < j.holdTime.Hours() {
+		if hours, isKnown := j.estimateRoom(m.ID); standsInFirst && isKnown && hours < j.SafetyNetHoldTime.Hours() {
 			warnings = append(warnings, fmt.Sprintf(
 				"The witness %s has room for only %s of mail. If %s is down for longer, new mail is refused.",
 				m.Name, english.Plural(int(hours), "hour", ""), english.WordSeries(namesOf(j.shards[0].Members), "or")))
@@ -116,7 +116,7 @@ func (j *judgement) estimateRoom(id mail.MemberID) (hours float64, isKnown bool)
 		stored = max(stored, r.ContentBytes)
 	}
 	// The first minutes of a new boundary say little about a whole day.
-	kept := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.holdTime))
+	kept := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.SafetyNetHoldTime))
 	ratio := float64(max(space.Free-space.Min, 0)) / float64(stored)
 	return ratio * kept.Hours(), space.Free != api.DiskUnknown
 }

@@ -53,7 +53,7 @@ func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
 		key:      key,
 		text:     key + ": " + describeClients(deferred),
 		headline: headline,
-		answers:  api.Answers{Accepted: yesBut("", unknownSince, headline)},
+		accepted: yesBut("", unknownSince, headline),
 		remedies: j.freeDisk(host),
 	})
 }
@@ -70,15 +70,15 @@ func describeClients(clients []tables.Stored) string {
 
 // freeWitness returns the remedies for a full witness. It keeps the mail of an outage for the hold time, also after the
 // other members have fetched it. To shorten that time would cost their Safety Net too, so it is not suggested.
-func (j *judgement) freeWitness(id mail.MemberID, name string) []remedy {
-	remedies := []remedy{advise("Enlarge the disk of the witness, or delete other files", showDisks).on(j.hostOf(id))}
+func (j *judgement) freeWitness(witness *api.MemberInfo) []remedy {
+	remedies := []remedy{advise("Enlarge the disk of the witness, or delete other files", showDisks).on(hostOf(witness))}
 	mayLackMail := func(m api.MemberInfo) bool {
-		return m.ID != id && (m.Refill == nil || m.Refill.Missing > 0 || m.Refill.Counting || !m.IsRunning())
+		return m.ID != witness.ID && (m.Refill == nil || m.Refill.Missing > 0 || m.Refill.Counting || !m.IsRunning())
 	}
 	if !slices.ContainsFunc(j.Members, mayLackMail) {
-		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", name))
+		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", witness.Name))
 	}
-	if j.needsHolders && countStoring(j.Members) < j.Boundary.Holders {
+	if j.RequiresShadow() && countStoring(j.Members) < j.Boundary.Holders {
 		remedies = append(remedies,
 			advise("Or accept mail on a single disk, until all members are back",
 				"mailraft config set reject-message-on-shadow-failure=false").

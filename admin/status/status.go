@@ -93,18 +93,15 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		}
 	}
 	judge(&st, facts{
-		peers:        slices.Collect(v.Peers()),
-		awaited:      awaited,
-		reports:      reports.ByMember,
-		minVoters:    v.Params().MinVoters,
-		expiration:   v.Params().MessageExpirationTimeout,
-		holdTime:     v.Params().SafetyNetHoldTime,
-		needsHolders: v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure,
-		filling:      filling,
-		suspensions:  suspensions,
-		waiting:      q.byDatabase,
-		day:          r.day.countDay(v),
-		largest:      findLargestClients(v, reports),
+		peers:       slices.Collect(v.Peers()),
+		awaited:     awaited,
+		reports:     reports.ByMember,
+		Params:      v.Params(),
+		filling:     filling,
+		suspensions: suspensions,
+		waiting:     q.byDatabase,
+		day:         r.day.countDay(v),
+		largest:     findLargestClients(v, reports),
 	})
 	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values
 	return st
@@ -139,17 +136,20 @@ func (r *Reporter) CountDeliveries(v *tables.View, database string) api.Resends 
 func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lost int) api.BoundaryInfo {
 	b, _ := v.Boundary()
 	info := api.BoundaryInfo{
-		ID:         b.Boundary,
-		Name:       b.Name,
-		Generation: b.Generation,
-		Created:    b.Created,
-		Opened:     b.Opened,
-		Protected:  v.Params().ShadowRedundancyEnabled,
-		Voters:     len(b.Voters),
-		Lost:       lost,
-		Recovery:   b.Recovery,
-		Restored:   b.Restored,
-		Rollback:   b.Rollback,
+		ID:           b.Boundary,
+		Name:         b.Name,
+		Generation:   b.Generation,
+		Created:      b.Created,
+		Opened:       b.Opened,
+		Protected:    v.Params().ShadowRedundancyEnabled,
+		Voters:       len(b.Voters),
+		Lost:         lost,
+		Recovery:     b.Recovery,
+		Restored:     b.Restored,
+		Rollback:     b.Rollback,
+		Holders:      len(b.Voters), // until a shard needs fewer
+		FollowJumpAt: b.FollowJumpAt,
+		NextFormatAt: b.NextFormatAt,
 	}
 	runningVoters := map[int]int{} // by the number of the shard
 	inService := map[int]int{}     // those of runningVoters that are not drained
@@ -168,8 +168,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	// The boundary needs a majority of the voters, and a member that accepts and delivers mail. Each message needs one
 	// of the members that have stored it, and new mail needs enough disks with room. A drained member does not take over
 	// from the other members of its shard. If all of them are drained, the shard gets no new mail to deliver.
-	info.Holders = len(b.Voters)
-	info.Tolerance = min(info.VotersUp-(len(b.Voters)/2+1), delivering-1)
+	info.Tolerance = min(info.VotersUp-(info.Voters/2+1), delivering-1)
 	for _, shard := range v.Settings().Shards() {
 		holders := v.Settings().HoldersNeeded(shard)
 		info.Holders = min(info.Holders, holders)
@@ -178,8 +177,6 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	}
 	info.Tolerance = max(info.Tolerance, 0)
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
-	info.FollowJumpAt = b.FollowJumpAt
-	info.NextFormatAt = b.NextFormatAt
 	if v.Tables.Applied().Time < b.GraceUntil {
 		info.GraceUntil = b.GraceUntil
 	}

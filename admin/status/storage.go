@@ -51,7 +51,7 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 	default:
 		p.headline = fmt.Sprintf("%s refuses the mail for one mailbox of %s, and has stored no other mail since then.",
 			serverOf(active), d.Name)
-		p.answers.Delivered = yesBut("", s.Since, p.headline)
+		p.delivered = yesBut("", s.Since, p.headline)
 	}
 	p.remedies = append(p.remedies,
 		advise("When the server is repaired, deliver at once", "mailraft queue retry", "db/"+d.Name))
