@@ -194,7 +194,7 @@ func formToken(session string) string {
 
 // Listen opens a port on the loopback interface. Port 0 lets the system choose one.
 func Listen(port int) (net.Listener, error) {
-	return net.Listen("tcp", net.JoinHostPort("127.0.0.1", fmt.Sprint(port)))
+	return net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 }
 
 // ListenForProxy opens a Unix socket to which only this user and its group can connect.

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -35,7 +34,7 @@ type action struct {
 }
 
 // commitFunc makes a change, and returns a sentence about the result.
-type commitFunc func(ctx context.Context, o api.Order) (string, error)
+type commitFunc func(api.Order) (string, error)
 
 // field is an input of a dialog.
 type field struct {
@@ -59,28 +58,26 @@ func (f field) Choices() []option {
 }
 
 // planner returns the action for the path and the form of a request.
-type planner func(r *http.Request, m moment) (*action, error)
+type planner func(*pageRequest) (*action, error)
 
 // isPreview reports whether a request only shows the dialog. A planner may then ask a member for a dry run.
-func isPreview(r *http.Request) bool { return r.Method != http.MethodPost }
+func (r *pageRequest) isPreview() bool { return r.Method != http.MethodPost }
 
 // errNoSuchPage is the reply for an operation that the console does not offer.
 var errNoSuchPage = api.NotFoundf("there is no such page")
 
-// actions returns the changes that the pages offer, by path.
-func (c *Console) actions() map[string]planner {
-	return map[string]planner{
-		"/queues/{op}":               c.planQueue,
-		"/messages/{id}/retry":       c.planRetry,
-		"/messages/{id}/redirect":    c.planRedirect,
-		"/messages/{id}/bounce":      c.planBounce,
-		"/messages/{id}/resend":      c.planResend,
-		"/databases/{name}/activate": c.planActivation,
-		"/members/{name}/{op}":       c.planMember,
-		"/requests/new":              c.planRequest,
-		"/requests/{id}/{op}":        c.planRequestChange,
-		"/settings/{name}":           c.planSetting,
-	}
+// actions are the changes that the pages offer, by path.
+var actions = map[string]planner{
+	"/queues/{op}":               (*pageRequest).planQueue,
+	"/messages/{id}/retry":       (*pageRequest).planRetry,
+	"/messages/{id}/redirect":    (*pageRequest).planRedirect,
+	"/messages/{id}/bounce":      (*pageRequest).planBounce,
+	"/messages/{id}/resend":      (*pageRequest).planResend,
+	"/databases/{name}/activate": (*pageRequest).planActivation,
+	"/members/{name}/{op}":       (*pageRequest).planMember,
+	"/requests/new":              (*pageRequest).planRequest,
+	"/requests/{id}/{op}":        (*pageRequest).planRequestChange,
+	"/settings/{name}":           (*pageRequest).planSetting,
 }
 
 // dialog is an action as the browser shows it.
@@ -105,13 +102,13 @@ func (d *dialog) FullCommand() string {
 }
 
 // loadDialog returns the loader of the page that shows an action.
-func (c *Console) loadDialog(plan planner) loader {
-	return func(r *http.Request, m moment) (view, error) {
-		a, err := plan(r, m)
+func loadDialog(plan planner) loader {
+	return func(r *pageRequest) (view, error) {
+		a, err := plan(r)
 		if err != nil {
 			return view{}, err
 		}
-		d := &dialog{action: a, moment: m, Path: r.URL.RequestURI(), Reason: r.FormValue("reason")}
+		d := &dialog{action: a, moment: r.moment, Path: r.URL.RequestURI(), Reason: r.FormValue("reason")}
 		return view{Title: a.Title, Template: "dialog", Dialog: true, Data: d}, nil
 	}
 }
@@ -122,8 +119,9 @@ const reasonMax = 300
 // runAction returns the handler that makes a change. It replies with a sentence to the script of the page, and
 // with a page to a browser without scripts.
 func (c *Console) runAction(plan planner) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		text, back, err := c.commitAction(r, plan)
+	return func(w http.ResponseWriter, request *http.Request) {
+		r := &pageRequest{Console: c, Request: request}
+		text, back, err := r.commitAction(plan)
 		page := result{Mark: markOK, Title: "Done", Text: text, Back: back}
 		code := http.StatusOK
 		if err != nil {
@@ -140,8 +138,8 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 			fmt.Fprint(w, mail.LocalizeTimes(page.Text, time.Local))
 			return
 		}
-		_, m, _ := c.load(r, loadNothing)
-		c.writePage(w, r, code, view{Title: "Result", Template: "result", Data: page}, m)
+		_ = r.readStatus() // without it, the page only lacks the name of the boundary and the footer
+		r.writePage(w, code, view{Title: "Result", Template: "result", Data: page})
 	}
 }
 
@@ -152,26 +150,25 @@ type result struct{ Mark, Title, Text, Back string }
 var errResultUnknown = errors.New("check whether the change was made before you repeat it")
 
 // commitAction checks the form and makes the change. It returns a sentence about the result, and the page to return to.
-func (c *Console) commitAction(r *http.Request, plan planner) (text, back string, err error) {
-	_, m, err := c.load(r, loadNothing)
-	if err != nil {
+func (r *pageRequest) commitAction(plan planner) (text, back string, err error) {
+	if err := r.readStatus(); err != nil {
 		return "", "/", err
 	}
-	if !m.MayRetry { // the member checks whether the role allows this particular change
+	if !r.MayRetry { // the member checks whether the role allows this particular change
 		return "", "/", api.Forbiddenf("nothing can be changed now: there is no quorum, or your certificate allows only reading")
 	}
-	a, err := plan(r, m)
+	a, err := plan(r)
 	if err != nil {
 		return "", "/", err
 	}
-	o := api.Order{By: c.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
+	o := api.Order{By: r.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
 	if o.Reason == "" && !a.harmless {
 		return "", a.back, api.BadRequestf("the reason is missing")
 	}
 	if len(o.Reason) > reasonMax {
 		return "", a.back, api.BadRequestf("the reason has more than %d bytes", reasonMax)
 	}
-	text, err = a.commit(r.Context(), o)
+	text, err = a.commit(o)
 	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
 		err = fmt.Errorf("%w; %w", err, errResultUnknown)
 	}
@@ -183,10 +180,10 @@ type anyOrder interface{ Common() *api.Order }
 
 // commitChange returns the commit function for an order that the API answers with a list of changed objects. The function
 // returns done if anything was changed, and otherwise an error with the reason.
-func (c *Console) commitChange(path string, order anyOrder, done string) commitFunc {
-	return func(ctx context.Context, o api.Order) (string, error) {
+func (r *pageRequest) commitChange(path string, order anyOrder, done string) commitFunc {
+	return func(o api.Order) (string, error) {
 		*order.Common() = o
-		reply, err := send[api.Change](ctx, c, path, order)
+		reply, err := send[api.Change](r, path, order)
 		if err != nil {
 			return "", err
 		}
@@ -203,4 +200,4 @@ func (c *Console) commitChange(path string, order anyOrder, done string) commitF
 }
 
 // pathOp returns the operation in the path of a request.
-func pathOp(r *http.Request) ops.Op { return ops.Op(r.PathValue("op")) }
+func (r *pageRequest) pathOp() ops.Op { return ops.Op(r.PathValue("op")) }

@@ -2,9 +2,7 @@ package console
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"net/http"
 	"net/url"
 	"strconv"
 
@@ -28,9 +26,9 @@ var throughOptions = []option{
 
 // planActivation activates another copy of a database. The form contains the copy that was active in the preview,
 // so that the activation fails if another copy was activated meanwhile.
-func (c *Console) planActivation(r *http.Request, m moment) (*action, error) {
+func (r *pageRequest) planActivation() (*action, error) {
 	name := r.PathValue("name")
-	d := m.Status.FindDatabase(name)
+	d := r.Status.FindDatabase(name)
 	if d == nil {
 		return nil, api.NotFoundf("there is no database %s", name)
 	}
@@ -73,37 +71,36 @@ func (c *Console) planActivation(r *http.Request, m moment) (*action, error) {
 		a.Command = mail.ShellCommand(a.Command, "--data-through", through)
 	}
 	if replication := target.Replication; replication != nil && replication.Stale {
-		a.Note = fmt.Sprintf("Copy %s is stale: %s.", copy, replication.Describe(m.Now))
+		a.Note = fmt.Sprintf("Copy %s is stale: %s.", copy, replication.Describe(r.Now))
 	}
 	if target.IsDead() {
 		a.Danger = true
 		a.Note = fmt.Sprintf("Copy %s has failed. If you activate it, mail for %s waits until it works again.", copy, name)
 	}
 	path := "/v1/databases/" + url.PathEscape(name) + "/activate"
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
+	a.commit = func(o api.Order) (string, error) {
 		order.Order = o
-		done, err := send[api.Activation](ctx, c, path, order)
+		done, err := send[api.Activation](r, path, order)
 		text := fmt.Sprintf("Copy %s of %s is active.", copy, name)
 		if done.Request != "" {
 			text += " Request " + done.Request + " sends the missing mail again."
 		}
 		return text, err
 	}
-	if !isPreview(r) {
+	if !r.isPreview() {
 		return a, nil
 	}
 	order.DryRun = true
-	planned, err := send[api.Activation](r.Context(), c, path, order)
+	planned, err := send[api.Activation](r, path, order)
 	if err != nil {
 		return nil, err
 	}
 	a.Steps = append([]string{fmt.Sprintf("From now on, mail for %s goes to copy %s at %s.", name, copy, target.Addr)},
-		describeResending(m, &planned)...)
-	coverage, err := c.recentCoverage(r.Context())
+		describeResending(r.moment, &planned)...)
+	coverage, err := r.recentCoverage()
 	for _, held := range coverage.Items {
 		if held.Database == name {
-			picture := drawBars(m, &held, planned.Start, barsLow)
-			a.Picture = &picture
+			a.Picture = new(drawBars(r.moment, &held, planned.Start, barsLow))
 		}
 	}
 	return a, err
@@ -127,9 +124,9 @@ func describeResending(m moment, planned *api.Activation) []string {
 }
 
 // planMember drains a member, or returns it to service.
-func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
+func (r *pageRequest) planMember() (*action, error) {
 	name := r.PathValue("name")
-	op := pathOp(r)
+	op := r.pathOp()
 	a := &action{back: "/", Command: mail.ShellCommand("mailraft boundary", string(op), name)}
 	done := ""
 	switch op {
@@ -143,7 +140,7 @@ func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
 			"The others take over the messages in its queue within seconds.",
 			"It stays a member, and accepts mail again when you return it to service.",
 		}
-		switch m.Status.Boundary.Tolerance { // how many more members may fail
+		switch r.Status.Boundary.Tolerance { // how many more members may fail
 		case 0:
 			a.Danger = true
 			a.Note = "Another member is down already. If you also stop " + name + ", mail may stop until one of them is up."
@@ -159,9 +156,9 @@ func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
-	a.commit = c.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberOrder{}, done)
-	if isPreview(r) { // the member refuses to drain if the other members could not accept mail
-		_, err := a.commit(r.Context(), api.Order{DryRun: true})
+	a.commit = r.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberOrder{}, done)
+	if r.isPreview() { // the member refuses to drain if the other members could not accept mail
+		_, err := a.commit(api.Order{DryRun: true})
 		return a, err
 	}
 	return a, nil

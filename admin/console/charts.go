@@ -36,7 +36,7 @@ type chart struct {
 }
 
 // drawCharts draws messages per second. For a quiet hour, it draws the messages of each minute, and names their sum.
-func drawCharts(m moment, r api.Rates, faults []fault) []chart {
+func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
@@ -66,7 +66,7 @@ func highest(values []float64) float64 { return slices.Max(append([]float64{0}, 
 
 // drawChart completes c with a line through values, one for each minute. The line has gaps where values are
 // negative, which means unknown. The vertical axis begins at 0 and reaches top at least.
-func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64, top float64) chart {
+func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []float64, top float64) chart {
 	const headroom = 1.08
 	top = cmp.Or(max(top, highest(values))*headroom, 1)
 	start := r.Start.Std().In(m.zone)
@@ -116,7 +116,7 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 		return c
 	}
 	for _, f := range faults {
-		c.Faults = append(c.Faults, fmt.Sprintf("M%.2f 0V100", min(f.At.Sub(r.Start).Minutes(), float64(c.Last))))
+		c.Faults = append(c.Faults, fmt.Sprintf("M%.2f 0V100", min(f.Time.At.Sub(r.Start).Minutes(), float64(c.Last))))
 	}
 	return c
 }
@@ -214,7 +214,7 @@ const hoursMin = 48
 
 // hoursShown returns the first hour of the bars, and how many there are until now.
 func hoursShown(m moment, c *api.Coverage) (first mail.Time, hours int) {
-	last := m.Now - m.Now%mail.Time(time.Hour.Milliseconds())
+	last := m.Now.Truncate(time.Hour)
 	first = last.Add(-(hoursMin - 1) * time.Hour)
 	if len(c.Hours) > 0 {
 		first = min(first, c.Hours[0].Hour)

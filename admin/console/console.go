@@ -5,6 +5,7 @@ import (
 	"context"
 	"embed"
 	"errors"
+	"fmt"
 	"html/template"
 	"net"
 	"net/http"
@@ -93,33 +94,41 @@ func (c *Console) addRoutes() {
 	base := c.access.base
 	c.pages = map[string]loader{}
 	for path, load := range map[string]loader{
-		"/{$}":           c.loadOverview,
-		"/queues":        c.loadQueues,
-		"/messages":      c.loadMessages,
-		"/messages/{id}": c.loadMessage,
-		"/databases":     c.loadDatabases,
-		"/requests":      c.loadRequests,
-		"/requests/{id}": c.loadRequest,
-		"/settings":      c.loadSettings,
+		"/{$}":           (*pageRequest).loadOverview,
+		"/queues":        (*pageRequest).loadQueues,
+		"/messages":      (*pageRequest).loadMessages,
+		"/messages/{id}": (*pageRequest).loadMessage,
+		"/databases":     (*pageRequest).loadDatabases,
+		"/requests":      (*pageRequest).loadRequests,
+		"/requests/{id}": (*pageRequest).loadRequest,
+		"/settings":      (*pageRequest).loadSettings,
 		"/keys":          loadKeys,
 	} {
 		pattern := "GET " + base + path
 		c.pages[pattern] = load
 		c.mux.HandleFunc(pattern, c.servePage(load))
 	}
-	for path, plan := range c.actions() {
-		c.mux.HandleFunc("GET "+base+path, c.servePage(c.loadDialog(plan)))
+	for path, plan := range actions {
+		c.mux.HandleFunc("GET "+base+path, c.servePage(loadDialog(plan)))
 		c.mux.HandleFunc("POST "+base+path, c.runAction(plan))
 	}
 	c.mux.HandleFunc("GET "+base+"/live", c.serveLive)
 	c.mux.Handle("GET "+base+"/assets/", http.StripPrefix(base, http.FileServerFS(files)))
 }
 
-// loader reads the data of a page. The request has the path and the query of the page.
-type loader func(r *http.Request, now moment) (view, error)
+// pageRequest is the request of a browser for a page or a change, with the state of the boundary in which the
+// console answers it.
+type pageRequest struct {
+	*Console
+	*http.Request
+	moment // set by readStatus
+}
+
+// loader reads the data of a page.
+type loader func(*pageRequest) (view, error)
 
 // loadNothing is the loader for requests that need only the status.
-func loadNothing(*http.Request, moment) (view, error) { return view{}, nil }
+func loadNothing(*pageRequest) (view, error) { return view{}, nil }
 
 // view is the content of a page.
 type view struct {
@@ -151,31 +160,40 @@ func (m moment) Post(path, label, class string) post {
 	return post{Path: path, Label: label, Class: class, Token: m.Token}
 }
 
-// load reads the status of the boundary, and then the page.
-func (c *Console) load(r *http.Request, load loader) (view, moment, error) {
-	status, err := c.recentStatus(r.Context())
+// readStatus sets the moment of a request. After an error, the moment has only the time.
+func (r *pageRequest) readStatus() error {
+	status, err := r.recentStatus()
 	if err != nil {
-		return view{}, moment{clock: newClock(mail.At(time.Now()))}, err
+		r.moment = moment{clock: newClock(mail.At(time.Now()))}
+		return err
 	}
 	hasLeader := status.Member.Leader != 0
-	isAdministrator := c.members.role() == api.TokenClient
-	m := moment{
+	isAdministrator := r.members.role() == api.TokenClient
+	r.moment = moment{
 		clock:     newClock(status.Now()),
 		Status:    &status,
 		Stopped:   !hasLeader,
 		MayChange: hasLeader && isAdministrator,
-		MayRetry:  hasLeader && (isAdministrator || c.members.isHelpdesk()),
-		Token:     formToken(c.access.sessionOf(r)),
+		MayRetry:  hasLeader && (isAdministrator || r.members.isHelpdesk()),
+		Token:     formToken(r.access.sessionOf(r.Request)),
 	}
-	v, err := load(r, m)
-	return v, m, err
+	return nil
+}
+
+// load reads the status of the boundary, and then the page.
+func (r *pageRequest) load(load loader) (view, error) {
+	if err := r.readStatus(); err != nil {
+		return view{}, err
+	}
+	return load(r)
 }
 
 // servePage returns the handler of a page. With part=dialog it returns only the content, for a browser that shows
 // it above another page.
 func (c *Console) servePage(load loader) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		v, m, err := c.load(r, load)
+	return func(w http.ResponseWriter, request *http.Request) {
+		r := &pageRequest{Console: c, Request: request}
+		v, err := r.load(load)
 		code := http.StatusOK
 		if err != nil {
 			regions := v.Regions // the browser loads the page again as soon as it gets one of the regions
@@ -183,14 +201,14 @@ func (c *Console) servePage(load loader) http.HandlerFunc {
 			v.Regions = regions
 			code = errorStatus(err)
 		}
-		c.writePage(w, r, code, v, m)
+		r.writePage(w, code, v)
 	}
 }
 
-func (c *Console) writePage(w http.ResponseWriter, r *http.Request, code int, v view, m moment) {
-	body, err := c.render(v.Template, v.Data)
+func (r *pageRequest) writePage(w http.ResponseWriter, code int, v view) {
+	body, err := r.render(v.Template, v.Data)
 	if err == nil && r.URL.Query().Get("part") != "dialog" {
-		body, err = c.render("page", c.newFrame(r, v, m, body))
+		body, err = r.render("page", r.newFrame(v, body))
 	}
 	if err != nil {
 		http.Error(w, "cannot render this page: "+err.Error(), http.StatusInternalServerError)
@@ -198,7 +216,7 @@ func (c *Console) writePage(w http.ResponseWriter, r *http.Request, code int, v 
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(code)
-	_, _ = w.Write([]byte(body)) // the browser may be gone
+	fmt.Fprint(w, body) // the browser may be gone
 }
 
 // render executes a template. The result is safe, because html/template escapes all values.

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"net/http"
 	"net/url"
 	"slices"
 	"time"
@@ -39,7 +38,7 @@ type copyLine struct {
 // historyShown is how many events of a database the page shows.
 const historyShown = 3
 
-func (c *Console) loadDatabases(r *http.Request, m moment) (view, error) {
+func (r *pageRequest) loadDatabases() (view, error) {
 	v := view{
 		Page:     "databases",
 		Title:    "Databases",
@@ -47,27 +46,24 @@ func (c *Console) loadDatabases(r *http.Request, m moment) (view, error) {
 		Regions:  []string{"databases-list"},
 		Every:    2 * time.Second,
 	}
-	coverage, err := c.recentCoverage(r.Context())
+	coverage, err := r.recentCoverage()
 	if err != nil {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Database), string(ops.Copy)}, "limit": {"1000"}}
-	events, err := read[api.List[api.BoundaryEvent]](r.Context(), c, searchTime, "/v1/events", q)
-	if err != nil {
-		return v, err
-	}
-	p := databasesPage{moment: m}
-	for _, d := range m.Status.Databases {
-		line := describeDatabase(m, &d, coverage.Items)
+	events, err := read[api.List[api.BoundaryEvent]](r, searchTime, "/v1/events", q)
+	p := databasesPage{moment: r.moment}
+	for _, d := range r.Status.Databases {
+		line := describeDatabase(r.moment, &d, coverage.Items)
 		for _, e := range events.Items {
 			if e.Database() == d.Name && len(line.Events) < historyShown {
-				line.Events = append(line.Events, describeEvent(m, &e))
+				line.Events = append(line.Events, describeEvent(r.moment, &e))
 			}
 		}
 		p.Databases = append(p.Databases, line)
 	}
 	v.Data = &p
-	return v, nil
+	return v, err
 }
 
 func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databaseLine {
@@ -98,8 +94,7 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if i >= 0 && !l.Active {
 			for _, missing := range coverage[i].Missing {
 				if missing.Copy == c.Name {
-					drawn := drawLane(m, &coverage[i], missing, d)
-					l.Lane = &drawn
+					l.Lane = new(drawLane(m, &coverage[i], missing, d))
 					l.Begin = m.Minute(missing.Start)
 				}
 			}

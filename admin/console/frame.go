@@ -2,7 +2,6 @@ package console
 
 import (
 	"html/template"
-	"net/http"
 	"net/url"
 
 	"mailraft/admin/api"
@@ -12,42 +11,37 @@ import (
 // footer. The frame tells the reader from which member and which time the page is, and warns if it is out of date.
 type frame struct {
 	view
+	moment
 	Body template.HTML
 
 	Live string // address of the event stream that keeps this page up to date
 
-	Boundary, Member string    // names
-	Version          string    // the member runs this version
-	Running          int       // this many resubmit requests are open
-	Seen             *timeText // the status is from this time
-	LastContact      *timeText // last contact of the member with a majority; nil while it has contact
-	Zone             string    // all times are shown in this zone, such as "CET"
-	User             string    // login name from the proxy
-	Connected        bool      // a member has replied
+	Boundary    string    // its name
+	Seen        *timeText // the status is from this time
+	LastContact *timeText // last contact of the member with a majority; nil while it has contact
+	Zone        string    // all times are shown in this zone, such as "CET"
+	User        string    // login name from the proxy
 }
 
-func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML) frame {
+func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 	f := frame{
 		view:     v,
+		moment:   r.moment,
 		Body:     body,
-		Live:     c.access.base + "/live",
+		Live:     r.access.base + "/live",
 		User:     api.UserOf(r.Context()),
 		Boundary: "mailraft",
-		Seen:     m.At(m.Now),
-		Zone:     m.format(m.Now, "MST"),
+		Seen:     r.At(r.Now),
+		Zone:     r.format(r.Now, "MST"),
 	}
 	if v.Regions != nil {
 		f.Live += "?page=" + url.QueryEscape(r.URL.RequestURI())
 	}
-	if st := m.Status; st != nil {
-		f.Connected = true
-		f.Boundary = st.Boundary.Name
-		f.Member = st.Member.Name
-		f.Version = st.Member.Version
-		f.Running = st.Requests.Open
+	if r.Status != nil {
+		f.Boundary = r.Status.Boundary.Name
 	}
-	if m.Stopped {
-		f.LastContact = m.At(m.Status.Time)
+	if r.Stopped {
+		f.LastContact = r.At(r.Status.Time)
 	}
 	return f
 }
@@ -70,6 +64,6 @@ var keys = []struct {
 	{Keys: "Esc", Text: "Close"},
 }
 
-func loadKeys(*http.Request, moment) (view, error) {
+func loadKeys(*pageRequest) (view, error) {
 	return view{Title: "Keyboard shortcuts", Template: "keys", Dialog: true, Data: keys}, nil
 }

@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // This file keeps an open page up to date. The script of the page opens a stream of server-sent events. The console
@@ -32,11 +35,14 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	load := loadNothing
-	request := r
+	request := &pageRequest{Console: c, Request: r.Clone(r.Context())}
 	if text := r.URL.Query().Get("page"); text != "" {
 		page, err := url.Parse(text)
 		if err == nil {
-			load, request = c.findLoader(r, page)
+			request.URL = page
+			request.SetPathValue("id", path.Base(page.Path)) // Handler sets no path values
+			_, pattern := c.mux.Handler(request.Request)
+			load = c.pages[pattern]
 		}
 		if err != nil || load == nil {
 			refuse(w, http.StatusNotFound, "There is no page %q.", text)
@@ -47,42 +53,30 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold events back
 	stream := http.NewResponseController(w)
 	sent := map[string]string{}
-	tick := time.NewTimer(0)
-	defer tick.Stop()
 	for {
-		select {
-		case <-r.Context().Done():
-			return
-		case <-tick.C:
-		}
-		v, err := c.sendRegions(w, request, load, sent)
+		v, err := request.sendRegions(w, load, sent)
 		if err != nil || stream.Flush() != nil {
 			return // the browser connects again
 		}
 		if v.Final { // the page will not change any more, so only the frame is updated from now on
 			load = loadNothing
 		}
-		tick.Reset(max(v.Every, liveEvery))
+		if !await.Sleep(r.Context(), max(v.Every, liveEvery)) {
+			return
+		}
 	}
-}
-
-// findLoader returns the loader of a page, and a request for it. The loader is nil if there is no such page.
-func (c *Console) findLoader(r *http.Request, page *url.URL) (loader, *http.Request) {
-	request := r.Clone(r.Context())
-	request.URL = page
-	_, pattern := c.mux.Handler(request)
-	return c.pages[pattern], request
 }
 
 // sendRegions writes the regions of a page that differ from those that were sent before. It returns the page.
-func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loader, sent map[string]string) (view, error) {
-	v, m, err := c.load(r, load)
+// The caller learns of a closed connection when it flushes w.
+func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[string]string) (view, error) {
+	v, err := r.load(load)
 	if err != nil {
 		text, _ := json.Marshal(describeError(err).Title)
-		_, err = fmt.Fprintf(w, "event: lost\ndata: %s\n\n", text)
-		return view{}, err
+		fmt.Fprintf(w, "event: lost\ndata: %s\n\n", text)
+		return view{}, nil
 	}
-	f := c.newFrame(r, v, m, "")
+	f := r.newFrame(v, "")
 	regions := map[string]any{"open": f, "foot": f} // the data for the template of each region
 	if v.Page != overviewPage {                     // whose headline already says that it is out of date
 		regions["outdated"] = f
@@ -91,7 +85,7 @@ func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loade
 		regions[id] = v.Data
 	}
 	for id, data := range regions {
-		html, err := c.render(id, data)
+		html, err := r.render(id, data)
 		if err != nil {
 			return v, err
 		}
@@ -100,10 +94,8 @@ func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loade
 		}
 		sent[id] = string(html)
 		event, _ := json.Marshal(region{ID: id, HTML: string(html)}) // strings cannot fail
-		if _, err := fmt.Fprintf(w, "data: %s\n\n", event); err != nil {
-			return v, err
-		}
+		fmt.Fprintf(w, "data: %s\n\n", event)
 	}
-	_, err = fmt.Fprint(w, "event: seen\ndata: \n\n") // the connection works, though nothing has changed
-	return v, err
+	fmt.Fprint(w, "event: seen\ndata: \n\n") // the connection works, though nothing has changed
+	return v, nil
 }

@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -19,9 +18,9 @@ import (
 // dialogs. An action that is marked harmless needs no reason, so a button can run it without a dialog.
 
 // planQueue suspends, resumes or retries a queue.
-func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
+func (r *pageRequest) planQueue() (*action, error) {
 	key := r.FormValue("key")
-	op := pathOp(r)
+	op := r.pathOp()
 	name, _ := destination(mail.QueueKey(key))
 	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	selection := key
@@ -39,7 +38,7 @@ func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
 		a.Example = "maintenance on the mailbox server until 16:00"
 		a.Steps = []string{
 			"Nothing is delivered to " + name + " until you resume it.",
-			"Mail for it is still accepted." + c.describeWaiting(r, key),
+			"Mail for it is still accepted." + r.describeWaiting(key),
 			"Meanwhile, no message is returned to its sender because of its age.",
 		}
 		done = "Delivery to " + name + " is suspended."
@@ -56,13 +55,13 @@ func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
-	a.commit = c.commitChange("/v1/queues/"+string(op), &order, done)
+	a.commit = r.commitChange("/v1/queues/"+string(op), &order, done)
 	return a, nil
 }
 
 // describeWaiting counts the messages that wait in a queue. It returns "" if the number is not known.
-func (c *Console) describeWaiting(r *http.Request, key string) string {
-	list, err := read[api.List[api.Queue]](r.Context(), c, replyTime, "/v1/queues", nil)
+func (r *pageRequest) describeWaiting(key string) string {
+	list, err := read[api.List[api.Queue]](r, replyTime, "/v1/queues", nil)
 	if err != nil {
 		return ""
 	}
@@ -75,27 +74,26 @@ func (c *Console) describeWaiting(r *http.Request, key string) string {
 }
 
 // completeMessageAction completes the action a with what all actions on one message share: the command, the API call,
-// and the page to return to. It returns the ID of the message in the path.
-func (c *Console) completeMessageAction(a *action, r *http.Request, op ops.Op, order api.MessageOrder, done string) (string, error) {
+// and the page to return to.
+func (r *pageRequest) completeMessageAction(a *action, op ops.Op, order api.MessageOrder, done string) error {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
-		return "", api.BadRequestf("%v", err)
+		return api.BadRequestf("%v", err)
 	}
 	a.back = "/messages/" + id.String()
 	a.Command = mail.ShellCommand("mailraft message", string(op), id.String())
 	order.IDs = []mail.ID{id}
-	a.commit = c.commitChange("/v1/messages/"+string(op), &order, done)
-	return id.String(), nil
+	a.commit = r.commitChange("/v1/messages/"+string(op), &order, done)
+	return nil
 }
 
-func (c *Console) planRetry(r *http.Request, _ moment) (*action, error) {
+func (r *pageRequest) planRetry() (*action, error) {
 	a := &action{Title: "Try this message again now", Button: "Retry now", harmless: true}
 	const done = "The message is tried again now. The result appears in a moment."
-	_, err := c.completeMessageAction(a, r, ops.Retry, api.MessageOrder{}, done)
-	return a, err
+	return a, r.completeMessageAction(a, ops.Retry, api.MessageOrder{}, done)
 }
 
-func (c *Console) planRedirect(r *http.Request, _ moment) (*action, error) {
+func (r *pageRequest) planRedirect() (*action, error) {
 	to := r.FormValue("to")
 	a := &action{
 		Title:   "Deliver this message to another address",
@@ -104,11 +102,10 @@ func (c *Console) planRedirect(r *http.Request, _ moment) (*action, error) {
 		Fields:  []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}},
 	}
 	order := api.MessageOrder{To: to, All: true}
-	id, err := c.completeMessageAction(a, r, ops.Redirect, order, "The message is redirected.")
-	if err != nil {
+	if err := r.completeMessageAction(a, ops.Redirect, order, "The message is redirected."); err != nil {
 		return nil, err
 	}
-	doc, _, err := c.findMessage(r, id)
+	doc, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +122,7 @@ func (c *Console) planRedirect(r *http.Request, _ moment) (*action, error) {
 	return a, nil
 }
 
-func (c *Console) planBounce(r *http.Request, _ moment) (*action, error) {
+func (r *pageRequest) planBounce() (*action, error) {
 	a := &action{
 		Title:   "Return this message to its sender",
 		Button:  "Return to sender",
@@ -133,11 +130,10 @@ func (c *Console) planBounce(r *http.Request, _ moment) (*action, error) {
 		Danger:  true,
 		Note:    "This cannot be undone.",
 	}
-	id, err := c.completeMessageAction(a, r, ops.Bounce, api.MessageOrder{}, "The message is returned to its sender.")
-	if err != nil {
+	if err := r.completeMessageAction(a, ops.Bounce, api.MessageOrder{}, "The message is returned to its sender."); err != nil {
 		return nil, err
 	}
-	doc, _, err := c.findMessage(r, id)
+	doc, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
@@ -150,8 +146,8 @@ func (c *Console) planBounce(r *http.Request, _ moment) (*action, error) {
 }
 
 // planResend sends a delivered message again to one of its recipients, or to all. A helpdesk must choose one.
-func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
-	doc, _, err := c.findMessage(r, r.PathValue("id"))
+func (r *pageRequest) planResend() (*action, error) {
+	doc, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +162,7 @@ func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
 		back:    "/messages/" + doc.ID.String(),
 	}
 	var choices []option
-	if !c.members.isHelpdesk() {
+	if !r.members.isHelpdesk() {
 		choices = append(choices, option{Text: "all mailboxes that got it"})
 	}
 	for _, recipient := range doc.Detail.Recipients {
@@ -182,11 +178,11 @@ func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
 	if to != "" {
 		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
 	}
-	return a, c.completeResubmission(a, r, api.AddRequestOrder{MessageID: doc.MessageID, Recipient: to})
+	return a, r.completeResubmission(a, api.AddRequestOrder{MessageID: doc.MessageID, Recipient: to})
 }
 
 // planRequest sends the mail of one mailbox again.
-func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
+func (r *pageRequest) planRequest() (*action, error) {
 	recipient := r.FormValue("recipient")
 	start := r.FormValue("start")
 	if !r.Form.Has("start") {
@@ -208,12 +204,12 @@ func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
 		},
 		back: "/requests",
 	}
-	return a, c.completeResubmission(a, r, api.AddRequestOrder{Recipient: recipient, Start: from})
+	return a, r.completeResubmission(a, api.AddRequestOrder{Recipient: recipient, Start: from})
 }
 
 // completeResubmission completes the action a, so that it adds a resubmit request. In a preview, which only shows the
 // dialog, it counts the deliveries with a dry run.
-func (c *Console) completeResubmission(a *action, r *http.Request, order api.AddRequestOrder) error {
+func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder) error {
 	a.Button = "Send again"
 	a.Fields = append(a.Fields, field{
 		Name:    "again",
@@ -225,12 +221,12 @@ func (c *Console) completeResubmission(a *action, r *http.Request, order api.Add
 	if order.Again {
 		a.Command += " --again"
 	}
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
+	a.commit = func(o api.Order) (string, error) {
 		order.Order = o
-		added, err := send[api.AddedRequest](ctx, c, "/v1/requests", order)
+		added, err := send[api.AddedRequest](r, "/v1/requests", order)
 		return "Request " + added.ID + " sends the mail again.", err
 	}
-	if !isPreview(r) {
+	if !r.isPreview() {
 		return nil
 	}
 	if order.Recipient == "" && order.MessageID == "" {
@@ -238,7 +234,7 @@ func (c *Console) completeResubmission(a *action, r *http.Request, order api.Add
 		return nil
 	}
 	order.DryRun = true
-	planned, err := send[api.AddedRequest](r.Context(), c, "/v1/requests", order)
+	planned, err := send[api.AddedRequest](r, "/v1/requests", order)
 	a.Steps = []string{"Nothing matches, so nothing is sent."}
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
@@ -252,10 +248,10 @@ func (c *Console) completeResubmission(a *action, r *http.Request, order api.Add
 }
 
 // planRequestChange pauses, continues or cancels a resubmit request.
-func (c *Console) planRequestChange(r *http.Request, _ moment) (*action, error) {
+func (r *pageRequest) planRequestChange() (*action, error) {
 	id := r.PathValue("id")
-	op := pathOp(r)
-	doc, err := read[api.OneRequest](r.Context(), c, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
+	op := r.pathOp()
+	doc, err := read[api.OneRequest](r, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -287,6 +283,6 @@ func (c *Console) planRequestChange(r *http.Request, _ moment) (*action, error) 
 	default:
 		return nil, errNoSuchPage
 	}
-	a.commit = c.commitChange("/v1/requests/"+string(op), &api.ChangeRequestsOrder{IDs: []string{id}}, done)
+	a.commit = r.commitChange("/v1/requests/"+string(op), &api.ChangeRequestsOrder{IDs: []string{id}}, done)
 	return a, nil
 }

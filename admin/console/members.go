@@ -27,18 +27,6 @@ const (
 	searchTime = 30 * time.Second // for requests that search or plan
 )
 
-// ask calls f with the first member, and then with each next member as long as they are unreachable.
-func (m *members) ask(f func(*api.Client) error) (err error) {
-	for range m.all() {
-		c := m.first()
-		if err = f(c); !errors.Is(err, api.ErrUnreachable) {
-			return err
-		}
-		m.skip(c)
-	}
-	return err
-}
-
 func (m *members) all() []*api.Client {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -96,39 +84,44 @@ func (m *members) learn(list []api.MemberInfo) {
 	}
 }
 
-// read sends a GET request to the first member that is reachable. Each member has the time limit to reply.
-func read[T any](ctx context.Context, c *Console, limit time.Duration, path string, q url.Values) (doc T, err error) {
-	err = c.members.ask(func(client *api.Client) error {
-		ctx, cancel := context.WithTimeout(ctx, limit)
-		defer cancel()
-		doc = *new(T) // an earlier attempt may have filled a part
-		return client.Get(ctx, path, q, &doc)
-	})
+// read sends a GET request to the first member, and then to each next member as long as they are unreachable. Each
+// member has the time limit to reply.
+func read[T any](r *pageRequest, limit time.Duration, path string, q url.Values) (doc T, err error) {
+	for range r.members.all() {
+		client := r.members.first()
+		ctx, cancel := context.WithTimeout(r.Context(), limit)
+		err = client.Get(ctx, path, q, &doc)
+		cancel()
+		if !errors.Is(err, api.ErrUnreachable) {
+			break
+		}
+		r.members.skip(client)
+	}
 	return doc, err
 }
 
 // send sends a POST request to the first member. It does not try another member, because the first member may
 // have carried out the request.
-func send[T any](ctx context.Context, c *Console, path string, body any) (reply T, err error) {
-	ctx, cancel := context.WithTimeout(ctx, searchTime)
+func send[T any](r *pageRequest, path string, body any) (reply T, err error) {
+	ctx, cancel := context.WithTimeout(r.Context(), searchTime)
 	defer cancel()
-	err = c.members.first().Post(ctx, path, nil, body, &reply)
+	err = r.members.first().Post(ctx, path, nil, body, &reply)
 	return reply, err
 }
 
 // statusAge is how long a status is reused, so that several open pages cost a member no more than one page.
 const statusAge = 900 * time.Millisecond
 
-func (c *Console) recentStatus(ctx context.Context) (api.Status, error) {
-	return c.status.get(statusAge, func() (api.Status, error) {
+func (r *pageRequest) recentStatus() (api.Status, error) {
+	return r.status.get(statusAge, func() (api.Status, error) {
 		q := url.Values{"recent": {"true"}}
-		st, err := read[api.Status](ctx, c, replyTime, "/v1/status", q)
+		st, err := read[api.Status](r, replyTime, "/v1/status", q)
 		if err != nil {
 			return st, err
 		}
-		c.members.learn(st.Members)
+		r.members.learn(st.Members)
 		if st.Member.Leader == 0 {
-			st = c.findLeader(ctx, st, q)
+			st = r.findLeader(st, q)
 		}
 		return st, nil
 	})
@@ -136,23 +129,21 @@ func (c *Console) recentStatus(ctx context.Context) (api.Status, error) {
 
 // findLeader asks the other members after the first member has replied without a leader. They still have a leader
 // if only the first member is disconnected. findLeader returns the status of the member that is asked from now on.
-func (c *Console) findLeader(ctx context.Context, st api.Status, q url.Values) api.Status {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+func (r *pageRequest) findLeader(st api.Status, q url.Values) api.Status {
+	ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
-	var mu sync.Mutex
+	var found sync.Once
 	var asked sync.WaitGroup
-	for _, client := range c.members.all()[1:] {
+	for _, client := range r.members.all()[1:] {
 		asked.Go(func() {
 			var other api.Status
 			if err := client.Get(ctx, "/v1/status", q, &other); err != nil || other.Member.Leader == 0 {
 				return
 			}
-			mu.Lock()
-			defer mu.Unlock()
-			if st.Member.Leader == 0 {
+			found.Do(func() {
 				st = other
-				c.members.prefer(client)
-			}
+				r.members.prefer(client)
+			})
 		})
 	}
 	asked.Wait()
@@ -182,9 +173,9 @@ func (r *recent[T]) get(age time.Duration, load func() (T, error)) (T, error) {
 }
 
 // read returns the reply to a GET request, which may be as old as age. It is empty if the certificate does not allow the request.
-func (r *recent[T]) read(ctx context.Context, c *Console, age time.Duration, path string, q url.Values) (T, error) {
+func (r *recent[T]) read(request *pageRequest, age time.Duration, path string, q url.Values) (T, error) {
 	return r.get(age, func() (T, error) {
-		doc, err := read[T](ctx, c, replyTime, path, q)
+		doc, err := read[T](request, replyTime, path, q)
 		return doc, ignoreForbidden(err)
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -49,7 +48,6 @@ type messageLine struct {
 	At         *timeText
 	Link       string
 	Title      string // the subject, or what is known instead
-	To         string // the first recipient
 	Others     int    // the message has this many further recipients
 }
 
@@ -69,17 +67,17 @@ var results = []struct {
 const pageSize = "50"
 
 // loadMessages shows one group of waiting messages if a link of the page "Queues" has selected it. Otherwise it searches.
-func (c *Console) loadMessages(r *http.Request, m moment) (view, error) {
+func (r *pageRequest) loadMessages() (view, error) {
 	q := r.URL.Query()
-	p := messagesPage{moment: m, Query: strings.TrimSpace(q.Get("q"))}
+	p := messagesPage{moment: r.moment, Query: strings.TrimSpace(q.Get("q"))}
 	var list []api.Message
 	var err error
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return q.Has(g.filter) }); i >= 0 {
 		p.Only = q.Get(groupings[i].filter)
-		list, err = c.listWaiting(r, &p, groupings[i])
+		list, err = r.listWaiting(&p, groupings[i])
 	} else {
 		p.Day, p.IsLater = q.Get("day"), q.Has("before")
-		list, err = c.searchMessages(r, &p)
+		list, err = r.searchMessages(&p)
 		var problem *api.Problem
 		if errors.As(err, &problem) && problem.Status < http.StatusInternalServerError {
 			p.Problem = problem.Text // the search is invalid or not allowed, so keep its form on the page
@@ -87,20 +85,20 @@ func (c *Console) loadMessages(r *http.Request, m moment) (view, error) {
 		}
 	}
 	for _, message := range list {
-		p.Messages = append(p.Messages, describeMessage(m, &message))
+		p.Messages = append(p.Messages, describeMessage(r.moment, &message))
 	}
 	return view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}, err
 }
 
 // listWaiting returns the first waiting messages of the group p.Only.
-func (c *Console) listWaiting(r *http.Request, p *messagesPage, g grouping) ([]api.Message, error) {
+func (r *pageRequest) listWaiting(p *messagesPage, g grouping) ([]api.Message, error) {
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
 	if g.By == api.ByError { // the name of such a group is a reply, which may be shortened
 		q.Set("reason_match", regexp.QuoteMeta(strings.TrimSuffix(p.Only, "…")))
 	} else {
 		q.Set(g.filter, p.Only)
 	}
-	waiting, err := read[api.List[api.Message]](r.Context(), c, searchTime, "/v1/messages", q)
+	waiting, err := read[api.List[api.Message]](r, searchTime, "/v1/messages", q)
 	if waiting.More {
 		p.First = pageSize
 	}
@@ -108,7 +106,7 @@ func (c *Console) listWaiting(r *http.Request, p *messagesPage, g grouping) ([]a
 }
 
 // searchMessages searches the tracking records of all members. It also adds to p the links that refine the search.
-func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Message, error) {
+func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	given := r.URL.Query()
 	state := given.Get("state")
 	for _, result := range results {
@@ -129,7 +127,7 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	q.Set("limit", pageSize)
 	setIfGiven(q, "state", state)
 	setIfGiven(q, "before", given.Get("before"))
-	found, err := read[api.Tracked](r.Context(), c, searchTime, "/v1/tracking", q)
+	found, err := read[api.Tracked](r, searchTime, "/v1/tracking", q)
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +175,6 @@ func describeMessage(m moment, x *api.Message) messageLine {
 		At:      m.At(x.Accepted),
 		Link:    "/messages/" + x.ID.String(),
 		Title:   cmp.Or(x.Subject, "(no subject)"),
-		To:      x.FirstRecipient,
 		Others:  max(x.RecipientsTotal-1, 0),
 	}
 	// Of a message that is finished, the worst result of its recipients counts.
@@ -261,24 +258,23 @@ var recipientMarks = map[api.State]string{
 	api.StateRejected:   markNo,
 }
 
-func (c *Console) loadMessage(r *http.Request, m moment) (view, error) {
-	id := path.Base(r.URL.Path) // the request of an event stream has no path values
+func (r *pageRequest) loadMessage() (view, error) {
 	v := view{
 		Page:     "messages",
-		Title:    "Message " + id,
+		Title:    "Message " + r.PathValue("id"),
 		Template: "message",
 		Regions:  []string{"message-state", "life"},
 		Every:    2 * time.Second,
 	}
-	doc, held, err := c.findMessage(r, id)
+	doc, held, err := r.findMessage()
 	if err != nil {
 		return v, err
 	}
 	v.Final = !held // do not search for the record again and again, because each search is logged
 	p := messagePage{
-		moment:      m,
-		messageLine: describeMessage(m, &doc),
-		Life:        describeLife(m, &doc, held),
+		moment:      r.moment,
+		messageLine: describeMessage(r.moment, &doc),
+		Life:        describeLife(r.moment, &doc, held),
 		Held:        held,
 		Waits:       held && doc.State != api.StateSafetyNet,
 	}
@@ -290,14 +286,15 @@ func (c *Console) loadMessage(r *http.Request, m moment) (view, error) {
 	return v, nil
 }
 
-// findMessage returns a message that the boundary has, or else its tracking record.
-func (c *Console) findMessage(r *http.Request, id string) (doc api.Message, held bool, err error) {
-	one, err := read[api.OneMessage](r.Context(), c, replyTime, "/v1/messages/"+url.PathEscape(id), nil)
+// findMessage returns the message in the path if the boundary has it, or else its tracking record.
+func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
+	id := r.PathValue("id")
+	one, err := read[api.OneMessage](r, replyTime, "/v1/messages/"+url.PathEscape(id), nil)
 	if err == nil || errorStatus(err) != http.StatusNotFound {
 		return one.Message, true, err
 	}
 	q := url.Values{"id": {id}}
-	found, err := read[api.Tracked](r.Context(), c, searchTime, "/v1/tracking", q)
+	found, err := read[api.Tracked](r, searchTime, "/v1/tracking", q)
 	if err != nil {
 		return doc, false, err
 	}

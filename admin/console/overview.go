@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -25,7 +24,7 @@ type overview struct {
 	Flow     flowPicture
 	Events   []eventLine
 	Charts   []chart
-	Faults   []fault
+	Faults   []eventLine // the events that the charts mark with a line
 	Members  []memberGroup
 	Voters   voters
 	Nets     []netPicture  // the Safety Net, which keeps delivered mail so that it can be sent again, by database
@@ -37,9 +36,9 @@ const overviewPage = "overview"
 
 // answer is the answer to one of the three questions: is mail accepted, delivered, protected?
 type answer struct {
-	api.StatusAnswer
-	Key, Question string
-	Since         *timeText
+	api.NamedAnswer
+	Question string
+	Since    *timeText
 }
 
 // How long the parts of the overview are used again. The status is read each second.
@@ -49,9 +48,9 @@ const (
 	coverageAge = 10 * time.Second
 )
 
-func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
-	st := m.Status
-	o := overview{moment: m, Flow: drawFlow(st), Voters: countVoters(st)}
+func (r *pageRequest) loadOverview() (view, error) {
+	st := r.Status
+	o := overview{moment: r.moment, Flow: drawFlow(st), Voters: countVoters(st)}
 	v := view{
 		Page:     overviewPage,
 		Title:    st.Headline.Text,
@@ -60,24 +59,19 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 		Data:     &o,
 	}
 	for _, a := range st.Answers.List() {
-		o.Answers = append(o.Answers, answer{
-			StatusAnswer: a.StatusAnswer,
-			Key:          a.Name,
-			Question:     "Is mail " + a.Name + "?",
-			Since:        m.Age(a.Since),
-		})
+		o.Answers = append(o.Answers, answer{NamedAnswer: a, Question: "Is mail " + a.Name + "?", Since: r.Age(a.Since)})
 	}
-	o.Summary = summarize(m, o.Answers)
-	if c.members.isHelpdesk() {
+	o.Summary = summarize(r.moment, o.Answers)
+	if r.members.isHelpdesk() {
 		v.Regions = []string{"headline", "seen", "answers"}
 		return v, nil
 	}
-	coverage, err := c.recentCoverage(r.Context())
+	coverage, err := r.recentCoverage()
 	if err != nil {
 		return v, err
 	}
-	o.Members = groupMembers(m, dailyBytes(m, coverage.Items))
-	seenMail, err := c.hasSeenMail(r.Context(), m, coverage)
+	o.Members = groupMembers(r.moment, dailyBytes(r.moment, coverage.Items))
+	seenMail, err := r.hasSeenMail(coverage)
 	if err != nil {
 		return v, err
 	}
@@ -86,14 +80,14 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 		v.Regions = append(v.Regions, "steps")
 		return v, nil
 	}
-	if err := c.addHistory(r.Context(), &o); err != nil {
+	if err := r.addHistory(&o); err != nil {
 		return v, err
 	}
 	for i := range coverage.Items {
-		o.Nets = append(o.Nets, drawNet(m, &coverage.Items[i]))
+		o.Nets = append(o.Nets, drawNet(r.moment, &coverage.Items[i]))
 	}
 	o.Nets = limitNets(o.Nets)
-	o.Requests = describeRequests(m, st.Requests.Items)
+	o.Requests = describeRequests(r.moment, st.Requests.Items)
 	v.Regions = append(v.Regions, "running", "stale", "flow", "events", "charts")
 	if o.Nets != nil {
 		v.Regions = append(v.Regions, "net")
@@ -102,26 +96,23 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 }
 
 // addHistory adds the events and the rates of the last hour.
-func (c *Console) addHistory(ctx context.Context, o *overview) error {
-	events, err := c.events.read(ctx, c, eventsAge, "/v1/events", url.Values{"limit": {"30"}})
+func (r *pageRequest) addHistory(o *overview) error {
+	events, err := r.events.read(r, eventsAge, "/v1/events", url.Values{"limit": {"30"}})
 	if err != nil {
 		return err
 	}
-	rates, err := c.rates.read(ctx, c, ratesAge, "/v1/rates", url.Values{"minutes": {"60"}})
-	if err != nil {
-		return err
-	}
+	rates, err := r.rates.read(r, ratesAge, "/v1/rates", url.Values{"minutes": {"60"}})
 	for _, e := range events.Items {
 		o.Events = append(o.Events, describeEvent(o.moment, &e))
 	}
 	o.Faults = findFaults(o.moment, events.Items, rates.Start)
 	o.Charts = drawCharts(o.moment, rates, o.Faults)
-	return nil
+	return err
 }
 
 // recentCoverage returns which deliveries the Safety Net holds for each database, and which of them each copy may lack.
-func (c *Console) recentCoverage(ctx context.Context) (api.CoverageList, error) {
-	return c.coverage.read(ctx, c, coverageAge, "/v1/safetynet", nil)
+func (r *pageRequest) recentCoverage() (api.CoverageList, error) {
+	return r.coverage.read(r, coverageAge, "/v1/safetynet", nil)
 }
 
 // ignoreForbidden returns nil if the certificate does not allow a request, such as a certificate for monitoring.
@@ -203,7 +194,6 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 		switch {
 		case x.State == api.MemberDown && x.UnreachableFor != 0:
 			line.Mark, line.Word = markNo, "No contact"
-			line.For = m.Age(m.Now.Add(-x.UnreachableFor.Std()))
 		case x.State == api.MemberDown:
 			line.Mark, line.Word = markNo, "Down"
 		case x.State == api.MemberUp:
@@ -331,22 +321,15 @@ func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
 	}
 }
 
-// fault is an event that charts mark with a line.
-type fault struct {
-	At   mail.Time
-	Text string
-	Time *timeText
-}
-
 // faultsMax limits the lines in the charts.
 const faultsMax = 4
 
 // findFaults returns the latest failures of members and copies since start. events has the newest event first.
-func findFaults(m moment, events []api.BoundaryEvent, start mail.Time) (list []fault) {
+func findFaults(m moment, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
 	for _, e := range events {
 		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown
 		if isFailure && e.Time >= start && len(list) < faultsMax {
-			list = append(list, fault{At: e.Time, Text: e.Text, Time: m.Minute(e.Time)})
+			list = append(list, describeEvent(m, &e))
 		}
 	}
 	slices.Reverse(list) // in the order of time

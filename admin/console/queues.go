@@ -1,7 +1,6 @@
 package console
 
 import (
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -61,26 +60,26 @@ type groupLine struct {
 // queuesEvery is how often the page is updated. A member counts all waiting messages for it.
 const queuesEvery = 5 * time.Second
 
-func (c *Console) loadQueues(r *http.Request, m moment) (view, error) {
-	v := view{Page: "queues", Title: "Queues", Template: "queues", Regions: []string{"queues-total", "queues-list"}, Every: queuesEvery}
-	p := queuesPage{moment: m, Groupings: groupings, Grouping: groupings[0]}
+func (r *pageRequest) loadQueues() (view, error) {
+	p := queuesPage{moment: r.moment, Groupings: groupings, Grouping: groupings[0]}
+	v := view{
+		Page:     "queues",
+		Title:    "Queues",
+		Template: "queues",
+		Regions:  []string{"queues-total", "queues-list"},
+		Every:    queuesEvery,
+		Data:     &p,
+	}
 	by := r.URL.Query().Get("by")
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
-		list, err := read[api.List[api.QueueGroup]](r.Context(), c, searchTime, "/v1/queues/summary", url.Values{"by": {by}})
-		if err != nil {
-			return v, err
-		}
-		p.Groups = describeGroups(m, p.Grouping, list.Items)
-	} else {
-		list, err := read[api.List[api.Queue]](r.Context(), c, searchTime, "/v1/queues", nil)
-		if err != nil {
-			return v, err
-		}
-		p.Queues = describeQueues(m, list.Items)
+		list, err := read[api.List[api.QueueGroup]](r, searchTime, "/v1/queues/summary", url.Values{"by": {by}})
+		p.Groups = describeGroups(r.moment, p.Grouping, list.Items)
+		return v, err
 	}
-	v.Data = &p
-	return v, nil
+	list, err := read[api.List[api.Queue]](r, searchTime, "/v1/queues", nil)
+	p.Queues = describeQueues(r.moment, list.Items)
+	return v, err
 }
 
 func describeQueues(m moment, queues []api.Queue) (list []queueLine) {

@@ -2,9 +2,7 @@ package console
 
 import (
 	"cmp"
-	"net/http"
 	"net/url"
-	"path"
 	"time"
 
 	"mailraft/admin/api"
@@ -74,7 +72,7 @@ type requestsPage struct {
 	All      []requestLine
 }
 
-func (c *Console) loadRequests(r *http.Request, m moment) (view, error) {
+func (r *pageRequest) loadRequests() (view, error) {
 	v := view{
 		Page:     "requests",
 		Title:    "Resubmissions",
@@ -82,18 +80,15 @@ func (c *Console) loadRequests(r *http.Request, m moment) (view, error) {
 		Regions:  []string{"running", "requests-list"},
 		Every:    2 * time.Second,
 	}
-	list, err := read[api.List[api.Request]](r.Context(), c, replyTime, "/v1/requests", url.Values{"all": {"true"}})
-	if err != nil {
-		return v, err
-	}
-	p := requestsPage{moment: m, All: describeRequests(m, list.Items)}
+	list, err := read[api.List[api.Request]](r, replyTime, "/v1/requests", url.Values{"all": {"true"}})
+	p := requestsPage{moment: r.moment, All: describeRequests(r.moment, list.Items)}
 	for _, line := range p.All {
 		if line.IsOpen() {
 			p.Requests = append(p.Requests, line)
 		}
 	}
 	v.Data = &p
-	return v, nil
+	return v, err
 }
 
 type requestPage struct {
@@ -101,15 +96,12 @@ type requestPage struct {
 	requestLine
 }
 
-func (c *Console) loadRequest(r *http.Request, m moment) (view, error) {
-	id := path.Base(r.URL.Path) // the request of an event stream has no path values
+func (r *pageRequest) loadRequest() (view, error) {
+	id := r.PathValue("id")
 	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
-	doc, err := read[api.OneRequest](r.Context(), c, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
-	if err != nil {
-		return v, err
-	}
+	doc, err := read[api.OneRequest](r, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
 	// Show the counts of the whole request, including the parts that other members serve.
 	doc.RequestTotal = doc.Total
-	v.Data = &requestPage{moment: m, requestLine: describeRequest(m, &doc.Request)}
-	return v, nil
+	v.Data = &requestPage{moment: r.moment, requestLine: describeRequest(r.moment, &doc.Request)}
+	return v, err
 }

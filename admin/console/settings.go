@@ -2,9 +2,7 @@ package console
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -49,20 +47,20 @@ type settingsPage struct {
 	Topics []topic
 }
 
-func (c *Console) loadSettings(r *http.Request, m moment) (view, error) {
-	p := settingsPage{moment: m, Topics: slices.Clone(topics)}
+func (r *pageRequest) loadSettings() (view, error) {
+	p := settingsPage{moment: r.moment, Topics: slices.Clone(topics)}
 	v := view{Page: "settings", Title: "Settings", Template: "settings", Regions: []string{"topics"}, Every: 2 * time.Second, Data: &p}
-	parameters, err := read[api.List[api.Parameter]](r.Context(), c, replyTime, "/v1/parameters", nil)
+	parameters, err := read[api.List[api.Parameter]](r, replyTime, "/v1/parameters", nil)
 	if err != nil {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Parameter)}}
-	changes, err := read[api.List[api.BoundaryEvent]](r.Context(), c, searchTime, "/v1/events", q)
+	changes, err := read[api.List[api.BoundaryEvent]](r, searchTime, "/v1/events", q)
 	for _, parameter := range parameters.Items {
 		s := setting{Parameter: parameter}
 		for _, e := range changes.Items { // the newest first
 			if e.Name == s.Name {
-				s.Change, s.Changed = e, m.Minute(e.Time)
+				s.Change, s.Changed = e, r.Minute(e.Time)
 				break
 			}
 		}
@@ -74,8 +72,8 @@ func (c *Console) loadSettings(r *http.Request, m moment) (view, error) {
 
 // planSetting changes one parameter. It makes a dry run also before the change, because time has passed since the
 // preview, and the value may need consent by now.
-func (c *Console) planSetting(r *http.Request, m moment) (*action, error) {
-	found, err := read[api.List[api.Parameter]](r.Context(), c, replyTime, "/v1/parameters", url.Values{"name": {r.PathValue("name")}})
+func (r *pageRequest) planSetting() (*action, error) {
+	found, err := read[api.List[api.Parameter]](r, replyTime, "/v1/parameters", url.Values{"name": {r.PathValue("name")}})
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +83,7 @@ func (c *Console) planSetting(r *http.Request, m moment) (*action, error) {
 		value = p.Value
 	}
 	order := api.ParameterOrder{Order: api.Order{DryRun: true}, Set: map[string]string{p.Name: value}, Consent: r.PostFormValue("consent")}
-	planned, err := send[api.Change](r.Context(), c, "/v1/parameters", order)
+	planned, err := send[api.Change](r, "/v1/parameters", order)
 	if err != nil {
 		return nil, err
 	}
@@ -109,18 +107,18 @@ func (c *Console) planSetting(r *http.Request, m moment) (*action, error) {
 		a.Note = "Warning: " + strings.Join(planned.Warnings, ". Also, ") + "."
 	}
 	if planned.Count > 0 && p.Name == holdTime {
-		a.Steps = append(a.Steps, c.describeHoldTime(r.Context(), m, change)...)
+		a.Steps = append(a.Steps, r.describeHoldTime(change)...)
 	}
 	if planned.NeedsConsent {
-		a.Consent = m.Status.Boundary.Name
+		a.Consent = r.Status.Boundary.Name
 		a.Command = mail.ShellCommand(a.Command, "--consent", a.Consent)
 	}
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
+	a.commit = func(o api.Order) (string, error) {
 		if planned.NeedsConsent && !strings.EqualFold(order.Consent, a.Consent) {
 			return "", api.Conflictf("nothing was changed: to accept the loss, type %s", a.Consent)
 		}
 		order.Order = o
-		_, err := send[api.Change](ctx, c, "/v1/parameters", order)
+		_, err := send[api.Change](r, "/v1/parameters", order)
 		return p.Name + " is " + next + " now.", err
 	}
 	return a, nil
@@ -137,15 +135,15 @@ func newValueField(p api.Parameter, value string) field {
 }
 
 // describeHoldTime estimates the size of the Safety Net with another hold time. It returns nil if the traffic is not known.
-func (c *Console) describeHoldTime(ctx context.Context, m moment, change api.ChangeItem) []string {
-	coverage, _ := c.recentCoverage(ctx) // without it, the traffic is zero
-	delivered := dailyBytes(m, coverage.Items)
+func (r *pageRequest) describeHoldTime(change api.ChangeItem) []string {
+	coverage, _ := r.recentCoverage() // without it, the traffic is zero
+	delivered := dailyBytes(r.moment, coverage.Items)
 	if delivered == 0 {
 		return nil
 	}
 	old, _ := mail.ParseDuration(change.From) // a member has written both values
 	next, _ := mail.ParseDuration(change.To)
-	span := max(min(24*time.Hour, old, m.Now.Sub(m.Status.Boundary.Created)), time.Second) // that the sum covers
+	span := max(min(24*time.Hour, old, r.Now.Sub(r.Status.Boundary.Created)), time.Second) // that the sum covers
 	size := int64(float64(delivered) * next.Seconds() / span.Seconds())
 	return []string{fmt.Sprintf("%s of mail were delivered in %s. At this rate, the Safety Net will hold about %s.",
 		formatBytes(delivered), formatSpan(span), formatBytes(size))}

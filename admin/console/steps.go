@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net"
 	"net/url"
@@ -29,12 +28,7 @@ func findSteps(st *api.Status, seenMail bool) []step {
 	if st.Boundary.Opened && seenMail {
 		return nil
 	}
-	var self api.MemberInfo // the member that replies
-	for _, m := range st.Members {
-		if m.ID == st.Member.ID {
-			self = m
-		}
-	}
+	self := st.Self()
 	steps := []step{{
 		Title: "Create the boundary",
 		Done:  true,
@@ -76,23 +70,23 @@ func findSteps(st *api.Status, seenMail bool) []step {
 // hasSeenMail reports whether the boundary has ever accepted mail. coverage sums up the Safety Net, which keeps
 // delivered mail. It does not suffice, because mail for next hops is not kept there. After its start, a member is
 // still counting the Safety Net. The answer is then yes, so that an old boundary does not show the first steps.
-func (c *Console) hasSeenMail(ctx context.Context, m moment, coverage api.CoverageList) (bool, error) {
-	st := m.Status
-	if c.seenMail.Load() || coverage.Counting {
+func (r *pageRequest) hasSeenMail(coverage api.CoverageList) (bool, error) {
+	st := r.Status
+	if r.seenMail.Load() || coverage.Counting {
 		return true, nil
 	}
-	isOld := st.Boundary.Created < m.Now.Add(-api.RatesMinutesMax*time.Minute) // the rates do not reach back so far
+	isOld := st.Boundary.Created < r.Now.Add(-api.RatesMinutesMax*time.Minute) // the rates do not reach back so far
 	hasDelivered := slices.ContainsFunc(coverage.Items, func(held api.Coverage) bool { return held.Deliveries > 0 })
 	delivers := slices.ContainsFunc(st.Flow.Out, func(out api.Outflow) bool { return out.Rate > 0 })
 	if isOld || st.Queue.Messages > 0 || hasDelivered || delivers {
-		c.seenMail.Store(true)
+		r.seenMail.Store(true)
 		return true, nil
 	}
-	rates, err := read[api.Rates](ctx, c, replyTime, "/v1/rates", url.Values{"minutes": {strconv.Itoa(api.RatesMinutesMax)}})
+	rates, err := read[api.Rates](r, replyTime, "/v1/rates", url.Values{"minutes": {strconv.Itoa(api.RatesMinutesMax)}})
 	if highest(rates.Accepted) > 0 {
-		c.seenMail.Store(true)
+		r.seenMail.Store(true)
 	}
-	return c.seenMail.Load(), ignoreForbidden(err)
+	return r.seenMail.Load(), ignoreForbidden(err)
 }
 
 // smtpAddress returns the SMTP address of a member for a client on another host, or a placeholder.
