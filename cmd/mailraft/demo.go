@@ -17,6 +17,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/await"
 	"mailraft/internal/ledger"
 	"mailraft/internal/mail"
 )
@@ -77,21 +78,17 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 		}
 	}()
 	d := &demo{out: out, bar: isTerminal(out), cluster: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
-	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), d.addressText())
+	var addresses []string
+	for _, m := range b.Members {
+		addresses = append(addresses, m.Name+" accepts mail on "+m.SMTP)
+	}
+	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), strings.Join(addresses, ", "))
 	for _, step := range []func(context.Context) error{d.sendMail, d.wipeMember, d.failDatabase} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
 	return d.printResult()
-}
-
-func (d *demo) addressText() string {
-	var all []string
-	for _, m := range d.cluster.Members {
-		all = append(all, m.Name+" accepts mail on "+m.SMTP)
-	}
-	return strings.Join(all, ", ")
 }
 
 // sendMail sends all messages. Meanwhile, it kills and restarts the leader.
@@ -198,7 +195,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 }
 
 func (d *demo) waitAccepted(ctx context.Context, n int) error {
-	return pollUntil(ctx, func() (bool, error) { return d.ledger.Accepted() >= n, nil })
+	return waitUntil(ctx, "for accepted mail", func() (bool, error) { return d.ledger.Accepted() >= n, nil })
 }
 
 func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
@@ -298,23 +295,18 @@ func (d *demo) printResult() error {
 	return nil
 }
 
-// waitUntil is like pollUntil, and names the wait in its error.
+// waitUntil polls a condition. what names the wait in an error.
 func waitUntil(ctx context.Context, what string, isDone func() (bool, error)) error {
-	if err := pollUntil(ctx, isDone); err != nil {
-		return fmt.Errorf("wait %s: %w", what, err)
-	}
-	return nil
-}
-
-func pollUntil(ctx context.Context, isDone func() (bool, error)) error {
 	for {
-		if done, err := isDone(); done || err != nil {
-			return err
+		done, err := isDone()
+		if err == nil && !done && !await.Sleep(ctx, 100*time.Millisecond) {
+			err = ctx.Err()
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err != nil {
+			return fmt.Errorf("wait %s: %w", what, err)
+		}
+		if done {
+			return nil
 		}
 	}
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -48,14 +47,19 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := d.destroyCopy("a"); err != nil {
+	// A file in place of the directory lets deliveries and health checks fail as with a broken disk.
+	dir := d.copyDir("a")
+	if err := os.Rename(dir, dir+".dead"); err != nil {
+		return err
+	}
+	if err := os.WriteFile(dir, nil, 0o600); err != nil {
 		return err
 	}
 	died := time.Now()
 	d.printLine("\nThe disk of copy a fails. Copy b lacks %d messages.", len(behind.Lost))
 	var db api.One[api.Database]
 	err = waitUntil(ctx, "until copy b is active", func() (bool, error) {
-		err := d.queryJSON(ctx, &db, "database", "show", "DB1")
+		err := d.cluster.Get(ctx, "/v1/databases/DB1", &db)
 		return db.Item.Active == "b", err
 	})
 	if err != nil {
@@ -66,7 +70,7 @@ func (d *demo) failDatabase(ctx context.Context) error {
 		formatSeconds(d.activated))
 	var request api.OneRequest
 	err = waitUntil(ctx, "for the resubmit request", func() (bool, error) {
-		err := d.queryJSON(ctx, &request, "resubmit", "show", db.Item.Request)
+		err := d.cluster.Get(ctx, apiPath("requests", db.Item.Request), &request)
 		return !request.Ended.IsZero(), err
 	})
 	if err != nil {
@@ -82,32 +86,10 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	return nil
 }
 
-// destroyCopy replaces the directory of a copy by a file, so that deliveries and health
-// checks fail as with a broken disk.
-func (d *demo) destroyCopy(name string) error {
-	dir := d.copyDir(name)
-	if err := os.Rename(dir, dir+".dead"); err != nil {
-		return err
-	}
-	return os.WriteFile(dir, nil, 0o600)
-}
-
 // waitDelivered waits until a copy has all accepted messages.
 func (d *demo) waitDelivered(ctx context.Context, name string) error {
 	return waitUntil(ctx, "until all mail is in copy "+name, func() (bool, error) {
 		a, err := d.ledger.Audit(d.copyDir(name))
 		return len(a.Lost) == 0, err
 	})
-}
-
-// queryJSON runs a command and decodes its JSON output.
-func (d *demo) queryJSON(ctx context.Context, into any, command ...string) error {
-	out, err := d.cluster.CLI(ctx, append(command, "-o", "json")...)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal([]byte(out), into); err != nil {
-		return fmt.Errorf("read the answer of mailraft %v: %w", command, err)
-	}
-	return nil
 }

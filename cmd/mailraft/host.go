@@ -19,6 +19,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/postfix"
+	"mailraft/internal/program"
 	"mailraft/member/config"
 	"mailraft/resubmit/dovecot"
 
@@ -254,10 +255,8 @@ func (h *host) runSystemctl(args ...string) error {
 }
 
 func (h *host) runProgram(words ...string) error {
-	if out, err := exec.CommandContext(h.ctx, words[0], words[1:]...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, strings.TrimSpace(string(out)))
-	}
-	return nil
+	_, err := program.Run(h.ctx, "", words...)
+	return err
 }
 
 // runSteps runs steps until one fails.

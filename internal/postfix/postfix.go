@@ -4,16 +4,16 @@
 package postfix
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
 	"net"
-	"os/exec"
 	"os/user"
 	"regexp"
 	"slices"
 	"strings"
+
+	"mailraft/internal/program"
 )
 
 // service is the line for master.cf. Its options keep the site's rules for outgoing mail away from this hop. Because of
@@ -39,13 +39,13 @@ type Settings map[string]string
 
 // IsRunning reports whether this host has a Postfix that runs.
 func IsRunning(ctx context.Context) bool {
-	_, err := run(ctx, "", "postfix", "status")
+	_, err := program.Run(ctx, "", "postfix", "status")
 	return err == nil
 }
 
 // SwallowsMail reports whether a sendmail program belongs to a Postfix that is stopped. It then takes mail, and sends none.
 func SwallowsMail(ctx context.Context, sendmail string) bool {
-	own, err := run(ctx, "", "postconf", "-dh", "sendmail_path")
+	own, err := program.Run(ctx, "", "postconf", "-dh", "sendmail_path")
 	return err == nil && strings.TrimSpace(own) == sendmail && !IsRunning(ctx)
 }
 
@@ -109,7 +109,7 @@ func FindWays(ctx context.Context, users, lmtpPorts []string) (w Ways, err error
 
 func (all Settings) findAgent(ctx context.Context, transport string) agent {
 	name, _, _ := strings.Cut(transport, ":")
-	entry, _ := run(ctx, "", "postconf", "-M", name+"/unix") // an unknown service stores nothing
+	entry, _ := program.Run(ctx, "", "postconf", "-M", name+"/unix") // an unknown service stores nothing
 	const commandColumn = 7
 	switch words := strings.Fields(entry); {
 	case len(words) <= commandColumn:
@@ -175,7 +175,7 @@ func (all Settings) checkTables(ctx context.Context, users []string) error {
 	slices.Sort(keys)
 	input := strings.Join(slices.Compact(keys), "\n") + "\n"
 	for _, table := range tableName.FindAllString(all["transport_maps"]+" "+all["mailbox_transport_maps"], -1) {
-		rows, _ := run(ctx, input, "postmap", "-q", "-", table) // fails if it finds nothing
+		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if it finds nothing
 		for row := range strings.Lines(rows) {
 			if key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t"); all.findAgent(ctx, transport) != otherAgent {
 				return fmt.Errorf("the table %s sends the mail of %s past mailraft, to %s; "+
@@ -191,60 +191,50 @@ func Transport(members []string) string { return "mailraft:" + strings.Join(memb
 
 // Connect adds our service to master.cf, and sets the parameters in old to a transport. The caller must restart Postfix.
 func Connect(ctx context.Context, old Settings, transport string) error {
-	commands := [][]string{{"-M", "mailraft/unix=" + service}}
+	if err := configure(ctx, "-M", "mailraft/unix="+service); err != nil {
+		return err
+	}
 	for name := range old {
-		commands = append(commands, []string{"-e", name + "=" + transport})
-	}
-	return configure(ctx, commands)
-}
-
-// Disconnect gives the parameters their old values, and removes the transport. The caller must restart Postfix.
-func Disconnect(ctx context.Context, old Settings) error {
-	var commands [][]string
-	for name, value := range old {
-		command := []string{"-e", name + "=" + value}
-		if value == "" {
-			command = []string{"-X", name}
-		}
-		commands = append(commands, command)
-	}
-	return configure(ctx, append(commands, []string{"-MX", "mailraft/unix"}))
-}
-
-// CountQueued lets Postfix try all its mail, and returns the number of messages that it has. That works also if it is stopped.
-func CountQueued(ctx context.Context) (int, error) {
-	_, _ = run(ctx, "", "postqueue", "-f") // fails if Postfix is stopped
-	out, err := run(ctx, "", "postqueue", "-j")
-	return strings.Count(out, "\n"), err
-}
-
-func configure(ctx context.Context, commands [][]string) error {
-	for _, args := range commands {
-		if _, err := run(ctx, "", "postconf", args...); err != nil {
+		if err := configure(ctx, "-e", name+"="+transport); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// Disconnect gives the parameters their old values, and removes the transport. The caller must restart Postfix.
+func Disconnect(ctx context.Context, old Settings) error {
+	for name, value := range old {
+		flag, setting := "-e", name+"="+value
+		if value == "" {
+			flag, setting = "-X", name
+		}
+		if err := configure(ctx, flag, setting); err != nil {
+			return err
+		}
+	}
+	return configure(ctx, "-MX", "mailraft/unix")
+}
+
+// CountQueued lets Postfix try all its mail, and returns the number of messages that it has. That works also if it is stopped.
+func CountQueued(ctx context.Context) (int, error) {
+	_, _ = program.Run(ctx, "", "postqueue", "-f") // fails if Postfix is stopped
+	out, err := program.Run(ctx, "", "postqueue", "-j")
+	return strings.Count(out, "\n"), err
+}
+
+func configure(ctx context.Context, flag, setting string) error {
+	_, err := program.Run(ctx, "", "postconf", flag, setting)
+	return err
+}
+
 // readSettings returns what postconf prints with a flag.
 func readSettings(ctx context.Context, flag string) (Settings, error) {
-	out, err := run(ctx, "", "postconf", flag)
+	out, err := program.Run(ctx, "", "postconf", flag)
 	found := Settings{}
 	for line := range strings.Lines(out) {
 		name, value, _ := strings.Cut(line, " =")
 		found[name] = strings.TrimSpace(value)
 	}
 	return found, err
-}
-
-func run(ctx context.Context, input, name string, args ...string) (string, error) {
-	var messages bytes.Buffer
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &messages
-	out, err := cmd.Output()
-	if err != nil {
-		err = fmt.Errorf("%s failed (%w): %s", name, err, strings.TrimSpace(messages.String()))
-	}
-	return string(out), err
 }

@@ -13,6 +13,19 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
+// addMember adds a new member to a shard, which counts from 1, and starts the member.
+func (b *boundary) addMember(shard int) (*loopback.Member, error) {
+	number := len(b.Members) + 1
+	if b.Witness {
+		number--
+	}
+	if err := b.CreateMember(loopback.Place{Name: fmt.Sprint("m", number), Shard: shard}); err != nil {
+		return nil, err
+	}
+	m := b.Members[len(b.Members)-1]
+	return m, b.Join(b.ctx, m, "--shard", fmt.Sprint(shard))
+}
+
 // members returns the list of members as the first running member reports it.
 func (b *boundary) members() []api.MemberInfo {
 	b.t.Helper()
@@ -105,7 +118,7 @@ func TestGrowAndShrink(t *testing.T) {
 	for range 2 {
 		time.Sleep(2 * time.Second)
 		began := time.Now()
-		if _, err := b.Add(b.ctx, 1); err != nil {
+		if _, err := b.addMember(1); err != nil {
 			t.Fatal(err)
 		}
 		b.eventually("the new member votes", func() error {

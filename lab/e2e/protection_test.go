@@ -117,7 +117,7 @@ func TestMoveMember(t *testing.T) {
 	})
 	b.awaitReady()
 
-	learner, err := b.Add(b.ctx, 1)
+	learner, err := b.addMember(1)
 	if err != nil {
 		t.Fatal(err)
 	}

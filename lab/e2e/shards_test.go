@@ -154,7 +154,7 @@ func TestShapeGrowsAndShrinks(t *testing.T) {
 
 	b.runCommands(blocks[0])
 	for range 3 {
-		if _, err := b.Add(b.ctx, 2); err != nil {
+		if _, err := b.addMember(2); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/fsm"
 	"mailraft/lab/build"
+	"mailraft/lab/memberlog"
 )
 
 // All members are upgraded in turn under load. The new version constantly proposes entries that
@@ -86,7 +87,7 @@ func TestRollingUpgrade(t *testing.T) {
 
 	m := b.Members[0]
 	m.Stop()
-	m.Upgrade(exe) // back
+	m.Exe = exe // back
 	if err := m.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,8 +97,8 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return nil
 	})
-	if !strings.Contains(m.LastLogLine(), "too old for its boundary") {
-		t.Errorf("unexpected last log line: %q", m.LastLogLine())
+	if !strings.Contains(memberlog.LastLine(m), "too old for its boundary") {
+		t.Errorf("unexpected last log line: %q", memberlog.LastLine(m))
 	}
 	if out, err := exec.Command(exe, "disk", "check", "--dir", m.Dir).CombinedOutput(); !strings.Contains(string(out), "too old") {
 		t.Errorf("the old version checks the data of the new one: %v\n%s", err, out)
@@ -108,7 +109,7 @@ func TestRollingUpgrade(t *testing.T) {
 func (b *boundary) restartWith(m *loopback.Member, exe string) {
 	b.t.Helper()
 	m.Stop()
-	m.Upgrade(exe)
+	m.Exe = exe
 	b.startMember(m)
 	b.awaitReady()
 }

@@ -16,6 +16,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
+	"mailraft/lab/memberlog"
 	"mailraft/lab/refusals"
 	"mailraft/lab/shape"
 )
@@ -257,7 +258,7 @@ func (r *run) cutPower(who []int) error {
 func (r *run) checkRunning() bool {
 	for _, m := range r.b.Members {
 		if !m.Running() {
-			r.violation("%s has ended: %s", m.Name, m.LastLogLine())
+			r.violation("%s has ended: %s", m.Name, memberlog.LastLine(m))
 			return false
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/memberlog"
 )
 
 // damageDisk stops a member, damages its disk, and starts it again. If the log or the
@@ -51,8 +52,8 @@ func (r *run) damageDisk(s Step) {
 	r.pause(aliveTime)
 	if m.Running() {
 		r.log("%s has repaired itself, or has not read the damaged part yet; replacing it", m.Name)
-	} else if !strings.Contains(m.LastLogLine(), "boundary token --replace") {
-		r.violation("%s does not name the remedy: %s", m.Name, m.LastLogLine())
+	} else if !strings.Contains(memberlog.LastLine(m), "boundary token --replace") {
+		r.violation("%s does not name the remedy: %s", m.Name, memberlog.LastLine(m))
 	}
 	r.replace(s.Member, m)
 }

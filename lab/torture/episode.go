@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/ledger"
+	"mailraft/lab/memberlog"
 )
 
 // The random faults show that no mail is lost, but they overlap and end too soon to show whether mail flows
@@ -180,7 +181,7 @@ func (e *episode) supervise(began time.Time) observation {
 			kills++
 		}
 		if !m.Running() {
-			e.log("%s has stopped: %.200s", m.Name, m.LastLogLine())
+			e.log("%s has stopped: %.200s", m.Name, memberlog.LastLine(m))
 			e.logError(m.Start())
 		}
 		e.pause(superviseStep)

@@ -11,6 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/memberlog"
 )
 
 // This file carries out the faults that plan.go has drawn. It applies them to real processes, networks and disks, and
@@ -257,14 +258,14 @@ func (r *run) startStopped() {
 			continue
 		}
 		if !r.mayStop[i] {
-			r.violation("%s stopped although no fault requires it: %s", m.Name, m.LastLogLine())
+			r.violation("%s stopped although no fault requires it: %s", m.Name, memberlog.LastLine(m))
 		} else {
-			r.log("%s stopped as expected: %.300s", m.Name, m.LastLogLine())
+			r.log("%s stopped as expected: %.300s", m.Name, memberlog.LastLine(m))
 		}
 		r.logError(m.Start())
 		r.pause(aliveTime)
 		if !m.Running() {
-			r.violation("%s does not start again: %s", m.Name, m.LastLogLine())
+			r.violation("%s does not start again: %s", m.Name, memberlog.LastLine(m))
 			r.replace(i, m)
 		}
 	}

@@ -9,10 +9,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,14 +20,16 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/await"
+	"mailraft/internal/program"
 )
 
 // Options configure a boundary.
 type Options struct {
 	Exe      string // path of the mailraft binary; empty for that of this process
 	Dir      string // absolute path of the directory for all data
-	Members  int    // Members, Shards and Witness are those of Shape
-	Shards   int
+	Members  int    // without the witness; a multiple of Shards
+	Shards   int    // 0 means 1
 	Witness  bool
 	SMTPPort int               // port of the first member; 0 picks free ports
 	Domain   string            // accepted domain; every address in it is a mailbox in DB1
@@ -47,11 +49,6 @@ type Options struct {
 	Edit func(i int, text string) string
 }
 
-// Shape returns the shape with which the boundary begins.
-func (o Options) Shape() Shape {
-	return Shape{Members: o.Members, Shards: o.Shards, Witness: o.Witness}
-}
-
 // Boundary controls the running processes. It is not safe for concurrent use.
 type Boundary struct {
 	Options
@@ -64,10 +61,9 @@ type Member struct {
 	Place
 	Locations
 	Proxied string // SMTP address for the front end; empty if there is none
+	Exe     string // path of the binary for the next Start
 
-	exe     string   // path of the binary
 	wrap    []string // see Options.Wrap
-	host    string   // empty for 127.0.0.1 with free ports
 	cluster string   // address for the other members
 	process
 }
@@ -142,7 +138,7 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 		if m.hasIdentity() {
 			err = m.Start()
 		} else {
-			err = b.join(ctx, m, m.tokenFlags()...)
+			err = b.Join(ctx, m, m.tokenFlags()...)
 		}
 		if err != nil {
 			return err
@@ -151,34 +147,24 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 	return nil
 }
 
-// Replace deletes the data of a member and lets it join again under its name.
+// Replace deletes all data of a member except its configuration and its log, and lets it join again under its name.
 func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 	if m.Running() {
 		_ = m.Signal(syscall.SIGKILL)
 	}
-	if err := m.wipe(); err != nil {
-		return err
+	for _, name := range []string{"identity", "state", "content", "raft", "snapshots", "LOCK"} {
+		if err := os.RemoveAll(filepath.Join(m.Dir, name)); err != nil {
+			return fmt.Errorf("wipe %s: %w", m.Name, err)
+		}
 	}
-	return b.join(ctx, m, "--replace", m.Name)
+	return b.Join(ctx, m, "--replace", m.Name)
 }
 
-// Add adds a new member to a shard, which counts from 1, and starts the member.
-func (b *Boundary) Add(ctx context.Context, shard int) (*Member, error) {
-	witnesses := b.Shape().Size() - b.Options.Members
-	name := fmt.Sprintf("m%d", len(b.Members)-witnesses+1)
-	m, err := b.createMember(len(b.Members), Place{Name: name, Shard: shard})
+// Join creates a token with the given flags, lets a member that is not running join with it, and starts that member.
+func (b *Boundary) Join(ctx context.Context, m *Member, tokenFlags ...string) error {
+	via, err := b.findRunning()
 	if err != nil {
-		return nil, err
-	}
-	b.Members = append(b.Members, m)
-	return m, b.join(ctx, m, m.tokenFlags()...)
-}
-
-// join creates a token with the given flags, lets a member that is not running join with it, and starts that member.
-func (b *Boundary) join(ctx context.Context, m *Member, tokenFlags ...string) error {
-	via := b.firstRunning()
-	if via == nil {
-		return errors.New("no member is running")
+		return err
 	}
 	token, err := b.Ask(ctx, via, append([]string{"boundary", "token", "-o", "id"}, tokenFlags...)...)
 	if err != nil {
@@ -190,14 +176,14 @@ func (b *Boundary) join(ctx context.Context, m *Member, tokenFlags ...string) er
 	return m.Start()
 }
 
-// firstRunning returns the first member whose process is running, or nil.
-func (b *Boundary) firstRunning() *Member {
+// findRunning returns the first member whose process is running.
+func (b *Boundary) findRunning() (*Member, error) {
 	for _, m := range b.Members {
 		if m.Running() {
-			return m
+			return m, nil
 		}
 	}
-	return nil
+	return nil, errors.New("no member is running")
 }
 
 func (b *Boundary) initCommand(first *Member) []string {
@@ -225,22 +211,18 @@ func (b *Boundary) configure(ctx context.Context) error {
 	if err := os.Symlink(".", filepath.Join(mailboxes, b.Domain)); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	for _, c := range [][]string{
-		{"database", "add", "DB1", "--copy", "a=maildir:" + mailboxes},
-		{"directory", "domain", "add", b.Domain, "--any-mailbox", "--database", "DB1"},
-	} {
-		if _, err := b.CLI(ctx, c...); err != nil {
-			return err
-		}
+	if _, err := b.CLI(ctx, "database", "add", "DB1", "--copy", "a=maildir:"+mailboxes); err != nil {
+		return err
 	}
-	return nil
+	_, err := b.CLI(ctx, "directory", "domain", "add", b.Domain, "--any-mailbox", "--database", "DB1")
+	return err
 }
 
 // CLI runs a mailraft command on the first running member, and returns its output.
 func (b *Boundary) CLI(ctx context.Context, args ...string) (string, error) {
-	m := b.firstRunning()
-	if m == nil {
-		return "", errors.New("no member is running")
+	m, err := b.findRunning()
+	if err != nil {
+		return "", err
 	}
 	return b.Ask(ctx, m, args...)
 }
@@ -252,24 +234,34 @@ func (b *Boundary) Ask(ctx context.Context, m *Member, args ...string) (string, 
 
 // run runs the mailraft binary with the given standard input, and returns its output.
 func (b *Boundary) run(ctx context.Context, input string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, b.Exe, args...)
-	var out, errs bytes.Buffer
-	cmd.Stdin = strings.NewReader(input)
-	cmd.Stdout, cmd.Stderr = &out, &errs
-	if err := cmd.Run(); err != nil {
-		return out.String(), fmt.Errorf("mailraft %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(errs.String()))
+	out, err := program.Run(ctx, input, append([]string{b.Exe}, args...)...)
+	if err != nil {
+		return out, err
 	}
-	return strings.TrimSpace(out.String()), nil
+	return strings.TrimSpace(out), nil
+}
+
+// Get decodes a document of the API, which it fetches from the first running member.
+func (b *Boundary) Get(ctx context.Context, path string, doc any) error {
+	m, err := b.findRunning()
+	if err != nil {
+		return err
+	}
+	return m.get(ctx, path, doc)
+}
+
+func (m *Member) get(ctx context.Context, path string, doc any) error {
+	client := api.NewClient(m.Socket)
+	defer client.Close()
+	return client.Get(ctx, path, nil, doc)
 }
 
 // Status returns the status of a member and of the boundary as this member sees it.
 // It gives up soon, because a test may have frozen the process.
 func (b *Boundary) Status(ctx context.Context, m *Member) (status api.Status, err error) {
-	client := api.NewClient(m.Socket)
-	defer client.Close()
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	err = client.Get(ctx, "/v1/status", nil, &status)
+	err = m.get(ctx, "/v1/status", &status)
 	return status, err
 }
 
@@ -308,12 +300,10 @@ func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) err
 		}
 		for _, m := range b.Members {
 			if m.cmd != nil && !m.Running() {
-				return fmt.Errorf("wait until %s: member %s has stopped; see %s", what, m.Name, m.logFile())
+				return fmt.Errorf("wait until %s: member %s has stopped; see %s", what, m.Name, m.LogFile())
 			}
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, 100*time.Millisecond) {
 			return fmt.Errorf("wait until %s: %w (last: %w)", what, ctx.Err(), err)
 		}
 	}
@@ -331,11 +321,8 @@ func (b *Boundary) Stop() {
 
 // Start starts the member's process unless it is running.
 func (m *Member) Start() error {
-	return m.start(m.Name, m.logFile(), append(slices.Clone(m.wrap), m.exe, "serve", "--config", m.Config)...)
+	return m.start(m.Name, m.LogFile(), append(slices.Clone(m.wrap), m.Exe, "serve", "--config", m.Config)...)
 }
-
-// Upgrade sets the binary for the next Start.
-func (m *Member) Upgrade(exe string) { m.exe = exe }
 
 // Ready returns nil if the server accepts mail, and otherwise the reason.
 func (l Locations) Ready(ctx context.Context) error {
@@ -350,32 +337,12 @@ func (l Locations) Ready(ctx context.Context) error {
 		return err
 	}
 	defer resp.Body.Close()
-	var text bytes.Buffer
-	_, _ = text.ReadFrom(resp.Body)
+	text, _ := io.ReadAll(resp.Body)
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(text.String()))
+		return fmt.Errorf("%s: %s", resp.Status, bytes.TrimSpace(text))
 	}
 	return nil
 }
 
-// LastLogLine returns the last line of the member's log.
-func (m *Member) LastLogLine() string {
-	text, err := os.ReadFile(m.logFile())
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	return lines[len(lines)-1]
-}
-
-// wipe deletes all data of the member except its configuration and its log.
-func (m *Member) wipe() error {
-	for _, name := range []string{"identity", "state", "content", "raft", "snapshots", "LOCK"} {
-		if err := os.RemoveAll(filepath.Join(m.Dir, name)); err != nil {
-			return fmt.Errorf("wipe %s: %w", m.Name, err)
-		}
-	}
-	return nil
-}
-
-func (m *Member) logFile() string { return filepath.Join(m.Dir, "mailraft.log") }
+// LogFile returns the path of the member's log.
+func (m *Member) LogFile() string { return filepath.Join(m.Dir, "mailraft.log") }

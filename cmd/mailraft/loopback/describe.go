@@ -3,7 +3,6 @@ package loopback
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 )
 
 // Description is the output of "mailraft dev -o json". It tells scripts where to send mail, and which
@@ -41,16 +40,10 @@ func (b *Boundary) Describe(ctx context.Context) (Description, error) {
 	if f := b.FrontEnd; f != nil {
 		d.FrontEnd = &ServerDescription{PID: f.PID(), Locations: f.Locations}
 	}
-	out, err := b.CLI(ctx, "database", "list", "-o", "json")
-	if err != nil {
-		return d, err
-	}
 	var list struct {
 		Items json.RawMessage `json:"items"`
 	}
-	if err := json.Unmarshal([]byte(out), &list); err != nil {
-		return d, fmt.Errorf("read the list of databases: %w", err)
-	}
+	err := b.Get(ctx, "/v1/databases", &list)
 	d.Databases = list.Items
-	return d, nil
+	return d, err
 }

@@ -12,15 +12,41 @@ import (
 	"mailraft/member/config"
 )
 
+// Place is the name and the task of a member.
+type Place struct {
+	Name    string `json:"name,omitempty"`
+	Shard   int    `json:"shard,omitempty"` // from 1; a witness has none
+	Witness bool   `json:"witness,omitempty"`
+}
+
+// listPlaces returns the members with which the boundary begins. The members m1, m2 and so on fill the first shard,
+// and then the next one. The witness w1 comes last.
+func (o Options) listPlaces() (places []Place) {
+	perShard := o.Members / max(o.Shards, 1)
+	for i := range o.Members {
+		places = append(places, Place{Name: fmt.Sprint("m", i+1), Shard: i/perShard + 1})
+	}
+	if o.Witness {
+		places = append(places, Place{Name: "w1", Witness: true})
+	}
+	return places
+}
+
+// tokenFlags returns the flags of "boundary token" for a new member in this place.
+func (p Place) tokenFlags() []string {
+	if p.Witness {
+		return []string{"--witness"}
+	}
+	return []string{"--shard", fmt.Sprint(p.Shard)}
+}
+
 // createMembers writes the configuration file of each member, in the directories m1, m2 and so on. It starts no
 // process. If the directories exist from an earlier run, their data and ports are kept.
 func (b *Boundary) createMembers() error {
-	for i := range b.Shape().Size() {
-		m, err := b.createMember(i, b.Shape().Place(i))
-		if err != nil {
+	for _, place := range b.listPlaces() {
+		if err := b.CreateMember(place); err != nil {
 			return err
 		}
-		b.Members = append(b.Members, m)
 	}
 	extra := filepath.Join(b.Dir, fmt.Sprintf("m%d", b.Options.Members+1))
 	if _, err := os.Stat(extra); err == nil {
@@ -29,32 +55,35 @@ func (b *Boundary) createMembers() error {
 	return nil
 }
 
-// createMember writes the configuration file of member i, counted from 0.
-func (b *Boundary) createMember(i int, place Place) (*Member, error) {
-	m := &Member{Place: place, exe: b.Exe}
+// CreateMember appends a member to Members, and writes its configuration file. The member has not joined yet.
+func (b *Boundary) CreateMember(place Place) error {
+	i := len(b.Members)
+	m := &Member{Place: place, Exe: b.Exe}
+	b.Members = append(b.Members, m)
 	m.Dir = filepath.Join(b.Dir, m.Name)
 	m.Config = filepath.Join(m.Dir, "mailraft.toml")
 	m.Socket = socketPath(m.Dir)
+	host := ""
 	if b.Host != nil {
-		m.host = b.Host(i)
+		host = b.Host(i)
 	}
 	if b.Wrap != nil {
 		m.wrap = b.Wrap(i)
 	}
-	if err := m.chooseAddresses(b.smtpAddress(i)); err != nil {
-		return nil, err
+	if err := m.chooseAddresses(host, b.smtpAddress(i)); err != nil {
+		return err
 	}
 	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.cluster, m.HTTP, b.Pprof)
 	if b.Options.FrontEnd && !place.Witness {
 		if err := fillAddresses("", &m.Proxied); err != nil {
-			return nil, err
+			return err
 		}
 		text += fmt.Sprintf(proxiedListener, m.Proxied)
 	}
 	if b.Edit != nil {
 		text = b.Edit(i, text)
 	}
-	return m, m.writeConfig(text)
+	return m.writeConfig(text)
 }
 
 // memberConfig is the format of a member's configuration file. The local networks are exempt from the limits for
@@ -103,7 +132,7 @@ func socketPath(dir string) string {
 
 // chooseAddresses sets the addresses of a member. It keeps those of an existing configuration file, so that the other
 // members find this one again. smtp replaces the old SMTP address, unless it is empty.
-func (m *Member) chooseAddresses(smtp string) error {
+func (m *Member) chooseAddresses(host, smtp string) error {
 	old, err := config.Load(m.Config)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -111,7 +140,7 @@ func (m *Member) chooseAddresses(smtp string) error {
 	m.SMTP = cmp.Or(smtp, old.SMTP.Listen)
 	m.HTTP = old.HTTP.Listen
 	m.cluster = old.Cluster.Listen
-	return fillAddresses(m.host, &m.SMTP, &m.HTTP, &m.cluster)
+	return fillAddresses(host, &m.SMTP, &m.HTTP, &m.cluster)
 }
 
 // fillAddresses sets each address that is empty. A server with its own IP address, host, gets fixed ports. If host is

@@ -37,13 +37,12 @@ func (p *process) start(name, logFile string, words ...string) error {
 	if err := startWithTimerSlack(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
-	p.name = name
-	p.cmd = cmd
-	p.done = make(chan struct{})
-	go func(done chan struct{}) {
+	done := make(chan struct{})
+	*p = process{name: name, cmd: cmd, done: done}
+	go func() {
 		_ = cmd.Wait()
 		close(done)
-	}(p.done)
+	}()
 	return nil
 }
 
