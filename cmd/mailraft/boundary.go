@@ -118,8 +118,8 @@ func listTokens(s *session) error {
 	return printList(s, "/v1/tokens", nil, listing[api.TokenInfo]{
 		noun:   "token",
 		header: "id\trole\tuses left\tvalid until\tcreated by",
-		row: func(_ mail.Time, k api.TokenInfo) []string {
-			return []string{k.ID, string(k.Role), fmt.Sprint(k.Uses), formatTime(k.Until), orDash(k.By)}
+		row: func(_ mail.Time, k api.TokenInfo) cells {
+			return cells{k.ID, k.Role, k.Uses, k.Until, orDash(k.By)}
 		},
 	})
 }
@@ -142,19 +142,19 @@ func listMembers(s *session) error {
 	return printList(s, "/v1/members", nil, listing[api.MemberInfo]{
 		noun:   "member",
 		header: memberHeader(&st) + "\taddress\tformat\tqueue database id\tnote",
-		id:     func(m api.MemberInfo) string { return m.ID.String() },
-		row: func(now mail.Time, m api.MemberInfo) []string {
-			return append(memberRow(now, &st, m), m.Address, newestFormat(m), m.ID.String(), memberNote(now, m))
+		id:     func(m api.MemberInfo) any { return m.ID },
+		row: func(now mail.Time, m api.MemberInfo) cells {
+			return append(memberRow(now, &st, m), m.Address, newestFormat(m), m.ID, memberNote(now, m))
 		},
 	})
 }
 
 // newestFormat returns the newest format of log entries that a member supports.
-func newestFormat(m api.MemberInfo) string {
+func newestFormat(m api.MemberInfo) any {
 	if m.Progress == nil || m.Progress.Format == 0 {
 		return "-"
 	}
-	return fmt.Sprint(m.Progress.Format)
+	return m.Progress.Format
 }
 
 // memberHeader returns the header for memberRow. Most boundaries have one shard and no witness, and need no column for it.
@@ -168,18 +168,18 @@ func memberHeader(st *api.Status) string {
 // memberRow returns the columns that "status" and "boundary members" share. The
 // column "behind" is the number of committed entries that the member had not
 // applied when it last reported to the leader.
-func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) []string {
+func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) cells {
 	behind := "-"
 	if commit := st.Member.CommitIndex; m.Progress != nil {
 		behind = fmt.Sprint(commit - min(commit, m.Progress.AppliedIndex))
 	}
-	row := []string{m.Name, string(m.State), string(m.Role)}
+	row := cells{m.Name, m.State, m.Role}
 	switch {
 	case st.IsUniform():
 	case m.Witness:
 		row = append(row, "witness")
 	default:
-		row = append(row, fmt.Sprint(m.Shard))
+		row = append(row, m.Shard)
 	}
 	return append(row, orDash(m.Site), orDash(m.SMTP), behind, formatAge(now, m.Since))
 }

@@ -134,8 +134,8 @@ func listClients(s *session) error {
 	return printList(s, "/v1/clients", nil, listing[api.ClientInfo]{
 		noun:   "client",
 		header: "client\trole\tjoined\tserial number\tinvited by",
-		row: func(now mail.Time, c api.ClientInfo) []string {
-			return []string{c.Name, string(c.Role), formatAge(now, c.Joined), c.Serial, orDash(c.InvitedBy)}
+		row: func(now mail.Time, c api.ClientInfo) cells {
+			return cells{c.Name, c.Role, formatAge(now, c.Joined), c.Serial, orDash(c.InvitedBy)}
 		},
 	})
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"fmt"
 	"net/url"
 
 	"mailraft/admin/api"
@@ -36,11 +35,11 @@ func printEvents(s *session, q url.Values) error {
 		compare: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
 		noun:    "event",
 		header:  "time\tevent\tby\treason\tfrom\tto\tdetail",
-		id:      func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
-		row: func(_ mail.Time, e api.BoundaryEvent) []string {
+		id:      func(e api.BoundaryEvent) any { return e.Index },
+		row: func(_ mail.Time, e api.BoundaryEvent) cells {
 			short := func(text string) string { return orDash(truncateText(localizeSentence(text), 60)) }
-			return []string{
-				formatTime(e.Time), localizeSentence(e.Text), orDash(e.By),
+			return cells{
+				e.Time, localizeSentence(e.Text), orDash(e.By),
 				short(e.Reason), short(e.From), short(e.To), localizeSentence(e.Detail),
 			}
 		},

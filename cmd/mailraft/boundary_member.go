@@ -59,9 +59,9 @@ func listFormerMembers(s *session) error {
 	return printList(s, "/v1/members/former", nil, listing[api.Former]{
 		noun:   "former member",
 		header: "member\thow\tsince\tqueue database id\tby\treason",
-		id:     func(f api.Former) string { return f.ID.String() },
-		row: func(now mail.Time, f api.Former) []string {
-			return []string{f.Name, f.Cause, formatAge(now, f.At), f.ID.String(), orDash(f.By), truncateText(f.Reason, 60)}
+		id:     func(f api.Former) any { return f.ID },
+		row: func(now mail.Time, f api.Former) cells {
+			return cells{f.Name, f.Cause, formatAge(now, f.At), f.ID, orDash(f.By), truncateText(f.Reason, 60)}
 		},
 	})
 }

@@ -45,14 +45,14 @@ func printRates(w io.Writer, r api.Rates) {
 	totals := make([]float64, len(columns))
 	t := newTable(w, "from\taccepted\tdelivered\tdeferred\trejected\tqueue")
 	for i := range r.Accepted {
-		row := []string{formatTime(r.Start.Add(time.Duration(i) * step))}
+		row := cells{formatTime(r.Start.Add(time.Duration(i) * step))}
 		for k, rates := range columns {
 			row = append(row, formatKnown(rates[i]*step.Seconds()))
 			totals[k] += max(rates[i], 0) * step.Seconds()
 		}
 		t.addRow(append(row, formatKnown(float64(r.Queue[i])))...)
 	}
-	row := []string{"total"}
+	row := cells{"total"}
 	for _, n := range totals {
 		row = append(row, formatKnown(n))
 	}

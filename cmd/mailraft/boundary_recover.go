@@ -86,15 +86,15 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	}
 	fmt.Fprintf(w, "Boundary %s, generation %d, according to the disk of %s\n\n", r.Name, r.Generation, r.Member)
 	t := newTable(w, "")
-	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), formatTime(r.LastTime))
-	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), formatTime(r.AppliedTime))
-	t.addRow("committed at least up to", fmt.Sprintf("entry %d", r.CertainIndex))
+	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime)
+	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime)
+	t.addFieldf("committed at least up to", "entry %d", r.CertainIndex)
 	uncertainEntries := english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries")
 	t.addRow("perhaps not committed", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
-	t.addRow("messages", fmt.Sprintf("%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active)))
+	t.addFieldf("messages", "%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active))
 	missing := countItems(len(r.Unstored), "message")
-	t.addRow("content missing here", fmt.Sprintf("%s (%s), %s undelivered",
-		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount)))
+	t.addFieldf("content missing here", "%s (%s), %s undelivered",
+		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount))
 	t.Flush()
 	fmt.Fprintln(w)
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
@@ -108,7 +108,7 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 		}
 		messages := fmt.Sprintf("%s (%s)", countItems(lost.Active, "message"), formatSize(lost.ActiveBytes))
 		lastReport := fmt.Sprintf("entry %d, content up to entry %d", lost.CommitIndex, lost.CompleteIndex)
-		t.addRow(lost.Name, voter, lost.Address, messages, lastReport, lost.ID.String(), note)
+		t.addRow(lost.Name, voter, lost.Address, messages, lastReport, lost.ID, note)
 	}
 	t.Flush()
 	printMissingContent(w, r)
@@ -129,7 +129,7 @@ func printMissingContent(w io.Writer, r recovery.Recovery) {
 		if u.Active {
 			state = "undelivered"
 		}
-		t.addRow(u.ID.String(), formatSize(u.Size), senderText(u.Sender), state)
+		t.addRow(u.ID, formatSize(u.Size), senderText(u.Sender), state)
 	}
 	t.Flush()
 }

@@ -81,13 +81,13 @@ func showConfig(s *session) error {
 	return printList(s, "/v1/parameters", url.Values{"name": names}, listing[api.Parameter]{
 		noun:   "parameter",
 		header: "parameter\tvalue\tdefault\texchange\tmeaning",
-		id:     func(p api.Parameter) string { return p.Name + "=" + p.Value },
-		row: func(_ mail.Time, p api.Parameter) []string {
+		id:     func(p api.Parameter) any { return p.Name + "=" + p.Value },
+		row: func(_ mail.Time, p api.Parameter) cells {
 			value := p.Value
 			if p.Value != p.Default {
 				value += " *"
 			}
-			return []string{p.Name, orDash(value), orDash(p.Default), orDash(p.Exchange), p.Doc}
+			return cells{p.Name, orDash(value), orDash(p.Default), orDash(p.Exchange), p.Doc}
 		},
 	})
 }

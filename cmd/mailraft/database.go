@@ -197,13 +197,13 @@ func removeCopies(s *session) error {
 var databaseListing = listing[api.Database]{
 	noun:   "database",
 	header: "database\tactive\tactivation\tsince\thealth\tcopies",
-	row: func(now mail.Time, d api.Database) []string {
+	row: func(now mail.Time, d api.Database) cells {
 		var copies []string
 		for _, c := range d.Copies {
 			copies = append(copies, c.Name+"="+c.Addr)
 		}
 		since := formatAge(now, d.Since)
-		return []string{d.Name, orDash(d.Active), fmt.Sprint(d.Activation), since, healthText(d), strings.Join(copies, " ")}
+		return cells{d.Name, orDash(d.Active), d.Activation, since, healthText(d), strings.Join(copies, " ")}
 	},
 }
 
@@ -285,7 +285,7 @@ func suspensionText(now mail.Time, stop *api.Stop) string {
 	return "suspended " + formatAge(now, stop.At) + " ago" + mail.Prefix(" by ", stop.By) + mail.Prefix(": ", stop.Reason)
 }
 
-func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
+func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) cells {
 	name := c.Name
 	if name == d.Active {
 		name += " *"
@@ -308,9 +308,9 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
 	if c.Slack != 0 {
 		slack = mail.FormatDuration(c.Slack.Std())
 	}
-	return []string{
+	return cells{
 		name, health, since, seen, c.Addr, orDash(c.Site),
-		mail.FormatDuration(c.Lag.Std()), formatInt(c.Preference), slack,
+		mail.FormatDuration(c.Lag.Std()), c.Preference, slack,
 		orDash(formatTime(c.DataThrough)), replication, truncateText(lastError, 60),
 	}
 }

@@ -96,7 +96,7 @@ func describeDev(w io.Writer, d loopback.Description) error {
 		if s.Witness {
 			s.SMTP = "-"
 		}
-		t.addRow(name, formatInt(s.PID), s.SMTP, "http://"+s.HTTP+"/readyz", orDash(s.Socket))
+		t.addRow(name, s.PID, s.SMTP, "http://"+s.HTTP+"/readyz", orDash(s.Socket))
 	}
 	for _, m := range d.Members {
 		addServer(m.Name, m)

@@ -164,7 +164,7 @@ func domainKind() objectKind[api.Domain] {
 		list: listing[api.Domain]{
 			noun:   "domain",
 			header: "domain\tkind\tdatabase\tmailboxes\tnext hop",
-			row: func(_ mail.Time, d api.Domain) []string {
+			row: func(_ mail.Time, d api.Domain) cells {
 				boxes := "listed"
 				if d.AnyMailbox {
 					boxes = "any"
@@ -175,7 +175,7 @@ func domainKind() objectKind[api.Domain] {
 				if d.Verify {
 					boxes = "verified"
 				}
-				return []string{d.Name, d.Kind.String(), orDash(d.Database), boxes, orDash(d.NextHop)}
+				return cells{d.Name, d.Kind, orDash(d.Database), boxes, orDash(d.NextHop)}
 			},
 		},
 	}
@@ -204,8 +204,8 @@ func mailboxKind() objectKind[api.Mailbox] {
 		list: listing[api.Mailbox]{
 			noun:   "mailbox",
 			header: "mailbox\tdatabase\taliases",
-			row: func(_ mail.Time, m api.Mailbox) []string {
-				return []string{m.Address, orDash(m.Database), truncateText(strings.Join(m.Aliases, " "), 80)}
+			row: func(_ mail.Time, m api.Mailbox) cells {
+				return cells{m.Address, orDash(m.Database), truncateText(strings.Join(m.Aliases, " "), 80)}
 			},
 		},
 	}
@@ -235,8 +235,8 @@ func groupKind() objectKind[api.AddressGroup] {
 		list: listing[api.AddressGroup]{
 			noun:   "group",
 			header: "group\tmembers\tfirst",
-			row: func(_ mail.Time, g api.AddressGroup) []string {
-				return []string{g.Address, formatInt(len(g.Members)), truncateText(strings.Join(g.Members, " "), 80)}
+			row: func(_ mail.Time, g api.AddressGroup) cells {
+				return cells{g.Address, len(g.Members), truncateText(strings.Join(g.Members, " "), 80)}
 			},
 		},
 	}
@@ -275,8 +275,8 @@ func resolveAddresses(s *session) error {
 	return printList(s, "/v1/resolve", url.Values{"address": names}, listing[api.Resolution]{
 		noun:   "recipient",
 		header: "recipient\tdelivered to\tkind\tdestination\tvia",
-		id:     func(r api.Resolution) string { return r.Address },
-		row: func(now mail.Time, r api.Resolution) []string {
+		id:     func(r api.Resolution) any { return r.Address },
+		row: func(now mail.Time, r api.Resolution) cells {
 			where := orDash(r.Database + r.NextHop)
 			if r.Reply != nil {
 				where = r.Reply.String()
@@ -284,7 +284,7 @@ func resolveAddresses(s *session) error {
 			if r.Server != nil {
 				where += " (" + describeAnswers(now, r.Server) + ")"
 			}
-			return []string{r.Original, r.Address, r.Kind, where, strings.Join(r.Via, " > ")}
+			return cells{r.Original, r.Address, r.Kind, where, strings.Join(r.Via, " > ")}
 		},
 	})
 }

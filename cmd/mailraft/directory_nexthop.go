@@ -38,7 +38,7 @@ func nextHopKind() objectKind[api.NextHop] {
 		list: listing[api.NextHop]{
 			noun:   "next hop",
 			header: "next hop\tsettings",
-			row:    func(_ mail.Time, h api.NextHop) []string { return []string{h.Address, h.Settings()} },
+			row:    func(_ mail.Time, h api.NextHop) cells { return cells{h.Address, h.Settings()} },
 		},
 	}
 }

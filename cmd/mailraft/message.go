@@ -52,15 +52,15 @@ var messageListing = listing[api.Message]{
 	noun:   "message",
 	header: "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error",
 	fit:    true,
-	row: func(now mail.Time, m api.Message) []string {
+	row: func(now mail.Time, m api.Message) cells {
 		next := "-"
 		isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
 		if m.NextAttempt != 0 && !isSuspended {
 			next = formatDue(now, m.NextAttempt)
 		}
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
-		return []string{
-			m.ID.String(), string(m.State), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+		return cells{
+			m.ID, m.State, formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
 			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
 		}
 	},
@@ -97,7 +97,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	}
 	q = maps.Clone(q)
 	q.Set("state", string(api.StateSafetyNet))
-	q.Set("limit", formatInt(countMax))
+	q.Set("limit", fmt.Sprint(countMax))
 	ctx, cancel := context.WithTimeout(s.ctx, countTime)
 	defer cancel()
 	var finished api.List[api.Message]
@@ -129,7 +129,7 @@ func showMessages(s *session) error {
 		if err != nil {
 			return err
 		}
-		return printDocument(s, m, m.ID.String(), func(w io.Writer) { printMessage(w, &m.Message) })
+		return printDocument(s, m, m.ID, func(w io.Writer) { printMessage(w, &m.Message) })
 	}
 	q.Set("detail", "true")
 	if s.output != outputTable {
@@ -153,32 +153,32 @@ func showMessages(s *session) error {
 func printMessage(w io.Writer, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "")
-	line := t.addField
-	line("Id", m.ID.String())
-	line("State", string(m.State))
+	line, linef := t.addField, t.addFieldf
+	line("Id", m.ID)
+	line("State", m.State)
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender))
 	line("Quarantine", truncateText(detail.Quarantine, 100))
-	line("Size", fmt.Sprintf("%s (%d bytes)", formatSize(m.Size), m.Size))
+	linef("Size", "%s (%d bytes)", formatSize(m.Size), m.Size)
 	from := orDash(detail.Client) + mail.Prefix(", authenticated as ", detail.User)
-	line("Accepted", fmt.Sprintf("%s from %s", formatTime(m.Accepted), from))
+	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
 	line("Earlier id", detail.ForwardedID)
-	line("Finished", formatTime(m.Finished))
+	line("Finished", m.Finished)
 	line("Primary", m.Primary)
 	line("Shadow", orDash(m.Shadow))
-	line("Content", fmt.Sprintf("%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " ")))
+	linef("Content", "%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " "))
 	switch {
 	case m.Request != "":
-		line("Resubmits", fmt.Sprintf("%s, for request %s", m.Origin, m.Request))
+		linef("Resubmits", "%s, for request %s", m.Origin, m.Request)
 	case !m.Origin.IsZero():
-		line("Notice about", m.Origin.String())
+		line("Notice about", m.Origin)
 	}
 	for _, id := range detail.Resubmitted {
-		line("Resubmitted as", id.String())
+		line("Resubmitted as", id)
 	}
 	if !m.Parent.IsZero() {
-		line("Part of", m.Parent.String())
+		line("Part of", m.Parent)
 	}
 	if m.FewHolders {
 		line("Risk", "accepted with too few holders")
@@ -187,15 +187,11 @@ func printMessage(w io.Writer, m *api.Message) {
 	fmt.Fprintln(w)
 	t = newTable(w, "recipient\tstate\tdestination\tattempts\ttime\treply")
 	for _, r := range detail.Recipients {
-		when := formatTime(r.Done)
-		if r.Done == 0 {
-			when = formatTime(r.NextAttempt)
-		}
 		reply := ""
 		if r.Reply != nil {
 			reply = joinLines(r.Reply.String())
 		}
-		t.addRow(truncateText(r.Address, 60), string(r.State), r.Destination, formatInt(r.Attempts), when, reply)
+		t.addRow(truncateText(r.Address, 60), r.State, r.Destination, r.Attempts, cmp.Or(r.Done, r.NextAttempt), reply)
 	}
 	t.Flush()
 	fmt.Fprintln(w)
@@ -219,12 +215,12 @@ func repeatsReply(e api.Event, recipients []api.Recipient) bool {
 
 const eventHeader = "time\tevent\tmember\trecipient\ttext"
 
-func eventRow(_ mail.Time, e api.Event) []string {
+func eventRow(_ mail.Time, e api.Event) cells {
 	text := e.Describe()
 	if e.Times > 1 {
 		text = fmt.Sprintf("%d times: %s", e.Times, text)
 	}
-	return []string{formatTime(e.Time), string(e.Event), orDash(e.Member), orDash(e.Recipient), joinLines(text)}
+	return cells{e.Time, e.Event, orDash(e.Member), orDash(e.Recipient), joinLines(text)}
 }
 
 func catMessage(s *session) error {

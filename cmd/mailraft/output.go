@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -33,11 +32,11 @@ const (
 
 // listing defines how items of one kind are printed.
 type listing[T any] struct {
-	noun   string                               // singular
-	header string                               // columns, separated by tabs
-	row    func(now mail.Time, item T) []string // now is the time of the member's answer
-	id     func(T) string                       // the line that "-o id" prints; nil if that is the first column
-	fit    bool                                 // shorten the last column to the width of the terminal
+	noun   string                            // singular
+	header string                            // columns, separated by tabs
+	row    func(now mail.Time, item T) cells // now is the time of the member's answer
+	id     func(T) any                       // the line that "-o id" prints; nil if that is the first column
+	fit    bool                              // shorten the last column to the width of the terminal
 
 	// compare sorts the rows of the table. It is nil if the API has the right order already.
 	compare func(a, b T) int
@@ -71,7 +70,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 	return err
 }
 
-func (l listing[T]) idOf(item T) string {
+func (l listing[T]) idOf(item T) any {
 	if l.id != nil {
 		return l.id(item)
 	}
@@ -108,7 +107,7 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 
 // printDocument prints one document in the format that the user has chosen. id is the output of "-o id", and printText
 // writes the form for people.
-func printDocument(s *session, doc any, id string, printText func(io.Writer)) error {
+func printDocument(s *session, doc, id any, printText func(io.Writer)) error {
 	var err error
 	switch s.output {
 	case outputJSON:
@@ -270,8 +269,6 @@ func shortDuration(d time.Duration) string {
 }
 
 func formatSize(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
-
-func formatInt(n int) string { return strconv.Itoa(n) }
 
 // formatCount returns a number with commas between the thousands.
 func formatCount[N int | int64](n N) string { return humanize.Comma(int64(n)) }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"net/url"
 	"slices"
 	"strings"
 
@@ -33,18 +34,18 @@ func queueCommand() *cli.Command {
 }
 
 func listQueues(s *session) error {
-	if api.Grouping(s.String("by")) != api.ByDestination || s.Bool("ages") {
-		return summarizeQueues(s)
-	}
 	q, err := s.readFilter("queue")
 	if err != nil {
 		return err
+	}
+	if api.Grouping(s.String("by")) != api.ByDestination || s.Bool("ages") {
+		return summarizeQueues(s, q)
 	}
 	return printList(s, "/v1/queues", q, listing[api.Queue]{
 		noun:   "queue",
 		header: "queue\tstate\t" + groupColumns + "\tlast error",
 		fit:    true,
-		row: func(now mail.Time, queue api.Queue) []string {
+		row: func(now mail.Time, queue api.Queue) cells {
 			state, last := "active", queue.LastError
 			if queue.Suspended {
 				state = "suspended"
@@ -52,7 +53,7 @@ func listQueues(s *session) error {
 					last = "suspended: " + queue.Reason
 				}
 			}
-			return slices.Concat([]string{queue.Name, state}, groupRow(now, &queue.QueueGroup), []string{joinLines(last)})
+			return slices.Concat(cells{queue.Name, state}, groupRow(now, queue.QueueGroup), cells{joinLines(last)})
 		},
 	})
 }
@@ -60,36 +61,32 @@ func listQueues(s *session) error {
 // groupColumns are the columns of groupRow.
 const groupColumns = "messages\trecipients\tdeferred\tsize\toldest\tnext try"
 
-func groupRow(now mail.Time, g *api.QueueGroup) []string {
+func groupRow(now mail.Time, g api.QueueGroup) cells {
 	next := "-"
 	if g.Recipients > 0 {
 		next = formatDue(now, g.NextAttempt)
 	}
-	return []string{
-		formatInt(g.Messages), formatInt(g.Recipients), formatInt(g.Deferred),
+	return cells{
+		g.Messages, g.Recipients, g.Deferred,
 		formatSize(g.Bytes), formatAge(now, g.Oldest), next,
 	}
 }
 
 // summarizeQueues counts the pending mail in the groups that --by selects.
-func summarizeQueues(s *session) error {
-	q, err := s.readFilter("queue")
-	if err != nil {
-		return err
-	}
+func summarizeQueues(s *session, q url.Values) error {
 	by := s.String("by")
 	q.Set("by", by)
-	l := listing[api.QueueGroup]{noun: "group", fit: true, id: func(group api.QueueGroup) string { return group.Name }}
+	l := listing[api.QueueGroup]{noun: "group", fit: true, id: func(group api.QueueGroup) any { return group.Name }}
 	switch {
 	case s.Bool("ages"):
 		l.header, l.row = agesHeader(by), agesRow
 	case api.Grouping(by) == api.ByError:
 		l.header = groupColumns + "\terror"
-		l.row = func(now mail.Time, group api.QueueGroup) []string { return append(groupRow(now, &group), group.Name) }
+		l.row = func(now mail.Time, group api.QueueGroup) cells { return append(groupRow(now, group), group.Name) }
 	default:
 		l.header = by + "\t" + groupColumns + "\tlast error"
-		l.row = func(now mail.Time, group api.QueueGroup) []string {
-			return append(append([]string{truncateText(group.Name, 60)}, groupRow(now, &group)...), joinLines(group.LastError))
+		l.row = func(now mail.Time, group api.QueueGroup) cells {
+			return slices.Concat(cells{truncateText(group.Name, 60)}, groupRow(now, group), cells{joinLines(group.LastError)})
 		}
 	}
 	return printList(s, "/v1/queues/summary", q, l)
@@ -104,10 +101,10 @@ func agesHeader(by string) string {
 	return strings.Join(append(names, "older", by), "\t")
 }
 
-func agesRow(_ mail.Time, group api.QueueGroup) []string {
-	row := []string{formatInt(group.Recipients)}
+func agesRow(_ mail.Time, group api.QueueGroup) cells {
+	row := cells{group.Recipients}
 	for _, n := range group.Ages {
-		row = append(row, formatInt(n))
+		row = append(row, n)
 	}
 	return append(row, joinLines(group.Name))
 }

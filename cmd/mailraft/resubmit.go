@@ -122,10 +122,10 @@ func listRequests(s *session) error {
 var requestListing = listing[api.Request]{
 	noun:   "request",
 	header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
-	row: func(now mail.Time, r api.Request) []string {
-		return []string{
-			r.ID, string(r.State), truncateText(filterText(r.RequestFilter), 60),
-			orDash(formatTime(r.Start)), formatTime(r.End), formatPercent(r.Progress),
+	row: func(now mail.Time, r api.Request) cells {
+		return cells{
+			r.ID, r.State, truncateText(filterText(r.RequestFilter), 60),
+			orDash(formatTime(r.Start)), r.End, formatPercent(r.Progress),
 			formatCount(r.Matched), formatCount(r.Sent), formatCount(r.Delivered), formatCount(r.Failed),
 			formatCount(r.CountLeftOut()), formatAge(now, r.Created), truncateText(originText(&r), 60),
 		}

@@ -128,21 +128,21 @@ func findingsText(c *api.RequestTotal) string {
 
 func printRequest(w io.Writer, request *api.OneRequest) {
 	t := newTable(w, "")
-	line := t.addField
+	line, linef := t.addField, t.addFieldf
 	line("Request", request.ID)
 	line("State", stateText(&request.Request))
 	line("Selection", filterText(request.RequestFilter))
 	line("Delivered", intervalText(request.RequestFilter))
 	line("Sent to", request.ResubmitTo)
 	line("Created by", originText(&request.Request))
-	line("Created", fmt.Sprintf("%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created)))
-	line("Ended", formatTime(request.Ended))
+	linef("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
+	line("Ended", request.Ended)
 	line("Correlation id", request.CorrelationID)
 	if request.Again {
 		line("Again", "mail is stored even if the mailbox has it")
 	}
 	if request.Rate > 0 {
-		line("Rate", fmt.Sprintf("at most %d/s", request.Rate))
+		linef("Rate", "at most %d/s", request.Rate)
 	}
 	line("Does not wait for", strings.Join(request.Unresponsive, " "))
 	line("Progress", progressText(request))
@@ -155,7 +155,7 @@ func printRequest(w io.Writer, request *api.OneRequest) {
 	fmt.Fprintln(w)
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
 	for _, c := range request.Shadows {
-		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(formatTime(c.Start)), formatTime(c.End),
+		t.addRow(c.ID, c.State, c.OnBehalfOf, orDash(formatTime(c.Start)), c.End,
 			formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
 	}
 	t.Flush()

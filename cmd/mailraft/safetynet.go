@@ -81,11 +81,11 @@ func summarizeSafetyNet(s *session) error {
 func printCoverage(w io.Writer, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\twould get\tsize\tdelivered since\tin")
 	for _, c := range list.Items {
-		totals := []string{c.Database, formatInt(c.Deliveries), formatSize(c.Bytes)}
+		totals := cells{c.Database, c.Deliveries, formatSize(c.Bytes)}
 		for _, m := range c.Missing {
-			missing := []string{m.Copy, formatInt(m.Deliveries), formatSize(m.Bytes), formatTime(m.Start), shortDuration(m.Duration.Std())}
+			missing := cells{m.Copy, m.Deliveries, formatSize(m.Bytes), m.Start, shortDuration(m.Duration.Std())}
 			t.addRow(append(totals, missing...)...)
-			totals = []string{"", "", ""}
+			totals = cells{"", "", ""}
 		}
 		if len(c.Missing) == 0 {
 			t.addRow(append(totals, "-")...)
@@ -99,7 +99,7 @@ func printDiskUsage(w io.Writer, list api.CoverageList) {
 	var projected int64
 	for _, c := range list.Items {
 		d := c.Disk
-		t.addRow(c.Database, formatInt(c.Deliveries), formatInt(d.Undelivered),
+		t.addRow(c.Database, c.Deliveries, d.Undelivered,
 			formatAge(list.Time, d.Oldest), formatAge(list.Time, d.Newest),
 			formatSize(d.Bytes), formatSize(d.HourBytes), formatSize(d.Projected))
 		projected += d.Projected
@@ -115,7 +115,7 @@ func printHours(w io.Writer, list api.CoverageList) {
 	t := newTable(w, "database\thour\tdeliveries\tsize")
 	for _, c := range list.Items {
 		for _, h := range c.Hours {
-			t.addRow(c.Database, formatTime(h.Hour), formatInt(h.Deliveries), formatSize(h.Bytes))
+			t.addRow(c.Database, h.Hour, h.Deliveries, formatSize(h.Bytes))
 		}
 	}
 	t.Flush()

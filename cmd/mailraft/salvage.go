@@ -145,7 +145,7 @@ func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
 		if n := len(m.Recipients) - recipientsShown; n > 0 {
 			recipients += fmt.Sprintf(" and %d more", n)
 		}
-		t.addRow(m.ID.String(), formatTime(m.Accepted), formatSize(m.Size), senderText(m.Sender), recipients, note)
+		t.addRow(m.ID, m.Accepted, formatSize(m.Size), senderText(m.Sender), recipients, note)
 	}
 	t.Flush()
 }

@@ -163,11 +163,11 @@ func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
 		head.Name, head.Boundary, head.Generation, formatTime(head.Time))
 	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
 	t := newTable(w, "")
-	t.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net",
-		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished)))
+	t.addFieldf("messages", "%s, %s undelivered, %s in the Safety Net",
+		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished))
 	t.addRow("accepted", orDash(formatTime(counts.Oldest))+" to "+orDash(formatTime(counts.Newest)))
 	t.addRow("state", formatSize(tail.State))
-	t.addRow("content", fmt.Sprintf("of %s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes)))
+	t.addFieldf("content", "of %s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes))
 	if tail.Expired > 0 {
 		t.addRow("expired meanwhile", "content of "+countItems(tail.Expired, "message"))
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"io"
 
 	"mailraft/admin/api"
@@ -36,7 +35,7 @@ func compareStateHashes(s *session) error {
 			if m.Error != "" {
 				t.addRow(m.Member, "-", m.Error)
 			} else {
-				t.addRow(m.Member, fmt.Sprint(m.Index), m.Hash)
+				t.addRow(m.Member, m.Index, m.Hash)
 			}
 		}
 		t.Flush()

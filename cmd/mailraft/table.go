@@ -26,7 +26,7 @@ func newTable(w io.Writer, header string) textTable {
 	t := textTable{out: terminalFilter{w}, aligned: new(bytes.Buffer)}
 	t.columns = tabwriter.NewWriter(t.aligned, 0, tabWidth, padding, ' ', 0)
 	if header != "" {
-		t.addRow(columnNames(header)...)
+		fmt.Fprintln(t.columns, strings.Join(columnNames(header), "\t"))
 	}
 	return t
 }
@@ -57,8 +57,23 @@ func (w terminalFilter) Write(p []byte) (int, error) {
 	return len(p), err
 }
 
-func (t textTable) addRow(cells ...string) {
-	fmt.Fprintln(t.columns, strings.Join(cells, "\t"))
+// cells are the values of a row. See formatCell.
+type cells []any
+
+// formatCell returns a time in the time zone of the user, and any other value in its default format.
+func formatCell(value any) string {
+	if t, isTime := value.(mail.Time); isTime {
+		return formatTime(t)
+	}
+	return fmt.Sprint(value)
+}
+
+func (t textTable) addRow(row ...any) {
+	var texts []string
+	for _, value := range row {
+		texts = append(texts, formatCell(value))
+	}
+	fmt.Fprintln(t.columns, strings.Join(texts, "\t"))
 }
 
 // Flush prints the rows. It removes the spaces that empty cells leave at the end of a line.
@@ -74,10 +89,15 @@ func (t textTable) Flush() error {
 }
 
 // addField adds a row with a name and a value, unless the value is empty.
-func (t textTable) addField(name, value string) {
-	if value != "" {
+func (t textTable) addField(name string, value any) {
+	if formatCell(value) != "" {
 		t.addRow(name, value)
 	}
+}
+
+// addFieldf adds a row with a name and a formatted text.
+func (t textTable) addFieldf(name, format string, args ...any) {
+	t.addRow(name, fmt.Sprintf(format, args...))
 }
 
 // terminalWidth returns the number of columns of a terminal, or 0 if w is none.

@@ -49,7 +49,7 @@ func trackMessages(s *session) error {
 		noun:   "event",
 		header: eventHeader,
 		row:    eventRow,
-		id:     func(e api.Event) string { return e.Message.String() },
+		id:     func(e api.Event) any { return e.Message },
 	})
 }
 
@@ -93,12 +93,12 @@ func searchTracking(s *session, q url.Values) error {
 }
 
 // trackingRow describes a message by the recipient that the search was for, or else by the first one.
-func trackingRow(m api.Message, q url.Values) []string {
+func trackingRow(m api.Message, q url.Values) cells {
 	others := len(m.Detail.Recipients) - 1
 	m = m.ForRecipient(q)
 	subject := truncateText(orDash(m.Subject), 50)
 	if hasNoRecipient := others < 0; hasNoRecipient {
-		return []string{formatTime(m.Accepted), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State), subject}
+		return cells{m.Accepted, m.ID, m.Detail.Client, senderText(m.Sender), "-", m.State, subject}
 	}
 	r := m.Detail.Recipients[0]
 	at := m.Accepted
@@ -118,5 +118,5 @@ func trackingRow(m api.Message, q url.Values) []string {
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}
-	return []string{formatTime(at), m.ID.String(), m.Detail.Client, senderText(m.Sender), recipient, result, subject, reply}
+	return cells{at, m.ID, m.Detail.Client, senderText(m.Sender), recipient, result, subject, reply}
 }
