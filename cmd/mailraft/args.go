@@ -136,12 +136,12 @@ func (a arity) check(c *cli.Context) error {
 	return nil
 }
 
-// expect returns an action that checks the number of arguments, and then runs the given action.
-func expect(arguments arity, action cli.ActionFunc) cli.ActionFunc {
+// expect returns an action that checks the number of arguments, and then calls run with a session that has no client.
+func expect(arguments arity, run func(*session) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if err := arguments.check(c); err != nil {
 			return err
 		}
-		return action(c)
+		return run(newSession(c, nil))
 	}
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"io"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -86,14 +85,14 @@ func createToken(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, token, token.Token, func(w io.Writer) { printToken(w, token, s.String("replace")) })
+	return printDocument(s, token, token.Token, func(w screen) { printToken(w, token, s.String("replace")) })
 }
 
 // printToken prints a token and the command that uses it. replaced is the member
 // that joins again, or "" for a new host.
-func printToken(w io.Writer, token api.Token, replaced string) {
+func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
-		fmt.Fprintln(w, "dry run: no token was created")
+		w.println("dry run: no token was created")
 		return
 	}
 	life := mail.FormatDuration(token.Lifetime.Std())
@@ -102,15 +101,15 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 		command = "mailraft boundary enroll"
 	}
 	if replaced != "" {
-		fmt.Fprintf(w, "%s\n\nWith this token, %s can join again within %s, with an empty data directory. From then on, its old data directory is rejected.\n",
+		w.printf("%s\n\nWith this token, %s can join again within %s, with an empty data directory. From then on, its old data directory is rejected.\n",
 			token.Token, replaced, life)
 	} else {
-		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", token.Token, countTimes(token.Uses), life)
+		w.printf("%s\n\nThe token can be used %s within %s.\n", token.Token, countTimes(token.Uses), life)
 	}
-	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  %s\n",
+	w.printf("It is shown only once. Run this on the other host, and paste the token:\n\n  %s\n",
 		mail.ShellCommand(command, cmp.Or(token.Address, "HOST:PORT")))
 	if token.Role == api.TokenMailbox {
-		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
+		w.println("\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}
 }
 

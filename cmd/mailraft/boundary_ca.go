@@ -1,9 +1,6 @@
 package main
 
 import (
-	"fmt"
-	"io"
-
 	"mailraft/admin/api"
 	"mailraft/internal/mail/ops"
 
@@ -34,17 +31,17 @@ func showCA(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, ca, ca.Pin, func(w io.Writer) {
-		fmt.Fprintf(w, "CA %s signs certificates, and is valid until %s\n", ca.Pin, formatTime(ca.Expires))
+	return printDocument(s, ca, ca.Pin, func(w screen) {
+		w.printf("CA %s signs certificates, and is valid until %s\n", ca.Pin, formatTime(ca.Expires))
 		switch r := ca.Rotation; {
 		case r == nil:
-			fmt.Fprintln(w, "it is not being replaced")
+			w.println("it is not being replaced")
 		case r.NewCASigns:
-			fmt.Fprintf(w, "it replaces %s, which is trusted until you run: mailraft boundary ca finish\n", r.PreviousPin)
+			w.printf("it replaces %s, which is trusted until you run: mailraft boundary ca finish\n", r.PreviousPin)
 		default:
-			fmt.Fprintf(w, "%s replaces it as soon as all members trust it\n", r.Pin)
+			w.printf("%s replaces it as soon as all members trust it\n", r.Pin)
 		}
-		fmt.Fprintln(w)
+		w.println()
 		const pinShown = 13 // characters; a pin is the hash that identifies a CA
 		t := newTable(w, "member\ttrusts\tsigned by\tnote")
 		for _, m := range ca.Members {

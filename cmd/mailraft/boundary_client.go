@@ -90,23 +90,7 @@ func boundaryEnrollCommand() *cli.Command {
 	host, _ := os.Hostname()
 	return newCommand("enroll HOST:PORT",
 		"get a certificate for the command line on this host, for use with --addr\n"+joinDescription,
-		func(c *cli.Context) error {
-			token, err := readToken(c)
-			if err != nil {
-				return err
-			}
-			dir, err := identityDir(c)
-			if err != nil {
-				return err
-			}
-			if err := boundary.Enroll(c.Context, dir, c.String("name"), c.Args().First(), token); err != nil {
-				return err
-			}
-			fmt.Fprintf(c.App.Writer, "%s has access. The certificate is in %s, and is renewed automatically while it is used. For example:\n\n"+
-				"  export MAILRAFT_ADDR=%s     # instead of --addr in each command\n  mailraft status\n  mailraft console\n",
-				c.String("name"), dir, c.Args().First())
-			return nil
-		},
+		expect(oneArgument, enroll),
 		tokenFlag,
 		&cli.StringFlag{
 			Name:        "name",
@@ -115,6 +99,24 @@ func boundaryEnrollCommand() *cli.Command {
 			Usage:       "`NAME` that is recorded with your changes",
 		},
 		stringFlag("identity", "`DIR` for the certificate"))
+}
+
+func enroll(s *session) error {
+	token, err := s.readToken()
+	if err != nil {
+		return err
+	}
+	dir, err := identityDir(s.Context)
+	if err != nil {
+		return err
+	}
+	if err := boundary.Enroll(s.ctx, dir, s.String("name"), s.argument, token); err != nil {
+		return err
+	}
+	s.printf("%s has access. The certificate is in %s, and is renewed automatically while it is used. For example:\n\n"+
+		"  export MAILRAFT_ADDR=%s     # instead of --addr in each command\n  mailraft status\n  mailraft console\n",
+		s.String("name"), dir, s.argument)
+	return nil
 }
 
 // boundaryClientCommand lists clients of the API and ends their access.

@@ -11,8 +11,6 @@ import (
 	"strings"
 
 	"mailraft/member/config"
-
-	"github.com/urfave/cli/v2"
 )
 
 // "boundary init" and "boundary join" should work without an edit of the configuration file. This file finds the name
@@ -21,9 +19,9 @@ import (
 const defaultClusterPort = "8025"
 
 // describeHost adds the name and the addresses of this host to a configuration. Flags take
-// precedence over values in the file. peer is the address of another member, or "".
+// precedence over values in the file.
 // A witness needs no full name, because it sends no mail to strangers.
-func describeHost(c *cli.Context, draft *config.Draft, peer string, isWitness func() bool) error {
+func (s *setup) describeHost(draft *config.Draft) error {
 	was := draft.Values
 	isNew := was.Name == "" || was.Cluster.Listen == ""
 	lacksHostname := isNew && was.Hostname == ""
@@ -31,15 +29,15 @@ func describeHost(c *cli.Context, draft *config.Draft, peer string, isWitness fu
 	if err != nil {
 		return fmt.Errorf("find the name of this host: %w", err)
 	}
-	hostname := c.String("hostname")
+	hostname := s.String("hostname")
 	if hostname == "" && lacksHostname {
-		if hostname, err = findFullName(c, system, isWitness); err != nil {
+		if hostname, err = s.findFullName(system); err != nil {
 			return err
 		}
 	}
-	address := c.String("address")
+	address := s.String("address")
 	if address == "" && was.Cluster.Listen == "" {
-		if address, err = findAddress(c, peer); err != nil {
+		if address, err = s.findAddress(); err != nil {
 			return err
 		}
 	}
@@ -58,7 +56,7 @@ func describeHost(c *cli.Context, draft *config.Draft, peer string, isWitness fu
 		{"name", name},
 		{"hostname", hostname},
 		{"cluster.listen", address},
-		{"smtp.listen", c.String("smtp-listen")},
+		{"smtp.listen", s.String("smtp-listen")},
 	} {
 		if setting.value == "" {
 			continue
@@ -72,29 +70,29 @@ func describeHost(c *cli.Context, draft *config.Draft, peer string, isWitness fu
 
 // findFullName returns the name of this host with its domain. It asks for it if the system knows
 // only a short name. For a witness, it then returns the short name.
-func findFullName(c *cli.Context, system string, isWitness func() bool) (string, error) {
+func (s *setup) findFullName(system string) (string, error) {
 	hasDomain := func(name string) bool { return strings.Contains(name, ".") && !strings.HasPrefix(name, "localhost") }
 	if hasDomain(system) {
 		return system, nil
 	}
-	full, err := net.DefaultResolver.LookupCNAME(c.Context, system) // also reads /etc/hosts
+	full, err := net.DefaultResolver.LookupCNAME(s.ctx, system) // also reads /etc/hosts
 	if full = strings.TrimSuffix(full, "."); err == nil && hasDomain(full) {
 		return full, nil
 	}
-	if isWitness() {
+	if s.isWitness() {
 		return system, nil
 	}
-	return question{
+	return s.ask(question{
 		problem: fmt.Sprintf("This host is called %q, without a domain. Strict servers refuse mail from such a name.", system),
 		prompt:  "Full name, such as mx1.example.org",
 		flag:    "--hostname NAME",
 		isValid: hasDomain,
-	}.ask(c)
+	})
 }
 
 // findAddress returns the address of this host. If there are several, it asks which one the other
-// members use, and suggests the one that is nearest to peer.
-func findAddress(c *cli.Context, peer string) (string, error) {
+// members use, and suggests the one that is nearest to the peer.
+func (s *setup) findAddress() (string, error) {
 	all, err := listAddresses()
 	if err != nil {
 		return "", err
@@ -106,19 +104,19 @@ func findAddress(c *cli.Context, peer string) (string, error) {
 		return all[0], nil
 	}
 	preset := all[0]
-	if route, err := net.Dial("udp", peer); err == nil { // sends nothing
+	if route, err := net.Dial("udp", s.peer); err == nil { // sends nothing
 		if local := route.LocalAddr().(*net.UDPAddr).IP.String(); slices.Contains(all, local) {
 			preset = local
 		}
 		route.Close()
 	}
-	return question{
+	return s.ask(question{
 		problem: "This host has several addresses: " + strings.Join(all, ", ") + ".",
 		prompt:  "Address that the other members use",
 		preset:  preset,
 		flag:    "--address ADDRESS",
 		isValid: func(address string) bool { return slices.Contains(all, address) },
-	}.ask(c)
+	})
 }
 
 // listAddresses returns the IPv4 addresses of this host, or its IPv6 addresses if it has no others.
@@ -155,16 +153,16 @@ type question struct {
 }
 
 // ask repeats the question until the answer is valid. Without a terminal, it returns an error that names the flag.
-func (q question) ask(c *cli.Context) (string, error) {
-	if !isTerminal(c.App.Reader) {
+func (s *session) ask(q question) (string, error) {
+	if !isTerminal(s.App.Reader) {
 		return "", usageError("%s Add %s", q.problem, q.flag)
 	}
-	fmt.Fprintln(c.App.ErrWriter, q.problem)
+	s.errs.println(q.problem)
 	if q.preset != "" {
 		q.prompt += " [" + q.preset + "]"
 	}
 	for {
-		answer, err := readLine(c, q.prompt+": ")
+		answer, err := readLine(s.Context, q.prompt+": ")
 		if err != nil {
 			return "", err
 		}

@@ -22,30 +22,30 @@ func boundaryInitCommand() *cli.Command {
 			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
-func initBoundary(c *cli.Context) error {
-	if strings.TrimSpace(c.String("name")) == "" {
+func initBoundary(base *session) error {
+	s := &setup{session: base}
+	if strings.TrimSpace(s.String("name")) == "" {
 		return usageError("--name must not be empty, because some commands ask for the name as a confirmation")
 	}
-	set, err := parseSettings(c.StringSlice("set"))
+	set, err := parseSettings(s.StringSlice("set"))
 	if err != nil {
 		return err
 	}
-	s, err := prepareSetup(c, "")
-	if err != nil {
+	if err := s.prepare(); err != nil {
 		return err
 	}
 	// The command runs itself again with these arguments if another user owns the data directory.
-	args := []string{"init", "--name", c.String("name")}
-	for _, setting := range c.StringSlice("set") {
+	args := []string{"init", "--name", s.String("name")}
+	for _, setting := range s.StringSlice("set") {
 		args = append(args, "--set", setting)
 	}
 	err = s.createMember(args, "", func() error {
-		id, err := boundary.Init(s.cfg, c.String("name"), set)
+		id, err := boundary.Init(s.cfg, s.String("name"), set)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(c.App.Writer, "boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\nthen create a token for the other members; for a witness, add --witness:\n\n  mailraft --socket %s boundary token --uses 2\n",
-			c.String("name"), id.Boundary, id.Name, id.ID, startCommand(c.String("config")), s.cfg.Socket)
+		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\nthen create a token for the other members; for a witness, add --witness:\n\n  mailraft --socket %s boundary token --uses 2\n",
+			s.String("name"), id.Boundary, id.Name, id.ID, s.startCommand(), s.cfg.Socket)
 		return nil
 	})
 	if err != nil || !s.service {
@@ -57,11 +57,10 @@ func initBoundary(c *cli.Context) error {
 // inviteMembers starts the service of the first member, and prints the command and the token with which
 // the other hosts join.
 func (s *setup) inviteMembers() error {
-	client, st, err := s.startService()
+	st, err := s.startService()
 	if err != nil {
 		return err
 	}
-	defer client.Close()
 	s.printMembership(st)
 	if len(st.Members) > 1 && findCheck(st, api.CheckVoters).OK { // the command was repeated in a complete boundary
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
@@ -72,12 +71,11 @@ func (s *setup) inviteMembers() error {
 		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", order: api.TokenOrder{Witness: true}}}
 	}
 	for _, invited := range invitations {
-		var t api.Token
-		invited.order.By = currentUser()
-		if err := client.Post(s.Context.Context, "/v1/tokens", nil, invited.order, &t); err != nil {
+		t, err := post[api.Token](s.session, "/v1/tokens", nil, &invited.order)
+		if err != nil {
 			return fmt.Errorf("the boundary was created, but not the token for %s; repeat this command: %w", invited.hosts, err)
 		}
-		fmt.Fprintf(s.App.Writer, "Run this command on %s. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n\n",
+		s.printf("Run this command on %s. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n\n",
 			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
 	}
 	return nil

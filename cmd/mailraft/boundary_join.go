@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"strings"
+	"sync"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -20,15 +21,12 @@ const joinDescription = "HOST:PORT is the cluster port of any member. You are as
 func boundaryJoinCommand() *cli.Command {
 	return newCommand("join HOST:PORT",
 		"make this host a member of a boundary\n"+joinDescription+"\n"+setupDescription,
-		joinBoundary, append(setupFlags(), tokenFlag)...)
+		expect(oneArgument, joinBoundary), append(setupFlags(), tokenFlag)...)
 }
 
-func joinBoundary(c *cli.Context) error {
-	if err := checkTokenArguments(c); err != nil {
-		return err
-	}
-	peer := c.Args().First()
-	s, err := prepareSetup(c, peer)
+func joinBoundary(base *session) error {
+	s := &setup{session: base, peer: base.argument, token: sync.OnceValues(base.readToken)}
+	err := s.prepare()
 	if err != nil {
 		return err
 	}
@@ -38,28 +36,27 @@ func joinBoundary(c *cli.Context) error {
 			return err
 		}
 	}
-	err = s.createMember([]string{"join", peer}, token, func() error {
-		id, err := boundary.Join(c.Context, s.cfg, peer, token)
+	err = s.createMember([]string{"join", s.peer}, token, func() error {
+		id, err := boundary.Join(s.ctx, s.cfg, s.peer, token)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(c.App.Writer, "%s has joined boundary %s (queue database id %s). Start it:\n\n  %s\n",
-			id.Name, id.Boundary, id.ID, startCommand(c.String("config")))
+		s.printf("%s has joined boundary %s (queue database id %s). Start it:\n\n  %s\n",
+			id.Name, id.Boundary, id.ID, s.startCommand())
 		return nil
 	})
 	if err != nil || !s.service {
 		return err
 	}
-	client, st, err := s.startService()
+	st, err := s.startService()
 	if err != nil {
 		return err
 	}
-	defer client.Close()
-	if err := s.checkJoined(st, peer); err != nil {
+	if err := s.checkJoined(st, s.peer); err != nil {
 		return err
 	}
 	s.printMembership(st)
-	s.printNextStep(st, peer)
+	s.printNextStep(st, s.peer)
 	return nil
 }
 
@@ -74,23 +71,19 @@ func (s *setup) checkJoined(st api.Status, peer string) error {
 }
 
 // tokenFlag accepts only "-", for standard input. It exists so that a user who passes a token learns why that is unsafe.
-var tokenFlag = &cli.StringFlag{Name: "token", Value: "-", Hidden: true}
+var tokenFlag = &cli.StringFlag{Name: "token", Value: "-", Hidden: true, Action: rejectToken}
 
-// checkTokenArguments checks that the command has one argument. It rejects a token on the
-// command line, because all users of the host can read that.
-func checkTokenArguments(c *cli.Context) error {
-	if c.String("token") != "-" {
+// rejectToken rejects a token on the command line, because all users of the host can read that.
+func rejectToken(_ *cli.Context, token string) error {
+	if token != "-" {
 		return usageError("a token must not be an argument, because every user of this host can read it. Leave --token out, and paste the token when you are asked for it. Create a new token for the next host")
 	}
-	return oneArgument.check(c)
+	return nil
 }
 
-// readToken calls checkTokenArguments, and reads the token from standard input.
-func readToken(c *cli.Context) (string, error) {
-	if err := checkTokenArguments(c); err != nil {
-		return "", err
-	}
-	token, err := readSecret(c, "Token: ")
+// readToken reads the token from standard input.
+func (s *session) readToken() (string, error) {
+	token, err := readSecret(s.Context, "Token: ")
 	if err != nil {
 		return "", fmt.Errorf("read the token: %w", err)
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"flag"
 	"net"
 	"strings"
 	"testing"
@@ -44,7 +45,7 @@ func TestWitnessNeedsNoPortAndNoNameForMail(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := setup{Context: cli.NewContext(&cli.App{Reader: strings.NewReader("")}, nil, nil)}
+	s := setup{session: newSession(cli.NewContext(&cli.App{Reader: strings.NewReader("")}, new(flag.FlagSet), nil), nil)}
 	s.token = func() (string, error) { return token.String(), nil }
 	s.cfg.Dir, s.cfg.SMTP.Listen, s.cfg.Cluster.Listen = t.TempDir(), mailServer.Addr().String(), "127.0.0.1:0"
 	if err := s.cfg.SMTP.Complete(); err != nil {
@@ -52,12 +53,12 @@ func TestWitnessNeedsNoPortAndNoNameForMail(t *testing.T) {
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	s.Context.Context = ended // so that no name server is asked
+	s.ctx = ended // so that no name server is asked
 	for _, token.Witness = range []bool{false, true} {
 		if err := s.checkPorts(); (err == nil) != token.Witness {
 			t.Errorf("witness: %t; the check of the ports returned %v", token.Witness, err)
 		}
-		if _, err := findFullName(s.Context, "no-such-host", s.isWitness); (err == nil) != token.Witness {
+		if _, err := s.findFullName("no-such-host"); (err == nil) != token.Witness {
 			t.Errorf("witness: %t; the search for a full name returned %v", token.Witness, err)
 		}
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -32,9 +31,9 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				Address: s.String("address"),
 			}
 			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &order)
-			hasBegun := err == nil && takesTime && !s.Bool("dry-run")
+			hasBegun := err == nil && takesTime && !s.isDryRun
 			if hasBegun && s.output == outputTable {
-				fmt.Fprintln(s.out, "this continues in the background; see: mailraft boundary members")
+				s.println("this continues in the background; see: mailraft boundary members")
 			}
 			return err
 		},
@@ -46,12 +45,12 @@ func transferLeader(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, l, l.Member, func(w io.Writer) {
+	return printDocument(s, l, l.Member, func(w screen) {
 		if l.DryRun {
-			fmt.Fprintln(w, "dry run: the leader has not changed")
+			w.println("dry run: the leader has not changed")
 			return
 		}
-		fmt.Fprintln(w, l.Member+" leads")
+		w.println(l.Member + " leads")
 	})
 }
 

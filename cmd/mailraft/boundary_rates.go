@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-	"io"
 	"math"
 	"net/url"
 	"slices"
@@ -35,11 +33,11 @@ func showRates(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, r, "", func(w io.Writer) { printRates(w, r) })
+	return printDocument(s, r, "", func(w screen) { printRates(w, r) })
 }
 
 // printRates prints a row for each period of time, and the totals. The API has rates per second, which it turns into counts.
-func printRates(w io.Writer, r api.Rates) {
+func printRates(w screen, r api.Rates) {
 	step := r.Step.Std()
 	columns := [][]float64{r.Accepted, r.Delivered, r.Deferred, r.Rejected}
 	totals := make([]float64, len(columns))
@@ -58,7 +56,7 @@ func printRates(w io.Writer, r api.Rates) {
 	}
 	t.addRow(row...)
 	t.Flush()
-	fmt.Fprintf(w, "each line has the mail of %s\n", mail.FormatDuration(step))
+	w.printf("each line has the mail of %s\n", mail.FormatDuration(step))
 }
 
 // formatKnown formats a number. A negative one is unknown.

@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 
 	"mailraft/internal/mail"
 	"mailraft/member/config"
@@ -31,21 +30,21 @@ All other members must join again, including those that have survived. docs/repa
 			outputFlag(outputTable, outputJSON))...)
 }
 
-func recoverBoundary(c *cli.Context, cfg config.Config) error {
+func recoverBoundary(s *session, cfg config.Config) error {
 	r, err := recovery.Recover(cfg, recovery.RecoverOrder{
-		DryRun:  c.Bool("dry-run"),
-		Consent: c.String("consent"),
-		Alive:   c.Bool("force"),
+		DryRun:  s.isDryRun,
+		Consent: s.String("consent"),
+		Alive:   s.Bool("force"),
 		By:      currentUser(),
-		Reason:  c.String("reason"),
-	}, newWarningLog(c))
+		Reason:  s.String("reason"),
+	}, newWarningLog(s))
 	if err != nil && !errors.Is(err, recovery.ErrConsent) {
 		return err
 	}
-	if c.String("output") == outputJSON {
-		err = errors.Join(err, writeJSON(c.App.Writer, r))
+	if s.output == outputJSON {
+		err = errors.Join(err, writeJSON(s.out, r))
 	} else {
-		printRecovery(terminalFilter{c.App.Writer}, r)
+		printRecovery(s.screen, r)
 	}
 	switch {
 	case r.Done:
@@ -53,12 +52,12 @@ func recoverBoundary(c *cli.Context, cfg config.Config) error {
 		if r.Elsewhere > 0 {
 			directories = "data directories that have only their old content/"
 		}
-		fmt.Fprintf(c.App.ErrWriter, "%s is now the only member of the boundary. Start it:\n\n  %s\n\n"+
+		s.errs.printf("%s is now the only member of the boundary. Start it:\n\n  %s\n\n"+
 			"then create a token for each of the other members, which join again with %s:\n\n"+
 			"  mailraft --socket %s boundary token --replace NAME\n",
-			r.Member, startCommand(c.String("config")), directories, cfg.Socket)
-	case c.Bool("dry-run"):
-		fmt.Fprintln(c.App.ErrWriter, "dry run: nothing was changed")
+			r.Member, s.startCommand(), directories, cfg.Socket)
+	case s.isDryRun:
+		s.errs.println("dry run: nothing was changed")
 	case err != nil:
 		return exit{exitNotAllowed, err}
 	}
@@ -66,11 +65,11 @@ func recoverBoundary(c *cli.Context, cfg config.Config) error {
 }
 
 // newWarningLog returns a log for commands that work without a running member.
-func newWarningLog(c *cli.Context) hclog.Logger {
+func newWarningLog(s *session) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{
-		Name:   c.Command.Name,
+		Name:   s.Command.Name,
 		Level:  hclog.Warn,
-		Output: mail.EscapingWriter{Writer: c.App.ErrWriter},
+		Output: mail.EscapingWriter{Writer: s.App.ErrWriter},
 	})
 }
 
@@ -79,12 +78,12 @@ const missingShown = 10
 
 // printRecovery prints what the administrator needs for the decision: how far the log of this member reaches, and what
 // is known about the lost members. The generation of a boundary rises with each recovery.
-func printRecovery(w io.Writer, r recovery.Recovery) {
+func printRecovery(w screen, r recovery.Recovery) {
 	if r.Done && len(r.Lost) == 0 {
-		fmt.Fprintf(w, "Boundary %s was recovered with %s before; it has generation %d\n", r.Name, r.Member, r.Generation)
+		w.printf("Boundary %s was recovered with %s before; it has generation %d\n", r.Name, r.Member, r.Generation)
 		return
 	}
-	fmt.Fprintf(w, "Boundary %s, generation %d, according to the disk of %s\n\n", r.Name, r.Generation, r.Member)
+	w.printf("Boundary %s, generation %d, according to the disk of %s\n\n", r.Name, r.Generation, r.Member)
 	t := newTable(w, "")
 	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime)
 	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime)
@@ -96,7 +95,7 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	t.addFieldf("content missing here", "%s (%s), %s undelivered",
 		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount))
 	t.Flush()
-	fmt.Fprintln(w)
+	w.println()
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
 	for _, lost := range r.Lost {
 		voter, note := "no", ""
@@ -112,17 +111,17 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	}
 	t.Flush()
 	printMissingContent(w, r)
-	fmt.Fprintln(w)
+	w.println()
 	for _, text := range r.Warnings() {
-		fmt.Fprintln(w, "- "+localizeSentence(text))
+		w.println("- " + localizeSentence(text))
 	}
 }
 
-func printMissingContent(w io.Writer, r recovery.Recovery) {
+func printMissingContent(w screen, r recovery.Recovery) {
 	if len(r.Unstored) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\nThe content of these messages may be lost permanently (-o json lists all of them):")
+	w.println("\nThe content of these messages may be lost permanently (-o json lists all of them):")
 	t := newTable(w, "queue id\tsize\tsender\tstate")
 	for _, u := range r.Unstored[:min(len(r.Unstored), missingShown)] {
 		state := "Safety Net"

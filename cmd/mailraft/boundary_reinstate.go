@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -19,7 +18,7 @@ func boundaryReinstateCommand() *cli.Command {
 			`Use this if the member stopped or waits by mistake, `+
 			`for example because another one was recovered although it was not needed.
 Stop this member and the recovered one first. Otherwise this member finds out again that the boundary continues without it.`,
-		withMemberConfig(func(c *cli.Context, cfg config.Config) error {
+		withMemberConfig(func(s *session, cfg config.Config) error {
 			reasons, err := datadir.Reinstate(cfg.Dir)
 			if err != nil {
 				return err
@@ -28,9 +27,9 @@ Stop this member and the recovered one first. Otherwise this member finds out ag
 				return errors.New("nothing was changed: this data directory is not out of use")
 			}
 			for _, reason := range reasons {
-				fmt.Fprintln(terminalFilter{c.App.Writer}, "was out of use:", localizeSentence(reason))
+				s.println("was out of use:", localizeSentence(reason))
 			}
-			fmt.Fprintf(c.App.Writer, "The data can be used again. Start the member:\n\n  %s\n", startCommand(c.String("config")))
+			s.printf("The data can be used again. Start the member:\n\n  %s\n", s.startCommand())
 			return nil
 		}),
 		configFlag())

@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
@@ -39,7 +39,8 @@ func setupFlags() []cli.Flag {
 
 // setup makes this host the first or another member of a boundary.
 type setup struct {
-	*cli.Context
+	*session
+	peer     string // the address of a member for "boundary join"; empty for "boundary init"
 	cfg      config.Config
 	service  bool // systemd runs the member, and this process can start it
 	isMember bool // an interrupted command has created the member already
@@ -47,29 +48,26 @@ type setup struct {
 	token func() (string, error)
 }
 
-// prepareSetup completes the configuration file. Before that, it checks everything that could
-// prevent the start of the service. peer is the address of another member, or "".
-func prepareSetup(c *cli.Context, peer string) (*setup, error) {
-	draft, err := config.LoadDraft(c.String("config"))
+// prepare completes the configuration file. Before that, it checks everything that could
+// prevent the start of the service.
+func (s *setup) prepare() error {
+	draft, err := config.LoadDraft(s.String("config"))
 	if err != nil {
-		return nil, configurationError(err)
+		return configurationError(err)
 	}
-	s := &setup{Context: c, service: os.Geteuid() == 0 && hasService(c.String("config"))}
-	if peer != "" {
-		s.token = sync.OnceValues(func() (string, error) { return readToken(c) })
-	}
-	if err := describeHost(c, draft, peer, s.isWitness); err != nil {
-		return nil, err
+	s.service = os.Geteuid() == 0 && s.hasService()
+	if err := s.describeHost(draft); err != nil {
+		return err
 	}
 	if s.cfg, err = draft.Complete(); err != nil {
-		return nil, configurationError(err)
+		return configurationError(err)
 	}
 	if s.service {
 		if err := s.checkHost(); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return s, draft.Save()
+	return draft.Save()
 }
 
 // isWitness reports whether the token is for a witness, which needs neither a port nor a host name for mail.
@@ -92,7 +90,7 @@ func (s *setup) checkHost() error {
 		wasNeverStarted := readErr == nil && id.Starts == 0
 		s.isMember = isRunning || wasNeverStarted
 		if !s.isMember {
-			return fmt.Errorf("%w\nTo start it: %s", err, startCommand(s.String("config")))
+			return fmt.Errorf("%w\nTo start it: %s", err, s.startCommand())
 		}
 	}
 	if isRunning {
@@ -149,7 +147,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if s.isMember {
 		return nil
 	}
-	if err := prepareDataDir(s.String("config"), s.cfg.Dir); err != nil {
+	if err := s.prepareDataDir(s.cfg.Dir); err != nil {
 		return err
 	}
 	owner, err := findOwner(s.cfg.Dir)
@@ -164,12 +162,12 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 		return err
 	}
 	args = slices.Concat([]string{"boundary"}, args, []string{"--config", s.String("config")})
-	cmd := exec.CommandContext(s.Context.Context, exe, args...)
+	cmd := exec.CommandContext(s.ctx, exe, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
 	cmd.Stdin = strings.NewReader(input)
 	cmd.Stderr = s.App.ErrWriter
 	if !s.service {
-		cmd.Stdout = s.App.Writer
+		cmd.Stdout = s.out
 	}
 	err = cmd.Run()
 	if failed, ok := errors.AsType[*exec.ExitError](err); ok && failed.Exited() {
@@ -183,35 +181,32 @@ var errInterrupted = errors.New("interrupted; repeat the command")
 // startTime is how long the service may need until it answers.
 const startTime = time.Minute
 
-// startService starts the service now and after each boot, and waits until the member is a voter.
-func (s *setup) startService() (client *api.Client, st api.Status, err error) {
-	for _, args := range [][]string{{"enable", "--quiet", serviceName}, {"start", "--no-block", serviceName}} {
-		out, err := exec.Command("systemctl", args...).CombinedOutput()
-		if s.Context.Context.Err() != nil {
-			return nil, st, errInterrupted
-		}
-		if err != nil {
-			return nil, st, fmt.Errorf("start the service: %w: %s", err, out)
-		}
-	}
-	client = api.NewClient(s.cfg.Socket)
-	for end := time.Now().Add(startTime); time.Now().Before(end); {
-		err = client.Get(s.Context.Context, "/v1/status", nil, &st)
-		isVoter := findCheck(st, api.CheckQuorum).OK && findCheck(st, api.CheckVoter).OK
-		if err == nil && isVoter {
-			return client, st, nil
-		}
-		select {
-		case <-s.Context.Done():
-			return nil, st, errInterrupted
-		case <-time.After(200 * time.Millisecond):
-		}
-	}
-	client.Close()
+// startService starts the service now and after each boot, connects to it, and waits until the member is a voter.
+func (s *setup) startService() (st api.Status, err error) {
+	err = s.runProgram("systemctl", "enable", "--quiet", serviceName)
 	if err == nil {
-		err = errors.New(cmp.Or(findCheck(st, api.CheckQuorum).Reason, findCheck(st, api.CheckVoter).Reason))
+		err = s.runProgram("systemctl", "start", "--no-block", serviceName)
 	}
-	return nil, st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, serviceName)
+	if s.ctx.Err() != nil {
+		return st, errInterrupted
+	}
+	if err != nil {
+		return st, fmt.Errorf("start the service: %w", err)
+	}
+	s.client = api.NewClient(s.cfg.Socket)
+	for end := time.Now().Add(startTime); time.Now().Before(end); {
+		if st, err = get[api.Status](s.session, "/v1/status", nil); err == nil {
+			quorum, voter := findCheck(st, api.CheckQuorum), findCheck(st, api.CheckVoter)
+			if quorum.OK && voter.OK {
+				return st, nil
+			}
+			err = errors.New(cmp.Or(quorum.Reason, voter.Reason))
+		}
+		if !await.Sleep(s.ctx, 200*time.Millisecond) {
+			return st, errInterrupted
+		}
+	}
+	return st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, serviceName)
 }
 
 // findCheck returns a check of the status. If the status lacks the check, the result is not OK.
@@ -228,7 +223,7 @@ func findCheck(st api.Status, name api.CheckName) api.Check {
 func (s *setup) printMembership(st api.Status) {
 	isOwnWitness := func(m api.MemberInfo) bool { return m.Name == s.cfg.Name && m.Witness }
 	if slices.ContainsFunc(st.Members, isOwnWitness) {
-		fmt.Fprintf(s.App.Writer, "%s is the witness of boundary %s, and its service is running.\n"+
+		s.printf("%s is the witness of boundary %s, and its service is running.\n"+
 			"Open now: %s for the other members, and no port for mail.\n\n", s.cfg.Name, st.Boundary.Name, s.cfg.Cluster.Advertise)
 		return
 	}
@@ -236,17 +231,17 @@ func (s *setup) printMembership(st api.Status) {
 	if host, port, _ := net.SplitHostPort(smtp); host == "" {
 		smtp = "port " + port
 	}
-	fmt.Fprintf(s.App.Writer, "%s is a member of boundary %s, and its service is running.\nOpen now: %s for mail, and %s for the other members.\n\n",
+	s.printf("%s is a member of boundary %s, and its service is running.\nOpen now: %s for mail, and %s for the other members.\n\n",
 		s.cfg.Name, st.Boundary.Name, smtp, s.cfg.Cluster.Advertise)
 }
 
 // printNextStep prints the next step in a new boundary.
 func (s *setup) printNextStep(st api.Status, peer string) {
 	if check := findCheck(st, api.CheckVoters); !check.OK {
-		fmt.Fprintf(s.App.Writer,
+		s.printf(
 			"The boundary accepts no mail yet: %s. Run this on the next host:\n\n  %s\n",
 			check.Reason, mail.ShellCommand("mailraft boundary join", peer))
 	} else if len(st.Databases) == 0 {
-		fmt.Fprintf(s.App.Writer, "The boundary is complete. Tell it where your mailboxes are:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
+		s.printf("The boundary is complete. Tell it where your mailboxes are:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
 	}
 }

@@ -3,8 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"fmt"
-	"io"
 	"net/url"
 	"slices"
 	"strings"
@@ -46,18 +44,18 @@ func configCommand() *cli.Command {
 	)
 }
 
-func checkConfig(c *cli.Context, cfg config.Config) error {
+func checkConfig(s *session, cfg config.Config) error {
 	if err := cfg.Check(); err != nil {
 		return configurationError(err)
 	}
 	for _, w := range cfg.Warnings() {
-		fmt.Fprintln(c.App.Writer, "warning: "+w)
+		s.println("warning: " + w)
 	}
-	fmt.Fprintln(c.App.Writer, c.String("config")+": ok")
+	s.println(s.String("config") + ": ok")
 	return nil
 }
 
-func printDKIMRecord(c *cli.Context, cfg config.Config) error {
+func printDKIMRecord(s *session, cfg config.Config) error {
 	key, err := cfg.SigningKey()
 	if err == nil && key == nil {
 		err = errors.New("the configuration has no [[deliver.dkim]]")
@@ -69,7 +67,7 @@ func printDKIMRecord(c *cli.Context, cfg config.Config) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(c.App.Writer, record)
+	s.println(record)
 	return nil
 }
 
@@ -98,15 +96,15 @@ func testAlert(s *session) error {
 		return err
 	}
 	failed := slices.ContainsFunc(t.Results, func(r api.AlertResult) bool { return r.Error != "" })
-	err = printDocument(s, t, t.Subject, func(w io.Writer) {
-		if s.Bool("dry-run") {
-			fmt.Fprintf(w, "Subject: %s\n\n%s", t.Subject, t.Text)
+	err = printDocument(s, t, t.Subject, func(w screen) {
+		if s.isDryRun {
+			w.printf("Subject: %s\n\n%s", t.Subject, t.Text)
 		}
 		for _, r := range t.Results {
 			if r.Error != "" {
-				fmt.Fprintf(w, "%s: failed: %s\n", r.To, r.Error)
+				w.printf("%s: failed: %s\n", r.To, r.Error)
 			} else {
-				fmt.Fprintf(w, "%s: sent: %s\n", r.To, cmp.Or(r.Reply, "no output"))
+				w.printf("%s: sent: %s\n", r.To, cmp.Or(r.Reply, "no output"))
 			}
 		}
 	})

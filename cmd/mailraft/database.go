@@ -244,35 +244,35 @@ func showDatabase(s *session) error {
 		return printDocument(s, one, one.Item.Name, nil)
 	}
 	d := one.Item
-	fmt.Fprintf(s.out, "%s: activation %d of copy %s, %s ago\n",
+	s.printf("%s: activation %d of copy %s, %s ago\n",
 		d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
 	if d.Request != "" {
-		fmt.Fprintf(s.out, "missing mail was requested at the activation; see: mailraft resubmit show %s\n", d.Request)
+		s.printf("missing mail was requested at the activation; see: mailraft resubmit show %s\n", d.Request)
 	}
 	if d.Verify {
-		fmt.Fprintln(s.out, "the active copy is asked whether recipients exist that the directory does not list")
+		s.println("the active copy is asked whether recipients exist that the directory does not list")
 	}
 	if d.TestMailbox != "" {
-		fmt.Fprintf(s.out, "if a copy seems to store no mail, a test message is sent to %s\n", d.TestMailbox)
+		s.printf("if a copy seems to store no mail, a test message is sent to %s\n", d.TestMailbox)
 	}
 	if d.Suspended != nil {
-		fmt.Fprintf(s.out, "automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
+		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}
 	for _, c := range d.Copies {
 		if c.IMAP != "" {
-			fmt.Fprintf(s.out, "copy %s is asked at %s which mail it has\n", c.Name, c.IMAP)
+			s.printf("copy %s is asked at %s which mail it has\n", c.Name, c.IMAP)
 		}
 		if c.Suspended != nil {
-			fmt.Fprintf(s.out, "automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
+			s.printf("automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
 		}
 		if r := c.Replication; r != nil && r.Stale {
-			fmt.Fprintf(s.out, "copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
+			s.printf("copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			fmt.Fprintf(s.out, "copy %s: %s\n", c.Name, r.DescribeFailures())
+			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures())
 		}
 	}
-	fmt.Fprintln(s.out)
+	s.println()
 	t := newTable(s.out, "copy\thealth\tsince\tseen\taddress\tsite\tlag\tpreference\tslack\tdata through\treplication\tlast error")
 	for _, c := range d.Copies {
 		t.addRow(copyRow(one.Time, d, c)...)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail/ops"
@@ -33,7 +32,7 @@ func activateCopy(s *session) error {
 		return err
 	}
 	s.printWarnings(a.Warnings...)
-	return printDocument(s, a, a.Request, func(w io.Writer) { printActivation(w, &a) })
+	return printDocument(s, a, a.Request, func(w screen) { printActivation(w, &a) })
 }
 
 // changeHost moves all databases away from a mailbox server, or back to it. It returns an error if a
@@ -57,18 +56,18 @@ func changeHost(s *session, host string, op ops.Op) error {
 	return nil
 }
 
-func printActivation(w io.Writer, a *api.Activation) {
-	fmt.Fprintf(w, "%s: copy %s, activation %d, replaces copy %s, activation %d\n",
+func printActivation(w screen, a *api.Activation) {
+	w.printf("%s: copy %s, activation %d, replaces copy %s, activation %d\n",
 		a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
-	fmt.Fprintf(w, "mail delivered from %s to %s is sent again: %s\n",
+	w.printf("mail delivered from %s to %s is sent again: %s\n",
 		formatTime(a.Start), formatTime(a.End), localizeSentence(a.StartReason))
 	if !a.DryRun {
 		printRequestAdded(w, a.Request)
 		return
 	}
 	if a.Plan != nil {
-		fmt.Fprintln(w)
+		w.println()
 		printNeeded(w, a.Plan)
 	}
-	fmt.Fprintln(w, "dry run: nothing was activated")
+	w.println("dry run: nothing was activated")
 }

@@ -2,8 +2,6 @@ package main
 
 import (
 	"cmp"
-	"fmt"
-	"io"
 	"time"
 
 	"mailraft/admin/api"
@@ -73,11 +71,11 @@ func verifyDatabase(s *session) error {
 		return api.NotFoundf("nothing was checked, because the Safety Net has no such delivery to %s in %s",
 			s.String("recipient"), d.Name)
 	}
-	out := s.out
+	out := s.screen
 	if s.output != outputTable {
-		out = s.App.ErrWriter
+		out = s.errs
 	}
-	printVerdict(terminalFilter{out}, v, d.Name, name)
+	printVerdict(out, v, d.Name, name)
 	switch {
 	case v.notFound == 0:
 	case s.Bool("restore"):
@@ -85,10 +83,10 @@ func verifyDatabase(s *session) error {
 			return err
 		}
 	case name == d.Active:
-		fmt.Fprintln(out, "To send these messages again, add --restore.")
+		out.println("To send these messages again, add --restore.")
 	default:
 		// The time of the first missing message is no value for --data-through, because mail that was not checked may be older.
-		fmt.Fprintln(out, "To fill this copy, let its replication catch up. Or activate it, and then add --restore.")
+		out.println("To fill this copy, let its replication catch up. Or activate it, and then add --restore.")
 	}
 	if v.notFound > 0 || v.unreadable > 0 {
 		return exit{code: exitFailed}
@@ -112,16 +110,16 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 		v.add(c)
 		if time.Since(printed) >= progressInterval {
 			printed = time.Now()
-			fmt.Fprintf(s.App.ErrWriter, "checked %s of %s\n",
+			s.errs.printf("checked %s of %s\n",
 				formatCount(v.mailboxes), countItems(v.mailboxes+v.remaining, "mailbox"))
 		}
 		switch {
 		case s.output == outputLines:
 			return mail.NewJSONEncoder(s.out).Encode(c)
 		case c.Error != "":
-			fmt.Fprintf(s.out, "%s: not checked: %s\n", c.Mailbox, c.Error)
+			s.printf("%s: not checked: %s\n", c.Mailbox, c.Error)
 		case len(c.NotFound) > 0:
-			fmt.Fprintf(s.out, "%s: %s of %s not found, the oldest is %s\n",
+			s.printf("%s: %s of %s not found, the oldest is %s\n",
 				c.Mailbox, formatCount(len(c.NotFound)), countItems(c.Delivered, "message"), c.NotFound[0].ID)
 		}
 		return nil
@@ -129,26 +127,26 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 	return v, err
 }
 
-func printVerdict(w io.Writer, v verdict, database, copy string) {
+func printVerdict(w screen, v verdict, database, copy string) {
 	mailboxes := countItems(v.mailboxes-v.unreadable, "mailbox")
-	fmt.Fprintf(w, "Copy %s of %s, %s: %s present, %s deleted by users, %s not found.\n",
+	w.printf("Copy %s of %s, %s: %s present, %s deleted by users, %s not found.\n",
 		copy, database, mailboxes, countItems(v.present, "message"), formatCount(v.deleted), formatCount(v.notFound))
 	if v.unreadable > 0 {
-		fmt.Fprintf(w, "Nothing is known about %s, which could not be read.\n",
+		w.printf("Nothing is known about %s, which could not be read.\n",
 			countItems(v.unreadable+v.remaining, "further mailbox"))
 	}
-	fmt.Fprintln(w, "Only mail in the Safety Net was checked, and only its header.")
+	w.println("Only mail in the Safety Net was checked, and only its header.")
 	if v.notFound > 0 {
-		fmt.Fprintf(w, "The messages that were not found were delivered from %s to %s.\n",
+		w.printf("The messages that were not found were delivered from %s to %s.\n",
 			formatTime(v.first), formatTime(v.last))
-		fmt.Fprintln(w, "They need not be lost: mail that a rule has discarded or only forwarded, "+
+		w.println("They need not be lost: mail that a rule has discarded or only forwarded, " +
 			"or that a user has deleted for good, is not found either.")
 	}
 }
 
 // restoreMail adds a resubmit request for the time in which messages were not found. The request asks the
 // mailboxes again, and sends only what they lack.
-func restoreMail(s *session, w io.Writer, v verdict) error {
+func restoreMail(s *session, w screen, v verdict) error {
 	order := api.AddRequestOrder{Database: s.argument, Recipient: s.String("recipient")}
 	order.Start = api.MomentAt(v.first)
 	order.End = api.MomentAt(v.last + 1) // the end is exclusive

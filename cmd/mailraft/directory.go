@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"net/url"
 	"slices"
 	"strings"
@@ -105,7 +104,7 @@ func listObjects[T any](s *session, kind objectKind[T]) error {
 		return mail.NewJSONEncoder(s.out).Encode(one.Item)
 	}
 	list := api.List[T]{AsOf: one.AsOf, Items: []T{one.Item}}
-	return printDocument(s, list, kind.list.idOf(one.Item), func(w io.Writer) { kind.list.printTable(w, list) })
+	return printDocument(s, list, kind.list.idOf(one.Item), func(w screen) { kind.list.printTable(w, list) })
 }
 
 func removeObjects(s *session, kind ops.Object) error {

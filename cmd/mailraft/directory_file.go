@@ -32,7 +32,7 @@ func exportDirectory(s *session) error {
 		err = os.WriteFile(name, b.Bytes(), 0o600)
 	}
 	if err == nil {
-		fmt.Fprintf(s.out, "%s: %s, %s, %s, %s, %s\n", name, countItems(len(d.Databases), "database"), countItems(len(d.Domains), "domain"),
+		s.printf("%s: %s, %s, %s, %s, %s\n", name, countItems(len(d.Databases), "database"), countItems(len(d.Domains), "domain"),
 			countItems(len(d.Mailboxes), "mailbox"), countItems(len(d.Groups), "group"), countItems(len(d.NextHops), "next hop"))
 	}
 	return err

@@ -18,9 +18,9 @@ func diskCommand() *cli.Command {
 	)
 }
 
-func checkDisk(c *cli.Context) error {
-	dir := c.String("dir")
-	found, err := datadir.Verify(dir, c.App.Writer)
+func checkDisk(s *session) error {
+	dir := s.String("dir")
+	found, err := datadir.Verify(dir, s.out)
 	if err != nil {
 		return err
 	}
@@ -30,6 +30,6 @@ func checkDisk(c *cli.Context) error {
 			"If it cannot, or if its identity is damaged, it must join again: mailraft boundary token --replace NAME",
 			dir, countItems(found, "place"))
 	}
-	fmt.Fprintln(c.App.Writer, dir+": ok")
+	s.println(dir + ": ok")
 	return nil
 }

@@ -21,11 +21,11 @@ func frontendCommand() *cli.Command {
 // frontendStopTime is how long open sessions can continue when a front end stops. It is short, because the ports are closed.
 const frontendStopTime = 5 * time.Second
 
-func runFrontend(c *cli.Context) error {
+func runFrontend(s *session) error {
 	var sessions frontend.Sessions
 	defer sessions.Wait(frontendStopTime)
-	load := func() (frontend.Config, error) { return frontend.Load(c.String("config")) }
-	return runDaemon(c.Context, load, load, func(cfg frontend.Config) (daemon, error) {
+	load := func() (frontend.Config, error) { return frontend.Load(s.String("config")) }
+	return runDaemon(s.ctx, load, load, func(cfg frontend.Config) (daemon, error) {
 		log := newLogger("frontend", cfg.LogLevel, cfg.LogJSON)
 		f, err := frontend.Start(cfg, &sessions, log)
 		if err != nil {

@@ -19,7 +19,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/postfix"
-	"mailraft/internal/program"
 	"mailraft/member/config"
 	"mailraft/resubmit/dovecot"
 
@@ -130,10 +129,10 @@ func onHost(run func(*host) error) cli.ActionFunc {
 		if h.SMTPPort == "" || h.HTTPPort == "" {
 			return configurationError(fmt.Errorf("%s must set listen in [smtp] and in [http]", defaultConfig))
 		}
-		if err := run(h); err != nil || !s.Bool("dry-run") {
+		if err := run(h); err != nil || !s.isDryRun {
 			return err
 		}
-		fmt.Fprintln(s.out, "dry run: nothing was changed")
+		s.println("dry run: nothing was changed")
 		return nil
 	})
 }
@@ -216,7 +215,7 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 	}
 	old, _ := os.ReadFile(path) // it may not exist yet
 	h.showChange(path, string(old), text.String())
-	if h.Bool("dry-run") {
+	if h.isDryRun {
 		return nil
 	}
 	defer os.Remove(path + ".new")
@@ -231,14 +230,14 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 
 func (h *host) showChange(name, old, text string) {
 	if old != text {
-		fmt.Fprintf(h.out, "\n%s\n", name)
+		h.printf("\n%s\n", name)
 		printMissingLines(h.out, "- ", old, text)
 		printMissingLines(h.out, "+ ", text, old)
 	}
 }
 
 func (h *host) save() error {
-	if h.Bool("dry-run") {
+	if h.isDryRun {
 		return nil
 	}
 	text, _ := json.Marshal(h.saved) // strings cannot fail
@@ -247,16 +246,11 @@ func (h *host) save() error {
 
 // runSystemctl shows a command of systemd, and runs it.
 func (h *host) runSystemctl(args ...string) error {
-	fmt.Fprintln(h.out, "systemctl", strings.Join(args, " "))
-	if h.Bool("dry-run") {
+	h.println("systemctl", strings.Join(args, " "))
+	if h.isDryRun {
 		return nil
 	}
 	return h.runProgram(append([]string{"systemctl"}, args...)...)
-}
-
-func (h *host) runProgram(words ...string) error {
-	_, err := program.Run(h.ctx, "", words...)
-	return err
 }
 
 // runSteps runs steps until one fails.

@@ -114,7 +114,7 @@ func (h *host) connectMember() error {
 		return configurationError(cmp.Or(err, invalid))
 	}
 	h.showChange(defaultConfig, old, h.member.Text())
-	if !h.Bool("dry-run") {
+	if !h.isDryRun {
 		if err := h.member.Save(); err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (h *host) connectUsers() error {
 		return err
 	}
 	printFileChanges(h.out, h.setup, plan)
-	if !h.Bool("dry-run") {
+	if !h.isDryRun {
 		if err := plan.Apply(h.ctx); err != nil {
 			return configurationError(err)
 		}
@@ -161,11 +161,11 @@ func (h *host) connectPostfix() error {
 	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
 	hop := func(addr string) string { return "[" + addr + "]:" + h.SMTPPort }
 	transport := postfix.Transport([]string{hop(cmp.Or(own, "127.0.0.1")), hop(h.Servers[1].Addr)})
-	fmt.Fprintln(h.out, "\nPostfix gets the service mailraft in master.cf, and in main.cf:")
+	h.println("\nPostfix gets the service mailraft in master.cf, and in main.cf:")
 	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
-		fmt.Fprintf(h.out, "- %s = %s\n+ %[1]s = %[3]s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"), transport)
+		h.printf("- %s = %s\n+ %[1]s = %[3]s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"), transport)
 	}
-	if !h.Bool("dry-run") {
+	if !h.isDryRun {
 		if err := postfix.Connect(h.ctx, h.saved.Postfix, transport); err != nil {
 			return err
 		}

@@ -37,7 +37,7 @@ func (h *host) disconnect() error {
 	if err := h.runSystemctl("disable", "--now", haproxyService, syncService); err != nil {
 		return err
 	}
-	fmt.Fprintf(h.out, "removing %s, and the last line of %s\n", h.setup.Dir, h.setup.Config)
+	h.printf("removing %s, and the last line of %s\n", h.setup.Dir, h.setup.Config)
 	restart := []string{"disable", "--now", "dovecot"}
 	if isActive {
 		restart = []string{"restart", "dovecot"}
@@ -49,7 +49,7 @@ func (h *host) disconnect() error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(h.out, `
+	h.printf(`
 This host no longer uses mailraft. These data are left:
   %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
   %s: records of the synchronization
@@ -85,9 +85,9 @@ func (h *host) disconnectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
-	fmt.Fprintln(h.out, "Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
+	h.println("Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
 	for name, value := range h.saved.Postfix {
-		fmt.Fprintf(h.out, "+ %s = %s\n", name, cmp.Or(value, "(default)"))
+		h.printf("+ %s = %s\n", name, cmp.Or(value, "(default)"))
 	}
 	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
 		return err
@@ -112,7 +112,7 @@ func (h *host) removeCopy() error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(h.out, "removing copy %s of %s\n", own, h.Database.Name)
+	h.printf("removing copy %s of %s\n", own, h.Database.Name)
 	return h.runProgram("mailraft", "database", "copy", "remove", h.Database.Name, own)
 }
 
@@ -131,7 +131,7 @@ func (h *host) awaitStatus(goal string, isReached func() bool) error {
 
 // await returns an error if a goal is not reached within five minutes.
 func (h *host) await(goal string, isReached func() (bool, error)) error {
-	fmt.Fprintln(h.out, "waiting until", goal)
+	h.println("waiting until", goal)
 	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(3 * time.Second) {
 		if ok, err := isReached(); ok || err != nil {
 			return err

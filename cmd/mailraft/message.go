@@ -79,7 +79,7 @@ func listMessages(s *session) error {
 	if err != nil {
 		return err
 	}
-	messageListing.printTable(s.out, doc)
+	messageListing.printTable(s.screen, doc)
 	s.mentionFinished(q, len(doc.Items))
 	return nil
 }
@@ -111,7 +111,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	case len(finished.Items) == 0:
 		return
 	}
-	fmt.Fprintf(s.out, "not shown: %s; to see delivered mail too, add: --state all\n", text)
+	s.printf("not shown: %s; to see delivered mail too, add: --state all\n", text)
 }
 
 // senderText returns the address of a sender, or "<>" for the null reverse-path.
@@ -129,7 +129,7 @@ func showMessages(s *session) error {
 		if err != nil {
 			return err
 		}
-		return printDocument(s, m, m.ID, func(w io.Writer) { printMessage(w, &m.Message) })
+		return printDocument(s, m, m.ID, func(w screen) { printMessage(w, &m.Message) })
 	}
 	q.Set("detail", "true")
 	if s.output != outputTable {
@@ -137,20 +137,20 @@ func showMessages(s *session) error {
 	}
 	shown := 0
 	err = api.Each(s.ctx, s.client, "/v1/messages", q, func(m api.Message) error {
-		printMessage(terminalFilter{s.out}, &m)
-		fmt.Fprintln(s.out)
+		printMessage(s.screen, &m)
+		s.println()
 		shown++
 		return nil
 	})
 	if err == nil && shown == 0 {
-		fmt.Fprintln(s.out, "0 messages")
+		s.println("0 messages")
 		s.mentionFinished(q, shown)
 	}
 	return err
 }
 
 // printMessage prints the envelope, the recipients and the events of a message.
-func printMessage(w io.Writer, m *api.Message) {
+func printMessage(w screen, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "")
 	line, linef := t.addField, t.addFieldf
@@ -184,7 +184,7 @@ func printMessage(w io.Writer, m *api.Message) {
 		line("Risk", "accepted with too few holders")
 	}
 	t.Flush()
-	fmt.Fprintln(w)
+	w.println()
 	t = newTable(w, "recipient\tstate\tdestination\tattempts\ttime\treply")
 	for _, r := range detail.Recipients {
 		reply := ""
@@ -194,7 +194,7 @@ func printMessage(w io.Writer, m *api.Message) {
 		t.addRow(truncateText(r.Address, 60), r.State, r.Destination, r.Attempts, cmp.Or(r.Done, r.NextAttempt), reply)
 	}
 	t.Flush()
-	fmt.Fprintln(w)
+	w.println()
 	events := newTable(w, eventHeader)
 	for _, e := range detail.Events {
 		if repeatsReply(e, detail.Recipients) {

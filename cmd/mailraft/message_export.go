@@ -50,7 +50,7 @@ func exportMessages(s *session) error {
 		return err
 	})
 	if err == nil && s.output == outputTable {
-		fmt.Fprintf(s.out, "%d exported to %s\n", n, dir)
+		s.printf("%d exported to %s\n", n, dir)
 	}
 	return err
 }

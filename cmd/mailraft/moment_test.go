@@ -38,7 +38,7 @@ func TestTimesInForeignTextAreNotRewritten(t *testing.T) {
 	const foreign = "backup of 2026-03-01T09:00:00.123Z"
 	m := api.Message{Subject: foreign, Detail: &api.MessageDetail{Events: []api.Event{{Text: foreign}}}}
 	var b strings.Builder
-	printMessage(terminalFilter{&b}, &m)
+	printMessage(screen{&b}, &m)
 	if strings.Count(b.String(), foreign) != 2 {
 		t.Errorf("the subject or the reply was changed:\n%s", b.String())
 	}

@@ -30,6 +30,24 @@ const (
 	outputID    = "id"    // one line with the name or the id of each item
 )
 
+// screen is the output for people. It replaces control characters, because addresses, subjects and replies come from
+// untrusted hosts, and must not control the terminal or change the direction of the text.
+type screen struct{ io.Writer }
+
+// Write implements io.Writer.
+func (w screen) Write(p []byte) (int, error) {
+	_, err := io.WriteString(w.Writer, strings.Map(func(r rune) rune {
+		if r != '\n' && mail.IsControl(r) {
+			return '?'
+		}
+		return r
+	}, string(p)))
+	return len(p), err
+}
+
+func (w screen) printf(format string, args ...any) { fmt.Fprintf(w, format, args...) }
+func (w screen) println(args ...any)               { fmt.Fprintln(w, args...) }
+
 // listing defines how items of one kind are printed.
 type listing[T any] struct {
 	noun   string                            // singular
@@ -65,7 +83,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 	}
 	doc, err := get[api.List[T]](s, route, q)
 	if err == nil {
-		l.printTable(s.out, doc)
+		l.printTable(s.screen, doc)
 	}
 	return err
 }
@@ -77,7 +95,7 @@ func (l listing[T]) idOf(item T) any {
 	return l.row(0, item)[0]
 }
 
-func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
+func (l listing[T]) printTable(w screen, doc api.List[T]) {
 	if l.compare != nil {
 		slices.SortStableFunc(doc.Items, l.compare)
 	}
@@ -89,25 +107,25 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 		}
 		t.Flush()
 		text := b.String()
-		if width := terminalWidth(w); l.fit && width > 0 {
+		if width := terminalWidth(w.Writer); l.fit && width > 0 {
 			text = fitTable(text, l.header, width)
 		}
-		_, _ = io.WriteString(w, text)
+		w.printf("%s", text)
 	}
 	more := ""
 	if doc.More {
 		more = "; there are more, use --limit N to show them"
 	}
-	fmt.Fprintln(w, countItems(len(doc.Items), l.noun)+more)
+	w.println(countItems(len(doc.Items), l.noun) + more)
 	if len(doc.Unreachable) > 0 {
-		fmt.Fprintf(w, "%s did not reply; %s may be missing\n",
+		w.printf("%s did not reply; %s may be missing\n",
 			strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
 	}
 }
 
 // printDocument prints one document in the format that the user has chosen. id is the output of "-o id", and printText
 // writes the form for people.
-func printDocument(s *session, doc, id any, printText func(io.Writer)) error {
+func printDocument(s *session, doc, id any, printText func(screen)) error {
 	var err error
 	switch s.output {
 	case outputJSON:
@@ -117,7 +135,7 @@ func printDocument(s *session, doc, id any, printText func(io.Writer)) error {
 	case outputID:
 		_, err = fmt.Fprintln(s.out, id)
 	default:
-		printText(terminalFilter{s.out})
+		printText(s.screen)
 	}
 	return err
 }
@@ -163,7 +181,7 @@ func (s *session) change(route string, q url.Values, order anyOrder) (api.Change
 
 func (s *session) printWarnings(warnings ...string) {
 	for _, w := range warnings {
-		fmt.Fprintln(terminalFilter{s.App.ErrWriter}, "warning: "+localizeSentence(w))
+		s.errs.println("warning: " + localizeSentence(w))
 	}
 }
 
@@ -172,15 +190,13 @@ func (s *session) printChange(c api.Change) error {
 	case outputJSON:
 		return writeJSON(s.out, c)
 	case outputLines, outputID:
-		e := mail.NewJSONEncoder(s.out)
 		for _, item := range c.Items {
-			switch {
-			case s.output == outputLines:
-				if err := e.Encode(item); err != nil {
-					return err
-				}
-			case item.Action != ops.Skip && item.Action != ops.None:
-				fmt.Fprintln(s.out, item.Name)
+			isUnchanged := item.Action == ops.Skip || item.Action == ops.None
+			if s.output == outputID && isUnchanged {
+				continue
+			}
+			if err := printDocument(s, item, item.Name, nil); err != nil {
+				return err
 			}
 		}
 		return nil
@@ -198,15 +214,15 @@ func (s *session) printChange(c api.Change) error {
 	}
 	t.Flush()
 	if rows > changesShown {
-		fmt.Fprintf(s.out, "… and %s more\n", formatCount(rows-changesShown))
+		s.printf("… and %s more\n", formatCount(rows-changesShown))
 	}
 	switch {
 	case c.DryRun:
-		fmt.Fprintf(s.out, "dry run: %d would be changed\n", c.Count)
+		s.printf("dry run: %d would be changed\n", c.Count)
 	case c.Index > 0: // the change has an entry in the Raft log
-		fmt.Fprintf(s.out, "%d changed\n", c.Count)
+		s.printf("%d changed\n", c.Count)
 	default:
-		fmt.Fprintln(s.out, "nothing to change")
+		s.println("nothing to change")
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"strconv"
 	"strings"
 
@@ -92,7 +91,7 @@ func addRequest(s *session) error {
 		return err
 	}
 	s.printWarnings(added.Warnings...)
-	return printDocument(s, added, added.ID, func(w io.Writer) {
+	return printDocument(s, added, added.ID, func(w screen) {
 		if added.Plan != nil {
 			printPlan(w, added.Plan)
 			return
@@ -101,8 +100,8 @@ func addRequest(s *session) error {
 	})
 }
 
-func printRequestAdded(w io.Writer, id string) {
-	fmt.Fprintf(w, "request %s was added; to follow it: mailraft resubmit show %s --watch\n", id, id)
+func printRequestAdded(w screen, id string) {
+	w.printf("request %s was added; to follow it: mailraft resubmit show %s --watch\n", id, id)
 }
 
 func listRequests(s *session) error {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -22,7 +21,7 @@ func showRequest(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, request, request.ID, func(w io.Writer) { printRequest(w, &request) })
+	return printDocument(s, request, request.ID, func(w screen) { printRequest(w, &request) })
 }
 
 // getRequest returns the request that the first argument names.
@@ -37,8 +36,8 @@ const watchInterval = time.Second
 func watchRequest(s *session) error {
 	request, err := followRequest(s)
 	if err == nil && s.output != outputLines {
-		err = printDocument(s, request, request.ID, func(w io.Writer) {
-			fmt.Fprintln(w)
+		err = printDocument(s, request, request.ID, func(w screen) {
+			w.println()
 			printRequest(w, &request)
 		})
 	}
@@ -53,7 +52,7 @@ func watchRequest(s *session) error {
 func followRequest(s *session) (api.OneRequest, error) {
 	hasBar := s.output == outputTable && isTerminal(s.out)
 	if hasBar {
-		defer fmt.Fprintln(s.out)
+		defer s.println()
 	}
 	ticks := time.Tick(watchInterval)
 	last := ""
@@ -70,7 +69,7 @@ func followRequest(s *session) (api.OneRequest, error) {
 		case s.output == outputLines:
 			err = mail.NewJSONEncoder(s.out).Encode(request)
 		case s.output == outputTable:
-			fmt.Fprintf(s.out, "%s %s\n", formatTime(request.Time), line)
+			s.printf("%s %s\n", formatTime(request.Time), line)
 		}
 		if err != nil || request.Ended != 0 {
 			return request, err
@@ -126,7 +125,7 @@ func findingsText(c *api.RequestTotal) string {
 	return strings.Join(parts, ", ")
 }
 
-func printRequest(w io.Writer, request *api.OneRequest) {
+func printRequest(w screen, request *api.OneRequest) {
 	t := newTable(w, "")
 	line, linef := t.addField, t.addFieldf
 	line("Request", request.ID)
@@ -147,12 +146,12 @@ func printRequest(w io.Writer, request *api.OneRequest) {
 	line("Does not wait for", strings.Join(request.Unresponsive, " "))
 	line("Progress", progressText(request))
 	t.Flush()
-	fmt.Fprintln(w)
+	w.println()
 	printCounts(w, &request.RequestCounts)
 	if len(request.Shadows) == 0 {
 		return
 	}
-	fmt.Fprintln(w)
+	w.println()
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
 	for _, c := range request.Shadows {
 		t.addRow(c.ID, c.State, c.OnBehalfOf, orDash(formatTime(c.Start)), c.End,
@@ -178,14 +177,14 @@ func intervalText(f api.RequestFilter) string {
 }
 
 // printCounts prints the figures of a request, or the expected figures of a dry run.
-func printCounts(w io.Writer, c *api.RequestCounts) {
-	fmt.Fprintf(w, "%s matched", countItems(c.Matched, "delivery"))
+func printCounts(w screen, c *api.RequestCounts) {
+	w.printf("%s matched", countItems(c.Matched, "delivery"))
 	if c.Matched > 0 {
-		fmt.Fprintf(w, ", from %s to %s", formatTime(c.First), formatTime(c.Last))
+		w.printf(", from %s to %s", formatTime(c.First), formatTime(c.Last))
 	}
-	fmt.Fprintln(w)
+	w.println()
 	if len(c.ServedBy) > 0 {
-		fmt.Fprintln(w)
+		w.println()
 		t := newTable(w, "served by\tfrom\tdeliveries")
 		for _, x := range c.ServedBy {
 			t.addRow(x.Member, x.SafetyNet+" safety net", formatCount(x.Count))
@@ -193,7 +192,7 @@ func printCounts(w io.Writer, c *api.RequestCounts) {
 		t.Flush()
 	}
 	if len(c.LeftOut) > 0 {
-		fmt.Fprintln(w)
+		w.println()
 		t := newTable(w, "left out\treason")
 		for _, x := range c.LeftOut {
 			t.addRow(formatCount(x.Count), string(x.Reason)+mail.Prefix(": ", leftOutTexts[x.Reason]))
@@ -202,9 +201,9 @@ func printCounts(w io.Writer, c *api.RequestCounts) {
 	}
 	for i, g := range c.Gaps {
 		if i == 0 {
-			fmt.Fprintln(w)
+			w.println()
 		}
-		fmt.Fprintf(w, "gap: %s\n", gapText(g))
+		w.printf("gap: %s\n", gapText(g))
 	}
 }
 
@@ -230,33 +229,33 @@ func gapText(g api.RequestGap) string {
 }
 
 // printPlan prints the result of a dry run.
-func printPlan(w io.Writer, p *api.Plan) {
-	fmt.Fprintf(w, "%s, delivered %s\n", filterText(p.RequestFilter), intervalText(p.RequestFilter))
+func printPlan(w screen, p *api.Plan) {
+	w.printf("%s, delivered %s\n", filterText(p.RequestFilter), intervalText(p.RequestFilter))
 	printNeeded(w, p)
-	fmt.Fprintln(w, "dry run: nothing was sent")
+	w.println("dry run: nothing was sent")
 }
 
 // printNeeded prints the number, size and duration of the planned resubmissions.
-func printNeeded(w io.Writer, p *api.Plan) {
+func printNeeded(w screen, p *api.Plan) {
 	printCounts(w, &p.RequestCounts)
 	if len(p.Waiting) > 0 {
-		fmt.Fprintln(w)
+		w.println()
 	}
 	for _, x := range p.Waiting {
-		fmt.Fprintln(w, waitingText(x))
+		w.println(waitingText(x))
 	}
 	for i := range p.Shadows {
 		x := &p.Shadows[i]
-		fmt.Fprintf(w, "\nshadow request for %s, delivered %s\n", x.OnBehalfOf, intervalText(x.RequestFilter))
+		w.printf("\nshadow request for %s, delivered %s\n", x.OnBehalfOf, intervalText(x.RequestFilter))
 		printCounts(w, &x.RequestCounts)
 	}
-	fmt.Fprintf(w, "\n%s to send, %s in total", countItems(p.Total.Messages, "message"), formatSize(p.Total.Bytes))
+	w.printf("\n%s to send, %s in total", countItems(p.Total.Messages, "message"), formatSize(p.Total.Bytes))
 	if t := p.Duration.Std(); t >= time.Second {
-		fmt.Fprintf(w, "; this takes at least %s at %d/s", shortDuration(t), p.Rate)
+		w.printf("; this takes at least %s at %d/s", shortDuration(t), p.Rate)
 	}
-	fmt.Fprintln(w)
+	w.println()
 	if p.Partial {
-		fmt.Fprintln(w, "there are more: the search stopped because it took too long")
+		w.println("there are more: the search stopped because it took too long")
 	}
 }
 

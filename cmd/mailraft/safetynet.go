@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-	"io"
 	"strings"
 
 	"mailraft/admin/api"
@@ -62,15 +60,15 @@ func summarizeSafetyNet(s *session) error {
 	for _, c := range list.Items {
 		names = append(names, c.Database)
 	}
-	return printDocument(s, list, strings.Join(names, "\n"), func(w io.Writer) {
+	return printDocument(s, list, strings.Join(names, "\n"), func(w screen) {
 		if list.Counting {
-			fmt.Fprintln(w, "this member was started a moment ago, and is still counting the deliveries in the Safety Net; try again in a minute")
+			w.println("this member was started a moment ago, and is still counting the deliveries in the Safety Net; try again in a minute")
 			return
 		}
 		printTable(w, list)
-		fmt.Fprintf(w, "the hold time is %s\n", list.HoldTime)
+		w.printf("the hold time is %s\n", list.HoldTime)
 		for _, g := range list.Gaps {
-			fmt.Fprintf(w, "%s has lost its Primary Safety Net from before %s; other members have this mail\n",
+			w.printf("%s has lost its Primary Safety Net from before %s; other members have this mail\n",
 				g.Member, formatTime(g.Until))
 		}
 	})
@@ -78,7 +76,7 @@ func summarizeSafetyNet(s *session) error {
 
 // printCoverage prints a row for each passive copy, which is a mailbox server that could take over. Only the first row of a
 // database has its totals.
-func printCoverage(w io.Writer, list api.CoverageList) {
+func printCoverage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\twould get\tsize\tdelivered since\tin")
 	for _, c := range list.Items {
 		totals := cells{c.Database, c.Deliveries, formatSize(c.Bytes)}
@@ -94,7 +92,7 @@ func printCoverage(w io.Writer, list api.CoverageList) {
 	t.Flush()
 }
 
-func printDiskUsage(w io.Writer, list api.CoverageList) {
+func printDiskUsage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tundelivered\toldest\tnewest\tdisk\tper hour\tprojected")
 	var projected int64
 	for _, c := range list.Items {
@@ -106,12 +104,12 @@ func printDiskUsage(w io.Writer, list api.CoverageList) {
 	}
 	t.Flush()
 	if projected > 0 {
-		fmt.Fprintf(w, "at the rate of the last hour, the content will occupy %s on the disk of each member; shards divide this\n",
+		w.printf("at the rate of the last hour, the content will occupy %s on the disk of each member; shards divide this\n",
 			formatSize(projected))
 	}
 }
 
-func printHours(w io.Writer, list api.CoverageList) {
+func printHours(w screen, list api.CoverageList) {
 	t := newTable(w, "database\thour\tdeliveries\tsize")
 	for _, c := range list.Items {
 		for _, h := range c.Hours {

@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"mailraft/admin/api"
@@ -41,7 +40,7 @@ type salvageReport struct {
 }
 
 func salvageMessages(s *session) error {
-	dir, err := recovery.OpenSalvage(s.argument, newWarningLog(s.Context))
+	dir, err := recovery.OpenSalvage(s.argument, newWarningLog(s))
 	if err != nil {
 		return err
 	}
@@ -103,30 +102,30 @@ func (s *session) printSalvage(r salvageReport) error {
 		}
 	}
 	if len(r.Messages) > 0 {
-		printStranded(s.out, r.Messages[:min(len(r.Messages), salvageShown)])
+		printStranded(s.screen, r.Messages[:min(len(r.Messages), salvageShown)])
 		if n := len(r.Messages) - salvageShown; n > 0 {
-			fmt.Fprintf(s.out, "and %d more; -o json lists all of them\n", n)
+			s.printf("and %d more; -o json lists all of them\n", n)
 		}
-		fmt.Fprintln(s.out)
+		s.println()
 	}
 	what := "undelivered in this directory"
 	if r.Boundary != "" {
 		what = "that boundary " + r.Boundary + " lacks"
 	}
-	fmt.Fprintf(s.out, "%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
+	s.printf("%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
 	if missing > 0 {
-		fmt.Fprintf(s.out, "The content of %s is not in this directory. Use the directory of another member for them.\n",
+		s.printf("The content of %s is not in this directory. Use the directory of another member for them.\n",
 			countItems(missing, "message"))
 	}
 	if r.Sent > 0 {
-		fmt.Fprintf(s.out, "%s sent\n", countItems(r.Sent, "message"))
+		s.printf("%s sent\n", countItems(r.Sent, "message"))
 	}
-	fmt.Fprintf(terminalFilter{s.out}, "The log of this directory ends at entry %d of term %d (%s).\n",
+	s.printf("The log of this directory ends at entry %d of term %d (%s).\n",
 		r.LastIndex, r.LastTerm, formatTime(r.LastTime))
 	return nil
 }
 
-func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
+func printStranded(w screen, list []recovery.SalvagedMessage) {
 	t := newTable(w, "queue id\taccepted\tsize\tsender\trecipients\tnote")
 	for _, m := range list {
 		note := ""

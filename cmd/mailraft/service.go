@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/program"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 
@@ -45,16 +46,16 @@ func configFlag() *cli.StringFlag {
 
 // withMemberConfig returns the action of a command without arguments that works on the files of the member on this
 // host, and needs no running member. The action reads the configuration, and calls run as the owner of the data directory.
-func withMemberConfig(run func(*cli.Context, config.Config) error) cli.ActionFunc {
-	return expect(noArguments, func(c *cli.Context) error {
-		cfg, err := config.Load(c.String("config"))
+func withMemberConfig(run func(*session, config.Config) error) cli.ActionFunc {
+	return expect(noArguments, func(s *session) error {
+		cfg, err := config.Load(s.String("config"))
 		if err != nil {
 			return configurationError(err)
 		}
 		if err := useRightsOfOwner(cfg.Dir); err != nil {
 			return err
 		}
-		return run(c, cfg)
+		return run(s, cfg)
 	})
 }
 
@@ -105,9 +106,9 @@ func findOwner(dir string) (*syscall.Credential, error) {
 	return c, nil
 }
 
-// hasService reports whether systemd runs the member with the given configuration.
-func hasService(configFile string) bool {
-	return configFile == defaultConfig && hasUnit(serviceName)
+// hasService reports whether systemd runs the member with the configuration of --config.
+func (s *session) hasService() bool {
+	return s.String("config") == defaultConfig && hasUnit(serviceName)
 }
 
 // hasUnit reports whether systemd runs on this host and has a unit.
@@ -118,12 +119,12 @@ func hasUnit(name string) bool {
 	return exec.Command("systemctl", "cat", name).Run() == nil
 }
 
-// startCommand returns the command that starts the member with the given configuration.
-func startCommand(configFile string) string {
-	if hasService(configFile) {
+// startCommand returns the command that starts the member with the configuration of --config.
+func (s *session) startCommand() string {
+	if s.hasService() {
 		return "systemctl enable --now " + serviceName
 	}
-	return mail.ShellCommand("mailraft serve --config", configFile)
+	return mail.ShellCommand("mailraft serve --config", s.String("config"))
 }
 
 // isServiceRunning reports whether systemd has started the service, or tries to.
@@ -134,16 +135,16 @@ func isServiceRunning() bool {
 
 // prepareDataDir creates the data directory of the service if it is missing, and gives it to the
 // user of the service if it contains no member yet, because a new disk belongs to root.
-func prepareDataDir(configFile, dir string) error {
-	setsUpService := os.Geteuid() == 0 && hasService(configFile)
+func (s *session) prepareDataDir(dir string) error {
+	setsUpService := os.Geteuid() == 0 && s.hasService()
 	if !setsUpService || datadir.CheckUnused(dir) != nil {
 		return nil
 	}
-	name, err := exec.Command("systemctl", "show", "--property=User", "--value", serviceName).Output()
+	name, err := program.Run(s.ctx, "", "systemctl", "show", "--property=User", "--value", serviceName)
 	if err != nil {
 		return fmt.Errorf("find the user of the service: %w", err)
 	}
-	u, err := user.Lookup(strings.TrimSpace(string(name)))
+	u, err := user.Lookup(strings.TrimSpace(name))
 	if err != nil {
 		return fmt.Errorf("find the user of the service: %w", err)
 	}
@@ -174,4 +175,10 @@ func findListener(addr string) (name string, isService bool) {
 	}
 	name, _, _ = strings.Cut(unit, "@") // Debian runs Postfix as postfix@-.service
 	return name, true
+}
+
+// runProgram runs another program whose output is not needed.
+func (s *session) runProgram(words ...string) error {
+	_, err := program.Run(s.ctx, "", words...)
+	return err
 }

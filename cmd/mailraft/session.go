@@ -111,31 +111,43 @@ func boolFlag(name, usage string) *cli.BoolFlag { return &cli.BoolFlag{Name: nam
 func intFlag(name, usage string) cli.Flag       { return &cli.IntFlag{Name: name, Usage: usage} }
 func listFlag(name, usage string) cli.Flag      { return &cli.StringSliceFlag{Name: name, Usage: usage} }
 
-// session is one run of a command that sends requests to a member.
+// session is one run of a command.
 type session struct {
 	*cli.Context // has the flags and the arguments
+	screen       // standard output, for people
 
 	ctx      context.Context // ends when the user interrupts the command
 	argument string          // the first argument, which most commands have as their only one
-	client   *api.Client
-	output   string // value of --output
-	out      io.Writer
+	client   *api.Client     // nil if the command needs no running member
+	output   string          // value of --output
+	isDryRun bool
+	out      io.Writer // standard output, for programs
+	errs     screen    // standard error
 }
 
 func newSession(c *cli.Context, client *api.Client) *session {
-	return &session{Context: c, ctx: c.Context, argument: c.Args().First(), client: client, output: c.String("output"), out: c.App.Writer}
+	return &session{
+		Context:  c,
+		screen:   screen{c.App.Writer},
+		ctx:      c.Context,
+		argument: c.Args().First(),
+		client:   client,
+		output:   c.String("output"),
+		isDryRun: c.Bool("dry-run"),
+		out:      c.App.Writer,
+		errs:     screen{c.App.ErrWriter},
+	}
 }
 
 // askMember returns the action of a command that sends requests to a member. The action checks the number of
 // arguments, connects to the member, and calls run.
 func askMember(arguments arity, run func(*session) error) cli.ActionFunc {
-	return expect(arguments, func(c *cli.Context) error {
-		client, err := newClient(c)
-		if err != nil {
+	return expect(arguments, func(s *session) (err error) {
+		if s.client, err = newClient(s.Context); err != nil {
 			return err
 		}
-		defer client.Close()
-		return run(newSession(c, client))
+		defer s.client.Close()
+		return run(s)
 	})
 }
 
@@ -150,7 +162,7 @@ type anyOrder interface{ Common() *api.Order }
 
 // post sends an order to the API. It adds what all orders share: who asks, why, and whether it is a dry run.
 func post[T any](s *session, route string, q url.Values, order anyOrder) (answer T, err error) {
-	*order.Common() = api.Order{DryRun: s.Bool("dry-run"), Reason: s.String("reason"), By: currentUser()}
+	*order.Common() = api.Order{DryRun: s.isDryRun, Reason: s.String("reason"), By: currentUser()}
 	err = s.client.Post(s.ctx, route, q, order, &answer)
 	return answer, err
 }

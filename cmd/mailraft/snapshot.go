@@ -49,8 +49,8 @@ because mail that was delivered after the backup would be delivered again. docs/
 
 // reportProgress returns a function that prints the progress of a backup from time to
 // time, or nil with --quiet.
-func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
-	if c.Bool("quiet") {
+func reportProgress(s *session) func(h backup.Head, contents, bytes int64) {
+	if s.Bool("quiet") {
 		return nil
 	}
 	const every = 2 * time.Second
@@ -58,7 +58,7 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 	return func(h backup.Head, contents, bytes int64) {
 		if now := time.Now(); now.After(next) {
 			next = now.Add(every)
-			fmt.Fprintf(c.App.ErrWriter, "content of %s of %s messages, %s of %s\n",
+			s.errs.printf("content of %s of %s messages, %s of %s\n",
 				formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
 		}
 	}
@@ -72,22 +72,22 @@ func saveBackup(s *session) error {
 	defer body.Close()
 	var head backup.Head
 	var tail backup.Tail
-	summary := s.out
+	summary := s.screen
 	if file := s.argument; file == "-" {
-		summary = s.App.ErrWriter
-		head, tail, err = copyBackup(s.Context, body, s.out)
+		summary = s.errs
+		head, tail, err = copyBackup(s, body, s.out)
 	} else {
-		head, tail, err = saveFile(s.Context, body, file)
+		head, tail, err = saveFile(s, body, file)
 	}
 	if err != nil {
 		return err
 	}
-	return printBackup(s.Context, summary, head, tail)
+	return printBackup(s, summary, head, tail)
 }
 
 // copyBackup writes a backup to w, and checks it at the same time.
-func copyBackup(c *cli.Context, body io.Reader, w io.Writer) (backup.Head, backup.Tail, error) {
-	head, tail, err := backup.Check(io.TeeReader(body, w), reportProgress(c))
+func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Head, backup.Tail, error) {
+	head, tail, err := backup.Check(io.TeeReader(body, w), reportProgress(s))
 	if errors.Is(err, backup.ErrDamaged) {
 		err = fmt.Errorf("the member did not send the complete backup; see the log of the member: %w", err)
 	}
@@ -95,7 +95,7 @@ func copyBackup(c *cli.Context, body io.Reader, w io.Writer) (backup.Head, backu
 }
 
 // saveFile writes a backup to a new file. After an error, the file does not exist.
-func saveFile(c *cli.Context, body io.Reader, file string) (head backup.Head, tail backup.Tail, err error) {
+func saveFile(s *session, body io.Reader, file string) (head backup.Head, tail backup.Tail, err error) {
 	if _, err := os.Lstat(file); err == nil {
 		return head, tail, fmt.Errorf("%s already exists; choose another name", file)
 	}
@@ -107,7 +107,7 @@ func saveFile(c *cli.Context, body io.Reader, file string) (head backup.Head, ta
 	if err != nil {
 		return head, tail, fmt.Errorf("save: %w", err)
 	}
-	head, tail, err = copyBackup(c, body, f)
+	head, tail, err = copyBackup(s, body, f)
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(partial, file)
 	}
@@ -121,30 +121,30 @@ func saveFile(c *cli.Context, body io.Reader, file string) (head backup.Head, ta
 }
 
 // openBackup opens a file, or standard input.
-func openBackup(c *cli.Context) (io.ReadCloser, error) {
-	if file := c.Args().First(); file != "-" {
+func openBackup(s *session) (io.ReadCloser, error) {
+	if file := s.argument; file != "-" {
 		return os.Open(file)
 	}
-	return io.NopCloser(c.App.Reader), nil
+	return io.NopCloser(s.App.Reader), nil
 }
 
-func inspectBackup(c *cli.Context) error {
-	f, err := openBackup(c)
+func inspectBackup(s *session) error {
+	f, err := openBackup(s)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	head, tail, err := backup.Check(f, reportProgress(c))
+	head, tail, err := backup.Check(f, reportProgress(s))
 	if err != nil {
 		return err
 	}
-	return printBackup(c, c.App.Writer, head, tail)
+	return printBackup(s, s.screen, head, tail)
 }
 
 // printBackup describes a backup. It returns an error if content is missing in it.
-func printBackup(c *cli.Context, w io.Writer, head backup.Head, tail backup.Tail) error {
-	if c.String("output") == outputJSON {
-		if err := writeJSON(w, map[string]any{"backup": head, "contents": tail}); err != nil {
+func printBackup(s *session, w screen, head backup.Head, tail backup.Tail) error {
+	if s.output == outputJSON {
+		if err := writeJSON(w.Writer, map[string]any{"backup": head, "contents": tail}); err != nil {
 			return err
 		}
 	} else {
@@ -157,11 +157,11 @@ func printBackup(c *cli.Context, w io.Writer, head backup.Head, tail backup.Tail
 	return nil
 }
 
-func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
+func printBackupSummary(w screen, head backup.Head, tail backup.Tail) {
 	counts := tail.Counts
-	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n",
+	w.printf("Backup of boundary %s (%s), generation %d, as of %s\n",
 		head.Name, head.Boundary, head.Generation, formatTime(head.Time))
-	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
+	w.printf("made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
 	t := newTable(w, "")
 	t.addFieldf("messages", "%s, %s undelivered, %s in the Safety Net",
 		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished))
@@ -183,7 +183,7 @@ func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
 	if len(counts.Databases) == 0 {
 		return
 	}
-	fmt.Fprintln(w)
+	w.println()
 	t = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
 	for _, d := range counts.Databases {
 		t.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes),
@@ -192,47 +192,47 @@ func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
 	t.Flush()
 }
 
-func restoreBackup(c *cli.Context) error {
-	cfg, err := config.Load(c.String("config"))
+func restoreBackup(s *session) error {
+	cfg, err := config.Load(s.String("config"))
 	if err != nil {
 		return configurationError(err)
 	}
-	f, err := openBackup(c)
+	f, err := openBackup(s)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if err := prepareDataDir(c.String("config"), cfg.Dir); err != nil {
+	if err := s.prepareDataDir(cfg.Dir); err != nil {
 		return err
 	}
 	if err := useRightsOfOwner(cfg.Dir); err != nil { // after root has opened the backup
 		return err
 	}
 	order := recovery.RestoreOrder{
-		Name:     c.String("name"),
+		Name:     s.String("name"),
 		By:       currentUser(),
-		Reason:   c.String("reason"),
-		Progress: reportProgress(c),
+		Reason:   s.String("reason"),
+		Progress: reportProgress(s),
 	}
-	r, err := recovery.Restore(cfg, f, order, newWarningLog(c))
+	r, err := recovery.Restore(cfg, f, order, newWarningLog(s))
 	if err != nil {
 		return err
 	}
-	if c.String("output") == outputJSON {
-		return writeJSON(c.App.Writer, r)
+	if s.output == outputJSON {
+		return writeJSON(s.out, r)
 	}
-	fmt.Fprintf(terminalFilter{c.App.Writer},
+	s.printf(
 		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
 		r.Name, r.Boundary, formatTime(r.Of.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
 		r.Member, r.MemberID)
 	if r.Unstored > 0 {
-		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n",
+		s.printf("the content of %s was not in the backup; see: mailraft message list --state %s\n",
 			countItems(r.Unstored, "message"), api.StateLost)
 	}
 	if r.Of.WithoutSafetyNet {
-		fmt.Fprintln(c.App.Writer, "all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")
+		s.println("all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")
 	}
-	fmt.Fprintf(c.App.Writer, "Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for each other member, which joins with an empty data directory; add --witness for a witness, and --shard N if there were several shards:\n\n  mailraft --socket %s boundary token\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
-		startCommand(c.String("config")), cfg.Socket, cfg.Socket)
+	s.printf("Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for each other member, which joins with an empty data directory; add --witness for a witness, and --shard N if there were several shards:\n\n  mailraft --socket %s boundary token\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
+		s.startCommand(), cfg.Socket, cfg.Socket)
 	return nil
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"io"
 
 	"mailraft/admin/api"
 
@@ -29,7 +28,7 @@ func compareStateHashes(s *session) error {
 	if h.Equal {
 		id = h.Items[0].Hash
 	}
-	err = printDocument(s, h, id, func(w io.Writer) {
+	err = printDocument(s, h, id, func(w screen) {
 		t := newTable(w, "member\tindex\thash")
 		for _, m := range h.Items {
 			if m.Error != "" {

@@ -47,13 +47,13 @@ func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error
 }
 
 // showHealth returns a function that prints the status and returns its health as the exit code.
-func showHealth(printText func(io.Writer, api.Status)) func(*session) error {
+func showHealth(printText func(screen, api.Status)) func(*session) error {
 	return func(s *session) error {
 		st, err := s.fetchStatus(s.ctx)
 		if err != nil {
 			return exit{api.Unknown, fmt.Errorf("unknown: %w", err)}
 		}
-		if err := printDocument(s, st, st.Health, func(w io.Writer) { printText(w, st) }); err != nil {
+		if err := printDocument(s, st, st.Health, func(w screen) { printText(w, st) }); err != nil {
 			return err
 		}
 		if code := api.HealthCode(st.Health); code != api.Healthy {
@@ -63,19 +63,19 @@ func showHealth(printText func(io.Writer, api.Status)) func(*session) error {
 	}
 }
 
-func printStatus(w io.Writer, st api.Status) {
+func printStatus(w screen, st api.Status) {
 	self, now := st.Member, st.Now()
 	var summary strings.Builder
 	st.WriteSummary(&summary)
-	fmt.Fprintln(w, localizeSentence(summary.String()))
+	w.println(localizeSentence(summary.String()))
 	t := newTable(w, memberHeader(&st))
 	for _, info := range st.Members {
 		t.addRow(memberRow(now, &st, info)...)
 	}
 	t.Flush()
-	fmt.Fprintln(w)
+	w.println()
 	if self.Leader == 0 {
-		fmt.Fprintf(w, "%s does not know the present queue and databases. This was their state %s ago:\n",
+		w.printf("%s does not know the present queue and databases. This was their state %s ago:\n",
 			self.Name, shortDuration(self.StateAge.Std()))
 	}
 	q := st.Queue
@@ -83,10 +83,10 @@ func printStatus(w io.Writer, st api.Status) {
 	if q.Truncated {
 		queued = formatCount(q.Messages) + " or more messages"
 	}
-	fmt.Fprintf(w, "Queue   %s, %s, %s deferred, oldest %s\n", queued, formatSize(q.Bytes),
+	w.printf("Queue   %s, %s, %s deferred, oldest %s\n", queued, formatSize(q.Bytes),
 		formatCount(q.Deferred), formatAge(now, q.Oldest))
 	if until := st.Boundary.GraceUntil; until != 0 {
-		fmt.Fprintf(w, "        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
+		w.printf("        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
 	}
 	if len(st.Suspensions) > 0 {
 		queues := strings.Join(st.Suspensions, " ")
@@ -94,48 +94,48 @@ func printStatus(w io.Writer, st api.Status) {
 		if slices.Contains(st.Suspensions, api.AllQueues) {
 			resume = "mailraft queue resume --all"
 		}
-		fmt.Fprintf(w, "        suspended: %s; resume with: %s\n", queues, resume)
+		w.printf("        suspended: %s; resume with: %s\n", queues, resume)
 	}
 	printDatabases(w, st)
 	if at := st.Boundary.NextFormatAt; at > now {
-		fmt.Fprintf(w, "Upgrade can be undone until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
+		w.printf("Upgrade can be undone until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
 	} else if at != 0 {
-		fmt.Fprintln(w, "Upgrade is finished as soon as all members are up")
+		w.println("Upgrade is finished as soon as all members are up")
 	}
-	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %s\n", self.Name, self.Role, self.Version,
+	w.printf("%-7s %s, version %s, lease %s, up %s, %s\n", self.Name, self.Role, self.Version,
 		formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), countItems(self.Sessions, "SMTP session"))
-	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n",
+	w.printf("        disk %s free of %s; content %s in %s, state %s, log %s\n",
 		formatSize(self.DiskFree), formatSize(self.DiskTotal),
 		formatSize(self.ContentBytes), countItems(self.ContentSegments, "segment"), formatSize(self.StateBytes), formatSize(self.LogBytes))
 	if self.TrackedSince != 0 {
-		fmt.Fprintf(w, "        records for \"mailraft message track\" begin %s ago\n", formatAge(now, self.TrackedSince))
+		w.printf("        records for \"mailraft message track\" begin %s ago\n", formatAge(now, self.TrackedSince))
 	}
 	if text := self.Pressure.Distance(); text != "" {
-		fmt.Fprintf(w, "        pressure %s: %s\n", self.Pressure.Level, text)
+		w.printf("        pressure %s: %s\n", self.Pressure.Level, text)
 	}
 	if self.ContentMissing > 0 {
-		fmt.Fprintf(w, "        %s\n", refillText(self.Refill))
+		w.printf("        %s\n", refillText(self.Refill))
 	}
 	if self.Refill.Damaged > 0 {
-		fmt.Fprintf(w, "        found %s, repaired %d\n", countItems(self.Refill.Damaged, "damaged content"), self.Refill.Repaired)
+		w.printf("        found %s, repaired %d\n", countItems(self.Refill.Damaged, "damaged content"), self.Refill.Repaired)
 	}
 	if self.Scrub.LastDamageTime != 0 {
-		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)
+		w.printf("        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)
 	}
 	for _, c := range self.SMTPCerts {
-		fmt.Fprintf(w, "        SMTP certificate %s expires %s\n", c.File, formatTime(c.NotAfter))
+		w.printf("        SMTP certificate %s expires %s\n", c.File, formatTime(c.NotAfter))
 	}
-	fmt.Fprintf(w, "        certificate expires %s\n", orDash(formatTime(self.CertNotAfter)))
+	w.printf("        certificate expires %s\n", orDash(formatTime(self.CertNotAfter)))
 }
 
 // printDatabases summarizes databases, the Safety Net and resubmit requests.
-func printDatabases(w io.Writer, st api.Status) {
+func printDatabases(w screen, st api.Status) {
 	if len(st.Databases) > 0 {
 		states := map[api.DatabaseState]int{}
 		for i := range st.Databases {
 			states[st.Databases[i].State()]++
 		}
-		fmt.Fprintf(w, "Mail    %s: %s; the Safety Net has mail delivered since %s\n",
+		w.printf("Mail    %s: %s; the Safety Net has mail delivered since %s\n",
 			countItems(len(st.Databases), "database"), countsText(states, api.DatabaseStates()), orDash(formatTime(st.SafetyNet.HeldSince)))
 	}
 	r := &st.Requests
@@ -145,11 +145,11 @@ func printDatabases(w io.Writer, st api.Status) {
 			sent += r.Items[i].Sent
 			delivered += r.Items[i].Delivered
 		}
-		fmt.Fprintf(w, "        %s open: %s sent, %s delivered; see: mailraft resubmit list\n",
+		w.printf("        %s open: %s sent, %s delivered; see: mailraft resubmit list\n",
 			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
 	}
 	for _, p := range st.SafetyNet.Pins {
-		fmt.Fprintf(w, "        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
+		w.printf("        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
 	}
 }
 
@@ -172,7 +172,7 @@ func formatLease(d mail.Duration) string {
 }
 
 // printCheck prints the one line that Nagios expects from a plugin.
-func printCheck(w io.Writer, st api.Status) {
+func printCheck(w screen, st api.Status) {
 	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
 	headline := strings.TrimSuffix(strings.ToLower(st.Headline.Text), ".")
 	isHeadline := func(reason string) bool { return strings.Contains(headline, strings.ToLower(reason)) }
@@ -185,7 +185,7 @@ func printCheck(w io.Writer, st api.Status) {
 	if len(st.Actions) > 0 {
 		text += fmt.Sprintf(" [%s: %s]", st.Actions[0].Label, st.Actions[0].Command)
 	}
-	fmt.Fprintf(w, "MAILRAFT %s - %s | %s\n", word, formatForPlugin(text), performanceData(st))
+	w.printf("MAILRAFT %s - %s | %s\n", word, formatForPlugin(text), performanceData(st))
 }
 
 // reportCheckFailure prints why "check" has no answer, and returns its exit code. Nagios reads only the standard output.
@@ -224,10 +224,10 @@ func performanceData(st api.Status) string {
 
 func versionCommand() *cli.Command {
 	return hide(newCommand("version", "print the version of this binary",
-		expect(noArguments, func(c *cli.Context) error {
+		expect(noArguments, func(s *session) error {
 			doc := map[string]string{"version": member.Version}
-			return printDocument(newSession(c, nil), doc, member.Version, func(w io.Writer) {
-				fmt.Fprintln(w, "mailraft "+member.Version)
+			return printDocument(s, doc, member.Version, func(w screen) {
+				w.println("mailraft " + member.Version)
 			})
 		}),
 		outputFlag()))

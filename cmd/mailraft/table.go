@@ -23,7 +23,7 @@ type textTable struct {
 // newTable starts a table. header has the names of the columns, separated by tabs, or is empty.
 func newTable(w io.Writer, header string) textTable {
 	const tabWidth, padding = 8, 2
-	t := textTable{out: terminalFilter{w}, aligned: new(bytes.Buffer)}
+	t := textTable{out: screen{w}, aligned: new(bytes.Buffer)}
 	t.columns = tabwriter.NewWriter(t.aligned, 0, tabWidth, padding, ' ', 0)
 	if header != "" {
 		fmt.Fprintln(t.columns, strings.Join(columnNames(header), "\t"))
@@ -41,20 +41,6 @@ func columnNames(header string) []string {
 		}
 	}
 	return names
-}
-
-// terminalFilter replaces control characters in text for people. Addresses, subjects and replies come from untrusted
-// hosts, and must not control the terminal or change the direction of the text.
-type terminalFilter struct{ io.Writer }
-
-func (w terminalFilter) Write(p []byte) (int, error) {
-	_, err := io.WriteString(w.Writer, strings.Map(func(r rune) rune {
-		if r != '\n' && mail.IsControl(r) {
-			return '?'
-		}
-		return r
-	}, string(p)))
-	return len(p), err
 }
 
 // cells are the values of a row. See formatCell.

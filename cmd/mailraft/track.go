@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"net/url"
 	"slices"
@@ -64,30 +63,30 @@ func searchTracking(s *session, q url.Values) error {
 		ids = append(ids, m.ID.String())
 	}
 	if s.output == outputID && (found.More || len(found.DescribeGaps()) > 0) {
-		fmt.Fprintln(s.App.ErrWriter, "mailraft: the list is incomplete; to see why, leave out --output id")
+		s.errs.println("mailraft: the list is incomplete; to see why, leave out --output id")
 	}
-	return printDocument(s, found, strings.Join(ids, "\n"), func(w io.Writer) {
+	return printDocument(s, found, strings.Join(ids, "\n"), func(w screen) {
 		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\tsubject\treply")
 		for _, m := range slices.Backward(found.Items) {
 			t.addRow(trackingRow(m, q)...)
 		}
 		t.Flush()
-		fmt.Fprintf(w, "%d found", len(found.Items))
+		w.printf("%d found", len(found.Items))
 		if found.TimedOut {
 			reached := formatTime(found.Next.Time().Add(time.Second)) // formatTime rounds down
-			fmt.Fprintf(w, " so far; the search took too long, to continue it add --older %s", reached)
+			w.printf(" so far; the search took too long, to continue it add --older %s", reached)
 		} else if found.More {
-			fmt.Fprint(w, "; there are more, use --limit N or --older TIME to show them")
+			w.printf("; there are more, use --limit N or --older TIME to show them")
 		}
 		if found.Since != 0 {
-			fmt.Fprintf(w, "; the records begin at %s", formatTime(found.Since))
+			w.printf("; the records begin at %s", formatTime(found.Since))
 		}
-		fmt.Fprintln(w)
+		w.println()
 		if len(found.Items) == 0 && s.NArg() > 1 {
-			fmt.Fprintln(w, "each word must occur in the sender, a recipient or the subject; try fewer words")
+			w.println("each word must occur in the sender, a recipient or the subject; try fewer words")
 		}
 		for _, gap := range found.DescribeGaps() {
-			fmt.Fprintln(w, gap)
+			w.println(gap)
 		}
 	})
 }

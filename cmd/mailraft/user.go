@@ -2,13 +2,13 @@ package main
 
 import (
 	"bufio"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 
+	"mailraft/internal/mail"
 	"mailraft/smtpd/users"
 
 	"github.com/hashicorp/go-hclog"
@@ -20,12 +20,12 @@ import (
 // running member; running members notice that the file has changed.
 func userCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "`FILE` of the setting smtp.auth.users"}
-	userSubcommand := func(name, usage string, run func(c *cli.Context, file string) error, own ...cli.Flag) *cli.Command {
+	userSubcommand := func(name, usage string, run func(*session) error, own ...cli.Flag) *cli.Command {
 		return newCommand(name+" NAME", usage,
-			expect(oneArgument, func(c *cli.Context) error {
-				err := run(c, c.String("file"))
+			expect(oneArgument, func(s *session) error {
+				err := run(s)
 				if errors.Is(err, users.ErrNoUser) {
-					return exit{exitNotFound, fmt.Errorf("%s: %w", c.Args().First(), err)}
+					return exit{exitNotFound, fmt.Errorf("%s: %w", s.argument, err)}
 				}
 				return err
 			}),
@@ -37,47 +37,47 @@ func userCommand() *cli.Command {
 			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
 		userSubcommand("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
 			"`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated")),
-		userSubcommand("passwd", "change the password of a user", func(c *cli.Context, file string) error {
-			password, err := newPassword(c)
+		userSubcommand("passwd", "change the password of a user", func(s *session) error {
+			password, err := newPassword(s)
 			if err != nil {
 				return err
 			}
-			return users.SetPassword(file, c.Args().First(), password)
+			return users.SetPassword(s.String("file"), s.argument, password)
 		}),
-		userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error {
-			return users.Remove(file, c.Args().First())
+		userSubcommand("remove", "remove a user", func(s *session) error {
+			return users.Remove(s.String("file"), s.argument)
 		}),
 		newCommand("list", "list users and their sender addresses", expect(noArguments, listUsers), file, outputFlag()),
 		userSubcommand("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
 	)
 }
 
-func addUser(c *cli.Context, file string) error {
-	password, err := newPassword(c)
+func addUser(s *session) error {
+	password, err := newPassword(s)
 	if err != nil {
 		return err
 	}
-	if err := users.Add(file, users.User{Name: c.Args().First(), Senders: c.StringSlice("sender")}, password); err != nil {
-		return fmt.Errorf("add %s: %w", c.Args().First(), err)
+	if err := users.Add(s.String("file"), users.User{Name: s.argument, Senders: s.StringSlice("sender")}, password); err != nil {
+		return fmt.Errorf("add %s: %w", s.argument, err)
 	}
 	return nil
 }
 
-func testPassword(c *cli.Context, file string) error {
-	f, err := users.OpenFile(file, hclog.NewNullLogger())
+func testPassword(s *session) error {
+	f, err := users.OpenFile(s.String("file"), hclog.NewNullLogger())
 	if err != nil {
 		return err
 	}
-	password, err := readSecret(c, "Password: ")
+	password, err := readSecret(s.Context, "Password: ")
 	if err != nil {
 		return fmt.Errorf("read the password: %w", err)
 	}
-	_, err = f.Authenticate(c.Context, users.Login{Name: c.Args().First(), Password: password})
+	_, err = f.Authenticate(s.ctx, users.Login{Name: s.argument, Password: password})
 	if errors.Is(err, users.ErrDenied) {
 		return exit{exitNotAllowed, err}
 	}
 	if err == nil {
-		fmt.Fprintln(c.App.Writer, c.Args().First()+": ok")
+		s.println(s.argument + ": ok")
 	}
 	return err
 }
@@ -88,8 +88,8 @@ type listedUser struct {
 	Senders []string `json:"senders,omitempty"`
 }
 
-func listUsers(c *cli.Context) error {
-	list, err := users.List(c.String("file"))
+func listUsers(s *session) error {
+	list, err := users.List(s.String("file"))
 	if err != nil {
 		return err
 	}
@@ -97,24 +97,18 @@ func listUsers(c *cli.Context) error {
 	for _, u := range list {
 		items = append(items, listedUser{Name: u.Name, Senders: u.Senders})
 	}
-	w := c.App.Writer
-	switch c.String("output") {
+	switch s.output {
 	case outputJSON:
-		return json.NewEncoder(w).Encode(map[string]any{"items": items})
-	case outputLines:
+		return mail.NewJSONEncoder(s.out).Encode(map[string]any{"items": items})
+	case outputLines, outputID:
 		for _, u := range items {
-			if err := json.NewEncoder(w).Encode(u); err != nil {
+			if err := printDocument(s, u, u.Name, nil); err != nil {
 				return err
 			}
 		}
 		return nil
-	case outputID:
-		for _, u := range items {
-			fmt.Fprintln(w, u.Name)
-		}
-		return nil
 	}
-	t := newTable(w, "user\tadditional sender addresses")
+	t := newTable(s.out, "user\tadditional sender addresses")
 	for _, u := range items {
 		t.addRow(u.Name, orDash(strings.Join(u.Senders, " ")))
 	}
@@ -122,16 +116,16 @@ func listUsers(c *cli.Context) error {
 }
 
 // newPassword reads a new password. On a terminal, it asks twice.
-func newPassword(c *cli.Context) (string, error) {
-	password, err := readSecret(c, "New password: ")
+func newPassword(s *session) (string, error) {
+	password, err := readSecret(s.Context, "New password: ")
 	if err != nil {
 		return "", fmt.Errorf("read the password: %w", err)
 	}
 	if password == "" {
 		return "", errors.New("the password must not be empty")
 	}
-	if isTerminal(c.App.Reader) {
-		again, err := readSecret(c, "Repeat the password: ")
+	if isTerminal(s.App.Reader) {
+		again, err := readSecret(s.Context, "Repeat the password: ")
 		if err != nil {
 			return "", err
 		}
