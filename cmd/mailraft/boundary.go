@@ -80,7 +80,7 @@ func createToken(s *session) error {
 		Shard:    s.Int("shard"),
 		Witness:  s.Bool("witness"),
 		Uses:     s.Int("uses"),
-		Lifetime: mail.Duration(life.Milliseconds()),
+		Lifetime: mail.DurationOf(life),
 	})
 	if err != nil {
 		return err
@@ -134,7 +134,7 @@ func listMembers(s *session) error {
 	var st api.Status // its commit index shows how far a member is behind
 	if s.output == outputTable {
 		var err error
-		if st, err = get[api.Status](s, "/v1/status", nil); err != nil {
+		if st, err = s.getStatus(); err != nil {
 			return err
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -82,7 +81,7 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
 	}
 	if m.RemainingMessages > 0 {
-		notes = append(notes, english.Plural(m.RemainingMessages, "message", "")+" left")
+		notes = append(notes, countItems(m.RemainingMessages, "message")+" left")
 	}
 	if m.Gap != nil {
 		notes = append(notes, "lost its Safety Net from before "+formatTime(m.Gap.Until))

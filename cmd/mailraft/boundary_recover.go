@@ -8,7 +8,6 @@ import (
 	"mailraft/member/config"
 	"mailraft/member/recovery"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/hashicorp/go-hclog"
 	"github.com/urfave/cli/v2"
 )
@@ -88,7 +87,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime)
 	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime)
 	t.addFieldf("committed at least up to", "entry %d", r.CertainIndex)
-	uncertainEntries := english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries")
+	uncertainEntries := countItems(int(r.LastIndex-r.CertainIndex), "entry")
 	t.addRow("perhaps not committed", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
 	t.addFieldf("messages", "%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active))
 	missing := countItems(len(r.Unstored), "message")

@@ -195,7 +195,7 @@ func (s *setup) startService() (st api.Status, err error) {
 	}
 	s.client = api.NewClient(s.cfg.Socket)
 	for end := time.Now().Add(startTime); time.Now().Before(end); {
-		if st, err = get[api.Status](s.session, "/v1/status", nil); err == nil {
+		if st, err = s.getStatus(); err == nil {
 			quorum, voter := findCheck(st, api.CheckQuorum), findCheck(st, api.CheckVoter)
 			if quorum.OK && voter.OK {
 				return st, nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
@@ -38,6 +39,9 @@ const (
 	noQuorumTime = 15 * time.Second // longer than the election of a leader
 )
 
+var errNoTurn = errors.New(
+	"another member has stopped or accepts no mail, so this one must not be restarted now; see: mailraft status")
+
 // awaitTurn returns nil when the member whose status it gets may be restarted.
 //
 // If a member is missing or drained all the time, awaitTurn returns nil in the first turn after turnWait, because the
@@ -45,7 +49,7 @@ const (
 // before, the reason may be the new version. Then it returns an error, so that the remaining members
 // keep the old version.
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, turnWaitMax)
+	ctx, cancel := context.WithTimeoutCause(ctx, turnWaitMax, errNoTurn)
 	defer cancel()
 	began := time.Now()
 	mostReady := noQuorumSeen
@@ -66,13 +70,8 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 		if mostReady == noQuorumSeen && waited > noQuorumTime {
 			return nil // this member accepts no mail now either
 		}
-		select {
-		case <-time.After(turnPoll):
-		case <-ctx.Done():
-			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return ctx.Err()
-			}
-			return errors.New("another member has stopped or accepts no mail, so this one must not be restarted now; see: mailraft status")
+		if !await.Sleep(ctx, turnPoll) {
+			return context.Cause(ctx)
 		}
 	}
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"net"
 	"net/http"
 
@@ -38,11 +36,11 @@ func runConsole(s *session) error {
 	if s.IsSet("proxy-socket") && s.client.IsLocal() {
 		return usageError("--proxy-socket requires --addr and a certificate, because the member's socket gives every user all rights")
 	}
-	open, err := memberOpener(s.Context, s.client)
+	open, err := memberOpener(s)
 	if err != nil {
 		return err
 	}
-	members, err := findMembers(s.ctx, s.client)
+	members, err := findMembers(s)
 	if err != nil {
 		return err
 	}
@@ -50,7 +48,7 @@ func runConsole(s *session) error {
 	if err != nil {
 		return err
 	}
-	return serveConsole(s.ctx, l, s.out, console.Config{Clients: []*api.Client{s.client}, Open: open, Members: members})
+	return serveConsole(s.ctx, l, s.screen, console.Config{Clients: []*api.Client{s.client}, Open: open, Members: members})
 }
 
 func listenForConsole(s *session) (net.Listener, error) {
@@ -66,9 +64,8 @@ func listenForConsole(s *session) (net.Listener, error) {
 
 // findMembers returns the members of the boundary. It returns an error if no member answers, or if the user may not
 // see the pages. It ignores other errors, because the console should start and show these problems.
-func findMembers(ctx context.Context, client *api.Client) ([]api.MemberInfo, error) {
-	var members api.List[api.MemberInfo]
-	err := client.Get(ctx, "/v1/members", nil, &members)
+func findMembers(s *session) ([]api.MemberInfo, error) {
+	members, err := get[api.List[api.MemberInfo]](s, "/v1/members", nil)
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Status != http.StatusForbidden {
 		return nil, nil
 	}
@@ -76,25 +73,22 @@ func findMembers(ctx context.Context, client *api.Client) ([]api.MemberInfo, err
 }
 
 // memberOpener returns a function that connects to a member by its address, so that the console can continue when its
-// member dies. The function is nil if the console uses the Unix socket of a member, or has no certificate.
-func memberOpener(c *cli.Context, client *api.Client) (func(string) *api.Client, error) {
-	if client.IsLocal() {
+// member dies. The function is nil if the console uses the Unix socket of a member.
+func memberOpener(s *session) (func(string) *api.Client, error) {
+	if s.client.IsLocal() {
 		return nil, nil
 	}
-	dir, err := identityDir(c)
+	dir, err := identityDir(s.Context)
 	if err != nil {
 		return nil, err
 	}
 	dial, err := boundary.DialAPI(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
 	return func(address string) *api.Client { return api.NewRemoteClient([]string{address}, dial) }, err
 }
 
 // serveConsole runs a console for the present user until ctx ends, and prints its addresses.
-func serveConsole(ctx context.Context, l net.Listener, out io.Writer, c console.Config) error {
+func serveConsole(ctx context.Context, l net.Listener, w screen, c console.Config) error {
 	c.By = currentUser()
-	c.Announce = func(address string) { fmt.Fprintln(out, "Console: "+address) }
+	c.Announce = func(address string) { w.println("Console: " + address) }
 	return console.New(c, l).Serve(ctx, l)
 }

@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"errors"
+	"io"
+	"net"
 	"os"
 	"os/signal"
 	"syscall"
@@ -115,11 +117,11 @@ func notifySystemd(state string) error {
 	if socket == "" {
 		return nil
 	}
-	fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_DGRAM|syscall.SOCK_CLOEXEC, 0)
+	conn, err := net.Dial("unixgram", socket) // Go and systemd both write abstract sockets with a leading @
 	if err != nil {
 		return err
 	}
-	defer syscall.Close(fd)
-	to := &syscall.SockaddrUnix{Name: socket} // Go and systemd both write abstract sockets with a leading @
-	return syscall.Sendto(fd, []byte(state), 0, to)
+	defer conn.Close()
+	_, err = io.WriteString(conn, state)
+	return err
 }

@@ -24,7 +24,7 @@ func devCommand() *cli.Command {
 		"run a complete boundary on this host, for experiments\n"+
 			"The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n"+
 			"Maildirs in DIR/mail. If you start it again with the same DIR, it continues with the old data.",
-		runDev,
+		expect(anyArguments, runDev),
 		requiredFlag("dir", "`DIR` for data, mail and logs"),
 		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
 		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided"},
@@ -39,24 +39,23 @@ func devCommand() *cli.Command {
 		outputFlag(outputTable, outputJSON))
 }
 
-func runDev(c *cli.Context) error {
-	n, shards := c.Int("members"), c.Int("shards")
+func runDev(s *session) error {
+	n, shards := s.Int("members"), s.Int("shards")
 	if shards < 1 || n < shards || n%shards != 0 {
 		return usageError("--members %d: want a multiple of the number of shards, %d", n, shards)
 	}
-	dir, err := filepath.Abs(c.String("dir"))
+	dir, err := filepath.Abs(s.String("dir"))
 	if err != nil {
 		return err
 	}
-	b, err := loopback.Start(c.Context, loopback.Options{
-
+	b, err := loopback.Start(s.ctx, loopback.Options{
 		Dir:      dir,
 		Members:  n,
 		Shards:   shards,
-		Witness:  c.Bool("witness"),
-		SMTPPort: c.Int("smtp-port"),
-		Domain:   c.String("domain"),
-		FrontEnd: c.Bool("front-end"),
+		Witness:  s.Bool("witness"),
+		SMTPPort: s.Int("smtp-port"),
+		Domain:   s.String("domain"),
+		FrontEnd: s.Bool("front-end"),
 		Params:   devParams,
 		Wait:     2 * time.Minute,
 	})
@@ -64,16 +63,16 @@ func runDev(c *cli.Context) error {
 		return err
 	}
 	defer b.Stop()
-	d, err := b.Describe(c.Context)
+	d, err := b.Describe(s.ctx)
 	if err != nil {
 		return err
 	}
-	notices := c.App.Writer
-	if c.String("output") == outputJSON {
-		notices = c.App.ErrWriter // so that standard output has only JSON
-		err = json.NewEncoder(c.App.Writer).Encode(d)
+	notices := s.screen
+	if s.output == outputJSON {
+		notices = s.errs // so that standard output has only JSON
+		err = json.NewEncoder(s.out).Encode(d)
 	} else {
-		err = describeDev(c.App.Writer, d)
+		err = describeDev(s.out, d)
 	}
 	if err != nil {
 		return err
@@ -86,7 +85,7 @@ func runDev(c *cli.Context) error {
 	for _, m := range d.Members {
 		clients = append(clients, api.NewClient(m.Socket))
 	}
-	return serveConsole(c.Context, l, notices, console.Config{Clients: clients})
+	return serveConsole(s.ctx, l, notices, console.Config{Clients: clients})
 }
 
 // describeDev prints the addresses of the processes, and the first commands to try.

@@ -5,13 +5,8 @@ import "github.com/urfave/cli/v2"
 // dovecotCommand groups the commands that run on a mailbox server with Dovecot, and not on a member. They configure Dovecot
 // and keep a pair of servers synchronized, so that either server can take over. Package dovecot does the work.
 func dovecotCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "dovecot",
-		Usage: "prepare the Dovecot of this host for failovers",
-		Subcommands: []*cli.Command{
-			dovecotSetupCommand(), dovecotRecoverCommand(), dovecotTwinsCommand(), dovecotSyncCommand(), dovecotAgentCommand(),
-		},
-	}
+	return newGroup("dovecot", "prepare the Dovecot of this host for failovers",
+		dovecotSetupCommand(), dovecotRecoverCommand(), dovecotTwinsCommand(), dovecotSyncCommand(), dovecotAgentCommand())
 }
 
 var dovecotConfigFlag = stringFlag("dovecot-config", "main configuration `FILE` of Dovecot, if it is not the usual one")

@@ -50,11 +50,7 @@ func configurationError(err error) error { return exit{exitConfig, err} }
 
 // wrapUsageError adds the command's help to an error of the flag parser.
 func wrapUsageError(c *cli.Context, err error, _ bool) error {
-	name := c.App.Name
-	if c.Command != nil && c.Command.HelpName != "" {
-		name = c.Command.HelpName
-	}
-	return usageError("%w; see: %s --help", err, name)
+	return usageError("%w; see: %s --help", err, c.Command.HelpName)
 }
 
 // exitCodeForHTTP has the exit codes for those errors of the API that scripts need to tell apart.

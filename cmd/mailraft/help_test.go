@@ -6,6 +6,16 @@ import (
 	"testing"
 )
 
+// everydayCommands are the lines of the help that have a command and its purpose.
+var everydayCommands = func() (all []struct{ name, purpose string }) {
+	for line := range strings.Lines(helpTemplate) {
+		if name, purpose, found := strings.Cut(strings.TrimSpace(line), "\t"); found {
+			all = append(all, struct{ name, purpose string }{name, purpose})
+		}
+	}
+	return all
+}()
+
 func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
 	const rows, columns = 24, 80
 	var out strings.Builder

@@ -44,34 +44,28 @@ var hostTemplates embed.FS
 
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "show the changes without making them")
-	return &cli.Command{
-		Name:  "host",
-		Usage: "join the Postfix, the Dovecot and the member of this host",
-		Subcommands: []*cli.Command{{
-			Name:  "protect",
-			Usage: "close the ports that only members may use",
-			Description: "It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. " +
-				"Your own rules stay. Run it again after a member has got another address.\n\n" +
+	return newGroup("host", "join the Postfix, the Dovecot and the member of this host",
+		newCommand("protect",
+			"close the ports that only members may use\n"+
+				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. "+
+				"Your own rules stay. Run it again after a member has got another address.\n\n"+
 				example("mailraft host protect --allow 192.0.2.50"),
-			Flags:  []cli.Flag{listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun},
-			Action: onHost((*host).protect),
-		}, {
-			Name:  "connect",
-			Usage: "let mail and mail programs reach the active Dovecot",
-			Description: "Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 " +
-				"and ManageSieve. It restarts the member, Postfix and Dovecot.\n\n" + example("mailraft host connect --dry-run"),
-			Flags:  []cli.Flag{dryRun},
-			Action: onHost((*host).connect),
-		}, {
-			Name:  "disconnect",
-			Usage: "go back to one server without mailraft",
-			Description: "Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. " +
-				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n" +
+			onHost((*host).protect),
+			listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun),
+		newCommand("connect",
+			"let mail and mail programs reach the active Dovecot\n"+
+				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+
+				"and ManageSieve. It restarts the member, Postfix and Dovecot.\n\n"+
+				example("mailraft host connect --dry-run"),
+			onHost((*host).connect), dryRun),
+		newCommand("disconnect",
+			"go back to one server without mailraft\n"+
+				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
+				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n"+
 				example("mailraft host disconnect"),
-			Flags:  []cli.Flag{consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere")},
-			Action: onHost((*host).disconnect),
-		}},
-	}
+			onHost((*host).disconnect),
+			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere")),
+	)
 }
 
 // host is this server. The templates read the exported fields.
@@ -112,7 +106,7 @@ func onHost(run func(*host) error) cli.ActionFunc {
 				return fmt.Errorf("read %s: %w", hostFile, err)
 			}
 		}
-		if h.status, err = get[api.Status](s, apiPath("status"), nil); err != nil && !s.IsSet("consent") {
+		if h.status, err = s.getStatus(); err != nil && !s.IsSet("consent") {
 			return err
 		}
 		if h.member, err = config.LoadDraft(defaultConfig); err != nil {

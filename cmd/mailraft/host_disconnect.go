@@ -124,7 +124,7 @@ func (h *host) awaitDelivery() error {
 
 func (h *host) awaitStatus(goal string, isReached func() bool) error {
 	return h.await(goal, func() (_ bool, err error) {
-		h.status, err = get[api.Status](h.session, apiPath("status"), nil)
+		h.status, err = h.getStatus()
 		return isReached(), err
 	})
 }

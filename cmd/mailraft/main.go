@@ -83,7 +83,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		ExitErrHandler:            func(*cli.Context, error) {}, // run prints the error, and main exits
 		OnUsageError:              wrapUsageError,
 		Action:                    showGroupHelp,
-		CustomAppHelpTemplate:     helpTemplate(),
+		CustomAppHelpTemplate:     helpTemplate,
 		Description: `Flags can be placed before or after the arguments of a command. Tables are made
 for people: programs should use -o json or jsonl. "man mailraft" also describes
 the commands for scripts, such as check for Nagios.
@@ -113,7 +113,7 @@ func prepareCommand(c *cli.Command) {
 // showGroupHelp is the action of a command that requires a subcommand.
 func showGroupHelp(c *cli.Context) error {
 	c.App.Writer = c.App.ErrWriter
-	if c.Command == nil || c.Command.Name == c.App.Name {
+	if c.Command.Name == c.App.Name {
 		_ = cli.ShowAppHelp(c)
 	} else {
 		_ = cli.ShowSubcommandHelp(c)

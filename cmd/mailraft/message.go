@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"maps"
 	"net/url"
 	"slices"
@@ -231,13 +230,7 @@ func catMessage(s *session) error {
 	if s.Bool("raw") {
 		q.Set("raw", "true")
 	}
-	body, err := s.client.Open(s.ctx, apiPath("messages", s.argument, "content"), q, "*/*")
-	if err != nil {
-		return err
-	}
-	defer body.Close()
-	_, err = io.Copy(s.out, body)
-	return err
+	return s.download(s.out, apiPath("messages", s.argument, "content"), q, "*/*")
 }
 
 func allMessagesFlag() *cli.BoolFlag {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"os"
 	"path/filepath"
 
@@ -58,16 +57,8 @@ func exportMessages(s *session) error {
 // exportMessage writes the content before ID.json, so that ID.json exists only if
 // the export of the message is complete.
 func exportMessage(s *session, dir string, m api.Message) error {
-	body, err := s.client.Open(s.ctx, apiPath("messages", m.ID.String(), "content"), url.Values{}, "*/*")
-	if err != nil {
-		return err
-	}
-	defer body.Close()
-	base := filepath.Join(dir, m.ID.String())
-	if err := writeFile(base+".eml", func(w io.Writer) error {
-		_, err := io.Copy(w, body)
-		return err
-	}); err != nil {
+	base, route := filepath.Join(dir, m.ID.String()), apiPath("messages", m.ID.String(), "content")
+	if err := writeFile(base+".eml", func(w io.Writer) error { return s.download(w, route, nil, "*/*") }); err != nil {
 		return err
 	}
 	return writeFile(base+".json", func(w io.Writer) error { return writeJSON(w, m) })
@@ -80,16 +71,17 @@ func writeFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	err = write(f)
-	if err == nil {
-		err = f.Sync() // the user may remove the message from the queue next
+	return commitFile(f, name, write(f))
+}
+
+// commitFile closes a temporary file, and gives it its name. The file is durable afterwards, because the user may remove the
+// original next. If writing the file has failed with err, or if a step fails, commitFile removes the temporary file.
+func commitFile(f *os.File, name string, err error) error {
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = os.Rename(f.Name(), name)
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), name); err != nil {
-		return err
+	if err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return files.SyncDir(filepath.Dir(name))
 }

@@ -63,18 +63,10 @@ type listing[T any] struct {
 // printList fetches a list from the API and prints it. It copies JSON unchanged.
 func printList[T any](s *session, route string, q url.Values, l listing[T]) error {
 	switch s.output {
-	case outputJSON, outputLines:
-		accept := "application/json"
-		if s.output == outputLines {
-			accept = api.TypeLines
-		}
-		body, err := s.client.Open(s.ctx, route, q, accept)
-		if err != nil {
-			return err
-		}
-		defer body.Close()
-		_, err = io.Copy(s.out, body)
-		return err
+	case outputJSON:
+		return s.download(s.out, route, q, "application/json")
+	case outputLines:
+		return s.download(s.out, route, q, api.TypeLines)
 	case outputID:
 		return api.Each(s.ctx, s.client, route, q, func(item T) error {
 			_, err := fmt.Fprintln(s.out, l.idOf(item))

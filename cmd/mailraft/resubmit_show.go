@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -54,7 +55,6 @@ func followRequest(s *session) (api.OneRequest, error) {
 	if hasBar {
 		defer s.println()
 	}
-	ticks := time.Tick(watchInterval)
 	last := ""
 	for {
 		request, err := getRequest(s)
@@ -75,9 +75,7 @@ func followRequest(s *session) (api.OneRequest, error) {
 			return request, err
 		}
 		last = line
-		select {
-		case <-ticks:
-		case <-s.ctx.Done():
+		if !await.Sleep(s.ctx, watchInterval) {
 			return request, exit{code: exitFailed}
 		}
 	}
@@ -244,8 +242,7 @@ func printNeeded(w screen, p *api.Plan) {
 	for _, x := range p.Waiting {
 		w.println(waitingText(x))
 	}
-	for i := range p.Shadows {
-		x := &p.Shadows[i]
+	for _, x := range p.Shadows {
 		w.printf("\nshadow request for %s, delivered %s\n", x.OnBehalfOf, intervalText(x.RequestFilter))
 		printCounts(w, &x.RequestCounts)
 	}

@@ -18,18 +18,14 @@ func serveCommand() *cli.Command {
 	return newCommand("serve",
 		"run a member\n"+
 			"It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
-		func(c *cli.Context) error {
-			path := c.String("config")
-			load := func() (config.Config, error) { return loadMember(path) }
-			reload := func() (config.Config, error) { return reloadMember(path) }
-			return runDaemon(c.Context, load, reload, startMember)
-		},
+		expect(anyArguments, func(s *session) error { return runDaemon(s.ctx, s.loadMember, s.reloadMember, startMember) }),
 		configFlag())
 }
 
 // loadMember reads a member's configuration file. If the file is invalid, the member starts
 // with the last valid version, because the boundary needs its vote and its content.
-func loadMember(path string) (config.Config, error) {
+func (s *session) loadMember() (config.Config, error) {
+	path := s.String("config")
 	cfg, err := config.Load(path)
 	if err == nil {
 		return cfg, nil
@@ -42,8 +38,8 @@ func loadMember(path string) (config.Config, error) {
 
 // reloadMember reads a member's configuration for a running member. It also checks the files
 // that the configuration names, because the member can go on with the old ones.
-func reloadMember(path string) (config.Config, error) {
-	cfg, err := config.Load(path)
+func (s *session) reloadMember() (config.Config, error) {
+	cfg, err := config.Load(s.String("config"))
 	if err == nil {
 		err = cfg.SMTP.Check()
 	}

@@ -157,6 +157,19 @@ func get[T any](s *session, route string, q url.Values) (doc T, err error) {
 	return doc, err
 }
 
+func (s *session) getStatus() (api.Status, error) { return get[api.Status](s, "/v1/status", nil) }
+
+// download copies a reply of the API to w, unchanged.
+func (s *session) download(w io.Writer, route string, q url.Values, accept string) error {
+	body, err := s.client.Open(s.ctx, route, q, accept)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	_, err = io.Copy(w, body)
+	return err
+}
+
 // anyOrder is a pointer to the body of a request for a change.
 type anyOrder interface{ Common() *api.Order }
 

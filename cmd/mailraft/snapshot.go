@@ -5,11 +5,9 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/files"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
 	"mailraft/store/backup"
@@ -108,16 +106,7 @@ func saveFile(s *session, body io.Reader, file string) (head backup.Head, tail b
 		return head, tail, fmt.Errorf("save: %w", err)
 	}
 	head, tail, err = copyBackup(s, body, f)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(partial, file)
-	}
-	if err == nil {
-		err = files.SyncDir(filepath.Dir(file))
-	}
-	if err != nil {
-		err = errors.Join(err, os.Remove(partial))
-	}
-	return head, tail, err
+	return head, tail, commitFile(f, file, err)
 }
 
 // openBackup opens a file, or standard input.

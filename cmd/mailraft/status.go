@@ -131,19 +131,25 @@ func printStatus(w screen, st api.Status) {
 // printDatabases summarizes databases, the Safety Net and resubmit requests.
 func printDatabases(w screen, st api.Status) {
 	if len(st.Databases) > 0 {
-		states := map[api.DatabaseState]int{}
-		for i := range st.Databases {
-			states[st.Databases[i].State()]++
+		counts := map[api.DatabaseState]int{}
+		for _, d := range st.Databases {
+			counts[d.State()]++
+		}
+		var states []string
+		for _, state := range api.DatabaseStates() {
+			if n := counts[state]; n > 0 {
+				states = append(states, fmt.Sprintf("%d %s", n, state))
+			}
 		}
 		w.printf("Mail    %s: %s; the Safety Net has mail delivered since %s\n",
-			countItems(len(st.Databases), "database"), countsText(states, api.DatabaseStates()), orDash(formatTime(st.SafetyNet.HeldSince)))
+			countItems(len(st.Databases), "database"), strings.Join(states, ", "), orDash(formatTime(st.SafetyNet.HeldSince)))
 	}
 	r := &st.Requests
 	if r.Open > 0 {
 		var sent, delivered int
-		for i := range r.Items {
-			sent += r.Items[i].Sent
-			delivered += r.Items[i].Delivered
+		for _, request := range r.Items {
+			sent += request.Sent
+			delivered += request.Delivered
 		}
 		w.printf("        %s open: %s sent, %s delivered; see: mailraft resubmit list\n",
 			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
@@ -151,17 +157,6 @@ func printDatabases(w screen, st api.Status) {
 	for _, p := range st.SafetyNet.Pins {
 		w.printf("        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
 	}
-}
-
-// countsText lists the counts that are not 0, in the order of names.
-func countsText[State ~string](counts map[State]int, names []State) string {
-	var parts []string
-	for _, name := range names {
-		if n := counts[name]; n > 0 {
-			parts = append(parts, fmt.Sprintf("%d %s", n, name))
-		}
-	}
-	return strings.Join(parts, ", ")
 }
 
 func formatLease(d mail.Duration) string {
@@ -214,8 +209,8 @@ func performanceData(st api.Status) string {
 		oldest = int(st.Time.Sub(st.Queue.Oldest).Seconds())
 	}
 	dead := 0
-	for i := range st.Databases {
-		dead += len(st.Databases[i].Dead())
+	for _, d := range st.Databases {
+		dead += len(d.Dead())
 	}
 	return fmt.Sprintf("voters_up=%d messages=%s deferred=%s oldest=%s disk_free=%dB pressure=%d copies_dead=%s requests=%s",
 		st.Boundary.VotersUp, known(st.Queue.Messages, ""), known(st.Queue.Deferred, ""), known(oldest, "s"),
