@@ -30,15 +30,12 @@ func (s side) other() side { return local + peer - s }
 // account is the mail of one user on both servers. Only one goroutine uses it at a time.
 type account struct {
 	record
+	round      // in which the present work has begun
 	pair       *Pair
 	user       string
-	round      round     // in which the present work has begun
 	checkedAt  time.Time // when Dovecot was last asked for the locations
 	subscribed string    // the active server's subscriptions before the present attempt
 }
-
-func (a *account) active() side  { return a.round.roles.Source }
-func (a *account) passive() side { return a.round.roles.Source.other() }
 
 // folders has the status of both sides.
 type folders [2]status
@@ -141,9 +138,10 @@ func (n *number) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// run runs a mail command of doveadm for the user on one side.
-func (a *account) run(ctx context.Context, s side, name string, args ...string) ([]byte, error) {
-	return a.execute(ctx, s, Command{Name: name, Args: args})
+// run runs a mail command of doveadm for the user on one side, and ignores its output.
+func (a *account) run(ctx context.Context, s side, name string, args ...string) error {
+	_, err := a.execute(ctx, s, Command{Name: name, Args: args})
+	return err
 }
 
 func (a *account) execute(ctx context.Context, s side, c Command) ([]byte, error) {
@@ -213,13 +211,13 @@ func (a *account) fetchRecent(ctx context.Context, f folders, sides []side, age 
 // ones, and some before them. If mail was sent again, it returns all recent messages, because a twin may be anywhere.
 func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
 	const oldUIDs = 100
-	for name, now := range f[a.active()] {
-		old := a.Folders[a.active()][name]
+	for name, now := range f[a.active] {
+		old := a.Folders[a.active][name]
 		if now == old {
 			continue
 		}
-		sides := []side{a.active()}
-		if _, exists := f[a.passive()][name]; exists { // otherwise Dovecot might create it there, with another GUID
+		sides := []side{a.active}
+		if _, exists := f[a.passive][name]; exists { // otherwise Dovecot might create it there, with another GUID
 			sides = bothSides
 		}
 		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
@@ -297,29 +295,23 @@ func (q query) after(argument string) []string { return append([]string{"--", ar
 // addFlags adds flags and keywords, which are separated by spaces.
 func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {
 	for _, q := range buildQueries(messages) {
-		if _, err := a.run(ctx, q.side, "flags add", q.after(flags)...); err != nil {
+		if err := a.run(ctx, q.side, "flags add", q.after(flags)...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// move moves each message to a folder on its own side, and creates the folder if necessary.
-func (a *account) move(ctx context.Context, messages []message, folder string) error {
-	for _, q := range buildQueries(messages) {
-		if err := a.transfer(ctx, "move", q, folder); err != nil {
+// transfer runs the command "move" or "copy" for each query, and creates the folder on that side if necessary.
+func (a *account) transfer(ctx context.Context, command, folder string, queries ...query) error {
+	for _, q := range queries {
+		if a.run(ctx, q.side, command, q.after(folder)...) == nil {
+			continue
+		}
+		_ = a.run(ctx, q.side, "mailbox create", "--", folder) // if this fails, the command reports why
+		if err := a.run(ctx, q.side, command, q.after(folder)...); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// transfer runs the command "move" or "copy", and creates the folder if necessary.
-func (a *account) transfer(ctx context.Context, command string, q query, folder string) error {
-	if _, err := a.run(ctx, q.side, command, q.after(folder)...); err == nil {
-		return nil
-	}
-	_, _ = a.run(ctx, q.side, "mailbox create", "--", folder) // if this fails, the command reports why
-	_, err := a.run(ctx, q.side, command, q.after(folder)...)
-	return err
 }

@@ -1,11 +1,6 @@
 package dovecot
 
-import (
-	"maps"
-	"slices"
-
-	"mailraft/internal/mail"
-)
+import "mailraft/internal/mail"
 
 // "doveadm sync" cannot tell a lost message file from a deletion, and repeats both on the other server. This file tells
 // them apart. Whoever deletes or moves a message leaves a new copy of it: in Expunged, in removedFolder or in the target.
@@ -31,20 +26,18 @@ func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isSetB
 func (r *record) judge(now folders, all copies, active side) (f findings) {
 	passive := active.other()
 	isOld := r.findOld(all)
-	var stored [2]map[place]bool
-	var hasNewCopy, hasCopy [2]map[string]bool // by GUID; the second is about old copies in the user's folders
-	isKept := map[string]bool{}                // by GUID: it is somewhere else than in the passive server's removedFolder
-	repeated := map[mail.ID]uint64{}           // the latest activation in which the active server got it again
-	for s := range stored {
-		stored[s], hasNewCopy[s], hasCopy[s] = map[place]bool{}, map[string]bool{}, map[string]bool{}
-	}
+	stored := [2]map[place]bool{{}, {}}
+	hasNewCopy := [2]map[string]bool{{}, {}} // by GUID
+	hasOldCopy := map[string]bool{}          // by GUID: in one of the user's folders on the active server
+	isKept := map[string]bool{}              // by GUID: it is somewhere else than in the passive server's removedFolder
+	repeated := map[mail.ID]uint64{}         // the latest activation in which the active server got it again
 	for _, m := range all {
 		stored[m.side][m.place()] = true
 		isKept[m.GUID] = isKept[m.GUID] || m.side == active || !m.isRemoved
-		if isOld(m) {
-			hasCopy[m.side][m.GUID] = hasCopy[m.side][m.GUID] || m.isInFolder()
-		} else {
+		if !isOld(m) {
 			hasNewCopy[m.side][m.GUID] = true
+		} else if m.side == active && m.isInFolder() {
+			hasOldCopy[m.GUID] = true
 		}
 		if m.side == active && m.stamp.Repeated && !m.isPutAway() {
 			repeated[m.stamp.ID] = max(repeated[m.stamp.ID], m.stamp.Activation)
@@ -65,24 +58,24 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			}
 		case m.side == passive:
 			hasTwin := repeated[m.stamp.ID] > m.stamp.Activation
-			if !hasCopy[active][m.GUID] && !hasTwin {
+			if !hasOldCopy[m.GUID] && !hasTwin {
 				f.own = append(f.own, m)
 			}
 		}
 	}
 	// Users can empty Expunged, and then only its counters show their deletions. The counters excuse nothing once the
 	// mailbox is stopped, because they keep growing while it waits.
-	for s := range f.lost {
+	for _, s := range bothSides {
 		f.isSetBack[s] = now[s].isBehind(r.Folders[s])
-		goneNew, goneAll := r.countEmptied(side(s), now[s], all)
+		goneNew, goneAll := r.countEmptied(s, now[s], all)
 		// The deletion of new mail must not hide a loss. After a loss, more messages have left the folders than copies were kept.
-		removed := all.with(func(m message) bool { return m.side == side(s) && m.isRemoved && !isOld(m) })
+		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) })
 		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
 		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {
 			f.lost[s] = nil
 		}
-		hasSlipped := side(s) == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped)
+		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped)
 		if hasSlipped {
 			f.lost[s] = append(f.lost[s], slipped...)
 		}
@@ -177,13 +170,16 @@ func (now status) countUnexplained(was status) number {
 // isBehind reports whether a folder has gone back behind an earlier status, or has lost its identity. No user can do that.
 func (now status) isBehind(was status) bool {
 	present := now.byGUID()
-	return slices.ContainsFunc(slices.Collect(maps.Values(was)), func(old folder) bool {
+	for _, old := range was {
 		f, exists := present[old.GUID]
-		if !exists {
-			return old.Name == "INBOX" && old.UIDNext > 1
+		if !exists && old.Name == "INBOX" && old.UIDNext > 1 {
+			return true
 		}
-		return f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq
-	})
+		if exists && (f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasConflict reports whether a UID of a folder names different messages on the two servers.

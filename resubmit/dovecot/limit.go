@@ -3,6 +3,7 @@ package dovecot
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"time"
@@ -17,11 +18,11 @@ const keepTime = 7 * 24 * time.Hour
 
 // limitDeletedMail limits the active server's Expunged if it has grown, and returns the status of the folders afterwards.
 func (a *account) limitDeletedMail(ctx context.Context, f folders) (folders, error) {
-	now := f[a.active()].findExpunged()
-	if now.Messages == 0 || now.UIDNext == a.Folders[a.active()].findExpunged().UIDNext {
+	now := f[a.active].findExpunged()
+	if now.Messages == 0 || now.UIDNext == a.Folders[a.active].findExpunged().UIDNext {
 		return f, nil
 	}
-	hasDeleted, err := a.trimFolder(ctx, a.active(), now.Name)
+	hasDeleted, err := a.trimFolder(ctx, a.active, now.Name)
 	if err != nil || !hasDeleted {
 		return f, err
 	}
@@ -53,7 +54,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 	for _, s := range bothSides {
 		var err error
 		if a.Removed[s].Messages > 0 {
-			_, err = a.run(ctx, s, "expunge", "mailbox", removedPrefix+"*", "savedbefore", fmt.Sprintf("%.0fh", keepTime.Hours()))
+			err = a.run(ctx, s, "expunge", "mailbox", removedPrefix+"*", "savedbefore", fmt.Sprintf("%.0fh", keepTime.Hours()))
 		}
 		if err == nil && isAsideExpired {
 			_, err = a.runScript(ctx, s, "prune")
@@ -71,8 +72,8 @@ func (a *account) deleteExpired(ctx context.Context) error {
 
 // trimFolder deletes the oldest messages of a folder until the rest fits into the user's quota.
 func (a *account) trimFolder(ctx context.Context, s side, name string) (hasDeleted bool, err error) {
-	room, isLimited, err := a.readQuota(ctx, s)
-	if err != nil || !isLimited {
+	room, err := a.readQuota(ctx, s)
+	if err != nil || room == unlimited {
 		return false, err
 	}
 	type row struct {
@@ -83,25 +84,28 @@ func (a *account) trimFolder(ctx context.Context, s side, name string) (hasDelet
 	for _, r := range slices.Backward(rows) {
 		if room -= r.Size; room < 0 {
 			keepNothing := map[string]string{"2.3": "plugin/lazy_expunge=", "2.4": "lazy_expunge_mailbox="}[a.pair.Version]
-			_, err = a.run(ctx, s, "-o "+keepNothing+" expunge", "mailbox", name, "uid", fmt.Sprintf("1:%d", r.UID))
-			return true, err
+			return true, a.run(ctx, s, "-o "+keepNothing+" expunge", "mailbox", name, "uid", fmt.Sprintf("1:%d", r.UID))
 		}
 	}
 	return false, err
 }
 
+// unlimited is the quota of a user without a limit.
+const unlimited = math.MaxInt64
+
 // readQuota returns the user's lowest limit for storage, in bytes.
-func (a *account) readQuota(ctx context.Context, s side) (limit number, isLimited bool, err error) {
+func (a *account) readQuota(ctx context.Context, s side) (limit number, err error) {
+	limit = unlimited
 	if !a.pair.hasQuota {
-		return 0, false, nil
+		return limit, nil
 	}
 	type row struct{ Type, Limit string }
 	rows, err := readRows[row](ctx, a, s, "quota get")
 	for _, r := range rows {
 		kib, _ := strconv.Atoi(r.Limit) // "-" means no limit
-		if bytes := number(kib) << 10; r.Type == "STORAGE" && bytes > 0 && (!isLimited || bytes < limit) {
-			limit, isLimited = bytes, true
+		if bytes := number(kib) << 10; r.Type == "STORAGE" && bytes > 0 {
+			limit = min(limit, bytes)
 		}
 	}
-	return limit, isLimited, err
+	return limit, err
 }

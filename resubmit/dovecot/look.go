@@ -120,6 +120,6 @@ func (a *account) locate(ctx context.Context) error {
 		}
 		a.Locations[s] = found
 	}
-	a.checkedAt = a.round.began
+	a.checkedAt = a.began
 	return nil
 }

@@ -52,7 +52,7 @@ func (a *account) releasePassive(ctx context.Context) error {
 	if err := errors.Join(a.confirmRoles(ctx), a.save()); err != nil {
 		return err
 	}
-	_, err := a.runScript(ctx, a.passive(), "release")
+	_, err := a.runScript(ctx, a.passive, "release")
 	return err
 }
 
@@ -62,7 +62,7 @@ const strayUsesMax = 10
 
 // countStrayUse records that the passive mailbox was used, and returns the number of such uses in a row.
 func (a *account) countStrayUse() int {
-	if time.Since(a.StrayUsedAt) > time.Hour || a.Activation != a.round.roles.Activation {
+	if time.Since(a.StrayUsedAt) > time.Hour || a.Activation != a.round.activation {
 		a.StrayUses = 0
 	}
 	a.StrayUses, a.StrayUsedAt = a.StrayUses+1, time.Now()
@@ -71,8 +71,8 @@ func (a *account) countStrayUse() int {
 
 // readClaim records whether the active server has claimed the mailbox. isUsed says that it should have, even without a marker.
 func (a *account) readClaim(ctx context.Context, isUsed bool) error {
-	m, err := a.readMarker(ctx, a.active())
-	isCurrent := m.block >= firstBlock(a.Activation, a.active())
+	m, err := a.readMarker(ctx, a.active)
+	isCurrent := m.block >= firstBlock(a.Activation, a.active)
 	if isCurrent && m.isComplete {
 		a.Claimed = a.Activation
 	}

@@ -27,10 +27,10 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, all)); err != nil {
 		return err
 	}
-	_, syncErr := a.runSync(ctx, a.active(), false, "-f")
+	_, syncErr := a.runSync(ctx, a.active, false, "-f")
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.
-	if m, err := a.readMarker(ctx, a.passive()); err != nil || m.exists {
+	if m, err := a.readMarker(ctx, a.passive); err != nil || m.exists {
 		return errors.Join(errors.New("the passive mailbox was used during the merge"), err, a.releasePassive(ctx))
 	}
 	if f, err = a.readFolders(ctx); err != nil {
@@ -44,8 +44,8 @@ func (a *account) merge(ctx context.Context, f folders) error {
 		return err
 	}
 	// The following push brings all else that the passive server lacks.
-	wanted := before.with(func(m message) bool { return m.side == a.passive() && m.isInFolder() })
-	if m, isMissing := findUncopied(wanted, after, a.active()); isMissing {
+	wanted := before.with(func(m message) bool { return m.side == a.passive && m.isInFolder() })
+	if m, isMissing := findUncopied(wanted, after, a.active); isMissing {
 		return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
 	}
 	return nil
@@ -74,11 +74,12 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 	isOld := a.findOld(all)
 	synced := a.Folders[local].byGUID()
 	present := [2]map[string]folder{f[local].byGUID(), f[peer].byGUID()}
-	return a.move(ctx, all.with(func(m message) bool {
+	stranded := all.with(func(m message) bool {
 		_, wasOnBoth := synced[m.FolderGUID]
 		_, isOnBoth := present[m.side.other()][m.FolderGUID]
 		return wasOnBoth && !isOnBoth && m.isInFolder() && !isOld(m)
-	}), "INBOX")
+	})
+	return a.transfer(ctx, "move", "INBOX", buildQueries(stranded)...)
 }
 
 // putDoubleMovesAway works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
@@ -114,8 +115,7 @@ func (a *account) uniteFolders(ctx context.Context, names []string) (err error) 
 		guid := newGUID()
 		a.pair.Logger.Info("merging a folder that both servers have created", "mailbox", a.user, "folder", name)
 		for _, s := range bothSides {
-			_, failure := a.run(ctx, s, "mailbox update", "-g", guid, "--", name)
-			err = errors.Join(err, failure)
+			err = errors.Join(err, a.run(ctx, s, "mailbox update", "-g", guid, "--", name))
 		}
 	}
 	return err

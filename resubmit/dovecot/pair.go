@@ -76,8 +76,9 @@ type Pair struct {
 
 // round has what the work on a mailbox knows of its round.
 type round struct {
-	roles Roles
-	began time.Time
+	activation      uint64 // of the boundary
+	active, passive side
+	began           time.Time
 	// length is the time after which the round starts no more jobs, and leaves the running ones to the next round. If it is
 	// zero, the round ends with the last job.
 	length time.Duration
@@ -129,7 +130,7 @@ func (p *Pair) PutTwinsAway(ctx context.Context) Result {
 	}
 	jobs, err := p.listJobs(ctx)
 	if err == nil {
-		err = p.runJobs(ctx, queues{background: jobs}, round{}, func(a *account, ctx context.Context) error {
+		err = p.runJobs(ctx, queues{background: jobs}, round{active: local, passive: peer}, func(a *account, ctx context.Context) error {
 			f, err := a.readFolders(ctx)
 			if err == nil {
 				_, err = a.putTwinsAway(ctx, f, p.sides(), mergeLookBack)
@@ -282,7 +283,8 @@ var errSlow = errors.New("it takes long or hangs")
 func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r := Result{IsPeerActive: roles.Source == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
+	active, passive := roles.Source, roles.Source.other()
+	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
 	var emptied, withMail, neverCopied int
 	isFilling := false
 	for i, user := range slices.Sorted(maps.Keys(p.jobs)) {
@@ -298,8 +300,11 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		case time.Since(j.last.Through) > patience+j.pause:
 			r.Waiting++
 		}
-		damage := j.last.findDamage(roles.Source.other())
-		hasVanished := j.last.Fingerprints.isKnown() && j.seen[roles.Source] != 0 && j.seen[roles.Source.other()] == 0
+		damage := Undamaged
+		if j.last.Passive == passive {
+			damage = j.last.Damage
+		}
+		hasVanished := j.last.Fingerprints.isKnown() && j.seen[active] != 0 && j.seen[passive] == 0
 		if hasVanished && j.last.Folders[local].countMessages() > 0 { // the jobs of a large server need minutes to confirm this
 			damage = Emptied
 		}
@@ -324,14 +329,6 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		r.Failed, r.Waiting, r.Err = nil, 0, roundErr
 	}
 	return r
-}
-
-// findDamage returns the known damage of a server.
-func (r *record) findDamage(s side) Damage {
-	if r.Passive != s {
-		return Undamaged
-	}
-	return r.Damage
 }
 
 // execute runs a command on one side.

@@ -20,7 +20,7 @@ const shortPushMax = 500
 // push runs a push, and records it. before is a status of the folders that is known to hide no damage. recent has at least the
 // new messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
 func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
-	active, passive := a.active(), a.passive()
+	active, passive := a.active, a.passive
 	recent = recent.with(func(m message) bool { return m.side == active })
 	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
 		if _, err := a.putTwinsAway(ctx, before, []side{active}, lookBack); err != nil {
@@ -87,9 +87,9 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 // each later push would compare all messages. Mail programs see no change, and a failure only costs time.
 func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) {
 	const distanceMax = 100
-	for name, behind := range f[a.active()] {
-		if ahead := f[a.passive()][name]; ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
-			_, _ = a.run(ctx, a.active(), "mailbox update", "--min-highest-modseq", fmt.Sprint(ahead.HighestModSeq), "--", name)
+	for name, behind := range f[a.active] {
+		if ahead := f[a.passive][name]; ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
+			_ = a.run(ctx, a.active, "mailbox update", "--min-highest-modseq", fmt.Sprint(ahead.HighestModSeq), "--", name)
 			hasRaised = true
 		}
 	}
@@ -97,31 +97,31 @@ func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) 
 }
 
 func (a *account) recordPush(f folders, state string) {
-	for s, ofSide := range f {
+	for _, s := range bothSides {
 		// Dovecot makes the copy in Expunged first, so a surplus may belong to a deletion that the next run will see.
-		if side(s) == a.passive() || ofSide.countUnexplained(a.Folders[s]) >= 0 {
-			a.Deleted[s] = ofSide.findExpunged()
+		if s == a.passive || f[s].countUnexplained(a.Folders[s]) >= 0 {
+			a.Deleted[s] = f[s].findExpunged()
 		}
 	}
-	a.Folders, a.State, a.Activation = f, state, a.round.roles.Activation
-	a.Through, a.Subscribed = a.round.began, a.subscribed
+	a.Folders, a.State, a.Activation = f, state, a.round.activation
+	a.Through, a.Subscribed = a.began, a.subscribed
 	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}
 }
 
 // deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A
 // push fails to replace these. Their mail goes to removedFolder.
 func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
-	current := f[a.active()].byGUID()
-	for name, old := range f[a.passive()] {
+	current := f[a.active].byGUID()
+	for name, old := range f[a.passive] {
 		_, isCurrent := current[old.GUID]
-		_, isNameUsed := f[a.active()][name]
+		_, isNameUsed := f[a.active][name]
 		if isCurrent || name == "INBOX" || isNameUsed && old.UIDNext == 1 { // a push replaces a folder that was never used
 			continue
 		}
 		if err := a.confirmRoles(ctx); err != nil {
 			return err
 		}
-		if _, err := a.run(ctx, a.passive(), "mailbox delete", "--", name); err != nil {
+		if err := a.run(ctx, a.passive, "mailbox delete", "--", name); err != nil {
 			return err
 		}
 	}
@@ -144,7 +144,7 @@ func (a *account) renewReplaced(ctx context.Context, before, after status) (err 
 	for _, f := range after.findReplaced(before) {
 		if f.UIDValidity == before[f.Name].UIDValidity {
 			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
-			_, failure := a.run(ctx, a.active(), "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
+			failure := a.run(ctx, a.active, "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
 			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
 		}
 	}
@@ -166,16 +166,16 @@ func (a *account) compareMessages(ctx context.Context, before status, after fold
 	if err != nil {
 		return err
 	}
-	now, err := a.readStatus(ctx, a.active(), a.pair.Patterns...)
+	now, err := a.readStatus(ctx, a.active, a.pair.Patterns...)
 	if err != nil {
 		return err
 	}
 	for _, m := range all { // later rounds would not see the changes of such a folder
-		if m.side == a.active() && now[m.Folder].GUID == "" && before[m.Folder].GUID == "" {
+		if m.side == a.active && now[m.Folder].GUID == "" && before[m.Folder].GUID == "" {
 			return fmt.Errorf("the folder %s is outside of the namespace with INBOX", m.Folder)
 		}
 	}
-	if difference := findDifference(before, now, after[a.passive()], all, a.active()); difference != "" {
+	if difference := findDifference(before, now, after[a.passive], all, a.active); difference != "" {
 		return fmt.Errorf("%w: %s", errDiffers, difference)
 	}
 	return nil

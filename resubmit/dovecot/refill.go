@@ -44,7 +44,7 @@ func (a *account) putAside(ctx context.Context) error {
 		return err
 	}
 	a.pair.Logger.Warn("putting a damaged mailbox of the passive server aside, will fill it again", "mailbox", a.user)
-	if _, err := a.runScript(ctx, a.passive(), "aside"); err != nil {
+	if _, err := a.runScript(ctx, a.passive, "aside"); err != nil {
 		return err
 	}
 	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
@@ -55,7 +55,7 @@ func (a *account) putAside(ctx context.Context) error {
 // undoUnfinishedPush returns the mail to INBOX that a push was removing from the active server when the other one died. The
 // user may have moved that mail, and the damaged server can no longer bring it to its new folder.
 func (a *account) undoUnfinishedPush(ctx context.Context) error {
-	active := a.active()
+	active := a.active
 	if a.RemovingAt.IsZero() || a.RemovingOn != active {
 		return nil
 	}
@@ -66,7 +66,7 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	}
 	isSettled := map[string]bool{} // by GUID: the user sees the message, or has deleted it after the failover
 	for _, m := range all {
-		isSettled[m.GUID] = isSettled[m.GUID] || m.isInFolder() || uint64(m.UID) >= firstBlock(a.round.roles.Activation, active)*uidBlock
+		isSettled[m.GUID] = isSettled[m.GUID] || m.isInFolder() || uint64(m.UID) >= firstBlock(a.round.activation, active)*uidBlock
 	}
 	var missing copies
 	for _, m := range removed {
@@ -79,7 +79,7 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 		if _, err := a.runScript(ctx, active, "claim"); err != nil {
 			return err
 		}
-		if err := a.transfer(ctx, "copy", q, "INBOX"); err != nil {
+		if err := a.transfer(ctx, "copy", "INBOX", q); err != nil {
 			return err
 		}
 	}
@@ -164,7 +164,7 @@ func (a *account) copyMissing(ctx context.Context) (count int, err error) {
 		if err != nil {
 			continue // Dovecot may have repaired an index
 		}
-		missing := append(found.own, found.lost[a.active()]...)
+		missing := append(found.own, found.lost[a.active]...)
 		if len(missing) == 0 {
 			// The active mailbox is the truth from now on, even if it was set back.
 			a.Folders, a.IsStopped, a.NeedsRefill, a.StrayUses = folders{}, false, true, 0
@@ -195,20 +195,17 @@ func (a *account) carryOver(ctx context.Context, messages copies) error {
 	if err := a.confirmRoles(ctx); err != nil {
 		return err
 	}
-	if _, err := a.runScript(ctx, a.active(), "claim"); err != nil {
+	if _, err := a.runScript(ctx, a.active, "claim"); err != nil {
 		return err
 	}
-	for _, q := range buildQueries(messages) {
-		if err := a.transfer(ctx, "copy", q, carrier); err != nil {
-			return err
-		}
-	}
-	if _, err := a.runSync(ctx, a.passive(), false, "-1", "-f", "-m", carrier); err != nil {
+	if err := a.transfer(ctx, "copy", carrier, buildQueries(messages)...); err != nil {
 		return err
 	}
-	if err := a.transfer(ctx, "move", query{side: a.active(), terms: []string{"mailbox", carrier, "all"}}, target); err != nil {
+	if _, err := a.runSync(ctx, a.passive, false, "-1", "-f", "-m", carrier); err != nil {
 		return err
 	}
-	_, err := a.run(ctx, a.active(), "mailbox delete", "-e", "--", carrier) // -e: only if it is empty
-	return err
+	if err := a.transfer(ctx, "move", target, query{side: a.active, terms: []string{"mailbox", carrier, "all"}}); err != nil {
+		return err
+	}
+	return a.run(ctx, a.active, "mailbox delete", "-e", "--", carrier) // -e: only if it is empty
 }

@@ -94,14 +94,14 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 		}
 	})
 	p.resetPauses()
+	length := every
+	if roles.Switchover != 0 {
+		length = 0
+	}
 	var warnedAt time.Time
 	for {
 		began := time.Now()
-		current := round{roles: roles, length: every}
-		if roles.Switchover != 0 {
-			current.length = 0
-		}
-		r, reportErr := p.synchronize(ctx, current)
+		r, reportErr := p.synchronize(ctx, roles, length)
 		if ctx.Err() != nil {
 			return
 		}
@@ -128,9 +128,9 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 		return Result{}, err
 	}
 	roles.Switchover = 0 // the next round would end it
-	r, err := p.synchronize(ctx, round{roles: roles})
+	r, err := p.synchronize(ctx, roles, 0)
 	if err == nil && r.needsRefill() {
-		return p.synchronize(ctx, round{roles: roles})
+		return p.synchronize(ctx, roles, 0)
 	}
 	return r, err
 }
@@ -185,7 +185,7 @@ func (a *account) confirmRoles(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cannot ask the boundary which copy is active: %w", err)
 	}
-	if now.Activation != a.round.roles.Activation {
+	if now.Activation != a.round.activation {
 		return errors.New("another copy was activated")
 	}
 	return nil
@@ -193,10 +193,11 @@ func (a *account) confirmRoles(ctx context.Context) error {
 
 // synchronize runs a round, and reports it. A damaged mailbox is filled again in a later round. So the boundary knows of the
 // damage before a mailbox is put aside, and learns of an empty server before its long filling.
-func (p *Pair) synchronize(ctx context.Context, current round) (r Result, reportErr error) {
-	r = p.summarize(current.roles, p.runRound(ctx, current))
+// See round for the meaning of length.
+func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
+	r = p.summarize(roles, p.runRound(ctx, roles, length))
 	if !r.needsRefill() { // otherwise the next round answers
-		r.Switchover = current.roles.Switchover
+		r.Switchover = roles.Switchover
 	}
 	if reportErr = p.Boundary.Report(ctx, r); reportErr == nil {
 		p.reportedAt = r.madeAt
@@ -209,16 +210,17 @@ func (r Result) needsRefill() bool {
 }
 
 // runRound returns an error only if the cause is not a single mailbox.
-func (p *Pair) runRound(ctx context.Context, current round) error {
-	err := p.prepareServers(ctx, current.roles)
+func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
+	err := p.prepareServers(ctx, roles)
+	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.other(), length: length}
 	current.began = time.Now() // before the list of users, which lacks those that are created later
 	isFirst := p.jobs == nil
 	jobs, listErr := p.listJobs(ctx)
 	if err = errors.Join(err, listErr); err != nil {
 		return err
 	}
-	if isFirst && p.summarize(current.roles, nil).Damage == Emptied { // the end of the round repeats this report
-		_ = p.Boundary.Report(ctx, Result{IsPeerActive: current.roles.Source == peer, Damage: Emptied})
+	if isFirst && p.summarize(roles, nil).Damage == Emptied { // the end of the round repeats this report
+		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
 	}
 	if p.looksAtFiles {
 		if err := p.look(ctx, jobs); err != nil {

@@ -43,21 +43,21 @@ func (e stoppedError) Error() string {
 // an error nevertheless.
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
-	if a.Passive != a.passive() {
-		a.Passive, a.Damage, a.NeedsRefill = a.passive(), Undamaged, false
+	if a.Passive != a.round.passive {
+		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
 	}
 	if a.FirstActivation == 0 {
-		a.FirstActivation = a.round.roles.Activation
+		a.FirstActivation = a.round.activation
 	}
 	if a.isRecoveryRequested() {
 		if err := a.recoverMail(ctx); err != nil {
 			return err
 		}
 	}
-	if a.NeedsRefill && !a.round.mayRefill {
+	if a.NeedsRefill && !a.mayRefill {
 		return errRefillPending
 	}
-	if a.pair.looksAtFiles && (!a.round.seen.isKnown() || a.isCheckDue(a.round.began)) {
+	if a.pair.looksAtFiles && (!a.seen.isKnown() || a.isCheckDue(a.began)) {
 		if err := a.locate(ctx); err != nil {
 			return err
 		}
@@ -97,8 +97,8 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	if err != nil {
 		return err
 	}
-	active, passive := a.active(), a.passive()
-	isNewActivation := a.Activation != a.round.roles.Activation
+	active, passive := a.active, a.passive
+	isNewActivation := a.Activation != a.round.activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
 	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
 	if err := a.deleteExpired(ctx); err != nil {
@@ -110,7 +110,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 	a.subscribed = strings.TrimSpace(string(subscribed))
 	if !isUnusual && maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed {
-		a.Through, a.Fingerprints = a.round.began, a.round.seen
+		a.Through, a.Fingerprints = a.began, a.seen
 		return nil
 	}
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
@@ -146,7 +146,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 
 // resolve applies rules 1 to 4, and returns the status of the folders afterwards.
 func (a *account) resolve(ctx context.Context, f folders, found findings, isPassiveChanged bool) (folders, error) {
-	active, passive := a.active(), a.passive()
+	active, passive := a.active, a.passive
 	marker, err := a.readMarker(ctx, passive)
 	if err != nil {
 		return f, err
@@ -200,8 +200,8 @@ func (a *account) stop(reason string) error {
 
 // examine lists all messages of both servers, and judges them. With opensAll, it first opens each message.
 func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
-	if f[a.passive()].countMessages() == 0 && a.Folders[a.passive()] == nil { // the first copy can destroy nothing
-		a.ReadAt = a.round.began
+	if f[a.passive].countMessages() == 0 && a.Folders[a.passive] == nil { // the first copy can destroy nothing
+		a.ReadAt = a.began
 		return found, nil
 	}
 	if opensAll {
@@ -220,8 +220,8 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 	if f, err = a.readFolders(ctx); err != nil {
 		return found, err
 	}
-	found = a.judge(f, append(removed, all...), a.active())
-	found.lost[a.active()] = a.leaveOutShared(ctx, f, found.lost[a.active()])
+	found = a.judge(f, append(removed, all...), a.active)
+	found.lost[a.active] = a.leaveOutShared(ctx, f, found.lost[a.active])
 	return found, nil
 }
 
@@ -231,13 +231,13 @@ func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) co
 	if !a.pair.hasShared {
 		return lost
 	}
-	for name := range f[a.active()] {
+	for name := range f[a.active] {
 		isInFolder := func(m message) bool { return m.Folder == name }
 		if !lost.has(isInFolder) {
 			continue
 		}
 		type right struct{ Global string }
-		rights, _ := readRows[right](ctx, a, a.active(), "acl get", "--", name) // after an error, the messages count as lost
+		rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
 		for _, r := range rights {
 			if r.Global == "" {
 				lost = lost.without(isInFolder)
@@ -249,7 +249,7 @@ func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) co
 
 // isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
 func (a *account) isReadingDue() bool {
-	return a.round.began.Sub(a.ReadAt) > 24*time.Hour-checkInterval
+	return a.began.Sub(a.ReadAt) > 24*time.Hour-checkInterval
 }
 
 // openAllMessages makes Dovecot notice lost files. It then repairs its index, so that the counters show the loss.
@@ -263,7 +263,7 @@ func (a *account) openAllMessages(ctx context.Context) (err error) {
 		err = errors.Join(err, failure)
 	}
 	if err == nil {
-		a.ReadAt = a.round.began
+		a.ReadAt = a.began
 	}
 	return err
 }

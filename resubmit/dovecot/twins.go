@@ -312,14 +312,14 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 		}
 	}
 	for folder, keepers := range byFolder {
-		if err := a.move(ctx, keepers, folder); err != nil {
+		if err := a.transfer(ctx, "move", folder, buildQueries(keepers)...); err != nil {
 			return err
 		}
 	}
 	if err := a.addFlags(ctx, losers, mail.TwinKeyword); err != nil {
 		return err
 	}
-	return a.move(ctx, losers, a.pair.Expunged)
+	return a.transfer(ctx, "move", a.pair.Expunged, buildQueries(losers)...)
 }
 
 // findMissingFlags returns the flags and keywords of the loser that a keeper lacks, separated by spaces.
