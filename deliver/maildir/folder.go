@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"mailraft/internal/mail"
 )
@@ -57,28 +58,14 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 	if err := errors.Join(s.disk.SyncDir(dir), s.disk.SyncDir(domain), s.disk.SyncDir(s.dir)); err != nil {
 		return err
 	}
-	tmp := filepath.Join(dir, "tmp", newFileName(s.host, 0, mail.ID{}))
-	if err := s.writeOwner(tmp, a); err != nil {
+	tmp, _, err := s.writeTmp(dir, strings.NewReader(mailboxID(a)+"\n"))
+	if err != nil {
 		return err
 	}
 	if err := os.Rename(tmp, filepath.Join(dir, ownerFile)); err != nil {
 		return err
 	}
 	return s.disk.SyncDir(dir)
-}
-
-func (s *Store) writeOwner(path string, a mail.Address) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	if _, err = f.WriteString(mailboxID(a) + "\n"); err == nil {
-		err = s.disk.SyncFile(f)
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		os.Remove(path)
-	}
-	return err
 }
 
 func makeDirs(dirs ...string) error {

@@ -1,12 +1,14 @@
 package maildir
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -105,16 +107,10 @@ func idInName(name string) (mail.ID, bool) {
 	return id, err == nil
 }
 
+var notInHost = regexp.MustCompile(`[^-.0-9a-zA-Z]`)
+
 // cleanHost removes characters that the name of a message must not contain.
 func cleanHost(h string) string {
-	h = strings.Map(func(r rune) rune {
-		if r == '-' || r == '.' || r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' {
-			return r
-		}
-		return -1
-	}, h)
-	if h == "" {
-		return "localhost"
-	}
+	h = cmp.Or(notInHost.ReplaceAllString(h, ""), "localhost")
 	return h[:min(len(h), 64)]
 }

@@ -20,12 +20,12 @@ const syncEvery = 4
 // the file depends only on the host, so at most one such file is left after crashes.
 func (s *Store) Probe(mustSync bool) error {
 	if err := s.checkDir(); err != nil {
-		return fmt.Errorf("probe %s: %w", s.dir, err)
+		return err
 	}
 	path := filepath.Join(s.dir, ".mailraft-probe-"+s.host)
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return fmt.Errorf("probe %s: %w", s.dir, err)
+		return err
 	}
 	if _, err = f.WriteString("probe\n"); err == nil && mustSync {
 		err = f.Sync()
@@ -35,10 +35,7 @@ func (s *Store) Probe(mustSync bool) error {
 	if !errors.Is(removeErr, os.ErrNotExist) { // another process of this host may have removed it
 		err = errors.Join(err, removeErr)
 	}
-	if err != nil {
-		return fmt.Errorf("probe %s: %w", s.dir, err)
-	}
-	return nil
+	return err
 }
 
 type runningProbe struct {
@@ -73,7 +70,10 @@ func (t *Transport) runProbe(p *runningProbe, path string, mustSync bool) {
 	if t.probePath != nil {
 		p.err = t.probePath(mustSync)
 	} else {
-		p.err = t.openStore(path).Probe(mustSync)
+		s := t.openStore(path)
+		if err := s.Probe(mustSync); err != nil {
+			p.err = fmt.Errorf("probe %s: %w", s.dir, err)
+		}
 	}
 	t.mu.Lock()
 	delete(t.probes, path)

@@ -20,8 +20,7 @@ func (e *copyError) Unwrap() error { return e.error }
 // administrator can remove the cause. down means that the other mailboxes of the copy are
 // affected, too.
 func (s *Store) Reply(err error) (r mail.Reply, down bool) {
-	var reply *mail.Reply
-	if errors.As(err, &reply) {
+	if reply, ok := errors.AsType[*mail.Reply](err); ok {
 		return *reply, false
 	}
 	var c *copyError

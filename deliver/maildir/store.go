@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"mailraft/internal/mail"
@@ -71,7 +72,8 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	if earlier.scan(dir) {
 		return s.confirmDuplicate(r)
 	}
-	tmp, size, err := s.writeTmp(dir, m)
+	header := "Return-Path: <" + m.ReversePath + ">\r\nDelivered-To: " + m.Mailbox.String() + "\r\n" + string(m.Header)
+	tmp, size, err := s.writeTmp(dir, io.MultiReader(strings.NewReader(header), m.Content))
 	if err != nil {
 		return r, err
 	}
@@ -99,27 +101,21 @@ func (s *Store) confirmDuplicate(r Receipt) (Receipt, error) {
 	return r, s.disk.SyncDir(filepath.Join(r.Dir, "new"))
 }
 
-// writeTmp writes the complete message to a file in tmp/, and syncs it.
-func (s *Store) writeTmp(dir string, m Message) (path string, size int64, err error) {
+// writeTmp writes a new file in tmp/ of a mailbox, and syncs it. After an error, no file is left.
+func (s *Store) writeTmp(dir string, content io.Reader) (path string, size int64, err error) {
 	path = filepath.Join(dir, "tmp", newFileName(s.host, 0, mail.ID{}))
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return "", 0, err
 	}
-	defer func() {
-		if err = errors.Join(err, f.Close()); err != nil {
-			os.Remove(path)
-		}
-	}()
-	header := "Return-Path: <" + m.ReversePath + ">\r\nDelivered-To: " + m.Mailbox.String() + "\r\n" + string(m.Header)
-	if _, err = io.WriteString(f, header); err != nil {
-		return "", 0, err
+	size, err = io.CopyBuffer(struct{ io.Writer }{f}, struct{ io.Reader }{content}, make([]byte, 64<<10))
+	if err == nil {
+		err = s.disk.SyncFile(f)
 	}
-	n, err := io.CopyBuffer(struct{ io.Writer }{f}, struct{ io.Reader }{m.Content}, make([]byte, 64<<10))
-	if err != nil {
-		return "", 0, err
+	if err = errors.Join(err, f.Close()); err != nil {
+		os.Remove(path)
 	}
-	return path, n + int64(len(header)), s.disk.SyncFile(f)
+	return path, size, err
 }
 
 // publish moves a file to new/ and syncs its name.

@@ -3,6 +3,7 @@ package maildir
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"mailraft/internal/mail"
@@ -274,4 +276,17 @@ func TestConcurrentDeliveries(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantMessages(t, filepath.Join(dir, "example.test", "alice"), messages)
+}
+
+// On a full disk, each attempt would otherwise leave another partial file.
+func TestFailedWriteLeavesNoFile(t *testing.T) {
+	m := message(alice, hello)
+	m.Content = io.MultiReader(m.Content, iotest.ErrReader(syscall.EIO))
+	r, err := newStore(t.TempDir()).Deliver(m)
+	if !errors.Is(err, syscall.EIO) {
+		t.Fatalf("error %v, want EIO", err)
+	}
+	if texts := newMessages(t, r.Dir); len(texts) > 0 { // it also checks tmp/
+		t.Errorf("messages in new/: %q", texts)
+	}
 }

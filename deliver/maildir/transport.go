@@ -1,9 +1,11 @@
 package maildir
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 
@@ -35,15 +37,12 @@ func (t *Transport) openStore(path string) *Store {
 // the message once.
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	s := t.openStore(strings.TrimPrefix(a.Destination.Addr, Scheme+":"))
-	answers := make([]deliver.RecipientResult, len(a.Recipients))
 	content, err := a.Open()
 	if err != nil {
-		for i := range answers {
-			answers[i] = unreadableAnswer(err)
-		}
-		return answers
+		return slices.Repeat([]deliver.RecipientResult{unreadableAnswer(err)}, len(a.Recipients))
 	}
 	defer content.Close()
+	answers := make([]deliver.RecipientResult, len(a.Recipients))
 	header := a.AddedHeader()
 	byMailbox := make(map[string]deliver.RecipientResult)
 	for i, r := range a.Recipients {
@@ -87,10 +86,7 @@ func (s *Store) deliverTo(
 		Content:     content,
 		Final:       final,
 	})
-	answer := deliver.RecipientResult{Remote: r.Dir, Duplicate: r.Duplicate}
-	if answer.Remote == "" {
-		answer.Remote = s.dir
-	}
+	answer := deliver.RecipientResult{Remote: cmp.Or(r.Dir, s.dir), Duplicate: r.Duplicate}
 	switch {
 	case err == nil && r.Duplicate:
 		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
