@@ -47,7 +47,7 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := mailbox.New(mailbox.Options{Dir: t.TempDir(), Host: "mbx.example.test", Create: true, Logger: hclog.NewNullLogger()})
+	server := mailbox.New(mailbox.Options{Dir: t.TempDir(), Host: "mbx.example.test", Logger: hclog.NewNullLogger()})
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(func() { listener.Close() })
 	addr := "lmtp://" + listener.Addr().String()

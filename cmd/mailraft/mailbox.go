@@ -39,7 +39,7 @@ func serveMailbox(c *cli.Context) error {
 		return err
 	}
 	log := newLogger("mailbox", "info", false)
-	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Create: true, Logger: log})
+	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Logger: log})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()
 	log.Info("serving Maildirs by LMTP", "address", l.Addr().String(), "dir", dir)

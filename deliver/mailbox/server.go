@@ -32,11 +32,9 @@ const (
 
 // Options configures a Server.
 type Options struct {
-	Dir     string // directory of the copy
-	Host    string // host name for the greeting
-	Create  bool   // create missing directories
-	SizeMax int64  // of a message, in bytes; 0 means no limit
-	Logger  hclog.Logger
+	Dir    string // directory of the copy; it is created if it is missing
+	Host   string // host name for the greeting
+	Logger hclog.Logger
 }
 
 // Server is an LMTP server for one copy.
@@ -47,18 +45,15 @@ type Server struct {
 
 	mu      sync.Mutex
 	closing bool
-	// pending counts messages that are being received or stored, plus messages whose replies
-	// were not sent yet.
-	pending int
-	idle    chan struct{} // closed when closing is true and pending is 0
+	// pending counts each message twice: until it is stored, and until its replies are sent.
+	pending sync.WaitGroup
 }
 
 // New returns a server. It accepts no connections before Serve.
 func New(o Options) *Server {
 	s := &Server{
 		opts:  o,
-		store: maildir.New(maildir.Options{Dir: o.Dir, Host: o.Host, Create: o.Create}),
-		idle:  make(chan struct{}),
+		store: maildir.New(maildir.Options{Dir: o.Dir, Host: o.Host, Create: true}),
 	}
 	s.smtp = smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
 		return &session{server: s, conn: c}, nil
@@ -70,9 +65,6 @@ func New(o Options) *Server {
 	s.smtp.WriteTimeout = writeTimeout
 	s.smtp.EnableSMTPUTF8 = true
 	s.smtp.ErrorLog = o.Logger.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
-	if o.SizeMax > 0 {
-		s.smtp.MaxMessageBytes = o.SizeMax + 1 // go-smtp rejects a message of exactly the maximum size
-	}
 	return s
 }
 
@@ -89,18 +81,14 @@ func (s *Server) Serve(l net.Listener) error {
 // connections.
 func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
-	first := !s.closing
 	s.closing = true
-	if first && s.pending == 0 {
-		close(s.idle)
-	}
 	s.mu.Unlock()
-	select {
-	case <-s.idle:
-	case <-ctx.Done():
-	}
-	err := s.smtp.Close()
-	<-s.idle // without connections, the pending messages fail soon
+
+	closeConnections := sync.OnceValue(s.smtp.Close)
+	stop := context.AfterFunc(ctx, func() { _ = closeConnections() }) // without connections, the pending messages fail soon
+	defer stop()
+	s.pending.Wait()
+	err := closeConnections()
 	if errors.Is(err, smtp.ErrServerClosed) {
 		return nil
 	}
@@ -108,23 +96,13 @@ func (s *Server) Close(ctx context.Context) error {
 }
 
 // addMessage counts a new message. It returns false if the server is closing. Otherwise
-// finishStep must be called twice: when the message is stored, and when its replies are sent.
+// pending.Done must be called twice: when the message is stored, and when its replies are sent.
 func (s *Server) addMessage() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing {
 		return false
 	}
-	s.pending += 2
+	s.pending.Add(2)
 	return true
-}
-
-// finishStep counts one of the two steps of a message as done, see addMessage.
-func (s *Server) finishStep() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.pending--
-	if s.closing && s.pending == 0 {
-		close(s.idle)
-	}
 }

@@ -25,10 +25,9 @@ func startServer(t *testing.T) (s *Server, addr, dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	s = New(Options{
-		Dir:     dir,
-		Host:    "store.example.test",
-		SizeMax: 100_000,
-		Logger:  hclog.NewNullLogger(),
+		Dir:    dir,
+		Host:   "store.example.test",
+		Logger: hclog.NewNullLogger(),
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -239,16 +238,6 @@ func TestIncompleteMessageIsNotStored(t *testing.T) {
 	}
 }
 
-func TestLargeMessageIsRejected(t *testing.T) {
-	_, addr, dir := startServer(t)
-	c := connect(t, addr)
-	c.sendEnvelope("alice")
-	fmt.Fprint(c, dottedMessage+strings.Repeat("0123456789\r\n", 10_000)+".\r\n")
-	c.expect("552")
-	expectMessages(t, dir, "alice", 0)
-	c.send("NOOP", "250")
-}
-
 func TestCloseWaitsForPendingMessage(t *testing.T) {
 	s, addr, dir := startServer(t)
 	waitUntil := func(condition func() bool) {
@@ -265,10 +254,13 @@ func TestCloseWaitsForPendingMessage(t *testing.T) {
 			}
 		}
 	}
+	if err := os.Remove(dir); err != nil {
+		t.Fatal(err)
+	}
 	pending, idle := connect(t, addr), connect(t, addr)
 	pending.sendEnvelope("alice")
 	fmt.Fprint(pending, "Message-ID: <1@x>\r\n")
-	waitUntil(func() bool { return s.pending == 2 })
+	waitUntil(func() bool { _, err := os.Stat(dir); return err == nil }) // the server creates it when it receives the message
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(context.Background()) }()
 	waitUntil(func() bool { return s.closing })

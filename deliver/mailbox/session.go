@@ -103,7 +103,7 @@ func (s *session) endTransaction() {
 	s.recipients = nil
 	if s.repliesPending {
 		s.repliesPending = false
-		s.server.finishStep()
+		s.server.pending.Done()
 	}
 }
 
@@ -130,7 +130,7 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 		io.Copy(io.Discard, r)
 		return newReply(421, "4.3.2", "%s is shutting down", s.server.opts.Host)
 	}
-	defer s.server.finishStep()
+	defer s.server.pending.Done()
 	content, size, err := s.receive(r)
 	if err != nil {
 		return s.receiveFailed(r, err)
@@ -148,10 +148,8 @@ var errDisconnected = errors.New("the client has disconnected within the message
 // receive writes the message to a temporary file. The file has no name any more, so the
 // system removes it when it is closed.
 func (s *session) receive(r io.Reader) (*os.File, int64, error) {
-	if s.server.opts.Create {
-		if err := os.MkdirAll(s.server.opts.Dir, 0o700); err != nil {
-			return nil, 0, err
-		}
+	if err := os.MkdirAll(s.server.opts.Dir, 0o700); err != nil {
+		return nil, 0, err
 	}
 	f, err := os.CreateTemp(s.server.opts.Dir, ".mailraft-in-*")
 	if err != nil {
@@ -174,8 +172,7 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 // connection if the rest of the message cannot be read, because that would be taken for
 // commands.
 func (s *session) receiveFailed(r io.Reader, err error) error {
-	var libraryReply *smtp.SMTPError
-	if errors.As(err, &libraryReply) { // the message is too large, or was aborted
+	if libraryReply, ok := errors.AsType[*smtp.SMTPError](err); ok { // the message was aborted
 		return libraryReply
 	}
 	if _, readErr := io.Copy(io.Discard, r); readErr != nil || errors.Is(err, errDisconnected) {

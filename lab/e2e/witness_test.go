@@ -193,7 +193,7 @@ func startMaildirServer(t *testing.T, host string) maildirServer {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	s := mailbox.New(mailbox.Options{Dir: dir, Host: "mbx.example.test", Create: true, Logger: hclog.NewNullLogger()})
+	s := mailbox.New(mailbox.Options{Dir: dir, Host: "mbx.example.test", Logger: hclog.NewNullLogger()})
 	go func() { _ = s.Serve(l) }()
 	stop := sync.OnceFunc(func() { _ = s.Close(context.Background()) })
 	t.Cleanup(stop)

@@ -27,7 +27,7 @@ func startMailboxServer(t *testing.T) mailboxServer {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	s := mailbox.New(mailbox.Options{Dir: dir, Host: "mbx1.example.org", Create: true, Logger: hclog.NewNullLogger()})
+	s := mailbox.New(mailbox.Options{Dir: dir, Host: "mbx1.example.org", Logger: hclog.NewNullLogger()})
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close(context.Background()) })
 	return mailboxServer{dir}
