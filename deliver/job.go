@@ -100,6 +100,15 @@ type PendingNotice struct {
 // groupExpanded is the Event of the notice that a group was replaced by its members.
 const groupExpanded mail.Notify = 0
 
+// recipientsByIndex returns the recipients by Recipient.Index, which is how outcomes refer to them.
+func (j *Job) recipientsByIndex() map[int]Recipient {
+	byIndex := make(map[int]Recipient, len(j.Recipients))
+	for _, r := range j.Recipients {
+		byIndex[r.Index] = r
+	}
+	return byIndex
+}
+
 // Source returns the id under which the message was accepted, and when. Two kinds of messages are made from
 // a received one, and use its id and time: a resubmission, and a message for some of the addresses in a large
 // group. A notice is a message of its own.

@@ -75,9 +75,8 @@ func (r *reporter) stop(within time.Duration) {
 	timer.Stop()
 	r.cancel()
 	r.mu.Lock()
-	n := len(r.queue)
-	r.mu.Unlock()
-	if n > 0 {
+	defer r.mu.Unlock()
+	if n := len(r.queue); n > 0 {
 		r.log.Warn("stopped before all outcomes were reported, so their messages will be delivered again", "reports", n)
 	}
 }
@@ -92,12 +91,8 @@ func (r *reporter) run() {
 			if closing {
 				return
 			}
-			select {
-			case <-r.wake:
-				continue
-			case <-r.ctx.Done():
-				return
-			}
+			<-r.wake // stop signals it, too
+			continue
 		}
 		err := r.report(batch)
 		if err == nil {

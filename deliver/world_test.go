@@ -85,7 +85,7 @@ func (w *world) start(t *testing.T) *Deliverer {
 }
 
 func reply(a *Attempt, code int, enhanced string) []RecipientResult {
-	return sameAnswer(&a.Job, mail.Reply{Code: code, Enhanced: enhanced, Text: "scripted"})
+	return sameAnswer(&a.Job, RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced, Text: "scripted"}})
 }
 
 func down(a *Attempt) []RecipientResult {

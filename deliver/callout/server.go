@@ -71,7 +71,7 @@ func (v *Verifier) findServer(r *Recipient) *server {
 }
 
 // hasJustFailed reports whether the server must not be asked now.
-func (s *server) hasJustFailed() bool { return !s.failed.IsZero() && time.Since(s.failed) < downPause }
+func (s *server) hasJustFailed() bool { return time.Since(s.failed) < downPause }
 
 // takePlace begins a question of a client, unless the client has as many open questions as there are free places. So
 // a client whose recipients the server refuses slowly waits for its own questions, and leaves room for other clients.

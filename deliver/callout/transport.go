@@ -106,7 +106,7 @@ func (t Transport) ask(ctx context.Context, r Recipient) *question {
 //     answer, shows no sign of lost users, and has refused the message for refusedMin.
 func (t Transport) findDoubt(ctx context.Context, q *question, previous mail.Doubt) mail.Doubt {
 	first := findFirstRefusal(previous) // not q.firstRefusal, because messages for the same recipient share a question
-	switch answer := t.Verifier.wait(ctx, q); {
+	switch answer := q.wait(ctx); {
 	case answer == missing && !q.wasAccepted():
 		// A recipient who was accepted before does not get here until the state machine has dropped that
 		// record, which it does after a long series of refusals.

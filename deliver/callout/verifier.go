@@ -121,7 +121,7 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	ctx, cancel := context.WithTimeout(ctx, waitMax)
 	defer cancel()
 	q := v.ask(ctx, client, r, maxAge)
-	switch v.wait(ctx, q) {
+	switch q.wait(ctx) {
 	case exists:
 		return nil
 	case missing:
@@ -163,7 +163,7 @@ func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 
 // wait returns the answer to a question, or unclear if there is none when ctx ends. The question
 // continues, so that the next attempt of the client finds the answer.
-func (v *Verifier) wait(ctx context.Context, q *question) result {
+func (q *question) wait(ctx context.Context) result {
 	select {
 	case <-q.done:
 	case <-ctx.Done():

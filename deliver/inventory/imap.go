@@ -114,7 +114,7 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 	}
 	// The mailbox is the authorization identity (RFC 4616 §2).
 	err = client.Authenticate(sasl.NewPlainClient(mailbox, login.User, login.Password))
-	if refusal := (*imap.Error)(nil); errors.As(err, &refusal) && refusal.Code != imap.ResponseCodeUnavailable {
+	if refusal, ok := errors.AsType[*imap.Error](err); ok && refusal.Code != imap.ResponseCodeUnavailable {
 		err = fmt.Errorf("%w: %w", errLoginRefused, err)
 	}
 	if err != nil {
@@ -170,7 +170,7 @@ func (s *scan) readMailbox() error {
 		}
 		for _, folder := range folders {
 			err := s.readFolder(folder)
-			if refusal := (*imap.Error)(nil); errors.As(err, &refusal) { // the other folders can still be read
+			if _, refused := errors.AsType[*imap.Error](err); refused { // the other folders can still be read
 				s.Unreadable = serverError{fmt.Errorf("folder %s: %w", folder, err)}
 			} else if err != nil {
 				return fmt.Errorf("folder %s: %w", folder, err)

@@ -162,20 +162,19 @@ func exchange(ctx context.Context, m *dns.Msg, server string) (reply *dns.Msg, e
 func parseAnswer(m *dns.Msg, q question) *answer {
 	a := &answer{}
 	ttl := ttlMax
-	target := q.name
-	aliased := false
+	target := "" // of the last alias
 	for _, rr := range m.Answer {
 		ttl = min(ttl, time.Duration(rr.Header().Ttl)*time.Second)
 		if c, ok := rr.(*dns.CNAME); ok {
-			target, aliased = strings.ToLower(c.Target), true
+			target = strings.ToLower(c.Target)
 		} else if rr.Header().Rrtype == q.recordType {
 			a.addRecord(rr)
 		}
 	}
 	if len(a.mx) == 0 && len(a.addrs) == 0 {
 		a.noName = m.Rcode == dns.RcodeNameError
-		if aliased && !a.noName && findSOA(m) == nil {
-			a.alias = target // the resolver has not followed the alias
+		if !a.noName && findSOA(m) == nil {
+			a.alias = target // if there is one, the resolver has not followed it
 		}
 		ttl = min(ttl, negativeTTL(m), negativeTTLMax)
 	}

@@ -108,30 +108,25 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	}
 	var hosts []Host
 	var failure error // of the last host whose addresses could not be looked up
+	reachesUs := false
 	for _, record := range records {
 		addrs, err := r.lookUpAddresses(ctx, record.Mx)
-		isOurs := func(a netip.Addr) bool { return r.isSelf(record.Mx, a) }
-		switch {
-		case err != nil:
-			failure = err
-		case slices.ContainsFunc(addrs, isOurs):
-			// Ignore this host and those with a lower priority, as selectRecords does.
-			if len(hosts) == 0 && failure != nil {
-				return nil, lookupFailed(domain, failure) // a host with a higher priority may be found later
-			}
-			if len(hosts) == 0 {
-				return nil, mailLoop(domain)
-			}
-			return hosts, nil
-		case len(addrs) > 0:
+		reachesUs = slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.isSelf(record.Mx, a) })
+		if reachesUs {
+			break // ignore this host and those with a lower priority, as selectRecords does
+		}
+		failure = cmp.Or(err, failure)
+		if len(addrs) > 0 {
 			hosts = append(hosts, Host{Name: strings.TrimSuffix(record.Mx, "."), Addrs: addrs})
 		}
 	}
 	switch {
 	case len(hosts) > 0:
 		return hosts, nil
-	case failure != nil:
+	case failure != nil: // this host may be found later
 		return nil, lookupFailed(domain, failure)
+	case reachesUs:
+		return nil, mailLoop(domain)
 	}
 	return nil, mail.Replyf(550, "5.4.4", "no mail server of %s has an address", domain)
 }

@@ -52,15 +52,14 @@ func (t *Transport) askOn(ctx context.Context, s *session, recipient string) (r 
 
 // ask sends MAIL with the null reverse-path, and RCPT.
 func (s *session) ask(recipient string) (r mail.Reply, err error) {
-	utf8 := !mail.IsASCII(recipient)
-	if utf8 && !s.offers("SMTPUTF8") {
-		return *mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.name, recipient), nil
+	if refusal := s.checkCharacters(recipient); refusal != nil {
+		return *refusal, nil
 	}
 	s.transactions++
 	if s.transactions > 1 && !s.reset() {
 		return r, fmt.Errorf("%s does not accept another transaction", s.name)
 	}
-	if _, err := s.conn.exchange(s.mailCommand("", utf8)); err != nil {
+	if _, err := s.conn.exchange(s.mailCommand("", !mail.IsASCII(recipient))); err != nil {
 		return r, fmt.Errorf("%s refuses MAIL FROM:<>: %w", s.name, err)
 	}
 	_, err = s.conn.exchange(rcptCommand(recipient))

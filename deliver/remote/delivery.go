@@ -99,7 +99,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 
 	if err := d.run(commands.data); err != nil {
 		if !d.reused {
-			d.sendFewer(err, len(d.named)/2, lostReplyLimitTime)
+			d.sendHalf(err)
 		}
 		r, _ := serverReply(err)
 		if d.reused && r.Permanent() {
@@ -108,7 +108,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 		if r.Permanent() && !requiresSettings(r) && d.hasMore {
 			// The refusal is final, but only for the recipients of this transaction.
 			for _, i := range d.accepted { // the remaining recipients get a transaction of their own
-				d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
+				d.setAnswer(i, d.refusedAnswer(r))
 			}
 			return false, errNewConnection
 		}
@@ -194,7 +194,7 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 		if d.reused && mayConcernSession(r) {
 			return err
 		}
-		d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
+		d.setAnswer(i, d.refusedAnswer(r))
 	}
 	if isFull {
 		d.groupMax = len(d.accepted)
@@ -271,7 +271,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 	r, err := d.conn.exchange(finalDot())
 	refusal, replied := serverReply(err)
 	if err != nil && !replied {
-		d.sendFewer(err, len(d.named)/2, lostReplyLimitTime)
+		d.sendHalf(err)
 	}
 	for _, i := range d.accepted {
 		if err == nil {
@@ -323,7 +323,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	case replies > 0:
 		d.sendSingly() // a server that sends too few replies does so each time
 	default:
-		d.sendFewer(lost, len(d.named)/2, lostReplyLimitTime)
+		d.sendHalf(lost)
 	}
 	if len(d.named) > len(d.accepted) {
 		// Some servers also reply for the recipients that they refused at RCPT, which shifts
@@ -375,7 +375,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 			continue
 		}
 		if isNegative(replies[n]) {
-			d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(replies[n], d.target), Remote: d.name})
+			d.setAnswer(i, d.refusedAnswer(replies[n]))
 		} else {
 			d.setAnswer(i, d.acceptedAnswer(i, replies[n]))
 		}
@@ -399,13 +399,13 @@ func (d *delivery) setAnswer(i int, a deliver.RecipientResult) {
 // server cannot be used at all, and not only for this message.
 func (d *delivery) answerRemaining(r mail.Reply, down bool) {
 	d.hasMore = false
+	a := deliver.RecipientResult{Reply: r, Down: down}
+	if d.session != nil {
+		a.Remote, a.TLS, a.Encrypted = d.name, d.tls, d.encrypted
+	}
 	for i := range d.answers {
 		if d.answers[i].Reply.Code == 0 {
-			d.answers[i] = deliver.RecipientResult{Reply: r, Down: down}
-			if d.session != nil {
-				d.answers[i].Remote, d.answers[i].TLS = d.name, d.tls
-				d.answers[i].Encrypted = d.encrypted
-			}
+			d.answers[i] = a
 		}
 	}
 }
@@ -414,10 +414,10 @@ func (d *delivery) answerRemaining(r mail.Reply, down bool) {
 // answers are marked as busy if the server exists and has refused the connection for now.
 func (d *delivery) answerUnreachable(to target, err error) {
 	d.session = nil
-	if greeting := (greetingError{}); errors.As(err, &greeting) {
+	if greeting, ok := errors.AsType[greetingError](err); ok {
 		d.peer = greeting.peer
 	}
-	if ours := (*mail.Reply)(nil); errors.As(err, &ours) {
+	if ours, ok := errors.AsType[*mail.Reply](err); ok {
 		d.answerRemaining(*ours, true)
 		return
 	}
@@ -476,7 +476,7 @@ func (d *delivery) answerInterrupted(heard bool, err error) {
 		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while the message was sent: %v", d.name, err)
 	}
 	if heard && (!ok || isClosing(r)) {
-		d.sendFewer(cmp.Or(d.conn.lost, err), len(d.named)/2, lostReplyLimitTime)
+		d.sendHalf(cmp.Or(d.conn.lost, err))
 	}
 	d.hasMore = false
 	for _, i := range d.accepted {
@@ -493,6 +493,11 @@ func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.RecipientResult {
 		Duplicate:      d.target.lmtp && strings.HasSuffix(r.Text, deliver.DuplicateText),
 		NotifiesSender: d.notifiesSender(i),
 	}
+}
+
+// refusedAnswer returns the answer for a recipient that the server has refused.
+func (d *delivery) refusedAnswer(r mail.Reply) deliver.RecipientResult {
+	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name}
 }
 
 // answerAfterDot returns the answer for a reply to the final dot that is not 250, or for a

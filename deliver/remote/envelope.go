@@ -85,11 +85,11 @@ func (d *delivery) findUnsupported() *mail.Reply {
 
 // checkCharacters returns a refusal if an address is not ASCII and the server does not offer
 // SMTPUTF8, and otherwise nil.
-func (d *delivery) checkCharacters(address string) *mail.Reply {
-	if d.offers("SMTPUTF8") || mail.IsASCII(address) {
+func (s *session) checkCharacters(address string) *mail.Reply {
+	if s.offers("SMTPUTF8") || mail.IsASCII(address) {
 		return nil
 	}
-	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", d.name, address)
+	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.name, address)
 }
 
 func (d *delivery) messageSize() int64 {

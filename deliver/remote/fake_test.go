@@ -10,6 +10,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -411,9 +413,8 @@ func serverTLS(t *testing.T) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}}}
 }
 
-// trust returns a client configuration that trusts the certificate of a server.
-func trust(server *tls.Config) *tls.Config {
-	roots := x509.NewCertPool()
-	roots.AddCert(server.Certificates[0].Leaf)
-	return &tls.Config{RootCAs: roots}
+// trust returns settings under which only the certificate of server is valid.
+func trust(server *tls.Config) func(string) directory.NextHop {
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificates[0].Certificate[0]})
+	return func(addr string) directory.NextHop { return directory.NextHop{Address: addr, CA: string(ca)} }
 }

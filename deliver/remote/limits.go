@@ -91,6 +91,9 @@ func (d *delivery) sendFewer(err error, recipients int, life time.Duration) {
 	}
 }
 
+// sendHalf is sendFewer for a connection that was lost after RCPT, when it is unknown how many recipients the server takes.
+func (d *delivery) sendHalf(err error) { d.sendFewer(err, len(d.named)/2, lostReplyLimitTime) }
+
 // sendSingly protects the next transactions from an LMTP server that has miscounted its replies. They have one
 // recipient each, because a single reply is always clear.
 func (d *delivery) sendSingly() {

@@ -27,8 +27,8 @@ const (
 func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 	targets, err := t.resolve(ctx, domain)
 	if err != nil {
-		r := (*mail.Reply)(nil)
-		if !errors.As(err, &r) {
+		r, ok := errors.AsType[*mail.Reply](err)
+		if !ok {
 			r = mail.Replyf(451, "4.4.3", "%v", err)
 		}
 		d.answerRemaining(*r, r.Temporary())

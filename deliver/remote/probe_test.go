@@ -2,8 +2,6 @@ package remote
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"net"
 	"slices"
 	"strings"
@@ -51,11 +49,11 @@ func TestProbeVerifiesCertificate(t *testing.T) {
 	f := &fakeServer{lmtp: true}
 	addr := "lmtps://" + f.listenTLS(t, config)
 	tr := newTransport(t)
-	tr.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+	tr.Hop = trust(serverTLS(t))
 	if err := tr.Probe(t.Context(), addr); err == nil {
 		t.Error("an unknown issuer is accepted")
 	}
-	tr.TLS = trust(config)
+	tr.Hop = trust(config)
 	if err := tr.Probe(t.Context(), addr); err != nil {
 		t.Error(err)
 	}

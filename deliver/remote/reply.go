@@ -24,8 +24,7 @@ func (e replyError) Error() string { return "SMTP error " + e.reply.String() }
 
 // serverReply returns the reply that an error contains. It returns false if the error is not a reply of the server.
 func serverReply(err error) (mail.Reply, bool) {
-	var e replyError
-	found := errors.As(err, &e)
+	e, found := errors.AsType[replyError](err)
 	return e.reply, found
 }
 

@@ -29,6 +29,7 @@ type session struct {
 	extensions   map[string][]string // from the reply to EHLO: keywords with their parameters, in upper case
 	target       target
 	name         string // of the server, for replies and logs
+	ownName      string // in EHLO
 	opened       time.Time
 	encrypted    bool
 	tls          string // protection of the connection, see mail.Outcome.TLS
@@ -97,29 +98,31 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 		}
 	}()
 
-	s := &session{target: to, name: to.serverName(raw), opened: time.Now(), tls: describeClear("off")}
-	c := raw
+	s := &session{
+		conn:    &conn{Conn: raw},
+		target:  to,
+		name:    to.serverName(raw),
+		ownName: cmp.Or(to.hop.Hello, t.Host),
+		opened:  time.Now(),
+		tls:     describeClear("off"),
+	}
 	if to.hop.Implicit() {
-		config, err := t.tlsConfig(to)
+		config, err := to.tlsConfig()
 		if err != nil {
 			return nil, err
 		}
-		encrypted, err := handshake(raw, config)
-		if err != nil {
+		if err := s.handshake(config); err != nil {
 			return nil, newInsecureReply(to, err)
 		}
-		c = encrypted
-		s.encrypted, s.tls = true, describeTLS(encrypted)
 	}
-	s.conn = &conn{Conn: c}
 	if _, err := s.conn.readReply(&command{positive: "220", timeout: greetingTimeout}); err != nil {
 		return nil, err
 	}
-	if err := s.hello(cmp.Or(to.hop.Hello, t.Host)); err != nil {
+	if err := s.hello(); err != nil {
 		return nil, err
 	}
 	if startTLS {
-		if err := t.startTLS(s, raw); err != nil {
+		if err := s.startTLS(); err != nil {
 			return nil, err
 		}
 	}
@@ -128,10 +131,10 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 
 // hello sends EHLO or LHLO, and records the extensions of the server. If the server refuses EHLO for good, hello
 // tries HELO (RFC 5321 §3.2). If the server then hangs up, the error contains the refusal.
-func (s *session) hello(host string) error {
-	hello := &command{line: "EHLO " + host, positive: "250", timeout: greetingTimeout}
+func (s *session) hello() error {
+	hello := &command{line: "EHLO " + s.ownName, positive: "250", timeout: greetingTimeout}
 	if s.target.lmtp {
-		hello.line = "LHLO " + host
+		hello.line = "LHLO " + s.ownName
 	}
 	if err := s.conn.send(hello); err != nil {
 		return err
@@ -139,7 +142,7 @@ func (s *session) hello(host string) error {
 	s.extensions = map[string][]string{}
 	_, lines, err := s.conn.readLines(hello)
 	if refusal, _ := serverReply(err); refusal.Permanent() && !s.target.lmtp {
-		hello.line = "HELO " + host
+		hello.line = "HELO " + s.ownName
 		_, err = s.conn.exchange(hello)
 		if _, replied := serverReply(err); err != nil && !replied {
 			return fmt.Errorf("%w after the reply to EHLO: %s", err, refusal.String())
@@ -164,7 +167,7 @@ func (s *session) offers(extension string) bool {
 
 // startTLS encrypts the connection and sends EHLO again (RFC 3207). If the server does not
 // offer it, startTLS returns an error only if TLS is required.
-func (t *Transport) startTLS(s *session, raw net.Conn) error {
+func (s *session) startTLS() error {
 	required := s.target.hop.Policy() >= directory.TLSRequired
 	if !s.offers("STARTTLS") {
 		if required {
@@ -173,11 +176,11 @@ func (t *Transport) startTLS(s *session, raw net.Conn) error {
 		s.tls = describeClear("not offered")
 		return nil
 	}
-	config, err := t.tlsConfig(s.target)
+	config, err := s.target.tlsConfig()
 	if err != nil {
 		return err
 	}
-	err = s.encrypt(raw, config, cmp.Or(s.target.hop.Hello, t.Host))
+	err = s.encrypt(config)
 	if err != nil && required {
 		return newInsecureReply(s.target, err)
 	}
@@ -189,7 +192,7 @@ func (t *Transport) startTLS(s *session, raw net.Conn) error {
 
 // encrypt sends STARTTLS, starts TLS, and sends EHLO again. It returns an error if text follows
 // the reply to STARTTLS, because that may come from an attacker.
-func (s *session) encrypt(raw net.Conn, config *tls.Config, host string) error {
+func (s *session) encrypt(config *tls.Config) error {
 	r, err := s.runDialogue("STARTTLS")
 	if err != nil {
 		return err
@@ -200,13 +203,10 @@ func (s *session) encrypt(raw net.Conn, config *tls.Config, host string) error {
 	if err := s.conn.checkUnasked(); err != nil {
 		return err
 	}
-	encrypted, err := handshake(raw, config)
-	if err != nil {
+	if err := s.handshake(config); err != nil {
 		return err
 	}
-	s.encrypted, s.tls = true, describeTLS(encrypted)
-	s.conn = &conn{Conn: encrypted}
-	return s.hello(host)
+	return s.hello()
 }
 
 // logIn authenticates by PLAIN, or by LOGIN if the server offers only that (RFC 4954). With a token, it

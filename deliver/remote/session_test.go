@@ -2,7 +2,6 @@ package remote
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/pem"
 	"errors"
@@ -110,10 +109,10 @@ func TestHostNameAfterSTARTTLS(t *testing.T) {
 
 func TestTLSFromFirstByte(t *testing.T) {
 	config := serverTLS(t)
-	for want, client := range map[string]*tls.Config{"250": trust(config), "451d": {RootCAs: x509.NewCertPool()}} {
+	for want, trusted := range map[string]*tls.Config{"250": config, "451d": serverTLS(t)} {
 		f := &fakeServer{lmtp: true}
 		tr := newTransport(t)
-		tr.TLS = client
+		tr.Hop = trust(trusted)
 		wantAnswers(t, send(t, tr, newAttempt("lmtps://"+f.listenTLS(t, config), "a@x.test")), want)
 	}
 }

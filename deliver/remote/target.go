@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -57,10 +58,7 @@ func parseTarget(addr string) (target, error) {
 	case u.Hostname() == "" || u.Path != "" && u.Path != "/":
 		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
 	default:
-		if u.Port() != "" {
-			port = u.Port()
-		}
-		t.addr = net.JoinHostPort(u.Hostname(), port)
+		t.addr = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port))
 	}
 	return t, nil
 }

@@ -1,9 +1,9 @@
 package remote
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"net"
 	"strings"
 	"time"
 
@@ -17,24 +17,15 @@ import (
 // tlsConfig returns the TLS settings for a target. The certificate is verified only if the
 // policy says so. With a lower policy, a failed verification would only lead to a connection
 // without encryption.
-func (t *Transport) tlsConfig(to target) (*tls.Config, error) {
-	c := &tls.Config{MinVersion: tls.VersionTLS12}
-	if t.TLS != nil {
-		c = t.TLS.Clone()
-	}
-	switch {
-	case to.hop.TLSName != "":
-		c.ServerName = to.hop.TLSName
-	case c.ServerName == "":
-		c.ServerName = to.host
-	}
-	if to.hop.CA != "" {
+func (t target) tlsConfig() (*tls.Config, error) {
+	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: cmp.Or(t.hop.TLSName, t.host)}
+	if t.hop.CA != "" {
 		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM([]byte(to.hop.CA)) {
-			return nil, mail.Replyf(451, "4.3.5", "the CA certificate in the settings for %s is invalid", to.hop.Address)
+		if !c.RootCAs.AppendCertsFromPEM([]byte(t.hop.CA)) {
+			return nil, mail.Replyf(451, "4.3.5", "the CA certificate in the settings for %s is invalid", t.hop.Address)
 		}
 	}
-	c.InsecureSkipVerify = to.hop.Policy() < directory.TLSVerified
+	c.InsecureSkipVerify = t.hop.Policy() < directory.TLSVerified
 	return c, nil
 }
 
@@ -44,22 +35,19 @@ func newInsecureReply(to target, err error) error {
 	return mail.Replyf(451, "4.7.5", "no connection to %s that satisfies tls=%s: %v", to.addr, to.hop.Policy(), err)
 }
 
-// handshake starts TLS on a connection.
-func handshake(raw net.Conn, config *tls.Config) (*tls.Conn, error) {
-	_ = raw.SetDeadline(time.Now().Add(greetingTimeout))
-	defer raw.SetDeadline(time.Time{})
-	c := tls.Client(raw, config)
+// handshake starts TLS on the connection of the session.
+func (s *session) handshake(config *tls.Config) error {
+	c := tls.Client(s.conn.Conn, config)
+	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
+	defer c.SetDeadline(time.Time{})
 	if err := c.Handshake(); err != nil {
-		return nil, err
+		return err
 	}
-	return c, nil
-}
-
-// describeTLS returns version and cipher suite of an encrypted connection.
-func describeTLS(c *tls.Conn) string {
 	state := c.ConnectionState()
 	version := strings.Replace(tls.VersionName(state.Version), "TLS ", "TLSv", 1)
-	return version + " " + tls.CipherSuiteName(state.CipherSuite)
+	s.conn = &conn{Conn: c}
+	s.encrypted, s.tls = true, version+" "+tls.CipherSuiteName(state.CipherSuite)
+	return nil
 }
 
 // clearReasonMax limits the reason why a connection is not encrypted, because it is replicated.

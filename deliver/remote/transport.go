@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -24,7 +23,6 @@ import (
 // implements deliver.Transport and deliver.Prober. Set the fields before the first delivery.
 type Transport struct {
 	Host        string       // name in EHLO and LHLO
-	TLS         *tls.Config  // root and client certificates; nil: the roots of the system
 	Source      []netip.Addr // local addresses of connections: at most one IPv4 and one IPv6
 	MessagesMax int          // one connection carries at most this many messages; zero means 100
 	MX          *mx.Resolver // nil: mail cannot be delivered by MX records
