@@ -1,6 +1,7 @@
 package limit
 
 import (
+	"cmp"
 	"container/list"
 	"fmt"
 	"net/netip"
@@ -236,54 +237,45 @@ func (pl *Place) SetServing(isServing bool) {
 func (pl *Place) SetReceiving() { pl.setState(receiving) }
 
 func (pl *Place) setState(s state) {
+	pl.update(func() { pl.state = s })
+}
+
+// update calls change under the lock of the places. It does nothing if pl is nil.
+func (pl *Place) update(change func()) {
 	if pl == nil {
 		return
 	}
 	pl.of.mu.Lock()
 	defer pl.of.mu.Unlock()
-	pl.state = s
+	change()
 }
 
 // SetNetwork says from which network a stranger is.
 func (pl *Place) SetNetwork(prefix netip.Prefix) {
-	if pl == nil || !prefix.IsValid() {
-		return
-	}
-	pl.of.mu.Lock()
-	defer pl.of.mu.Unlock()
-	if pl.element == nil || pl.network != nil {
-		return
-	}
-	pl.network = pl.of.networks[prefix]
-	if pl.network == nil {
-		pl.network = &neighbours{prefix: prefix}
+	pl.update(func() {
+		if !prefix.IsValid() || pl.element == nil || pl.network != nil {
+			return
+		}
+		pl.network = cmp.Or(pl.of.networks[prefix], &neighbours{prefix: prefix})
+		pl.network.places++
 		pl.of.networks[prefix] = pl.network
-	}
-	pl.network.places++
+	})
 }
 
 // RecordProgress is called when a request of the client has succeeded.
 func (pl *Place) RecordProgress() {
-	if pl == nil {
-		return
-	}
-	pl.of.mu.Lock()
-	defer pl.of.mu.Unlock()
-	pl.progress = time.Now()
+	pl.update(func() { pl.progress = time.Now() })
 }
 
 // RecordInput is called when a part of a request was received. It reduces the wasted time by the time
 // that these bytes take at normalSpeed, but not below zero.
 func (pl *Place) RecordInput(bytes int) {
-	if pl == nil {
-		return
-	}
-	pl.of.mu.Lock()
-	defer pl.of.mu.Unlock()
-	pl.progress = pl.progress.Add(time.Duration(bytes) * time.Second / normalSpeed)
-	if now := time.Now(); pl.progress.After(now) {
-		pl.progress = now
-	}
+	pl.update(func() {
+		pl.progress = pl.progress.Add(time.Duration(bytes) * time.Second / normalSpeed)
+		if now := time.Now(); pl.progress.After(now) {
+			pl.progress = now
+		}
+	})
 }
 
 // IsKnown reports whether the place counts as that of a known client.
@@ -291,27 +283,17 @@ func (pl *Place) IsKnown() bool { return pl != nil && pl.isKnown }
 
 // SetKnown is called when a stranger has turned out to be a known client.
 func (pl *Place) SetKnown() {
-	if pl == nil {
-		return
-	}
-	pl.of.mu.Lock()
-	defer pl.of.mu.Unlock()
-	if pl.element != nil && !pl.isKnown {
-		pl.remove()
-		pl.isKnown = true
-		pl.element = pl.list().PushBack(pl)
-	}
+	pl.update(func() {
+		if pl.element != nil && !pl.isKnown {
+			pl.remove()
+			pl.isKnown = true
+			pl.element = pl.list().PushBack(pl)
+		}
+	})
 }
 
 // Leave gives the place back. Further calls do nothing.
-func (pl *Place) Leave() {
-	if pl == nil {
-		return
-	}
-	pl.of.mu.Lock()
-	defer pl.of.mu.Unlock()
-	pl.remove()
-}
+func (pl *Place) Leave() { pl.update(pl.remove) }
 
 // remove removes the place from its list and its network. The caller holds mu.
 func (pl *Place) remove() {
