@@ -40,15 +40,9 @@ func (cs *Certificates) open(certFile, keyFile string, asksForCert bool) (*certi
 		}
 	}
 	c := &certificate{certFile: certFile, keyFile: keyFile, asksForCert: asksForCert, log: cs.Log}
-	c.err = c.load(c.statFiles())
+	c.files.Reload(c.load, certFile, keyFile)
 	cs.list = append(cs.list, c)
-	return c, c.err
-}
-
-func (cs *Certificates) all() []*certificate {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	return slices.Clip(cs.list)
+	return c, c.files.Err
 }
 
 // certificate is a certificate and its key. They are read again when a file has changed.
@@ -59,24 +53,10 @@ type certificate struct {
 	log         hclog.Logger
 
 	mu        sync.Mutex
-	seen      pairState   // the files when they were last read; zero if that failed
-	err       error       // why these files cannot be used; nil if they are in use
+	files     files.Watch
 	tlsConfig *tls.Config // nil until a certificate was read
 	from      time.Time   // start and end of the validity
 	until     time.Time
-}
-
-// pairState is the state of the two files of a certificate.
-type pairState struct{ cert, key os.FileInfo }
-
-func (c *certificate) statFiles() pairState {
-	return pairState{cert: statFile(c.certFile), key: statFile(c.keyFile)}
-}
-
-// statFile returns the state of a file, or nil if it cannot be found.
-func statFile(name string) os.FileInfo {
-	info, _ := os.Stat(name)
-	return info
 }
 
 // currentConfig returns the TLS configuration for the next handshake, or nil if no
@@ -92,34 +72,22 @@ func (c *certificate) currentConfig() *tls.Config {
 func (c *certificate) refresh() (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.statFiles()
-	if files.IsSameVersion(now.cert, c.seen.cert) && files.IsSameVersion(now.key, c.seen.key) {
-		return c.tlsConfig, c.err
-	}
-	before := c.err
-	c.err = c.load(now)
-	if c.err == nil {
+	isNews := c.files.Reload(c.load, c.certFile, c.keyFile)
+	switch {
+	case isNews && c.files.Err == nil:
 		c.log.Info("SMTP certificate was replaced", "file", c.certFile, "expires", c.until)
-	} else if c.tlsConfig != nil && !isSameError(c.err, before) {
-		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.err, "expires", c.until)
+	case isNews && c.tlsConfig != nil:
+		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.files.Err, "expires", c.until)
 	}
-	return c.tlsConfig, c.err
+	return c.tlsConfig, c.files.Err
 }
 
-// isSameError reports whether a file still has the fault that was logged before.
-func isSameError(err, before error) bool { return before != nil && err.Error() == before.Error() }
-
-// load reads the files, whose state is now. If they are invalid, it keeps the old tlsConfig.
-func (c *certificate) load(now pairState) error {
-	c.seen = pairState{} // retry after a read error, because it can pass without a change of the files
+// load reads the files. If they are invalid, it keeps the old tlsConfig.
+func (c *certificate) load() error {
 	certificate, certErr := os.ReadFile(c.certFile)
 	key, keyErr := os.ReadFile(c.keyFile)
-	if err := cmp.Or(certErr, keyErr); err != nil {
-		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
-	}
-	c.seen = now
-	pairs, err := parsePairs(certificate, key)
-	if err != nil {
+	pairs, parseErr := parsePairs(certificate, key)
+	if err := cmp.Or(certErr, keyErr, parseErr); err != nil {
 		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
 	}
 	c.tlsConfig = &tls.Config{
@@ -147,8 +115,10 @@ type Life struct {
 // Lives returns the validity of each certificate in use, for warnings before it expires. A
 // file is listed once, even if only a part of its listeners ask for client certificates.
 func (cs *Certificates) Lives() []Life {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	var list []Life
-	for _, c := range cs.all() {
+	for _, c := range cs.list {
 		from, until := c.validity()
 		isListed := slices.ContainsFunc(list, func(l Life) bool { return l.File == c.certFile })
 		if !until.IsZero() && !isListed {

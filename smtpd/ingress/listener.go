@@ -153,10 +153,7 @@ func (l *Listener) completeAuth(c *Config) error {
 	if err := l.auth.UnmarshalText([]byte(l.Auth)); err != nil {
 		return fmt.Errorf("auth: %w", err)
 	}
-	if l.SenderLoginCheck == nil {
-		check := l.role == smtpd.Submission
-		l.SenderLoginCheck = &check
-	}
+	l.SenderLoginCheck = cmp.Or(l.SenderLoginCheck, new(l.role == smtpd.Submission))
 	switch {
 	case l.role == smtpd.Submission && l.auth != smtpd.AuthRequired:
 		return fmt.Errorf("auth: %s: want required for submission", l.Auth)

@@ -209,8 +209,8 @@ func TestFilesAreReadAgainAfterPassingError(t *testing.T) {
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &old); err != nil {
 		t.Fatal(err)
 	}
-	if !errors.Is(certErr, syscall.EMFILE) || !errors.Is(clients.err, syscall.EMFILE) {
-		t.Errorf("without file descriptors, the errors are %v and %v, want EMFILE", certErr, clients.err)
+	if !errors.Is(certErr, syscall.EMFILE) || !errors.Is(clients.file.Err, syscall.EMFILE) {
+		t.Errorf("without file descriptors, the errors are %v and %v, want EMFILE", certErr, clients.file.Err)
 	}
 	if _, err := certificates.open(certFile, keyFile, false); err != nil {
 		t.Errorf("the error of the certificate has not passed: %v", err)
@@ -279,4 +279,10 @@ func TestPermissionsChangeFileState(t *testing.T) {
 	if files.IsSameVersion(was, statFile(path)) {
 		t.Error("chmod was not detected")
 	}
+}
+
+// statFile returns the state of a file, or nil if it cannot be found.
+func statFile(name string) os.FileInfo {
+	info, _ := os.Stat(name)
+	return info
 }

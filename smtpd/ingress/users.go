@@ -72,8 +72,7 @@ type relayClients struct {
 	log          hclog.Logger
 
 	mu   sync.Mutex
-	seen os.FileInfo    // the CA file when it was last read; zero if that failed
-	err  error          // why this file cannot be used; nil if it is in use
+	file files.Watch    // of the CA
 	pool *x509.CertPool // the last valid CA
 }
 
@@ -89,7 +88,7 @@ func newRelayClients(ca string, list []string, log hclog.Logger) *relayClients {
 		}
 	}
 	if ca != "" {
-		c.err = c.loadCA(statFile(ca))
+		c.file.Reload(c.loadCA, ca)
 	}
 	return c
 }
@@ -145,23 +144,20 @@ func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bo
 func (c *relayClients) refresh() (*x509.CertPool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now := statFile(c.ca); c.ca != "" && !files.IsSameVersion(now, c.seen) {
-		before := c.err
-		c.err = c.loadCA(now)
-		if c.err != nil && !isSameError(c.err, before) {
-			c.log.Error("cannot read the new CA of clients, still using the old one", "error", c.err)
-		}
+	if c.ca == "" {
+		return c.pool, nil
 	}
-	return c.pool, c.err
+	if isNews := c.file.Reload(c.loadCA, c.ca); isNews && c.file.Err != nil {
+		c.log.Error("cannot read the new CA of clients, still using the old one", "error", c.file.Err)
+	}
+	return c.pool, c.file.Err
 }
 
-func (c *relayClients) loadCA(now os.FileInfo) error {
-	c.seen = nil // retry after a read error, because it can pass without a change of the file
+func (c *relayClients) loadCA() error {
 	text, err := os.ReadFile(c.ca)
 	if err != nil {
 		return fmt.Errorf("read client-ca: %w", err)
 	}
-	c.seen = now
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
 		return fmt.Errorf("read client-ca: %s contains no certificate", c.ca)

@@ -2,16 +2,15 @@ package users
 
 import (
 	"bufio"
+	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/base64"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -74,9 +73,7 @@ func (d Dovecot) logIn(ctx context.Context, l Login) (User, error) {
 func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 	// The id should be that of the client's process. Dovecot refuses two connections with
 	// the same id, so a random one is sent.
-	var b [4]byte
-	_, _ = rand.Read(b[:])                     // never returns an error
-	id := binary.BigEndian.Uint32(b[:])>>1 | 1 // 31 bits, and not 0
+	id := rand.Int32() | 1 // 31 bits, and not 0
 	if _, err := fmt.Fprintf(conn, "VERSION\t1\t1\nCPID\t%d\n", id); err != nil {
 		return User{}, err
 	}
@@ -98,7 +95,7 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 	if err != nil {
 		return User{}, err
 	}
-	return parseResult(line, 1)
+	return parseResult(line)
 }
 
 // readHandshake reads the lines with which Dovecot introduces itself, up to DONE.
@@ -131,23 +128,20 @@ func nextLine(lines *bufio.Scanner) (string, error) {
 	if lines.Scan() {
 		return lines.Text(), nil
 	}
-	if err := lines.Err(); err != nil {
-		return "", err
-	}
-	return "", io.ErrUnexpectedEOF
+	return "", cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
 }
 
-// parseResult parses the answer to the request with the given id.
-func parseResult(line string, id uint32) (User, error) {
+// parseResult parses the answer to the request with the id 1.
+func parseResult(line string) (User, error) {
 	fields := strings.Split(line, "\t")
-	if len(fields) < 2 || fields[1] != strconv.FormatUint(uint64(id), 10) {
+	if len(fields) < 2 || fields[1] != "1" {
 		return User{}, errors.New("unexpected answer")
 	}
 	switch fields[0] {
 	case "OK":
 		for _, p := range fields[2:] {
-			if name, ok := strings.CutPrefix(p, "user="); ok && isValidName(unescape(name)) {
-				return User{Name: unescape(name)}, nil
+			if name, ok := strings.CutPrefix(escapes.Replace(p), "user="); ok && isValidName(name) {
+				return User{Name: name}, nil
 			}
 		}
 		return User{}, errors.New("the answer contains no valid user")
@@ -162,5 +156,3 @@ func parseResult(line string, id uint32) (User, error) {
 
 // escapes decodes the characters that Dovecot writes as the byte 1 and a letter or digit.
 var escapes = strings.NewReplacer("\x011", "\x01", "\x010", "\x00", "\x01t", "\t", "\x01r", "\r", "\x01n", "\n")
-
-func unescape(s string) string { return escapes.Replace(s) }

@@ -77,25 +77,18 @@ func Remove(path, name string) error {
 		if i < 0 {
 			return nil, ErrNoUser
 		}
-		return append(lines[:i], lines[i+1:]...), nil
+		return slices.Delete(lines, i, i+1), nil
 	})
 }
 
 // List returns the users of a file, in the order of the file.
 func List(path string) ([]User, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("read users: %w", err)
-	}
-	entries, err := parseFile(string(text))
-	if err != nil {
-		return nil, fmt.Errorf("read users: %s: %w", path, err)
-	}
+	_, entries, err := readFile(path)
 	var list []User
 	for _, e := range entries {
 		list = append(list, e.user)
 	}
-	return list, nil
+	return list, err
 }
 
 func formatLine(u User, password string) string {
@@ -127,42 +120,35 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX); err != nil {
 		return fmt.Errorf("change users: lock %s: %w", dir.Name(), err)
 	}
-	text, err := os.ReadFile(path)
-	if create && errors.Is(err, os.ErrNotExist) {
-		text, err = nil, nil
+	old, _, err := readFile(path)
+	isNew := create && errors.Is(err, os.ErrNotExist)
+	if err != nil && !isNew {
+		return err
 	}
-	if err != nil {
-		return fmt.Errorf("read users: %w", err)
-	}
-	if _, err := parseFile(string(text)); err != nil {
-		return fmt.Errorf("read users: %s: %w", path, err)
-	}
-	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
-	if len(text) == 0 {
-		lines = nil
+	var lines []string
+	for l := range strings.Lines(old) {
+		lines = append(lines, strings.TrimSuffix(l, "\n"))
 	}
 	if lines, err = change(lines); err != nil {
 		return err
 	}
-	text = nil
+	var text []byte
 	for _, l := range lines {
 		text = append(text, l+"\n"...)
 	}
-	return replaceFile(path, text)
+	if err := replaceFile(path, text); err != nil {
+		return fmt.Errorf("write users: %w", err)
+	}
+	return nil
 }
 
 // replaceFile replaces a file atomically, and syncs it to disk.
-func replaceFile(path string, text []byte) (err error) {
+func replaceFile(path string, text []byte) error {
 	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*") // with the mode 0600
 	if err != nil {
-		return fmt.Errorf("write users: %w", err)
+		return err
 	}
-	defer func() {
-		if err != nil {
-			os.Remove(tmp.Name())
-			err = fmt.Errorf("write users: %w", err)
-		}
-	}()
+	defer os.Remove(tmp.Name()) // after the renaming, there is no such file
 	uid, gid, mode := fileOwner(path)
 	if uid != os.Geteuid() || gid != os.Getegid() {
 		err = tmp.Chown(uid, gid)

@@ -1,6 +1,7 @@
 package users
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -50,6 +51,18 @@ func parseFile(text string) (list []entry, err error) {
 	return list, nil
 }
 
+// readFile returns the text of a users file, and its entries in the order of the file.
+func readFile(path string) (text string, entries []entry, err error) {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return "", nil, fmt.Errorf("read users: %w", err)
+	}
+	if entries, err = parseFile(string(b)); err != nil {
+		return "", nil, fmt.Errorf("read users: %s: %w", path, err)
+	}
+	return string(b), entries, nil
+}
+
 func parseEntry(line string) (e entry, err error) {
 	fields := strings.Split(line, ":")
 	if len(fields) != 2 && len(fields) != 3 {
@@ -92,9 +105,8 @@ type File struct {
 
 	mu      sync.Mutex
 	turns   map[netip.Prefix]*turn // for each network with a login in progress
-	info    os.FileInfo            // the file when it was last read; nil if that failed
-	err     error                  // why this file cannot be used; nil if it is in use
-	entries []entry                // of the last valid file, sorted by name
+	file    files.Watch
+	entries []entry // of the last valid file, sorted by name
 }
 
 // Sizes of File.hashing and File.hashingKnown.
@@ -133,7 +145,7 @@ func (f *File) Check() error {
 	f.currentEntries()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.err
+	return f.file.Err
 }
 
 // Summary returns the number of users, and a checksum of their names and senders, so that servers
@@ -154,14 +166,9 @@ func (f *File) read() error {
 	if err != nil {
 		return fmt.Errorf("read users: %w", err)
 	}
-	text, err := os.ReadFile(f.path)
+	_, list, err := readFile(f.path)
 	if err != nil {
-		return fmt.Errorf("read users: %w", err)
-	}
-	f.info = info
-	list, err := parseFile(string(text))
-	if err != nil {
-		return fmt.Errorf("read users: %s: %w", f.path, err)
+		return err
 	}
 	slices.SortFunc(list, func(a, b entry) int { return strings.Compare(a.user.Name, b.user.Name) })
 	f.entries = list
@@ -177,17 +184,12 @@ func (f *File) read() error {
 func (f *File) currentEntries() []entry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if info, err := os.Stat(f.path); err == nil && files.IsSameVersion(info, f.info) {
-		return f.entries
-	}
-	before := f.err
-	f.info = nil // an error of the disk or the system can pass without a change of the file
-	f.err = f.read()
+	isNews := f.file.Reload(f.read, f.path)
 	switch {
-	case f.err == nil:
+	case isNews && f.file.Err == nil:
 		f.log.Info("users file was read", "file", f.path, "users", len(f.entries))
-	case before == nil || before.Error() != f.err.Error():
-		f.log.Error("cannot read the users file; the old users stay valid", "error", f.err)
+	case isNews:
+		f.log.Error("cannot read the users file; the old users stay valid", "error", f.file.Err)
 	}
 	return f.entries
 }
@@ -199,12 +201,11 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 		return User{}, ErrDenied
 	}
 	e, known := findEntry(f.currentEntries(), l.Name)
-	endTurn, err := f.awaitTurn(ctx, l)
+	matches, err := f.matchInTurn(ctx, l, e.hash) // also for an unknown name
 	if err != nil {
 		return User{}, fmt.Errorf("wait for other logins: %w", err)
 	}
-	defer endTurn()
-	if !e.hash.Matches(l.Password) || !known { // in this order, so that the hash is always computed
+	if !matches || !known {
 		return User{}, ErrDenied
 	}
 	user := e.user
@@ -218,42 +219,41 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	return user, nil
 }
 
-// awaitTurn waits until the hash of a login can be computed. The caller must call endTurn
-// afterwards.
-func (f *File) awaitTurn(ctx context.Context, l Login) (endTurn func(), err error) {
-	if l.Known {
-		return func() { f.hashingKnown.Release(1) }, f.hashingKnown.Acquire(ctx, 1)
+// matchInTurn waits until the hash of a login may be computed, and reports whether the password matches.
+func (f *File) matchInTurn(ctx context.Context, l Login, hash Hash) (bool, error) {
+	needed := []*semaphore.Weighted{f.hashingKnown}
+	if !l.Known {
+		t := f.enterNetwork(l.Network)
+		defer f.leaveNetwork(l.Network)
+		needed = []*semaphore.Weighted{t.Weighted, f.hashing}
 	}
-	f.mu.Lock()
-	t := f.turns[l.Network]
-	if t == nil {
-		t = &turn{Weighted: semaphore.NewWeighted(1)}
-		f.turns[l.Network] = t
-	}
-	t.logins++
-	f.mu.Unlock()
-	leave := func() {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		t.logins--
-		if t.logins == 0 {
-			delete(f.turns, l.Network)
+	for _, s := range needed {
+		if err := s.Acquire(ctx, 1); err != nil {
+			return false, err
 		}
+		defer s.Release(1)
 	}
-	if err := t.Acquire(ctx, 1); err != nil {
-		leave()
-		return nil, err
+	return hash.Matches(l.Password), nil
+}
+
+// enterNetwork counts a login from a network, and returns the turn of the network.
+func (f *File) enterNetwork(network netip.Prefix) *turn {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	t := cmp.Or(f.turns[network], &turn{Weighted: semaphore.NewWeighted(1)})
+	t.logins++
+	f.turns[network] = t
+	return t
+}
+
+func (f *File) leaveNetwork(network netip.Prefix) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	t := f.turns[network]
+	t.logins--
+	if t.logins == 0 {
+		delete(f.turns, network)
 	}
-	if err := f.hashing.Acquire(ctx, 1); err != nil {
-		t.Release(1)
-		leave()
-		return nil, err
-	}
-	return func() {
-		f.hashing.Release(1)
-		t.Release(1)
-		leave()
-	}, nil
 }
 
 // findEntry returns the entry of a user. For an unknown name it returns the entry of another
