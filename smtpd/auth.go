@@ -3,7 +3,6 @@ package smtpd
 import (
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -61,11 +60,11 @@ var mechanisms = []string{sasl.Plain, sasl.Login}
 
 // newExchange starts an authentication. A client that succeeds counts as one of our own in
 // the limit on open connections (Place), so strangers cannot push it out.
-func (s *Server) newExchange(c *wire.Conn, mechanism string) wire.Exchange {
+func (s *Server) newExchange(c *wire.Conn, mechanism string) sasl.Server {
 	cl := clientOf(c)
 	cl.method = mechanism
 	login := func(name, password string) error {
-		err := s.authenticate(c.RemoteAddr(), cl, name, password)
+		err := s.authenticate(cl, name, password)
 		if err == nil {
 			c.Place.SetKnown()
 		}
@@ -90,14 +89,13 @@ type loginExchange struct {
 	name  *string // nil until the client has sent the name
 }
 
-// Next implements wire.Exchange.
+// Next implements sasl.Server.
 func (x *loginExchange) Next(response []byte) (challenge []byte, done bool, err error) {
 	switch {
 	case response == nil:
 		return []byte("Username:"), false, nil
 	case x.name == nil:
-		name := string(response)
-		x.name = &name
+		x.name = new(string(response))
 		return []byte("Password:"), false, nil
 	}
 	return nil, true, x.login(*x.name, string(response))
@@ -109,10 +107,9 @@ func (x *loginExchange) Next(response []byte) (challenge []byte, done bool, err 
 //   - If the password cannot be checked, the attempt does not count against the client.
 //   - A wrong name or password is counted, and the reply is delayed. The reply does not tell
 //     whether the name exists. After deniedMax such failures, it closes the connection.
-func (s *Server) authenticate(remote net.Addr, cl *client, name, password string) error {
-	addr, _ := ipAddress(remote)
-	network := customerNetwork(remote)
-	attempt, ok := s.guesses.startAttempt(clientNetwork(remote).String(), network.String(), name, time.Now())
+func (s *Server) authenticate(cl *client, name, password string) error {
+	network := customerNetwork(cl.ip)
+	attempt, ok := s.guesses.startAttempt(cl.network.String(), network.String(), name, time.Now())
 	if !ok {
 		s.stats.countAuth(authLimited)
 		return reply.AuthBlocked.Reply()
@@ -122,7 +119,7 @@ func (s *Server) authenticate(remote net.Addr, cl *client, name, password string
 	user, err := s.cfg.Users.Authenticate(ctx, users.Login{
 		Name:     name,
 		Password: password,
-		Client:   addr,
+		Client:   cl.ip,
 		Network:  network,
 		Known:    attempt.known,
 	})

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/base64"
 	"fmt"
-	"net"
 	"net/netip"
 	"strings"
 	"testing"
@@ -211,11 +210,11 @@ func TestGuessingIsSlow(t *testing.T) {
 		cfg.GuessDelay = 0
 		s := newServer(cfg)
 		defer s.Close()
-		cl := &client{}
-		from := &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 25}
+		ip := netip.MustParseAddr("192.0.2.1")
+		cl := &client{ip: ip, network: clientNetwork(ip)}
 		begun := time.Now()
 		for i := range guessesMax {
-			if err := s.authenticate(from, cl, "anna", "guess"); err == nil {
+			if err := s.authenticate(cl, "anna", "guess"); err == nil {
 				t.Fatal(err)
 			}
 			if i == 9 {
@@ -225,7 +224,7 @@ func TestGuessingIsSlow(t *testing.T) {
 			}
 		}
 		n := q.logins
-		err := s.authenticate(from, cl, "anna", "secret")
+		err := s.authenticate(cl, "anna", "secret")
 		if err == nil || err.Error() != reply.AuthBlocked.Reply().Error() || q.logins != n || s.Counts().Auth[authLimited] != 1 {
 			t.Errorf("guess %d: %v", guessesMax+1, err)
 		}

@@ -1,12 +1,13 @@
 package smtpd
 
 import (
+	"crypto/rand"
 	"encoding/hex"
-	"io"
 	"net"
 	"net/netip"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -18,6 +19,7 @@ import (
 // wire reports the life of a connection: the greeting, each rejection, and the end.
 type client struct {
 	listener *Listener
+	ip       netip.Addr     // zero if the client has no IP address
 	session  string         // session ID in logs and Received fields
 	address  string         // as in Received fields: "192.0.2.1" or "IPv6:…"
 	since    time.Time      // when it connected
@@ -32,6 +34,7 @@ type client struct {
 	network  netip.Prefix // the limits for one client apply to this network
 	exempt   bool         // the limits for one client do not apply
 	counted  bool         // included in Server.perClient
+	greeted  bool         // it has got the greeting 220, so it is included in Server.clients
 	messages int          // number of transactions
 }
 
@@ -44,56 +47,46 @@ func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	if err := s.checkReady(); err != nil {
 		return s.replyFor("connect", cl, err)
 	}
-	c.Owner = cl
+	cl.greeted = true
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.clients++
 	return nil
 }
 
-// refusedClient is the Owner of a connection until it gets the greeting 220. Such a
-// connection is not counted in Server.clients, so Drain does not wait for it.
-type refusedClient struct{ *client }
-
 // connectionClosed removes a connection from all counts. It is called once for each
 // accepted connection.
 func (s *Server) connectionClosed(c *wire.Conn) {
-	cl := clientOf(c)
-	if cl != nil {
-		s.log.Debug("disconnected", "session", cl.session, "remote", cl.address, "took_ms", time.Since(cl.since).Milliseconds())
-	}
 	c.Place.Leave()
+	cl := clientOf(c)
+	if cl == nil {
+		return
+	}
+	s.log.Debug("disconnected", "session", cl.session, "remote", cl.address, "took_ms", time.Since(cl.since).Milliseconds())
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if cl != nil && cl.counted {
+	if cl.counted {
 		s.perClient[cl.network]--
 		if s.perClient[cl.network] <= 0 {
 			delete(s.perClient, cl.network)
 		}
 	}
-	if _, greeted := c.Owner.(*client); greeted {
+	if cl.greeted {
 		s.clients--
-		s.signalIfDrained()
+		await.Signal(s.clientLeft)
 	}
 }
 
 // clientOf returns the client of a connection, or nil if it is not known yet.
 func clientOf(c *wire.Conn) *client {
-	switch cl := c.Owner.(type) {
-	case *client:
-		return cl
-	case refusedClient:
-		return cl.client
-	}
-	return nil
+	cl, _ := c.Owner.(*client)
+	return cl
 }
 
 // checkReady returns an error if no transaction can start now.
 func (s *Server) checkReady() error {
-	s.mu.Lock()
-	draining := s.draining
-	s.mu.Unlock()
-	if draining {
+	if s.draining.Err() != nil {
 		return reply.Stopping.Reply()
 	}
 	return s.cfg.Gate.Ready()
@@ -145,24 +138,27 @@ func (cl *client) sender() string {
 	return cl.envelope.ReversePath
 }
 
-func (s *Server) newSessionID() string {
+// newSessionID returns 16 random hexadecimal digits.
+func newSessionID() string {
 	var b [8]byte
-	if _, err := io.ReadFull(s.cfg.Rand, b[:]); err != nil {
-		s.log.Error("cannot create a random session ID", "error", err)
-	}
+	_, _ = rand.Read(b[:]) // never returns an error
 	return hex.EncodeToString(b[:])
 }
 
-// ipAddress returns the IP address of a network address, without port and zone. It
-// returns false if there is none.
-func ipAddress(addr net.Addr) (netip.Addr, bool) {
-	ap, err := netip.ParseAddrPort(addr.String())
-	return ap.Addr().Unmap().WithZone(""), err == nil
+// ipAddress returns the IP address of a network address, without port and zone. It is zero if there is none.
+func ipAddress(addr net.Addr) netip.Addr {
+	ap, _ := netip.ParseAddrPort(addr.String())
+	return ap.Addr().Unmap().WithZone("")
+}
+
+// portOf returns the port of a network address, or 0 if there is none.
+func portOf(addr net.Addr) uint16 {
+	ap, _ := netip.ParseAddrPort(addr.String())
+	return ap.Port()
 }
 
 // traceAddress formats the address of a client for a Received field (RFC 5321 §4.1.3).
-func traceAddress(addr net.Addr) string {
-	a, _ := ipAddress(addr)
+func traceAddress(a netip.Addr) string {
 	switch {
 	case !a.IsValid():
 		return "unknown"

@@ -31,9 +31,6 @@ func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 // readRecipientDSN returns the parameters NOTIFY and ORCPT of a RCPT command (RFC 3461
 // §4.1 and §4.2).
 func readRecipientDSN(opts *smtp.RcptOptions) (params mail.DSNParams, err error) {
-	if opts == nil {
-		return params, nil
-	}
 	words := make([]string, len(opts.Notify))
 	for i, w := range opts.Notify {
 		words[i] = string(w)

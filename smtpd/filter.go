@@ -23,14 +23,15 @@ import (
 // startFilters starts a session with the milters of the listener.
 func (s *session) startFilters() *milter.Session {
 	cfg := &s.srv.cfg
-	info := milter.Client{Session: s.client.session, Hostname: cfg.Hostname, DefaultDomain: cfg.DefaultDomain, SpoolDir: cfg.SpoolDir}
+	info := milter.Client{
+		Session:       s.client.session,
+		Addr:          netip.AddrPortFrom(s.client.ip, portOf(s.conn.RemoteAddr())),
+		Port:          portOf(s.conn.LocalAddr()),
+		Hostname:      cfg.Hostname,
+		DefaultDomain: cfg.DefaultDomain,
+		SpoolDir:      cfg.SpoolDir,
+	}
 	info.Name, info.NameFailed = s.name.await()
-	if ap, err := netip.ParseAddrPort(s.conn.RemoteAddr().String()); err == nil {
-		info.Addr = netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
-	}
-	if ap, err := netip.ParseAddrPort(s.conn.LocalAddr().String()); err == nil {
-		info.Port = ap.Port()
-	}
 	return milter.Begin(s.srv.ctx, s.client.listener.Milters, info)
 }
 
@@ -70,17 +71,12 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 	if r.SenderChanged {
 		env.ReversePath = r.Sender
 	}
-	for rest := r.Recipients; len(rest) > 0; { // the changes of one milter at a time
-		n := slices.IndexFunc(rest, func(c milter.RecipientChange) bool { return c.Filter != rest[0].Filter })
-		if n < 0 {
-			n = len(rest)
-		}
-		if err := s.changeRecipients(ctx, env, rest[:n]); err != nil {
+	for _, changes := range r.Recipients {
+		if err := s.changeRecipients(ctx, env, changes); err != nil {
 			return false, err
 		}
-		rest = rest[n:]
 	}
-	env.UTF8 = env.UTF8 || has8Bit([]byte(env.ReversePath))
+	env.UTF8 = env.UTF8 || !mail.IsASCII(env.ReversePath)
 	return len(env.Recipients) > 0, nil
 }
 
@@ -91,17 +87,17 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 // the new recipients is acceptable, changeRecipients returns an error, because the message
 // would otherwise be lost.
 // Apart from that case, a recipient that is refused permanently or exceeds the limit is only logged.
-func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, changes []milter.RecipientChange) error {
-	index := func(c milter.RecipientChange) int {
+func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, changes milter.RecipientChanges) error {
+	index := func(addr mail.Address) int {
 		return slices.IndexFunc(env.Recipients, func(other string) bool {
-			return strings.EqualFold(other, c.Addr.String())
+			return strings.EqualFold(other, addr.String())
 		})
 	}
 	var removed bool  // the milter has removed a recipient
 	var added bool    // a recipient that the milter wants to add is in the envelope
 	var refused error // why the last new recipient was not added
-	for _, c := range changes {
-		if i := index(c); c.Remove && i >= 0 {
+	for _, addr := range changes.Removed {
+		if i := index(addr); i >= 0 {
 			removed = true
 			env.Recipients = slices.Delete(env.Recipients, i, i+1)
 			if len(env.DSNParams) > 0 {
@@ -109,28 +105,28 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			}
 		}
 	}
-	for _, c := range changes {
-		if c.Remove || index(c) >= 0 {
-			added = added || !c.Remove
+	for _, addr := range changes.Added {
+		if index(addr) >= 0 {
+			added = true
 			continue
 		}
-		if err := s.checkAddedRecipient(ctx, env, c.Addr); err != nil {
+		if err := s.checkAddedRecipient(ctx, env, addr); err != nil {
 			if !mail.IsPermanent(err) && !errors.Is(err, errTooManyRecipients) {
 				return err // the client will try again, and the recipient may be acceptable then
 			}
 			s.srv.log.Warn("did not add a recipient that a milter has requested",
-				"milter", c.Filter, "session", s.client.session, "message", s.filter.ID(),
-				"recipient", c.Addr.String(), "reason", err.Error())
+				"milter", changes.Filter, "session", s.client.session, "message", s.filter.ID(),
+				"recipient", addr.String(), "reason", err.Error())
 			refused = err
 			continue
 		}
-		addRecipient(env, c.Addr.String(), mail.DSNParams{})
+		addRecipient(env, addr.String(), mail.DSNParams{})
 		env.Relay = true // the recipients of the client were verified with the rights of the client
 		added = true
 	}
 	if removed && refused != nil && !added {
 		return fmt.Errorf("milter %s has replaced the recipients, but no new recipient is acceptable: %v",
-			changes[0].Filter, refused)
+			changes.Filter, refused)
 	}
 	return nil
 }
@@ -151,7 +147,7 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 // discardMessage counts and logs a message that is not stored because of a milter. It
 // returns a positive reply, because the client must not notice.
 func (s *session) discardMessage(env mail.Envelope, fields mail.Fields, by string, size int64) *mail.Reply {
-	s.srv.stats.discarded.Add(1)
+	s.srv.stats.increment(&s.srv.stats.Discarded)
 	s.srv.log.Info("discarded", "milter", by, "session", s.client.session,
 		"message", s.filter.ID(), "message_id", fields.MessageID,
 		"sender", env.ReversePath, "recipients", strings.Join(env.Recipients, " "),

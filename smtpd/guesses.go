@@ -52,10 +52,8 @@ type attempt struct {
 // failures before. address is that of the client (for IPv6 its /64), and network is the /24 or /48
 // around it.
 func (g *guesses) startAttempt(address, network, name string, now time.Time) (a attempt, ok bool) {
-	if len(name) > heloMax {
-		name = name[:heloMax] // no user has such a long name
-	}
-	name = strings.ToLower(name) // Dovecot may ignore the case
+	name = name[:min(len(name), heloMax)] // no user has a longer name
+	name = strings.ToLower(name)          // Dovecot may ignore the case
 	a.pair = "pair " + address + " " + name
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -85,9 +83,7 @@ func (g *guesses) recordSuccess(a attempt, now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.known.rotate(now, knownWindow)
-	if g.known.current[a.pair] == 0 {
-		g.known.add(a.pair, 1)
-	}
+	g.known.add(a.pair, 1)
 }
 
 // withdrawAttempt reverses startAttempt, for an attempt that has not failed.

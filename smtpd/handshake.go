@@ -31,7 +31,7 @@ func (l handshakeLog) allow(network netip.Prefix, now time.Time) bool {
 // Without the log line an administrator could not find out why a sender's mail
 // does not arrive: the client gets no SMTP reply, and has sent no command about mail.
 func (s *Server) handshakeFailed(c *wire.Conn, listener net.Addr, err error) {
-	s.stats.tlsErrors.Add(1)
+	s.stats.increment(&s.stats.TLSErrors)
 	cl := clientOf(c)
 	if s.handshakeLog.allow(cl.network, time.Now()) {
 		s.log.Info("TLS handshake failed", "session", cl.session, "remote", cl.address,

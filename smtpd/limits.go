@@ -66,25 +66,16 @@ func newRates(l Limits) rates {
 	}
 }
 
-// isExempt reports whether the limits for one client do not apply. This includes
-// connections without an IP address, because there is no client for which they could be
-// counted.
-func (s *Server) isExempt(addr net.Addr) bool {
-	_, isIP := ipAddress(addr)
-	return !isIP || containsAddr(s.cfg.Limits.Exempt, addr)
-}
-
 // customerNetwork returns the network that one customer of a provider may have: an IPv4 /24 or
 // an IPv6 /48.
-func customerNetwork(addr net.Addr) netip.Prefix { return networkOf(addr, 24, 48) }
+func customerNetwork(addr netip.Addr) netip.Prefix { return networkOf(addr, 24, 48) }
 
 // clientNetwork returns the network to which the limits for one client apply. For IPv6
 // this is a /64, because a single host usually has all its addresses.
-func clientNetwork(addr net.Addr) netip.Prefix { return networkOf(addr, 32, 64) }
+func clientNetwork(addr netip.Addr) netip.Prefix { return networkOf(addr, 32, 64) }
 
-// networkOf returns the network of a given size that contains addr. It is zero if addr is not an IP address.
-func networkOf(addr net.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
-	a, _ := ipAddress(addr)
+// networkOf returns the network of a given size that contains a. It is zero if a is zero.
+func networkOf(a netip.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
 	if a.Is6() {
 		return netip.PrefixFrom(a, bitsIPv6).Masked()
 	}
@@ -108,7 +99,7 @@ func (s *Server) admitConnection(c *wire.Conn, listener *Listener) *mail.Reply {
 	if !s.reservePlace(c, known) {
 		return s.rejectConnection(c.RemoteAddr(), reply.Busy)
 	}
-	s.stats.connections.Add(1)
+	s.stats.increment(&s.stats.Connections)
 	return nil
 }
 
@@ -119,7 +110,7 @@ func (s *Server) reservePlace(c *wire.Conn, known bool) bool {
 	c.Place.Leave()
 	c.Place = s.places.Enter(known, c.Revoke)
 	if !known {
-		c.Place.SetNetwork(customerNetwork(c.RemoteAddr()))
+		c.Place.SetNetwork(customerNetwork(ipAddress(c.RemoteAddr())))
 	}
 	return c.Place != nil
 }
@@ -128,15 +119,17 @@ func (s *Server) reservePlace(c *wire.Conn, known bool) bool {
 // if the client exceeds one of its limits, or nil.
 func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	addr := c.RemoteAddr()
+	ip := ipAddress(addr)
 	cl := &client{
+		ip:       ip,
 		listener: listener,
-		session:  s.newSessionID(),
-		address:  traceAddress(addr),
+		session:  newSessionID(),
+		address:  traceAddress(ip),
 		since:    time.Now(),
-		network:  clientNetwork(addr),
-		exempt:   s.isExempt(addr),
+		network:  clientNetwork(ip),
+		exempt:   !ip.IsValid() || containsAddr(s.cfg.Limits.Exempt, addr), // without an address, nothing can be counted
 	}
-	c.Owner = refusedClient{cl}
+	c.Owner = cl
 	// A stranger behind a load balancer was admitted as known, and now needs an ordinary place.
 	wronglyKnown := c.Place.IsKnown() && !s.isKnown(addr, listener)
 	if wronglyKnown && !s.reservePlace(c, false) {
@@ -177,7 +170,7 @@ func (s *Server) proxyFailed(from net.Addr, err error) {
 	if err == io.EOF {
 		return
 	}
-	s.stats.proxyErrors.Add(1)
+	s.stats.increment(&s.stats.ProxyErrors)
 	s.log.Warn("closed a connection without a valid PROXY header; check proxy-from of the listener",
 		"remote", from.String(), "error", err)
 }
@@ -213,26 +206,17 @@ const (
 	recipientCost        = 200      // bytes, without the texts
 )
 
-// memory is the memory used by the recipients of a transaction.
-type memory struct{ bytes int64 }
-
-// reserveMemory reserves memory for the nth RCPT command of a transaction. textBytes is the
+// reserveMemory reserves memory for the latest RCPT command of a transaction. textBytes is the
 // size of its strings. A repeated recipient counts again, because go-smtp stores it
 // again.
-func (s *Server) reserveMemory(m *memory, nth, textBytes int) error {
+func (s *Server) reserveMemory(tx *transaction, textBytes int) error {
 	cost := int64(recipientCost + textBytes)
-	if nth > recipientsGuaranteed && s.recipientBytes.Load()+cost > recipientsMemory {
+	if tx.rcptCount > recipientsGuaranteed && s.recipientBytes.Load()+cost > recipientsMemory {
 		return reply.TooManyRecipients.Reply()
 	}
-	m.bytes += cost
+	tx.memory += cost
 	s.recipientBytes.Add(cost)
 	return nil
-}
-
-// freeMemory is called at the end of the transaction.
-func (s *Server) freeMemory(m *memory) {
-	s.recipientBytes.Add(-m.bytes)
-	m.bytes = 0
 }
 
 // checkRecipientRate counts a recipient. It returns an error if the client adds
@@ -259,13 +243,10 @@ const unknownWaitMax = 30 * time.Second
 // The limit does not apply to clients that may relay, because they include gateways that
 // send the mail of many senders.
 func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) error {
-	network := cl.network
-	if network.Addr().Is4() {
-		network = netip.PrefixFrom(network.Addr(), 24).Masked()
-	}
+	network := networkOf(cl.ip, 24, 64)
 	wait := s.rates.unknown.Backlog(network, time.Now()) // for a recipient that exists
-	var r *mail.Reply
-	isUnknown := errors.As(err, &r) && r.Enhanced == reply.NoMailbox.Enhanced
+	r, isReply := errors.AsType[*mail.Reply](err)
+	isUnknown := isReply && r.Enhanced == reply.NoMailbox.Enhanced
 	isLimited := isUnknown || wait > 0
 	if !isLimited || cl.exempt || cl.mayRelay(c) {
 		return err

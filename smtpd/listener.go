@@ -1,6 +1,7 @@
 package smtpd
 
 import (
+	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
@@ -111,44 +112,57 @@ func (cl *client) mayRelay(c *wire.Conn) bool {
 
 // containsAddr reports whether addr is an IP address in one of the networks.
 func containsAddr(networks []netip.Prefix, addr net.Addr) bool {
-	a, _ := ipAddress(addr) // no network contains the zero address
+	a := ipAddress(addr) // no network contains the zero address
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // Serve accepts connections from l until Close is called, and applies the rules of port.
 func (s *Server) Serve(l net.Listener, port Listener) error {
-	cfg := s.wireConfig(port)
-	cfg.HandshakeFailed = func(c *wire.Conn, err error) { s.handshakeFailed(c, l.Addr(), err) }
-	wl := cfg.Listen(l, port.TLS == TLSImplicit)
-	if !s.addListener(wl) {
+	if !s.beginServing() {
 		l.Close()
 		return net.ErrClosed
 	}
 	defer s.serving.Done()
-	err := s.smtp.Serve(wl)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
+	context.AfterFunc(s.ctx, func() { l.Close() })
+	err := s.smtp.Serve(s.wireConfig(port, l.Addr()).Listen(l, port.TLS == TLSImplicit))
+	if s.ctx.Err() != nil {
 		return nil
 	}
 	return fmt.Errorf("serve SMTP on %s: %w", l.Addr(), err)
 }
 
 // wireConfig returns the configuration for the connections of a listener.
-func (s *Server) wireConfig(port Listener) wire.Config {
-	cfg := s.wire
+func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
+	limits := &s.cfg.Limits
+	cfg := wire.Config{
+		Domain:          s.cfg.Hostname,
+		DefaultDomain:   s.cfg.DefaultDomain,
+		ASCII:           s.cfg.ASCII,
+		SizeMax:         s.cfg.SizeMax,
+		Draining:        s.draining,
+		Closing:         s.ctx,
+		TLSRequired:     port.TLS == TLSRequired,
+		Timeouts:        limits.Times,
+		RateMin:         limits.RateMin,
+		ErrorsMax:       limits.Errors,
+		CommandsMax:     limits.Commands,
+		EarlyTalkers:    limits.EarlyTalkers,
+		GreetDelay:      s.greetDelay,
+		ProxyFrom:       func(addr net.Addr) bool { return containsAddr(port.ProxyFrom, addr) },
+		ProxyFailed:     s.proxyFailed,
+		MayForward:      func(addr net.Addr) bool { return containsAddr(port.RelayNetworks, addr) },
+		HandshakeFailed: func(c *wire.Conn, err error) { s.handshakeFailed(c, local, err) },
+		Admit:           func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) },
+		Identify:        func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) },
+		Greet:           s.greetClient,
+		Refused:         s.recordRejection,
+		Closed:          s.connectionClosed,
+	}
 	if port.TLS != TLSOff {
 		cfg.TLS = port.Certificate
 	}
-	cfg.TLSRequired = port.TLS == TLSRequired
 	if port.Auth != AuthOff {
 		cfg.Mechanisms, cfg.Auth = mechanisms, s.newExchange
 	}
-	if len(port.ProxyFrom) > 0 {
-		cfg.ProxyFrom = func(addr net.Addr) bool { return containsAddr(port.ProxyFrom, addr) }
-	}
-	cfg.MayForward = func(addr net.Addr) bool { return containsAddr(port.RelayNetworks, addr) }
-	cfg.Admit = func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) }
-	cfg.Identify = func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) }
 	return cfg
 }

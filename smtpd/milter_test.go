@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -135,7 +136,6 @@ func TestDiscard(t *testing.T) {
 	}
 	q := &queue{}
 	cfg := testConfig(q)
-	cfg.Rand = strings.NewReader("12345678")
 	s, addrs := serve(t, cfg, Listener{Milters: []*milter.Filter{f}})
 	p := dial(t, addrs[0])
 	p.send(hello)
@@ -143,7 +143,9 @@ func TestDiscard(t *testing.T) {
 	p.send(envelope + "DATA\r\n")
 	p.want("250", "250", "354")
 	p.send("Subject: x\r\n\r\nbody\r\n.\r\n")
-	if got, want := p.reply(), reply.Discarded.Reply("3132333435363738.1").String(); strings.TrimSpace(got) != want {
+	got := p.reply()
+	id := regexp.MustCompile(`macro Mi (\w{16}\.1) `).FindStringSubmatch(fake.seen("macro"))[1]
+	if want := reply.Discarded.Reply(id).String(); strings.TrimSpace(got) != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if c := s.Counts(); c.Discarded != 1 || c.Received != 0 || q.aborted != 1 || f.State().Verdicts["discard"] != 1 {
@@ -160,7 +162,6 @@ func TestMacros(t *testing.T) {
 	}
 	q := &queue{}
 	cfg := testConfig(q)
-	cfg.Rand = strings.NewReader("12345678")
 	_, addrs := serve(t, cfg, Listener{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired, Milters: []*milter.Filter{f}})
 	p := dialRaw(t, addrs[0]).secure()
 	p.send(hello + "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("anna\x00anna\x00secret")) + "\r\n")
@@ -169,14 +170,14 @@ func TestMacros(t *testing.T) {
 	p.want("250", "250", "354")
 	p.send("Subject: x\r\n\r\n.\r\n")
 	p.want("250")
-	seen := fake.seen("macro")
+	seen := strings.ReplaceAll(fake.seen("macro"), q.take()[0].Trace.Session, "SESSION")
 	local, remote := p.RemoteAddr().(*net.TCPAddr).Port, p.LocalAddr().(*net.TCPAddr).Port
 	for _, want := range []string{
 		fmt.Sprintf(`"macro Cj mx.example.org {daemon_name} mx.example.org {daemon_port} %d v mailraft _ unknown [127.0.0.1] {client_addr} 127.0.0.1 {client_port} %d {client_name} unknown {client_ptr} unknown"`, local, remote),
 		`"macro H{tls_version} TLSv1.3 {cipher} TLS_`,
-		`"macro Mi 3132333435363738.1 {mail_addr} a@b.example {mail_host} b.example {mail_mailer} smtp {auth_type} PLAIN {auth_authen} anna"`,
-		`"macro Ri 3132333435363738.1 {rcpt_addr} c@example.org {rcpt_host} example.org {rcpt_mailer} smtp"`,
-		`"macro Ti 3132333435363738.1"`, `"macro Ni 3132333435363738.1"`, `"macro Ei 3132333435363738.1"`,
+		`"macro Mi SESSION.1 {mail_addr} a@b.example {mail_host} b.example {mail_mailer} smtp {auth_type} PLAIN {auth_authen} anna"`,
+		`"macro Ri SESSION.1 {rcpt_addr} c@example.org {rcpt_host} example.org {rcpt_mailer} smtp"`,
+		`"macro Ti SESSION.1"`, `"macro Ni SESSION.1"`, `"macro Ei SESSION.1"`,
 	} {
 		if !strings.Contains(seen, want) {
 			t.Errorf("%s is not in\n%s", want, seen)

@@ -52,8 +52,8 @@ func (s *Server) lookUpName(addr netip.Addr) *nameLookup {
 		}
 		var err error
 		l.name, err = findConfirmedName(ctx, s.cfg.Resolver, addr)
-		var dnsErr *net.DNSError
-		isAbsent := errors.As(err, &dnsErr) && dnsErr.IsNotFound
+		dnsErr, ok := errors.AsType[*net.DNSError](err)
+		isAbsent := ok && dnsErr.IsNotFound
 		l.failed = err != nil && !isAbsent
 	}()
 	return l

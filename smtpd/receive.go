@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
@@ -96,7 +95,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	aborted = false // from here on, only Commit decides on the message
 	started := time.Now()
 	id, err := up.Commit(s.srv.ctx, sub)
-	s.srv.stats.commit.observe(time.Since(started))
+	s.srv.stats.countCommit(time.Since(started))
 	if err != nil {
 		return nil, fmt.Errorf("commit message: %w", err)
 	}
@@ -117,7 +116,7 @@ func (s *session) completeFields(fields *mail.Fields) (missing []string) {
 		missing = append(missing, "Date: "+fields.Date+"\r\n")
 	}
 	if fields.MessageID == "" {
-		fields.MessageID = fmt.Sprintf("<%s@%s>", s.srv.newSessionID(), s.srv.cfg.Hostname)
+		fields.MessageID = fmt.Sprintf("<%s@%s>", newSessionID(), s.srv.cfg.Hostname)
 		missing = append(missing, "Message-ID: "+fields.MessageID+"\r\n")
 	}
 	return missing
@@ -209,10 +208,7 @@ func copyMessage(to *inspector, m *wire.Message) error {
 // without these extensions. header8Bit and body8Bit report whether there are bytes above 127
 // in the header, and in the whole message.
 func dropUnusedExtensions(env *mail.Envelope, header8Bit, body8Bit bool) {
-	address8Bit := has8Bit([]byte(env.ReversePath))
-	for _, recipient := range env.Recipients {
-		address8Bit = address8Bit || has8Bit([]byte(recipient))
-	}
+	address8Bit := !mail.IsASCII(env.ReversePath + strings.Join(env.Recipients, ""))
 	env.UTF8 = env.UTF8 && (header8Bit || address8Bit)
 	env.EightBit = env.EightBit && body8Bit
 }
@@ -226,8 +222,6 @@ func (s *Server) replyFor(stage string, cl *client, err error) *mail.Reply {
 		return r
 	case errors.Is(err, wire.ErrTooLarge):
 		return reply.TooLarge.Reply(s.cfg.SizeMax())
-	case errors.Is(err, wire.ErrBare):
-		return reply.MessageFraming.Reply()
 	case errors.Is(err, wire.ErrSlow):
 		return reply.MessageTimeout.Reply()
 	case errors.Is(err, wire.ErrLost), errors.Is(err, wire.ErrAborted):
@@ -253,12 +247,9 @@ const replyMax = 450
 // parseEnhancedCode returns the enhanced status code of a reply (RFC 3463). If it is
 // invalid or does not match the reply code, the result is X.0.0.
 func parseEnhancedCode(r *mail.Reply) smtp.EnhancedCode {
-	class, rest, _ := strings.Cut(r.Enhanced, ".")
-	subject, detail, _ := strings.Cut(rest, ".")
-	s, subjectErr := strconv.ParseUint(subject, 10, 16)
-	d, detailErr := strconv.ParseUint(detail, 10, 16)
-	if subjectErr != nil || detailErr != nil || class != strconv.Itoa(r.Code/100) {
-		return smtp.EnhancedCode{r.Code / 100, 0, 0}
+	code := smtp.EnhancedCode{r.Code / 100, 0, 0}
+	if enhanced, _, isValid := mail.CutEnhanced(r.Code, r.Enhanced); isValid {
+		fmt.Sscanf(enhanced, "%d.%d.%d", &code[0], &code[1], &code[2])
 	}
-	return smtp.EnhancedCode{r.Code / 100, int(s), int(d)}
+	return code
 }

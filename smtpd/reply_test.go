@@ -32,7 +32,6 @@ func TestEveryErrorIsAReply(t *testing.T) {
 		{mail.Replyf(250, "2.0.0", "success is no error"), "451 4.3.0 Temporary"},
 		{mail.Replyf(0, "", ""), "451 4.3.0 Temporary"},
 		{wire.ErrTooLarge, "552 5.3.4"},
-		{wire.ErrBare, "550 5.6.11"},
 		{wire.ErrSlow, "421 4.4.2"},
 		{wire.ErrLost, reply.ConnectionLost.Reply().String()},
 		{wire.ErrAborted, "421 4.4.2"},
@@ -81,7 +80,7 @@ func TestClientAddress(t *testing.T) {
 		{"::ffff:192.0.2.1", "192.0.2.1", "192.0.2.1/32"},
 		{"2001:db8:1:2:3::4", "IPv6:2001:db8:1:2:3::4", "2001:db8:1:2::/64"},
 	} {
-		addr := &net.TCPAddr{IP: net.ParseIP(tt.ip), Port: 25}
+		addr := ipAddress(&net.TCPAddr{IP: net.ParseIP(tt.ip), Port: 25})
 		if got := traceAddress(addr); got != tt.trace {
 			t.Errorf("%s: %s", tt.ip, got)
 		}
@@ -89,7 +88,7 @@ func TestClientAddress(t *testing.T) {
 			t.Errorf("%s counts for %s", tt.ip, got)
 		}
 	}
-	if got := traceAddress(&net.UnixAddr{Name: "x"}); got != "unknown" {
+	if got := traceAddress(ipAddress(&net.UnixAddr{Name: "x"})); got != "unknown" {
 		t.Error(got)
 	}
 }

@@ -16,7 +16,6 @@ import (
 
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
-	"mailraft/smtpd/wire"
 )
 
 // TestScripts runs the dialogues of testdata/smtp. Each line is a step:
@@ -267,8 +266,6 @@ func (s *script) setting(arg string) (err error) {
 		s.proxies = []netip.Prefix{netip.MustParsePrefix(value)}
 	case "ascii":
 		s.cfg.ASCII = true
-	case "bare-refused":
-		s.cfg.Bare = wire.Reject
 	case "certificate-lost":
 		s.lost = true
 	default:

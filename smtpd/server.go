@@ -3,7 +3,6 @@ package smtpd
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"io"
 	"net/netip"
@@ -16,7 +15,6 @@ import (
 
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
-	"mailraft/smtpd/wire"
 )
 
 // This file has the Server and the interfaces that keep it independent of Raft and storage.
@@ -90,17 +88,14 @@ type Config struct {
 	SizeMax func() int64 // largest message, in bytes; no limit if it returns 0
 
 	Limits Limits
-	Bare   wire.Bare // what to do with NUL, and with CR or LF outside a CRLF pair
 
 	Logger hclog.Logger
-	Rand   io.Reader // source of session IDs; default crypto/rand
 }
 
 // Server is an SMTP server with any number of listeners.
 type Server struct {
 	cfg            Config
 	log            hclog.Logger
-	wire           wire.Config
 	smtp           *smtp.Server
 	stats          stats
 	rates          rates
@@ -111,54 +106,36 @@ type Server struct {
 	guesses      guesses
 	handshakeLog handshakeLog
 
-	ctx     context.Context // context of all uploads; canceled by Close
-	cancel  context.CancelFunc
-	serving sync.WaitGroup // number of running accept loops
+	ctx           context.Context // context of all listeners, connections and uploads; canceled by Close
+	cancel        context.CancelFunc
+	draining      context.Context // canceled by Drain
+	startDraining context.CancelFunc
+	serving       sync.WaitGroup // number of running accept loops
 
-	mu        sync.Mutex
-	listeners []*wire.Listener
-	perClient map[netip.Prefix]int // accepted connections of each client that is not exempt
-	clients   int                  // connections that got the greeting 220
-	draining  bool
-	closed    bool
-	drained   chan struct{} // closed when the server is draining and has no clients
+	mu         sync.Mutex
+	perClient  map[netip.Prefix]int // accepted connections of each client that is not exempt
+	clients    int                  // connections that got the greeting 220
+	clientLeft chan struct{}        // wakes Drain
 }
 
 // New creates a server without listeners.
 func New(cfg Config) *Server {
-	cfg = cfg.withDefaults()
+	cfg.GuessDelay = cmp.Or(cfg.GuessDelay, time.Second)
+	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
 	reserved := cfg.Limits.Sessions / 4 // for our own users and servers
 	s := &Server{
 		cfg:          cfg,
 		log:          cfg.Logger,
 		perClient:    map[netip.Prefix]int{},
-		stats:        stats{rejects: map[Reject]int64{}, auths: map[string]int64{}, limited: map[string]int64{}},
+		stats:        stats{Counts: newCounts()},
 		rates:        newRates(cfg.Limits),
 		places:       limit.NewPlaces(cfg.Limits.Sessions, reserved),
 		lookups:      make(chan struct{}, lookupsMax),
 		handshakeLog: newHandshakeLog(),
-		drained:      make(chan struct{}),
+		clientLeft:   make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.wire = wire.Config{
-		Domain:        cfg.Hostname,
-		DefaultDomain: cfg.DefaultDomain,
-		SizeMax:       cfg.SizeMax,
-		Bare:          cfg.Bare,
-		Timeouts:      cfg.Limits.Times,
-		RateMin:       cfg.Limits.RateMin,
-		ErrorsMax:     cfg.Limits.Errors,
-		CommandsMax:   cfg.Limits.Commands,
-		EarlyTalkers:  cfg.Limits.EarlyTalkers,
-		GreetDelay:    s.greetDelay,
-		ProxyFailed:   s.proxyFailed,
-		Greet:         s.greetClient,
-		Refused:       s.recordRejection,
-		Closed:        s.connectionClosed,
-	}
-	if cfg.ASCII {
-		s.wire.Hide = []string{"SMTPUTF8"}
-	}
+	s.draining, s.startDraining = context.WithCancel(context.Background())
 	s.smtp = smtp.NewServer(smtp.BackendFunc(s.newSession))
 	s.smtp.Domain = cfg.Hostname
 	s.smtp.MaxLineLength = 0     // package wire limits commands; this limit would apply to messages, too
@@ -169,64 +146,34 @@ func New(cfg Config) *Server {
 	return s
 }
 
-func (cfg Config) withDefaults() Config {
-	cfg.GuessDelay = cmp.Or(cfg.GuessDelay, time.Second)
-	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
-	if cfg.Rand == nil {
-		cfg.Rand = rand.Reader
-	}
-	return cfg
-}
-
-// addListener registers a listener before it accepts connections. It returns false if the
-// server is closed.
-func (s *Server) addListener(l *wire.Listener) bool {
+// beginServing counts a new accept loop. It returns false if the server is closed.
+func (s *Server) beginServing() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
+	if s.ctx.Err() != nil {
 		return false
 	}
-	if s.draining {
-		l.Drain()
-	}
-	s.listeners = append(s.listeners, l)
 	s.serving.Add(1)
 	return true
 }
 
 // Drain closes the server to new work and waits until all open transactions have ended.
 // Connections without a transaction are closed. New connections and transactions get the
-// reply 421, so the listeners stay open. Draining cannot be undone.
+// reply 421, so the listeners stay open. Draining cannot be undone. Only one goroutine may wait in Drain.
 func (s *Server) Drain(ctx context.Context) error {
-	s.mu.Lock()
-	listeners := s.listeners
-	if !s.draining {
-		s.draining = true
-		s.signalIfDrained()
-	}
-	s.mu.Unlock()
-	for _, l := range listeners {
-		l.Drain()
-	}
-	select {
-	case <-s.drained:
-		return nil
-	case <-ctx.Done():
+	s.startDraining()
+	for {
 		s.mu.Lock()
-		defer s.mu.Unlock()
-		return fmt.Errorf("drain SMTP: %d sessions are still open: %w", s.clients, ctx.Err())
-	}
-}
-
-// signalIfDrained ends the wait of Drain if no client is left. The caller holds mu.
-func (s *Server) signalIfDrained() {
-	if !s.draining || s.clients > 0 {
-		return
-	}
-	select {
-	case <-s.drained:
-	default:
-		close(s.drained)
+		clients := s.clients
+		s.mu.Unlock()
+		if clients == 0 {
+			return nil
+		}
+		select {
+		case <-s.clientLeft:
+		case <-ctx.Done():
+			return fmt.Errorf("drain SMTP: %d sessions are still open: %w", clients, ctx.Err())
+		}
 	}
 }
 
@@ -234,20 +181,13 @@ func (s *Server) signalIfDrained() {
 // when all goroutines of the server have ended.
 func (s *Server) Close() error {
 	s.mu.Lock()
-	s.closed = true
-	listeners := s.listeners
-	s.listeners = nil
+	s.cancel() // under the lock, so that no accept loop begins from now on
 	s.mu.Unlock()
-	s.cancel()
-	for _, l := range listeners {
-		l.Kill()
-		l.Close()
-	}
 	// Shutdown waits for the goroutines of all connections. The accept loops must have ended
 	// before, because they start new ones.
 	s.serving.Wait()
 	if err := s.smtp.Shutdown(context.Background()); err != nil && err != smtp.ErrServerClosed {
-		s.log.Debug("cannot close SMTP listeners again", "error", err) // they were closed above
+		s.log.Debug("cannot close SMTP listeners again", "error", err) // Serve has closed them
 	}
 	return nil
 }

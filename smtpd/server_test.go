@@ -339,7 +339,6 @@ func TestTraceAndLog(t *testing.T) {
 	cfg := testConfig(q)
 	var log bytes.Buffer
 	cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Debug})
-	cfg.Rand = strings.NewReader("12345678abcdefgh")
 	s, addr := start(t, cfg)
 	p := dial(t, addr)
 	p.cmd("EHLO client\xff.example", "250")
@@ -348,10 +347,11 @@ func TestTraceAndLog(t *testing.T) {
 	p.Close()
 	s.Close()
 	m := q.take()[0]
-	if m.Trace.Helo != "client?.example" || m.Trace.Address != "127.0.0.1" || m.Trace.By != "mx.example.org" || m.Trace.Session != "3132333435363738" {
+	if m.Trace.Helo != "client?.example" || m.Trace.Address != "127.0.0.1" || m.Trace.By != "mx.example.org" || len(m.Trace.Session) != 16 {
 		t.Errorf("%+v", m.Trace)
 	}
-	for _, want := range []string{"connected: session=3132333435363738", "id=000000000400000000002000", "message_id=<m@b>", "recipients=1",
+	for _, want := range []string{"connected: session=" + m.Trace.Session, "id=000000000400000000002000",
+		"message_id=<m@b>", "recipients=1",
 		"rejected: stage=other reply=\"500 5.5.2", "sender=a@b.example"} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log lacks %q:\n%s", want, log.String())

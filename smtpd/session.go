@@ -1,7 +1,6 @@
 package smtpd
 
 import (
-	"net"
 	"slices"
 	"strings"
 
@@ -34,7 +33,7 @@ type transaction struct {
 	accepted  map[string]bool // recipients
 	details   map[string]int  // number of accepted details for each user, see countDetail
 	rcptCount int             // RCPT commands, including rejected ones
-	memory
+	memory    int64           // bytes that its recipients add to Server.recipientBytes
 }
 
 // isSubmitted reports whether the mail comes from one of our own clients, which are those that may relay, and not from a
@@ -48,9 +47,9 @@ const rcptFactorMax = 10
 
 func (s *Server) newSession(c *smtp.Conn) (smtp.Session, error) {
 	conn := c.Conn().(*wire.Conn)
-	s.stats.sessions.Add(1)
-	addr, _ := ipAddress(conn.RemoteAddr())
-	return &session{srv: s, conn: conn, client: clientOf(conn), helo: c.Hostname, name: s.lookUpName(addr)}, nil
+	s.stats.increment(&s.stats.Sessions)
+	cl := clientOf(conn)
+	return &session{srv: s, conn: conn, client: cl, helo: c.Hostname, name: s.lookUpName(cl.ip)}, nil
 }
 
 // Mail implements smtp.Session.
@@ -83,25 +82,22 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
-	tx.charged = s.findCharged(tx.env.Relay)
+	tx.charged = s.client.findCharged(tx.env.Relay)
 	readMailDSN(&tx.env, opts)
 	var err error
 	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn.Command(), from, opts.UTF8)
 	return tx, err
 }
 
-// findCharged returns the party that is charged for what the session uses.
-func (s *session) findCharged(mayRelay bool) mail.Client {
-	cl := s.client
-	addr, _ := ipAddress(s.conn.RemoteAddr())
+// findCharged returns the party that is charged for what the client uses.
+func (cl *client) findCharged(mayRelay bool) mail.Client {
 	switch {
 	case cl.user != nil && !cl.exempt: // an exempt host may be a gateway that logs in to bring the mail of many senders
 		return mail.Client{Kind: mail.UserClient, Name: strings.ToLower(cl.user.Name)}
 	case mayRelay || cl.exempt:
-		return mail.Client{Kind: mail.ListedClient, Name: addr.String()}
+		return mail.Client{Kind: mail.ListedClient, Name: cl.ip.String()}
 	}
-	network := customerNetwork(&net.TCPAddr{IP: addr.AsSlice()})
-	return mail.Client{Kind: mail.StrangerClient, Name: network.String()}
+	return mail.Client{Kind: mail.StrangerClient, Name: customerNetwork(cl.ip).String()}
 }
 
 // checkMaySend returns an error if the client must authenticate first or again, has reached a
@@ -182,7 +178,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	}
 	text := addr.String()
 	textBytes := 3*len(text) + len(dsn.Original) // go-smtp, tx.accepted and the envelope each keep the address
-	if err := s.srv.reserveMemory(&tx.memory, tx.rcptCount, textBytes); err != nil {
+	if err := s.srv.reserveMemory(tx, textBytes); err != nil {
 		return err
 	}
 	if err := s.srv.checkRecipientRate(s.client); err != nil {
@@ -228,7 +224,7 @@ func (s *session) countDetail(addr mail.Address) error {
 // Reset implements smtp.Session.
 func (s *session) Reset() {
 	if s.tx != nil {
-		s.srv.freeMemory(&s.tx.memory)
+		s.srv.recipientBytes.Add(-s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
 	s.conn.Forwarded = mail.Forwarded{}
@@ -272,25 +268,21 @@ func (cl *client) userName() string {
 	return cl.user.Name
 }
 
-const (
-	heloMax      = 255 // bytes that are kept of a HELO name or a user name
-	plainSMTP    = "SMTP"
-	extendedSMTP = "ESMTP"
-)
+const heloMax = 255 // bytes that are kept of a HELO name or a user name
 
 // protocol has the features of SMTP with which a message was received.
 type protocol struct{ extended, tls, auth, utf8 bool }
 
 // name returns the word for the "with" clause of a Received field (RFC 3848, RFC 6531 §4.3).
 func (p protocol) name() string {
-	name := plainSMTP
+	name := "SMTP"
 	switch {
 	case p.utf8:
 		name = "UTF8SMTP"
 	case p.extended:
-		name = extendedSMTP
+		name = "ESMTP"
 	}
-	if p.tls && name != plainSMTP { // HELO over TLS has no name of its own
+	if p.tls && (p.utf8 || p.extended) { // HELO over TLS has no name of its own
 		name += "S"
 	}
 	if p.auth {
@@ -314,15 +306,9 @@ func (tx *transaction) copyEnvelope() mail.Envelope {
 // what an administrator sees.
 func parseAddress(line, given string) (mail.Address, bool) {
 	text, _, ok := wire.SplitCommand(line)
-	if !ok {
-		return mail.Address{}, false
-	}
 	addr, err := mail.ParseAddress(text)
-	if err != nil || strings.ContainsFunc(text, mail.IsControl) {
+	if !ok || err != nil || strings.ContainsFunc(text, mail.IsControl) {
 		return mail.Address{}, false
 	}
-	if addr.Local+"@"+addr.Domain != strings.TrimSuffix(given, ".") {
-		return mail.Address{}, false
-	}
-	return addr, true
+	return addr, addr.Local+"@"+addr.Domain == strings.TrimSuffix(given, ".")
 }

@@ -15,7 +15,6 @@ import (
 	"mailraft/deliver"
 	"mailraft/deliver/remote"
 	"mailraft/internal/mail"
-	"mailraft/smtpd/wire"
 )
 
 // evil follows a false end of the message. A server that takes it for the true end would
@@ -28,7 +27,7 @@ const evil = "MAIL FROM:<evil@b.example>\r\nRCPT TO:<victim@example.org>\r\nDATA
 // as commands.
 var smuggling = []struct {
 	name, in string // text after DATA, without the true end
-	want     string // stored text if the policy is Normalise
+	want     string // stored text
 }{
 	{"LF.LF", "a\n.\n" + evil, "a\r\n.\r\n" + evil + "\r\n"},
 	{"LF.CRLF", "a\n.\r\n" + evil, "a\r\n.\r\n" + evil + "\r\n"},
@@ -63,35 +62,21 @@ var smuggling = []struct {
 
 func TestSmuggling(t *testing.T) {
 	for _, tt := range smuggling {
-		for _, bare := range []wire.Bare{wire.Normalise, wire.Reject} {
-			q := &queue{}
-			cfg := testConfig(q)
-			cfg.Bare = bare
-			_, addr := start(t, cfg)
-			clean := !strings.ContainsAny(strings.ReplaceAll(tt.in, "\r\n", ""), "\r\n\x00")
-			for _, step := range []int{1, len(tt.in) + 5} {
-				p := dial(t, addr)
-				p.send(hello + envelope + "DATA\r\n")
-				p.want("250", "250", "250", "354")
-				for in := tt.in + "\r\n.\r\n"; in != ""; {
-					n := min(step, len(in))
-					p.send(in[:n])
-					in = in[n:]
-				}
-				if bare == wire.Reject && !clean {
-					p.want("550 5.6.11")
-				} else {
-					p.want("250")
-				}
-				p.cmd("QUIT", "221")
-				got := q.take()
-				if bare == wire.Reject && !clean {
-					if got != nil {
-						t.Errorf("%s: accepted %q", tt.name, got[0].body)
-					}
-				} else if len(got) != 1 || got[0].body != tt.want {
-					t.Errorf("%s: got %+v, want %q", tt.name, got, tt.want)
-				}
+		q := &queue{}
+		_, addr := start(t, testConfig(q))
+		for _, step := range []int{1, len(tt.in) + 5} {
+			p := dial(t, addr)
+			p.send(hello + envelope + "DATA\r\n")
+			p.want("250", "250", "250", "354")
+			for in := tt.in + "\r\n.\r\n"; in != ""; {
+				n := min(step, len(in))
+				p.send(in[:n])
+				in = in[n:]
+			}
+			p.want("250")
+			p.cmd("QUIT", "221")
+			if got := q.take(); len(got) != 1 || got[0].body != tt.want {
+				t.Errorf("%s: got %+v, want %q", tt.name, got, tt.want)
 			}
 		}
 	}

@@ -2,9 +2,7 @@ package smtpd
 
 import (
 	"maps"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"mailraft/internal/limit"
@@ -45,18 +43,28 @@ type Histogram struct {
 	Total   uint64
 }
 
-// stats are the live counters behind Counts. mu protects the maps.
+// stats are the live counters of a server.
 type stats struct {
-	connections, sessions, received, discarded, bytes, proxyErrors, tlsErrors atomic.Int64
-
 	accepting limit.Meter // accepted messages
 
-	commit histogram
+	mu     sync.Mutex
+	Counts // without Open and PerSecond
+}
 
-	mu      sync.Mutex
-	rejects map[Reject]int64
-	auths   map[string]int64
-	limited map[string]int64
+func newCounts() Counts {
+	c := Counts{Rejects: map[Reject]int64{}, Auth: map[string]int64{}, Limited: map[string]int64{}}
+	c.Commit.Buckets = map[float64]uint64{}
+	for _, bound := range commitBounds {
+		c.Commit.Buckets[bound] = 0
+	}
+	return c
+}
+
+// increment adds one to a field of s.Counts.
+func (s *stats) increment(counter *int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	*counter++
 }
 
 // Results of an authentication, as used in the metrics.
@@ -70,51 +78,43 @@ const (
 func (s *stats) countAuth(result string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.auths[result]++
+	s.Auth[result]++
 }
 
 // commitBounds are the upper bounds of the buckets of Counts.Commit, in seconds.
-var commitBounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30}
+var commitBounds = []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30}
 
-// histogram is the form of Histogram that sessions can update without a lock.
-type histogram struct {
-	counts [len(commitBounds) + 1]atomic.Uint64 // not cumulative; the last one is for durations above all bounds
-	nanos  atomic.Int64
-}
-
-func (h *histogram) observe(d time.Duration) {
-	i, _ := slices.BinarySearch(commitBounds[:], d.Seconds())
-	h.counts[i].Add(1)
-	h.nanos.Add(int64(d))
-}
-
-func (h *histogram) snapshot() Histogram {
-	out := Histogram{Buckets: map[float64]uint64{}, Sum: time.Duration(h.nanos.Load()).Seconds()}
-	for i, bound := range commitBounds {
-		out.Total += h.counts[i].Load()
-		out.Buckets[bound] = out.Total
+func (s *stats) countCommit(took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.Commit.Total++
+	s.Commit.Sum += took.Seconds()
+	for _, bound := range commitBounds {
+		if took.Seconds() <= bound {
+			s.Commit.Buckets[bound]++
+		}
 	}
-	out.Total += h.counts[len(commitBounds)].Load()
-	return out
 }
 
 // countReceived counts an accepted message.
 func (s *stats) countReceived(size int64) {
-	s.received.Add(1)
-	s.bytes.Add(size)
 	s.accepting.Add(1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.Received++
+	s.Bytes += size
 }
 
 func (s *stats) countRejection(stage string, code int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.rejects[Reject{Stage: stage, Code: code}]++
+	s.Rejects[Reject{Stage: stage, Code: code}]++
 }
 
 func (s *stats) countLimit(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.limited[name]++
+	s.Limited[name]++
 }
 
 // Shortage describes the period in which new clients have found all sessions in use. It is
@@ -125,19 +125,9 @@ func (s *Server) Shortage() limit.Shortage { return s.places.Shortage() }
 func (s *Server) Counts() Counts {
 	s.stats.mu.Lock()
 	defer s.stats.mu.Unlock()
-	return Counts{
-		Open:        s.places.Len(),
-		Connections: s.stats.connections.Load(),
-		Sessions:    s.stats.sessions.Load(),
-		Received:    s.stats.received.Load(),
-		PerSecond:   s.stats.accepting.PerSecond(),
-		Discarded:   s.stats.discarded.Load(),
-		Bytes:       s.stats.bytes.Load(),
-		Rejects:     maps.Clone(s.stats.rejects),
-		Auth:        maps.Clone(s.stats.auths),
-		ProxyErrors: s.stats.proxyErrors.Load(),
-		TLSErrors:   s.stats.tlsErrors.Load(),
-		Limited:     maps.Clone(s.stats.limited),
-		Commit:      s.stats.commit.snapshot(),
-	}
+	c := s.stats.Counts
+	c.Open, c.PerSecond = s.places.Len(), s.stats.accepting.PerSecond()
+	c.Rejects, c.Auth, c.Limited = maps.Clone(c.Rejects), maps.Clone(c.Auth), maps.Clone(c.Limited)
+	c.Commit.Buckets = maps.Clone(c.Commit.Buckets)
+	return c
 }

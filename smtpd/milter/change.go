@@ -75,16 +75,17 @@ func (l *changeList) add(c change) error {
 // applyChanges applies the changes of the filter p. After an error, the message must not be accepted.
 func (s *Session) applyChanges(p *peer, list *changeList) error {
 	headerChanges := 0
+	recipients := RecipientChanges{Filter: p.filter.Name()}
 	var applied []string // descriptions for administrators
 	for _, c := range list.changes {
 		var err error
 		text := cutString(c.data)
 		switch c.code {
 		case rspAddRcpt, rspAddRcptArgs:
-			err = s.changeRecipient(RecipientChange{Filter: p.filter.Name()}, text)
+			err = s.addRecipient(&recipients.Added, text)
 			applied = append(applied, "recipient added: "+text)
 		case rspDeleteRcpt:
-			_ = s.changeRecipient(RecipientChange{Filter: p.filter.Name(), Remove: true}, text) // no recipient has an invalid address
+			_ = s.addRecipient(&recipients.Removed, text) // no recipient has an invalid address
 			applied = append(applied, "recipient removed: "+text)
 		case rspChangeSender:
 			err = s.changeSender(text)
@@ -101,6 +102,7 @@ func (s *Session) applyChanges(p *peer, list *changeList) error {
 			return err
 		}
 	}
+	s.result.Recipients = append(s.result.Recipients, recipients)
 	if headerChanges > 0 {
 		applied = append(applied, fmt.Sprintf("header changes: %d", headerChanges))
 	}
@@ -133,12 +135,13 @@ func (s *Session) parseMailbox(text string) (mail.Address, error) {
 	return mail.ParseAddress(text)
 }
 
-// changeRecipient adds c to the result, with the address in text.
-func (s *Session) changeRecipient(c RecipientChange, text string) (err error) {
-	if c.Addr, err = s.parseMailbox(text); err != nil {
+// addRecipient adds the address in text to a list.
+func (s *Session) addRecipient(list *[]mail.Address, text string) error {
+	addr, err := s.parseMailbox(text)
+	if err != nil {
 		return fmt.Errorf("recipient %.100q: %w", text, err)
 	}
-	s.result.Recipients = append(s.result.Recipients, c)
+	*list = append(*list, addr)
 	return nil
 }
 

@@ -3,6 +3,7 @@ package milter
 import (
 	"cmp"
 	"crypto/tls"
+	"encoding/binary"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -71,7 +72,7 @@ func (c *Client) connectData() []byte {
 	default:
 		return append(b, 'U') // unknown family, without port and address
 	}
-	b = append(b, byte(c.Addr.Port()>>8), byte(c.Addr.Port()))
+	b = binary.BigEndian.AppendUint16(b, c.Addr.Port())
 	return append(b, encodeStrings(a.String())...)
 }
 

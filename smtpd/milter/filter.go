@@ -71,17 +71,8 @@ type Filter struct {
 
 	mu            sync.Mutex
 	lastAnswer    time.Time
-	awaySince     time.Time // zero if the filter works
 	connectFailed time.Time // last failed attempt to connect; zero after a successful one
-	err           error     // why the filter is away
-	counts        counts
-}
-
-// counts has the values of State.Verdicts, State.Messages and State.Took.
-type counts struct {
-	verdicts map[string]int64
-	messages int64
-	took     time.Duration
+	state         State     // without Open
 }
 
 // New returns a filter. It does not connect yet. It returns an error if the address
@@ -107,7 +98,7 @@ func New(cfg Config) (*Filter, error) {
 		network: network,
 		address: address,
 		slots:   newSlots(cfg.OpenMax),
-		counts:  counts{verdicts: map[string]int64{}},
+		state:   State{Name: cfg.Name, Address: cfg.Address, WhenAway: cfg.WhenAway, Verdicts: map[string]int64{}},
 	}, nil
 }
 
@@ -142,7 +133,7 @@ var errRecentFailure = errors.New("connecting to it has just failed")
 // filter. The connection keeps its slot until the session gives it back.
 func (f *Filter) open(ctx context.Context) (*conn, error) {
 	f.mu.Lock()
-	failedRecently := !f.connectFailed.IsZero() && time.Since(f.connectFailed) < reconnectDelay
+	failedRecently := time.Since(f.connectFailed) < reconnectDelay
 	f.mu.Unlock()
 	if failedRecently {
 		return nil, errRecentFailure
@@ -181,7 +172,7 @@ func (f *Filter) dial(ctx context.Context) (*conn, error) {
 // filter has answered within the given time.
 func (f *Filter) Probe(ctx context.Context, within time.Duration) {
 	f.mu.Lock()
-	known := f.awaySince.IsZero() && time.Since(f.lastAnswer) < within
+	known := !f.state.Away && time.Since(f.lastAnswer) < within
 	f.mu.Unlock()
 	if known {
 		return
@@ -201,13 +192,11 @@ func (f *Filter) Probe(ctx context.Context, within time.Duration) {
 // recordAnswer notes that the filter works.
 func (f *Filter) recordAnswer() {
 	f.mu.Lock()
-	failure := f.err
-	since := f.awaySince
+	wasAway, since := f.state.Away, f.state.Since
 	f.lastAnswer = time.Now()
-	f.awaySince = time.Time{}
-	f.err = nil
+	f.state.Away, f.state.Since, f.state.Error = false, time.Time{}, ""
 	f.mu.Unlock()
-	if failure != nil {
+	if wasAway {
 		f.log.Info("milter works again", "downtime", time.Since(since).Round(time.Second))
 	}
 }
@@ -216,10 +205,10 @@ func (f *Filter) recordAnswer() {
 // row.
 func (f *Filter) recordFailure(err error) {
 	f.mu.Lock()
-	first := f.awaySince.IsZero()
-	f.err = err
+	first := !f.state.Away
+	f.state.Away, f.state.Error = true, err.Error()
 	if first {
-		f.awaySince = time.Now()
+		f.state.Since = time.Now()
 	}
 	f.mu.Unlock()
 	if first {
@@ -235,24 +224,24 @@ const restartMax = 10 * time.Second
 func (f *Filter) awayFor() time.Duration {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.awaySince.IsZero() {
+	if !f.state.Away {
 		return 0
 	}
-	return time.Since(f.awaySince)
+	return time.Since(f.state.Since)
 }
 
 // countVerdict counts a decision about a message or a recipient.
 func (f *Filter) countVerdict(verdict string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.counts.verdicts[verdict]++
+	f.state.Verdicts[verdict]++
 }
 
 func (f *Filter) countMessage(took time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.counts.messages++
-	f.counts.took += took
+	f.state.Messages++
+	f.state.Took += took
 }
 
 // State describes a filter for status views and metrics.
@@ -272,20 +261,8 @@ type State struct {
 func (f *Filter) State() State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := State{
-		Name:     f.cfg.Name,
-		Address:  f.cfg.Address,
-		WhenAway: f.cfg.WhenAway,
-		Away:     !f.awaySince.IsZero(),
-		Since:    f.awaySince,
-		Open:     f.slots.used(),
-		Verdicts: maps.Clone(f.counts.verdicts),
-		Messages: f.counts.messages,
-		Took:     f.counts.took,
-	}
-	if f.err != nil {
-		s.Error = f.err.Error()
-	}
+	s := f.state
+	s.Open, s.Verdicts = f.slots.used(), maps.Clone(s.Verdicts)
 	return s
 }
 

@@ -30,7 +30,7 @@ func FuzzChanges(f *testing.F) {
 		if err := s.spool.copySpan(&body, s.body); err != nil {
 			t.Fatal(err)
 		}
-		p := &peer{filter: &Filter{counts: counts{verdicts: map[string]int64{}}}}
+		p := &peer{filter: &Filter{state: State{Verdicts: map[string]int64{}}}}
 		if s.applyChanges(p, &changeList{changes: []change{{one[0], one[1:]}, {two[0], two[1:]}}}) != nil {
 			return
 		}

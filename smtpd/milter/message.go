@@ -35,16 +35,15 @@ type Result struct {
 	Discarded     string // name of a filter that wants the message dropped: reply 250, and do not store it
 	Quarantine    string // reason to put the message into quarantine; empty if there is none
 	SenderChanged bool
-	Sender        string            // new sender, if SenderChanged; empty for the null reverse-path
-	Recipients    []RecipientChange // in the order of the requests
-	Filtered      []string          // for each filter that has changed something, a description of its changes
+	Sender        string             // new sender, if SenderChanged; empty for the null reverse-path
+	Recipients    []RecipientChanges // of each filter, in the order of the filters
+	Filtered      []string           // for each filter that has changed something, a description of its changes
 }
 
-// RecipientChange is a recipient that a filter adds or removes.
-type RecipientChange struct {
-	Filter string
-	Remove bool
-	Addr   mail.Address
+// RecipientChanges are the recipients that one filter removes and adds.
+type RecipientChanges struct {
+	Filter         string
+	Removed, Added []mail.Address
 }
 
 // Write collects the next part of the message. It implements io.Writer. The lines must end in CRLF.

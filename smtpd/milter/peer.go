@@ -66,8 +66,7 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 	if sender.sameGreeting(p.greeted) {
 		return nil
 	}
-	greeting := *sender
-	p.greeted = &greeting
+	p.greeted = new(*sender)
 	return p.ask(cmdHelo, encodeStrings(sender.Helo), sender.helloMacros())
 }
 

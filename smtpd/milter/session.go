@@ -158,8 +158,7 @@ func (s *Session) askAll(ask func(*peer) error) error {
 // without the filter, and the result is nil. Tempfail defers the message, and the reply is kept in
 // s.away for the remaining commands of the message.
 func (s *Session) replyTo(p *peer, err error) error {
-	var refusal *mail.Reply
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*mail.Reply](err); ok {
 		// The filter may have refused only because the name of the client is missing, which is not the client's fault.
 		if refusal.Permanent() && s.client.NameFailed {
 			return reply.FilterLacksName.Reply(refusal.Text)

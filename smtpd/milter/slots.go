@@ -65,14 +65,12 @@ func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, err
 		case left <= 0:
 			return nil, errBusy
 		}
-		retry := time.NewTimer(min(retryIn, left))
 		select {
 		case <-changed:
-		case <-retry.C:
+		case <-time.After(min(retryIn, left)):
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		retry.Stop()
 	}
 }
 

@@ -7,25 +7,34 @@ import (
 	"strings"
 	"time"
 
+	"github.com/emersion/go-sasl"
+
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 )
 
 // This file conducts the dialogue of SMTP AUTH (RFC 4954) instead of go-smtp, so that each
 // failure gets the reply of the standard, and no password can reach a log. The owner of the
-// listener checks the credentials, through an Exchange.
-
-// Exchange is an authentication with a SASL mechanism (RFC 4422). Next gets the response
-// of the client, or nil if there is none yet. If the error is a *mail.Reply, the client
-// gets it. Any other error means that the response is malformed.
-type Exchange interface {
-	Next(response []byte) (challenge []byte, done bool, err error)
-}
+// listener checks the credentials, through Config.Auth.
 
 // authenticate handles AUTH and the following responses (RFC 4954 §4). go-smtp gets none
 // of them. The arguments after the mechanism may be a password, so they are not stored in
-// the Conn, where they could be logged.
+// the Conn, where they could be logged. authenticate returns an error only if the connection fails.
 func (c *Conn) authenticate(arg string) error {
+	err := c.logIn(arg)
+	if refusal, ok := errors.AsType[*mail.Reply](err); ok {
+		c.sendReply(refusal)
+		return nil
+	}
+	if err == nil {
+		c.authenticated = true
+		c.answer(reply.AuthOk)
+	}
+	return err
+}
+
+// logIn returns nil if the client has authenticated, its refusal as a *mail.Reply, or the error of the connection.
+func (c *Conn) logIn(arg string) error {
 	name, rest, hasResponse := strings.Cut(arg, " ")
 	name = strings.ToUpper(name)
 	known := slices.Contains(c.cfg.Mechanisms, name)
@@ -35,99 +44,76 @@ func (c *Conn) authenticate(arg string) error {
 	}
 	switch {
 	case len(c.cfg.Mechanisms) == 0:
-		c.answer(reply.AuthNotOffered)
+		return reply.AuthNotOffered.Reply()
 	case c.tls == nil:
-		c.answer(reply.AuthNeedsTLS)
+		return reply.AuthNeedsTLS.Reply()
 	case c.helloVerb != "EHLO":
-		c.answer(reply.AuthNeedsEHLO)
+		return reply.AuthNeedsEHLO.Reply()
 	case c.authenticated:
-		c.answer(reply.AuthRepeated)
+		return reply.AuthRepeated.Reply()
 	case c.inTransaction:
-		c.answer(reply.AuthInTransaction)
+		return reply.AuthInTransaction.Reply()
 	case name == "" || strings.ContainsAny(rest, " \t"):
-		c.answer(reply.AuthSyntax)
+		return reply.AuthSyntax.Reply()
 	case !known:
-		c.answer(reply.AuthMechanism)
+		return reply.AuthMechanism.Reply()
 	case !hasResponse:
 		return c.runExchange(c.cfg.Auth(c, name), nil)
-	default:
-		response, ok := decodeResponse(rest)
-		if !ok {
-			c.answer(reply.AuthBase64)
-			return nil
-		}
-		return c.runExchange(c.cfg.Auth(c, name), response)
 	}
-	return nil
+	response, err := decodeResponse(rest)
+	if err != nil {
+		return err
+	}
+	return c.runExchange(c.cfg.Auth(c, name), response)
 }
 
-// runExchange runs an exchange to its end. It returns an error only if the connection
-// fails.
-func (c *Conn) runExchange(x Exchange, response []byte) error {
+// runExchange runs an exchange to its end. Its result is that of logIn.
+func (c *Conn) runExchange(x sasl.Server, response []byte) error {
 	for {
 		challenge, done, err := x.Next(response)
-		if err != nil {
-			c.replyAuthFailed(err)
-			return nil
+		if _, isReply := errors.AsType[*mail.Reply](err); err != nil && !isReply {
+			return reply.AuthResponse.Reply()
 		}
-		if done {
-			c.authenticated = true
-			c.answer(reply.AuthOk)
-			return nil
+		if err != nil || done {
+			return err
 		}
 		c.sendReply(reply.Challenge.Reply(base64.StdEncoding.EncodeToString(challenge)))
-		var ok bool
-		response, ok, err = c.readResponse()
-		if err != nil || !ok {
+		if response, err = c.readResponse(); err != nil {
 			return err
 		}
 	}
 }
 
-// readResponse reads the next response of the client. It returns false if the response is
-// invalid or the client has cancelled. The client has got a reply then.
-func (c *Conn) readResponse() (response []byte, ok bool, err error) {
+// readResponse reads the next response of the client. The error is a *mail.Reply if the response is
+// invalid, if the client has cancelled, or if the server has interrupted the wait (errDrained, errRevoked).
+func (c *Conn) readResponse() ([]byte, error) {
 	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), idle)
-	switch {
-	case err == errLong:
-		c.answer(reply.AuthLineTooLong)
-		return nil, false, nil
-	case err == errDrained || err == errRevoked:
-		c.hangUp(err.(*mail.Reply))
-		return nil, false, nil
-	case err != nil:
-		return nil, false, err
+	if err == errLong {
+		return nil, reply.AuthLineTooLong.Reply()
+	}
+	if err != nil {
+		return nil, err
 	}
 	text, ok := trimCRLF(line)
 	switch {
 	case !ok:
-		c.hangUp(reply.CommandFraming.Reply())
-		return nil, false, nil
+		c.closing = true // see trimCRLF
+		return nil, reply.CommandFraming.Reply()
 	case text == "*":
-		c.answer(reply.AuthCancelled)
-		return nil, false, nil
+		return nil, reply.AuthCancelled.Reply()
 	}
-	if response, ok = decodeResponse(text); !ok {
-		c.answer(reply.AuthBase64)
-	}
-	return response, ok, nil
+	return decodeResponse(text)
 }
 
 // decodeResponse decodes a response. An empty response is not nil, because nil means that
 // there is no response yet.
-func decodeResponse(text string) (response []byte, ok bool) {
+func decodeResponse(text string) ([]byte, error) {
 	if text == "=" || text == "" {
-		return []byte{}, true
+		return []byte{}, nil
 	}
 	response, err := base64.StdEncoding.DecodeString(text)
-	return response, err == nil
-}
-
-func (c *Conn) replyAuthFailed(err error) {
-	var r *mail.Reply
-	if errors.As(err, &r) {
-		c.sendReply(r)
-		return
+	if err != nil {
+		return nil, reply.AuthBase64.Reply()
 	}
-	c.answer(reply.AuthResponse)
+	return response, nil
 }

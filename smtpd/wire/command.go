@@ -49,19 +49,19 @@ func (c *Conn) passToLibrary(text string) { c.libraryInput = append([]byte(text)
 // nextCommand waits for the next command that go-smtp must handle. It replies to the
 // other commands itself.
 func (c *Conn) nextCommand() error {
-	for {
+	for len(c.libraryInput) == 0 {
+		if c.closing {
+			return c.closeGracefully()
+		}
 		text, err := c.readCommand()
 		if err != nil {
 			return err
 		}
-		passed, err := c.dispatch(text)
-		if err != nil || passed {
+		if err := c.dispatch(text); err != nil {
 			return err
 		}
-		if c.closing {
-			return c.closeGracefully()
-		}
 	}
+	return nil
 }
 
 // readCommand returns the next command line without its CRLF. If the framing is invalid
@@ -77,12 +77,11 @@ func (c *Conn) readCommand() (string, error) {
 		if c.inTransaction {
 			waitingFor = transaction
 		}
-		line, err := c.readLine(c.commandDeadline(), waitingFor)
+		line, err := c.readLine(c.deadlineIn(c.cfg.Timeouts.Command), waitingFor)
 		transactionExpired := c.inTransaction && !time.Now().Before(c.txDeadline)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded) && transactionExpired:
-			c.hangUp(reply.TransactionTimeout.Reply())
-			return "", c.closeGracefully()
+			return "", c.endDialogue(reply.TransactionTimeout.Reply())
 		case err == errLong:
 			c.maybeSecret = true // the line may have been an AUTH command
 			c.answer(reply.CommandTooLong)
@@ -91,23 +90,21 @@ func (c *Conn) readCommand() (string, error) {
 			}
 			continue
 		case err == errDrained || err == errRevoked:
-			c.hangUp(err.(*mail.Reply))
-			return "", c.closeGracefully()
+			return "", c.endDialogue(err.(*mail.Reply))
 		case err != nil:
 			return "", err
 		}
 		text, ok := trimCRLF(line)
 		if !ok {
-			c.hangUp(reply.CommandFraming.Reply())
-			return "", c.closeGracefully()
+			return "", c.endDialogue(reply.CommandFraming.Reply())
 		}
 		return text, nil
 	}
 }
 
-// commandDeadline returns the time by which the client must have sent the next command.
-func (c *Conn) commandDeadline() time.Time {
-	end := time.Now().Add(c.cfg.Timeouts.Command)
+// deadlineIn returns the end of a wait for the client, which is no later than the end of an open transaction.
+func (c *Conn) deadlineIn(wait time.Duration) time.Time {
+	end := time.Now().Add(wait)
 	if c.inTransaction {
 		end = earlier(end, c.txDeadline)
 	}
@@ -126,9 +123,9 @@ func trimCRLF(line []byte) (string, bool) {
 	return string(bytes.TrimRight(text, " \t")), true
 }
 
-// dispatch handles a command. It returns true if it has passed the command to go-smtp, which must
-// then reply. Otherwise the client already has its reply.
-func (c *Conn) dispatch(text string) (passed bool, err error) {
+// dispatch handles a command. It either replies, or passes the command to go-smtp, which must then reply.
+// It returns an error only if the connection has ended.
+func (c *Conn) dispatch(text string) error {
 	verb, arg := splitVerb(text)
 	rules, known := verbs[verb]
 	// A client that has sent AUTH may send its password next, even if AUTH was rejected or mistyped.
@@ -148,37 +145,37 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 		default:
 			c.answer(reply.CommandUnknown)
 		}
-		return false, nil
+		return nil
 	}
 	c.setCommand(verb, text)
 	if rules.noProgress && c.countCommand() {
-		return false, nil
+		return nil
 	}
 	// BDAT is rejected by startChunk instead, because its chunk must be skipped.
 	if rules.afterHello && c.helloVerb == "" && verb != "BDAT" {
 		c.answer(reply.EHLORequired)
-		return false, nil
+		return nil
 	}
 	if rules.aboutMail && c.cfg.TLSRequired && c.tls == nil {
 		c.answer(reply.TLSRequired)
-		return false, nil
+		return nil
 	}
 	switch verb {
 	case "EHLO", "HELO":
 		if !c.checkSynchronized() {
-			return false, nil
+			return nil
 		}
 	case "STARTTLS":
 		return c.startTLS(arg)
 	case "AUTH":
-		return false, c.authenticate(arg)
+		return c.authenticate(arg)
 	case "BDAT":
 		return c.startChunk(arg)
 	case "MAIL", "RCPT":
 		c.text = c.standardize(text)
 	}
 	c.passToLibrary(c.text)
-	return true, nil
+	return nil
 }
 
 // forwardedIDMax is the number of bytes that are kept of the queue ID of another server.
@@ -219,19 +216,19 @@ func (c *Conn) countCommand() bool {
 
 // startChunk handles the first BDAT command of a message (RFC 3030). go-smtp gets DATA
 // instead, because it would take a lost connection for the end of the last chunk.
-func (c *Conn) startChunk(arg string) (passed bool, err error) {
+func (c *Conn) startChunk(arg string) error {
 	size, last, ok := parseBDAT(arg)
 	if !ok { // the size is unknown, so the next command cannot be found
 		c.hangUp(reply.ChunkSyntax.Reply())
-		return false, nil
+		return nil
 	}
 	c.chunk, c.last = size, last
 	if c.helloVerb == "" {
 		c.answer(reply.EHLORequired)
-		return false, c.skipChunk()
+		return c.skipChunk()
 	}
 	c.passToLibrary("DATA")
-	return true, nil
+	return nil
 }
 
 // parseBDAT returns the arguments of a BDAT command.
@@ -253,11 +250,9 @@ func (c *Conn) skipChunk() error {
 		if len(c.unread()) == 0 {
 			switch err := c.fillMessage(&p, transaction); {
 			case err == errRevoked:
-				c.hangUp(reply.Replaced.Reply())
-				return c.closeGracefully()
+				return c.endDialogue(reply.Replaced.Reply())
 			case err != nil:
-				c.hangUp(reply.MessageTimeout.Reply())
-				return c.closeGracefully()
+				return c.endDialogue(reply.MessageTimeout.Reply())
 			}
 		}
 		n := min(int64(len(c.unread())), c.chunk)

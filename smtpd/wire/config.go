@@ -1,10 +1,13 @@
 package wire
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"net"
 	"time"
+
+	"github.com/emersion/go-sasl"
 
 	"mailraft/internal/mail"
 )
@@ -13,24 +16,9 @@ import (
 // wire handles the connections, but makes no policy: the owner sets limits and timeouts in
 // Config, and decides on clients in its callbacks.
 
-// Bare is the policy for a message that contains NUL, or CR or LF outside a CRLF pair.
-// With both policies, only CRLF "." CRLF ends a message (RFC 5321 §2.3.8), so that a
-// message cannot smuggle another one.
-type Bare int
-
-const (
-	// Normalise replaces a bare LF by CRLF, and NUL and a bare CR by a space. It is the
-	// default, as in Postfix since 3.9. A bare CR must not become CRLF: some old senders
-	// write CR CR LF, and this would insert an empty line, which ends the header.
-	Normalise Bare = iota
-	// Reject reads the message to its end, and then fails with ErrBare.
-	Reject
-)
-
 // Errors of Message.Next. After any of them, the message must not be accepted.
 var (
 	ErrTooLarge = errors.New("message is too large")
-	ErrBare     = errors.New("bare CR or LF in message")
 	ErrSlow     = errors.New("timeout while receiving the message")
 	ErrLost     = errors.New("connection lost before the end of the message")
 	ErrAborted  = errors.New("client has aborted the message")
@@ -45,20 +33,24 @@ type Timeouts struct {
 	Proxy     time.Duration // for a PROXY header
 }
 
-// Config applies to all connections of a server. Of its functions, only TLS, Auth and ProxyFrom may be nil.
+// Config applies to all connections of a server. Of its functions, only TLS and Auth may be nil.
 type Config struct {
 	Domain        string             // name of the server in the reply to EHLO
 	DefaultDomain string             // domain of addresses without one, such as <postmaster>
 	TLS           func() *tls.Config // if it is nil or returns nil, STARTTLS is not offered
+	// When Draining ends, each connection is closed with the reply 421 as soon as it has no open transaction.
+	// When Closing ends, all connections are closed at once. Both also apply to later connections.
+	Draining, Closing context.Context
+
 	// TLSRequired rejects commands about mail until the client uses TLS.
 	TLSRequired bool
 	// Mechanisms are the mechanisms of AUTH. They are offered only with TLS. Auth starts
-	// an exchange with one of them.
+	// an exchange with one of them. If the exchange fails with a *mail.Reply, the client gets
+	// this reply. Any other error means that the client's response is malformed.
 	Mechanisms []string
-	Auth       func(c *Conn, mechanism string) Exchange
-	Hide       []string     // EHLO keywords of go-smtp that are not offered
+	Auth       func(c *Conn, mechanism string) sasl.Server
+	ASCII      bool         // SMTPUTF8 is not offered
 	SizeMax    func() int64 // largest message, in bytes; no limit if it returns 0
-	Bare       Bare
 	Timeouts   Timeouts
 	// RateMin is the lowest average speed of a message, in bytes per second. It applies
 	// after Timeouts.Block. A negative number means no limit.

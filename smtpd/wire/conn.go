@@ -18,7 +18,7 @@ import (
 // reply. In this way everything that could lose or change mail is done here, and the
 // library needs no changes.
 //
-// All methods except Kill, Drain and Revoke must be called by the goroutine that serves the
+// All methods except startDraining and Revoke must be called by the goroutine that serves the
 // connection.
 type Conn struct {
 	Owner any // for use by the owner of the listener
@@ -38,12 +38,12 @@ type Conn struct {
 	local    net.Addr
 	refusal  *mail.Reply // replaces the greeting; may be nil
 	onClose  func()
+	closed   bool
 
 	mu      sync.Mutex
 	drain   bool // close the connection when no transaction is open
 	revoked bool // close the connection as soon as it waits for the client
 	phase   phase
-	closed  bool
 
 	input
 	session
@@ -69,7 +69,7 @@ type session struct {
 
 	inMessage bool // go-smtp has accepted DATA
 	msg       *Message
-	chunk     int64 // size of a chunk that was announced by BDAT, but not read yet
+	chunk     int64 // bytes of the chunk that BDAT has announced that were not read yet
 	last      bool  // it is the last chunk
 }
 
@@ -90,7 +90,7 @@ func newConn(nc net.Conn, cfg *Config, implicit bool) *Conn {
 		local:    nc.LocalAddr(),
 		phase:    connecting,
 	}
-	c.proxied = cfg.ProxyFrom != nil && cfg.ProxyFrom(c.remote)
+	c.proxied = cfg.ProxyFrom(c.remote)
 	c.small = make([]byte, lineMax)
 	c.buf = c.small
 	return c
@@ -167,15 +167,12 @@ func (c *Conn) SetReadDeadline(time.Time) error { return nil }
 func (c *Conn) SetWriteDeadline(time.Time) error { return nil }
 
 // Close sends the outstanding replies and closes the connection. Only go-smtp calls it.
-// Other goroutines must use Kill.
+// Other goroutines must end Config.Closing.
 func (c *Conn) Close() error {
-	c.mu.Lock()
-	closed := c.closed
-	c.closed = true
-	c.mu.Unlock()
-	if closed {
+	if c.closed {
 		return nil
 	}
+	c.closed = true
 	_ = c.flush(closeTime) // the client may have disconnected
 	c.freeLargeBuffer(true)
 	c.readErr = net.ErrClosed
@@ -186,12 +183,9 @@ func (c *Conn) Close() error {
 	return err
 }
 
-// Kill closes the connection at once. Any goroutine can call it.
-func (c *Conn) Kill() { c.raw.Close() }
-
-// Drain closes the connection with the reply 421 as soon as no transaction is open. An
+// startDraining closes the connection with the reply 421 as soon as no transaction is open. An
 // idle connection is closed at once. Any goroutine can call it.
-func (c *Conn) Drain() {
+func (c *Conn) startDraining() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.drain = true

@@ -55,9 +55,7 @@ func (c *Conn) readProxy() error {
 	default:
 		c.remote = unknownAddr{}
 	}
-	if r := c.cfg.Identify(c); r != nil {
-		c.refusal = r
-	}
+	c.refusal = c.cfg.Identify(c)
 	return nil
 }
 

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+
+	"github.com/emersion/go-sasl"
 )
 
 // chopped is a connection whose input arrives in pieces of the given size. After the
@@ -47,6 +49,7 @@ func chop(in []byte, step int, cfg Config) (*Conn, *chopped) {
 	cfg.ErrorsMax = cmp.Or(cfg.ErrorsMax, 50)
 	cfg.CommandsMax = cmp.Or(cfg.CommandsMax, 100)
 	cfg.MayForward = func(net.Addr) bool { return false }
+	cfg.ProxyFrom = func(net.Addr) bool { return false }
 	if cfg.Refused == nil {
 		cfg.Refused = func(*Conn, string, int, string) {}
 	}
@@ -113,26 +116,22 @@ func FuzzData(f *testing.F) {
 			return
 		}
 		want, rest, whole := refData(string(in))
-		for _, policy := range []Bare{Normalise, Reject} {
-			c, ch := chop(in, step, Config{Bare: policy})
-			c.verb, c.inMessage, c.goAhead = "DATA", true, []byte("354 go\r\n")
-			m := c.Begin()
-			got, err := readAll(m)
-			clean := refClean(want)
-			switch {
-			case err == io.EOF && (!whole || got != clean):
-				t.Fatalf("%q: got %q, want %q", in, got, clean)
-			case policy == Reject && err == io.EOF && clean != want:
-				t.Fatalf("%q: the message was accepted in spite of the policy", in)
-			case err != io.EOF && whole && (policy == Normalise || clean == want):
-				t.Fatalf("%q: %v", in, err)
-			}
-			if endErr := c.endMessage(); endErr != nil || string(c.libraryInput) != ".\r\n" {
-				t.Fatalf("%q: %v %q", in, endErr, c.libraryInput)
-			}
-			if left := string(c.unread()) + string(ch.in); whole && left != rest {
-				t.Fatalf("%q: left %q, want %q", in, left, rest)
-			}
+		c, ch := chop(in, step, Config{})
+		c.verb, c.inMessage, c.goAhead = "DATA", true, []byte("354 go\r\n")
+		m := c.Begin()
+		got, err := readAll(m)
+		clean := refClean(want)
+		switch {
+		case err == io.EOF && (!whole || got != clean):
+			t.Fatalf("%q: got %q, want %q", in, got, clean)
+		case err != io.EOF && whole:
+			t.Fatalf("%q: %v", in, err)
+		}
+		if endErr := c.endMessage(); endErr != nil || string(c.libraryInput) != ".\r\n" {
+			t.Fatalf("%q: %v %q", in, endErr, c.libraryInput)
+		}
+		if left := string(c.unread()) + string(ch.in); whole && left != rest {
+			t.Fatalf("%q: left %q, want %q", in, left, rest)
 		}
 	})
 }
@@ -345,7 +344,7 @@ func FuzzAuth(f *testing.F) {
 		}
 		var responses, lines []string
 		c, _ := chop(in, step, Config{ErrorsMax: -1, CommandsMax: -1, Mechanisms: []string{"PLAIN", "LOGIN"},
-			Auth: func(_ *Conn, name string) Exchange { return &steps{responsesNeeded[name], &responses} },
+			Auth: func(_ *Conn, name string) sasl.Server { return &steps{responsesNeeded[name], &responses} },
 			Refused: func(c *Conn, stage string, _ int, _ string) {
 				if !slices.Contains([]string{"", "AUTH", "AUTH PLAIN", "AUTH LOGIN"}, c.Command()) &&
 					(stage == "auth" || strings.Contains(strings.ToUpper(c.Command()), "AUTH")) {

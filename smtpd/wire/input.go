@@ -13,7 +13,7 @@ import (
 
 // This file reads the commands and messages of a client from the network. Every wait has a
 // deadline, so that a slow client cannot keep a connection for ever. Two events can end a wait
-// early: Drain, when the server stops, and Revoke, when the server is full and gives the
+// early: Config.Draining, when the server stops, and Revoke, when the server is full and gives the
 // connection's place (its share of the connection limit) to a new client.
 
 // input buffers data from the network. An idle connection has only 2 KiB for commands, so
@@ -72,7 +72,7 @@ const (
 	receiving                // for a part of a message; Revoke interrupts it
 	connecting               // for a PROXY header or a TLS handshake; Revoke interrupts it
 	transaction              // for a command within a transaction; Revoke interrupts it
-	idle                     // for a command outside a transaction; Revoke and Drain interrupt it
+	idle                     // for a command outside a transaction; Revoke and draining interrupt it
 )
 
 // Errors of an interrupted read. They are the replies that the client gets.
@@ -123,7 +123,7 @@ func (c *Conn) updatePlace(waitingFor phase) {
 }
 
 // startWaiting is called before a read. It returns an error if the connection must be
-// closed because of Drain or Revoke.
+// closed because of draining or Revoke.
 func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	c.updatePlace(waitingFor)
 	c.mu.Lock()
@@ -134,7 +134,7 @@ func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	return c.interruption()
 }
 
-// stopWaiting is called after a read. It returns an error if Drain or Revoke has interrupted
+// stopWaiting is called after a read. It returns an error if draining or Revoke has interrupted
 // it.
 func (c *Conn) stopWaiting() error {
 	c.Place.SetServing(true)
@@ -199,13 +199,7 @@ type pace struct {
 	bytes  int64         // received in this time
 }
 
-func (c *Conn) newPace() pace {
-	end := time.Now().Add(c.cfg.Timeouts.Message)
-	if c.inTransaction {
-		end = earlier(end, c.txDeadline)
-	}
-	return pace{end: end}
-}
+func (c *Conn) newPace() pace { return pace{end: c.deadlineIn(c.cfg.Timeouts.Message)} }
 
 // fillMessage is like fill, but for the content of a message. It applies the limits of
 // time, and returns ErrSlow, ErrLost or errRevoked.

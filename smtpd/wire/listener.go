@@ -1,31 +1,25 @@
 package wire
 
 import (
+	"context"
 	"net"
-	"sync"
 	"time"
 
 	"mailraft/internal/mail"
 )
 
 // Listener is the net.Listener that go-smtp gets. It wraps each connection in a *Conn, and
-// rejects connections that exceed a limit before go-smtp starts a goroutine for them. It keeps
-// a list of the open connections, so that the server can end them when it stops.
+// rejects connections that exceed a limit before go-smtp starts a goroutine for them.
 type Listener struct {
 	net.Listener
 	cfg      *Config
 	implicit bool // connections begin with TLS
-
-	mu       sync.Mutex
-	conns    map[*Conn]struct{}
-	draining bool
-	killed   bool
 }
 
 // Listen returns a Listener for the connections of l. If implicit is true, they begin
 // with TLS.
 func (cfg Config) Listen(l net.Listener, implicit bool) *Listener {
-	return &Listener{Listener: l, cfg: &cfg, implicit: implicit, conns: map[*Conn]struct{}{}}
+	return &Listener{Listener: l, cfg: &cfg, implicit: implicit}
 }
 
 // Accept implements net.Listener.
@@ -41,8 +35,11 @@ func (l *Listener) Accept() (net.Conn, error) {
 			nc.Close()
 			continue
 		}
+		cancelDrain := context.AfterFunc(l.cfg.Draining, c.startDraining)
+		cancelClose := context.AfterFunc(l.cfg.Closing, func() { nc.Close() })
 		c.onClose = func() {
-			l.remove(c)
+			cancelDrain()
+			cancelClose()
 			l.cfg.Closed(c)
 		}
 		if !c.proxied { // otherwise the client is known only after the PROXY header
@@ -52,10 +49,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 				continue
 			}
 		}
-		if l.add(c) {
-			return c, nil
-		}
-		c.Close()
+		return c, nil
 	}
 }
 
@@ -66,44 +60,5 @@ func (l *Listener) reject(nc net.Conn, r *mail.Reply) {
 	if !l.implicit {
 		nc.SetWriteDeadline(time.Now().Add(closeTime))
 		_, _ = nc.Write([]byte(r.String() + "\r\n")) // the connection is closed anyway
-	}
-}
-
-// add registers an open connection. It returns false if the listener was killed.
-func (l *Listener) add(c *Conn) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.killed {
-		return false
-	}
-	c.drain = l.draining
-	l.conns[c] = struct{}{}
-	return true
-}
-
-func (l *Listener) remove(c *Conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.conns, c)
-}
-
-// Drain closes each present and future connection with the reply 421 as soon as it has no
-// open transaction.
-func (l *Listener) Drain() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.draining = true
-	for c := range l.conns {
-		c.Drain()
-	}
-}
-
-// Kill closes all present and future connections at once.
-func (l *Listener) Kill() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.killed = true
-	for c := range l.conns {
-		c.Kill()
 	}
 }

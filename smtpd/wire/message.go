@@ -28,23 +28,15 @@ type Message struct {
 
 	chunked   bool  // by BDAT; the following fields are for BDAT only
 	chunkSize int64 // size of the present chunk
-	chunkLeft int64 // bytes of it that were not read yet
 	received  int64 // bytes of all chunks
-	last      bool  // the present chunk is the last one
 }
 
 // Begin returns the message of the present command. The owner calls it when go-smtp calls
 // Session.Data. The reply 354, which lets the client send the content, is deferred until the
 // first call of Next. So if Session.Data fails before, its error is the reply to DATA.
 func (c *Conn) Begin() *Message {
-	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.SizeMax(), clean: Cleaner{policy: c.cfg.Bare}}
-	if c.verb == "BDAT" {
-		m.chunked = true
-		m.beginChunk(c.chunk, c.last)
-		c.chunk = 0
-	}
-	c.msg = m
-	return m
+	c.msg = &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.SizeMax(), chunked: c.verb == "BDAT", chunkSize: c.chunk}
+	return c.msg
 }
 
 // Size returns the number of bytes that Next has returned.
@@ -73,8 +65,6 @@ func (m *Message) Next() ([]byte, error) {
 		case err != nil && err != io.EOF: // a read error takes precedence
 		case m.sizeMax > 0 && m.size > m.sizeMax:
 			m.err = ErrTooLarge
-		case m.clean.bare && m.clean.policy == Reject:
-			m.err = ErrBare
 		case len(p) > 0:
 			return p, nil
 		}
@@ -124,18 +114,14 @@ func (m *Message) readData() ([]byte, error) {
 	}
 }
 
-func (m *Message) beginChunk(size int64, last bool) {
-	m.chunkLeft, m.chunkSize, m.last = size, size, last
-}
-
 // readChunk returns the next bytes of a message sent by BDAT. When a chunk is complete, it
 // replies and waits for the next chunk.
 func (m *Message) readChunk() ([]byte, error) {
-	for m.chunkLeft == 0 || m.exceedsSizeMax() {
+	for m.c.chunk == 0 || m.exceedsSizeMax() {
 		switch {
 		case m.exceedsSizeMax():
 			return nil, ErrTooLarge
-		case m.last:
+		case m.c.last:
 			return nil, io.EOF
 		}
 		m.c.sendReply(reply.ChunkOk.Reply(m.chunkSize))
@@ -149,16 +135,16 @@ func (m *Message) readChunk() ([]byte, error) {
 		}
 	}
 	p := m.c.unread()
-	p = p[:min(int64(len(p)), m.chunkLeft)]
+	p = p[:min(int64(len(p)), m.c.chunk)]
 	m.c.r += len(p)
-	m.chunkLeft -= int64(len(p))
+	m.c.chunk -= int64(len(p))
 	m.received += int64(len(p))
 	return p, nil
 }
 
 // exceedsSizeMax reports whether the message is too large. It uses the announced size of
 // the chunk, so that a chunk that is too large is not stored.
-func (m *Message) exceedsSizeMax() bool { return m.sizeMax > 0 && m.chunkLeft > m.sizeMax-m.received }
+func (m *Message) exceedsSizeMax() bool { return m.sizeMax > 0 && m.c.chunk > m.sizeMax-m.received }
 
 // awaitChunk reads commands until the next BDAT. RSET ends the message (RFC 3030 §2), and
 // so do the other commands that end a transaction.
@@ -177,7 +163,7 @@ func (m *Message) awaitChunk() error {
 			if !ok {
 				return m.abandon(reply.ChunkSyntax.Reply())
 			}
-			m.beginChunk(size, last)
+			c.chunk, c.last, m.chunkSize = size, last, size
 			return nil
 		case "RSET", "EHLO", "HELO", "QUIT":
 			c.pendingCommand = text // is run as a normal command after the message has ended
@@ -234,8 +220,7 @@ func (c *Conn) endMessage() error {
 		return nil
 	}
 	c.verb = verbMessage
-	if m.chunked {
-		c.chunk = m.chunkLeft // skipChunk drops these bytes before the next command
+	if m.chunked { // skipChunk drops the rest of the chunk before the next command
 		return nil
 	}
 	for !m.ended { // if the connection is lost, reading the next command fails

@@ -5,8 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"net"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -36,20 +34,12 @@ func (c *Conn) Write(p []byte) (int, error) {
 	if err := c.prepare(); err != nil {
 		return 0, err
 	}
-	for rest := p; len(rest) > 0; {
-		i := bytes.IndexByte(rest, '\n')
-		if i < 0 {
-			c.partial = append(c.partial, rest...)
-			break
-		}
-		line := rest[:i+1]
-		if len(c.partial) > 0 {
-			line = append(c.partial, line...)
-			c.partial = c.partial[:0]
-		}
+	c.partial = append(c.partial, p...)
+	complete := bytes.LastIndexByte(c.partial, '\n') + 1
+	for line := range bytes.Lines(c.partial[:complete]) {
 		c.handleReplyLine(line)
-		rest = rest[i+1:]
 	}
+	c.partial = bytes.Clone(c.partial[complete:]) // a copy, so that an idle connection keeps no long line
 	if len(c.out) > outMax {
 		if err := c.flush(writeTime); err != nil {
 			return 0, err
@@ -61,7 +51,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 // handleReplyLine handles one line of a reply of go-smtp. Some replies are replaced by
 // our own, because they repeat text of the client or have a code that RFC 5321 does not allow.
 func (c *Conn) handleReplyLine(line []byte) {
-	code, final := parseReplyCode(line)
+	code, text, final := parseReplyLine(line)
 	switch {
 	case c.dropReply:
 		c.dropReply = !final
@@ -75,13 +65,14 @@ func (c *Conn) handleReplyLine(line []byte) {
 			c.goAhead = []byte(reply.GoAhead.Reply().String() + "\r\n")
 		}
 	case code == 250 && (c.verb == "EHLO" || c.verb == "HELO"):
-		c.helloLines = append(c.helloLines, strings.TrimRight(string(line[4:]), "\r\n"))
+		c.helloLines = append(c.helloLines, text)
 		if final {
 			c.helloVerb, c.inTransaction = c.verb, false
 			c.sendHello()
 		}
 	default:
-		if own := reply.FindLibrary(code, libraryText(line)); own != nil {
+		_, text, _ := mail.CutEnhanced(code, text)
+		if own := reply.FindLibrary(code, text); own != nil {
 			c.answer(own)
 			return
 		}
@@ -89,25 +80,13 @@ func (c *Conn) handleReplyLine(line []byte) {
 	}
 }
 
-// libraryText returns the text of a reply line, without the codes.
-func libraryText(line []byte) string {
-	text := string(bytes.TrimRight(line[min(4, len(line)):], "\r\n"))
-	first, rest, ok := strings.Cut(text, " ")
-	isEnhancedCode := strings.Count(first, ".") == 2 && first[0] >= '2' && first[0] <= '5'
-	if ok && isEnhancedCode {
-		return rest
-	}
-	return text
-}
-
-// parseReplyCode returns the code of a reply line, and whether it is the last line of the
-// reply.
-func parseReplyCode(line []byte) (code int, final bool) {
+// parseReplyLine returns the code and the text of a reply line, and whether it is the last line of the reply.
+func parseReplyLine(line []byte) (code int, text string, final bool) {
 	if len(line) < 4 {
-		return 0, true
+		return 0, "", true
 	}
 	code, _ = strconv.Atoi(string(line[:3]))
-	return code, line[3] != '-'
+	return code, strings.TrimRight(string(line[4:]), "\r\n"), line[3] != '-'
 }
 
 // sendGreeting sends the greeting 220 of go-smtp, or a negative reply if the client is
@@ -161,12 +140,10 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 		list = append(list, "XFORWARD ADDR IDENT")
 	}
 	for _, k := range offered {
-		word, _, _ := strings.Cut(k, " ")
-		hidden := slices.ContainsFunc(c.cfg.Hide, func(h string) bool { return strings.EqualFold(h, word) })
-		if n := c.cfg.SizeMax(); word == "SIZE" && n > 0 {
+		if n := c.cfg.SizeMax(); k == "SIZE" && n > 0 { // go-smtp knows no limit
 			k = fmt.Sprintf("SIZE %d", n)
 		}
-		if !hidden {
+		if k != "SMTPUTF8" || !c.cfg.ASCII {
 			list = append(list, k)
 		}
 	}
@@ -183,6 +160,12 @@ func (c *Conn) answer(e *reply.Entry) { c.sendReply(e.Reply()) }
 func (c *Conn) hangUp(r *mail.Reply) {
 	c.closing = true
 	c.sendReply(r)
+}
+
+// endDialogue sends a last reply and closes the connection now. It returns io.EOF.
+func (c *Conn) endDialogue(r *mail.Reply) error {
+	c.hangUp(r)
+	return c.closeGracefully()
 }
 
 // queueReply adds a reply line to the buffer, and updates the state of the session.
@@ -261,5 +244,3 @@ func (c *Conn) closeGracefully() error {
 	}
 	return io.EOF
 }
-
-var _ net.Conn = (*Conn)(nil)

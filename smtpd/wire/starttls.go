@@ -70,38 +70,38 @@ func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	c.cfg.HandshakeFailed(c, err)
 }
 
-// startTLS handles STARTTLS (RFC 3207). It returns true if go-smtp has input to read.
+// startTLS handles STARTTLS (RFC 3207).
 //
 // Everything that was sent in clear text must be forgotten, because an attacker on the path
 // may have inserted it (CVE-2011-0411). So commands that the client has sent after STARTTLS are
 // dropped, and go-smtp gets RSET to reset its session.
-func (c *Conn) startTLS(arg string) (passed bool, err error) {
+func (c *Conn) startTLS(arg string) error {
 	cfg := c.cfg.tls()
 	switch {
 	case c.tls != nil:
 		c.answer(reply.TLSActive)
-		return false, nil
+		return nil
 	case cfg == nil && c.cfg.TLS != nil: // TLS is offered, but has no certificate now (RFC 3207 §4)
 		c.answer(reply.TLSUnavailable)
-		return false, nil
+		return nil
 	case cfg == nil:
 		c.answer(reply.TLSNotOffered)
-		return false, nil
+		return nil
 	case arg != "":
 		c.answer(reply.TLSArgument)
-		return false, nil
+		return nil
 	}
 	c.r, c.w = 0, 0 // drop the unread input
 	c.answer(reply.TLSReady)
 	if err := c.flush(writeTime); err != nil {
-		return false, err
+		return err
 	}
 	if err := c.handshake(cfg); err != nil {
-		return false, err
+		return err
 	}
 	c.helloVerb = ""
 	c.inTransaction = false
 	c.dropReply = true // the client has not sent the RSET, so it must not get the reply
 	c.passToLibrary("RSET")
-	return true, nil
+	return nil
 }

@@ -122,8 +122,8 @@ func TestPaceCountsWaitingOnly(t *testing.T) {
 }
 
 func TestKeywords(t *testing.T) {
-	c, _ := chop(nil, 1, Config{Hide: []string{"chunking"}, SizeMax: func() int64 { return 7 }})
-	got := strings.Join(c.ehloKeywords([]string{"PIPELINING", "CHUNKING", "SIZE", "LIMITS RCPTMAX=1"}), ",")
+	c, _ := chop(nil, 1, Config{ASCII: true, SizeMax: func() int64 { return 7 }})
+	got := strings.Join(c.ehloKeywords([]string{"PIPELINING", "SMTPUTF8", "SIZE", "LIMITS RCPTMAX=1"}), ",")
 	if got != "PIPELINING,SIZE 7,LIMITS RCPTMAX=1" {
 		t.Error(got)
 	}

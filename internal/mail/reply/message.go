@@ -36,10 +36,6 @@ var (
 	// TooLarge is sent when the message is larger than `message-size-max` (RFC 1870); also to MAIL with SIZE, and to BDAT.
 	TooLarge = define(Message, 552, "5.3.4", "Message is larger than %d bytes").enforcing("message-size-max")
 
-	// MessageFraming is sent when the message contains a NUL, or a CR or LF outside a CRLF, and the listener refuses such messages.
-	// By default it corrects them.
-	MessageFraming = define(Message, 550, "5.6.11", "Bare CR or LF, or NUL, in message")
-
 	// TooManyHops is sent when the message has more than `hops-max` Received fields (RFC 5321 §6.3).
 	TooManyHops = define(Message, 554, "5.4.6", "Too many hops, the message is in a loop").enforcing("hops-max")
 

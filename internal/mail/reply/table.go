@@ -23,8 +23,6 @@ type Entry struct {
 	// Limit is the setting that this reply enforces, or empty. The metrics count replies by
 	// this name.
 	Limit string
-	// Library lists the replies of the SMTP library (go-smtp) that this reply replaces, each by the
-	// beginning of its text. If the library uses another code, that code comes first: "502 Missing".
 }
 
 // Stage is the step of the dialogue at which a reply is sent.
@@ -60,17 +58,15 @@ func (e *Entry) enforcing(limit string) *Entry {
 	return e
 }
 
-// replacing records the replies of the SMTP library (go-smtp) that this reply replaces, each by the
+// replacing records a reply of the SMTP library (go-smtp) that this reply replaces, by the
 // beginning of its text. If the library uses another code, that code comes first: "502 Missing".
-func (e *Entry) replacing(texts ...string) *Entry {
-	for _, text := range texts {
-		code := e.Code
-		first, rest, _ := strings.Cut(text, " ")
-		if n, err := strconv.Atoi(first); err == nil {
-			code, text = n, rest
-		}
-		libraryTexts[code] = append(libraryTexts[code], libraryText{text: text, entry: e})
+func (e *Entry) replacing(text string) *Entry {
+	code := e.Code
+	first, rest, _ := strings.Cut(text, " ")
+	if n, err := strconv.Atoi(first); err == nil {
+		code, text = n, rest
 	}
+	libraryTexts[code] = append(libraryTexts[code], libraryText{text: text, entry: e})
 	return e
 }
 
@@ -84,42 +80,33 @@ func (e *Entry) Reply(args ...any) *mail.Reply {
 
 // Find returns the entry for a reply as sent, without CRLF. If several entries match, it returns
 // the one with the longest text.
-func Find(line string) (*Entry, bool) {
-	code, rest, _ := strings.Cut(line, " ")
-	n, err := strconv.Atoi(code)
-	if err != nil {
-		return nil, false
-	}
-	var found *Entry
-	for _, p := range patterns()[n] {
-		if (found == nil || len(p.entry.Text) > len(found.Text)) && p.text.MatchString(rest) {
+func Find(line string) (found *Entry, ok bool) {
+	code, _, _ := strings.Cut(line, " ")
+	for _, p := range patterns()[code] {
+		if (found == nil || len(p.entry.Text) > len(found.Text)) && p.text.MatchString(line) {
 			found = p.entry
 		}
 	}
 	return found, found != nil
 }
 
-// pattern matches the replies that an entry produces, without their code.
+// pattern matches the replies that an entry produces.
 type pattern struct {
 	entry *Entry
 	text  *regexp.Regexp
 }
 
-// verb matches a verb of fmt, such as %s.
-var verb = regexp.MustCompile(`%[a-z]`)
+// verbs replaces the verbs of fmt that the entries use by patterns for their values.
+var verbs = strings.NewReplacer("%d", `-?\d+`, "%s", `.*`)
 
 // patterns returns the patterns of all entries by their codes.
-var patterns = sync.OnceValue(func() map[int][]pattern {
-	all := map[int][]pattern{}
+var patterns = sync.OnceValue(func() map[string][]pattern {
+	all := map[string][]pattern{}
 	for _, e := range table {
-		text := strings.TrimPrefix(e.Enhanced+" "+e.Text, " ")
-		text = verb.ReplaceAllStringFunc(regexp.QuoteMeta(text), func(v string) string {
-			if v == "%d" {
-				return `-?\d+`
-			}
-			return `.*`
-		})
-		all[e.Code] = append(all[e.Code], pattern{entry: e, text: regexp.MustCompile(`\A` + text + `\z`)})
+		format := mail.Reply{Code: e.Code, Enhanced: e.Enhanced, Text: e.Text}
+		text := verbs.Replace(regexp.QuoteMeta(format.String()))
+		code := strconv.Itoa(e.Code)
+		all[code] = append(all[code], pattern{entry: e, text: regexp.MustCompile(`\A` + text + `\z`)})
 	}
 	return all
 })

@@ -71,12 +71,10 @@ var (
 
 	// RcptParameterUnknown is sent when the parameter belongs to an extension that is not offered.
 	RcptParameterUnknown = define(RcptTo, 555, "5.5.4", "Parameter of RCPT not recognized").
-				replacing(
-			"500 Unknown RCPT TO argument",
-			"504 RRVS is not implemented",
-			"504 DELIVERBY is not implemented",
-			"504 MT-PRIORITY is not implemented",
-		)
+				replacing("500 Unknown RCPT TO argument").
+				replacing("504 RRVS is not implemented").
+				replacing("504 DELIVERBY is not implemented").
+				replacing("504 MT-PRIORITY is not implemented")
 
 	// NotifySyntax is sent when the value of NOTIFY is neither NEVER nor a list of SUCCESS, FAILURE and DELAY (RFC 3461 §4.1).
 	NotifySyntax = define(RcptTo, 501, "5.5.4", "Malformed NOTIFY").replacing("Malformed NOTIFY parameter value")
