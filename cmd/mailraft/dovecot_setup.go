@@ -238,8 +238,8 @@ func printPorts(w io.Writer, setup *dovecot.Setup) {
 	if setup.DoveadmPort == 0 {
 		return
 	}
-	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, over a private network or a tunnel. "+
-		"The secret gives full access to this host, and neither the secret nor the mail is encrypted.\n",
+	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, because the secret gives full access to this host. "+
+		"The synchronization is encrypted, but LMTP and \"mailraft dovecot twins --peer\" are not.\n",
 		setup.DoveadmPort, setup.DoveadmPort+1)
 	if setup.HasOwnSecret {
 		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")

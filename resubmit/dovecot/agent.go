@@ -2,65 +2,63 @@ package dovecot
 
 import (
 	"context"
-	"crypto/sha256"
-	"crypto/subtle"
-	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/rpc"
+	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 )
 
 // The service runs on one server of a pair, but needs the files of both. So the other server has an agent, which runs
 // commands for it. Dovecot starts the agent for each connection to the port after its doveadm port, so it needs no
-// service of its own, and ends with Dovecot. The agent asks for the doveadm password, which allows as much as it does.
-//
-// The service sends the SHA-256 of the password. The agent answers with one byte, and then speaks net/rpc.
+// service of its own, and ends with Dovecot. The service must prove that it has the doveadm password, which allows as
+// much as the agent does. Then they speak net/rpc, in the first channel of a tunnel.
 
 const (
-	secretAccepted = '+'
-	secretRefused  = '-'
-
 	peerTimeout   = 20 * time.Second
 	lookTimeout   = 5 * time.Minute // after a start of the host, each file must be read from the disk
 	secretTimeout = 3 * time.Second // short, because Dovecot starts only ten agents at a time
 )
 
-// ErrSecret means that the other server has another doveadm password.
-var ErrSecret = errors.New("the secret is wrong")
-
 // ServeAgent runs the commands that arrive on a connection. It ends them when the connection ends.
 func (s Server) ServeAgent(ctx context.Context, conn net.Conn) error {
-	var given [sha256.Size]byte
-	_ = conn.SetReadDeadline(time.Now().Add(secretTimeout)) // fails only if conn is closed
-	if _, err := io.ReadFull(conn, given[:]); err != nil {
-		return nil // a check of the port
-	}
 	secret, err := readSetting(ctx, s.Config, "doveadm_password")
 	if err != nil {
 		return err
 	}
-	if want := sha256.Sum256([]byte(secret)); secret == "" || subtle.ConstantTimeCompare(given[:], want[:]) != 1 {
-		_, _ = conn.Write([]byte{secretRefused})
-		return fmt.Errorf("refused %s: %w", conn.RemoteAddr(), ErrSecret)
+	key, err := deriveKey(secret)
+	if err != nil {
+		return err
 	}
-	_, _ = conn.Write([]byte{secretAccepted})
-	_ = conn.SetDeadline(time.Time{})
+	t, channels, err := acceptTunnel(conn, key)
+	if err != nil {
+		return nil // a check of the port, or a client with another secret, which reports that itself
+	}
 	if s, err = s.keepConnections(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() }) // otherwise Dovecot could not stop while the service is connected
-	server := rpc.NewServer()
-	if err := server.RegisterName("Agent", &agent{ctx: ctx, server: s}); err != nil {
+	first, isOpen := <-channels
+	if !isOpen {
+		return nil
+	}
+	commands, _, err := first.Accept()
+	if err != nil {
 		return err
 	}
-	server.ServeConn(watchedConn{Conn: conn, onEnd: cancel})
+	go func() {
+		t.serve(channels, load[Options](filepath.Join(ownDir(s.Config), optionsFile)))
+		cancel() // ServeConn waits for the running commands
+	}()
+	server := rpc.NewServer()
+	if err := server.RegisterName("Agent", &agent{ctx: ctx, server: s, tunnel: t}); err != nil {
+		return err
+	}
+	server.ServeConn(commands)
 	return nil
 }
 
@@ -68,6 +66,7 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn) error {
 type agent struct {
 	ctx       context.Context
 	server    Server
+	tunnel    tunnel
 	locations []Location // of the last call of Look
 }
 
@@ -82,37 +81,28 @@ func (a *agent) Look(locations []Location, found *[]Fingerprint) error {
 
 // Execute runs a command. The zero command only shows that the agent works.
 func (a *agent) Execute(c Command, o *Outcome) error {
-	if c.Name != "" || len(c.Args) > 0 {
+	if c.UsesTunnel {
+		*o = *a.tunnel.runSync(a.ctx, a.server, c)
+	} else if c.Name != "" || len(c.Args) > 0 {
 		*o = *a.server.execute(a.ctx, c)
 	}
 	return nil
 }
 
-// watchedConn calls onEnd as soon as reading fails, because ServeConn first waits for the running commands.
-type watchedConn struct {
-	net.Conn
-	onEnd func()
-}
-
-// Read implements io.Reader.
-func (c watchedConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if err != nil {
-		c.onEnd()
-	}
-	return n, err
-}
-
 // agentConn is the service's connection to the agent. It is safe for concurrent use.
 type agentConn struct {
+	tunnel
 	client    *rpc.Client
-	ownHost   string // the address by which the other server reaches this one
-	close     func()
 	locations []Location // that the agent knows; only one goroutine looks
 }
 
-// dialAgent connects to the agent of the server with this doveadm port. It returns ErrSecret if the agent refuses the secret.
-func dialAgent(ctx context.Context, peer, secret string) (*agentConn, error) {
+// dialAgent connects to the agent of the server with this doveadm port. It returns ErrSecret if the agent has another secret.
+// The agent can then reach the doveadm port that own names.
+func dialAgent(ctx context.Context, peer, secret string, own Options) (*agentConn, error) {
+	key, err := deriveKey(secret)
+	if err != nil {
+		return nil, err
+	}
 	host, port, _ := net.SplitHostPort(peer)
 	number, _ := strconv.Atoi(port)
 	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(number+1)))
@@ -120,25 +110,25 @@ func dialAgent(ctx context.Context, peer, secret string) (*agentConn, error) {
 		return nil, err
 	}
 	_ = conn.SetDeadline(time.Now().Add(peerTimeout))
-	hash := sha256.Sum256([]byte(secret))
-	_, _ = conn.Write(hash[:]) // the read shows a failure
-	var answer [1]byte
-	if _, err = io.ReadFull(conn, answer[:]); err == nil && answer[0] != secretAccepted {
-		err = ErrSecret
-	}
+	defer conn.SetDeadline(time.Time{})
+	t, channels, err := openTunnel(conn, key)
 	if err != nil {
-		conn.Close()
+		return nil, err // the handshake has closed conn
+	}
+	commands, _, err := t.OpenChannel("commands", nil)
+	if err != nil {
+		t.Close()
 		return nil, err
 	}
-	_ = conn.SetDeadline(time.Time{})
-	c := &agentConn{client: rpc.NewClient(conn), close: sync.OnceFunc(func() { conn.Close() })}
-	c.ownHost, _, _ = net.SplitHostPort(conn.LocalAddr().String())
-	return c, nil
+	go t.serve(channels, own)
+	return &agentConn{tunnel: t, client: rpc.NewClient(commands)}, nil
 }
+
+func (c *agentConn) close() { c.Close() }
 
 // CheckSecret logs in to the agent of the server with this doveadm port.
 func CheckSecret(ctx context.Context, peer, secret string) error {
-	c, err := dialAgent(ctx, peer, secret)
+	c, err := dialAgent(ctx, peer, secret, Options{})
 	if err == nil {
 		c.close()
 	}

@@ -30,6 +30,7 @@ type Command struct {
 	Name, User  string // of a mail command, such as "mailbox status"; both are empty for other commands
 	Args        []string
 	DropsOutput bool
+	UsesTunnel  bool // it is "doveadm sync", and gets the other server as its last argument
 	// IsFrequent lets the command use a connection. It must be short and harmless to repeat, because it cannot be interrupted there.
 	IsFrequent bool
 	Columns    string // of the table that it prints, in their order; the output is JSON then

@@ -1,16 +1,13 @@
 package dovecot
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net"
 	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -333,6 +330,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 
 // execute runs a command on one side.
 func (p *Pair) execute(ctx context.Context, s side, c Command) ([]byte, error) {
+	if s == local && c.UsesTunnel {
+		return p.agent.Load().runSync(ctx, p.Local, c).unpack()
+	}
 	if s == local {
 		return p.Local.execute(ctx, c).unpack()
 	}
@@ -348,7 +348,7 @@ func (p *Pair) checkPeer(ctx context.Context) error {
 		return nil
 	}
 	p.disconnect()
-	c, err := dialAgent(ctx, p.Peer, p.secret)
+	c, err := dialAgent(ctx, p.Peer, p.secret, p.options)
 	if err != nil {
 		return fmt.Errorf("the peer does not answer on the port after %s: %w", p.Peer, err)
 	}
@@ -360,14 +360,6 @@ func (p *Pair) disconnect() {
 	if c := p.agent.Load(); c != nil {
 		c.close()
 	}
-}
-
-// doveadmAddr returns the address by which the other server reaches the doveadm port of a server.
-func (p *Pair) doveadmAddr(s side) string {
-	if s == peer {
-		return p.Peer
-	}
-	return net.JoinHostPort(cmp.Or(p.options.Listen, p.agent.Load().ownHost), strconv.Itoa(p.options.DoveadmPort))
 }
 
 func (p *Pair) sides() []side {

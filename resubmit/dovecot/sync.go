@@ -278,8 +278,8 @@ func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ..
 	if isShort {
 		lockSeconds = "1"
 	}
-	args := append(flags, "-l", lockSeconds, "tcp:"+a.pair.doveadmAddr(from.other()))
-	out, err := a.execute(ctx, from, Command{Name: "sync", Args: args, IsFrequent: isShort})
+	args := append(flags, "-l", lockSeconds)
+	out, err := a.execute(ctx, from, Command{Name: "sync", Args: args, IsFrequent: isShort, UsesTunnel: true})
 	if hasExitCode(err, exitIncomplete) {
 		return "", nil
 	}

@@ -1,0 +1,122 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/base64"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// pairSecret is the doveadm_password in siteSettings.
+const pairSecret = "between-the-servers"
+
+// Mail goes to the peer and comes back from it, through a tap that is the only way between the servers.
+func TestDovecotWireShowsNeitherMailNorSecret(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	tap := startWireTap(t, b)
+	const line, lines = "confidential text\n", 200_000 // more than the window of a channel
+	body := "\n" + strings.Repeat(line, lines)
+	a.save("INBOX", 1, firstDelivery, body)
+	a.run(tap.syncCommand(a)...)
+	a.save("INBOX", 2, firstDelivery, body) // this push is short, and uses a kept connection
+	a.run(tap.syncCommand(a)...)
+	b.expectVisible("1 INBOX", "2 INBOX")
+	b.save("Sent", 3, "", body)
+	b.markUsed()
+	a.run(tap.syncCommand(a)...)
+	a.expectVisible("1 INBOX", "2 INBOX", "3 Sent")
+
+	if size := len(tap.read()); size < 3*len(body) {
+		t.Errorf("only %d bytes have passed the tap, so some mail has taken another way", size)
+	}
+	tap.expectUnreadable(t, "confidential", "X-Mailraft-Id", "mailbox status")
+}
+
+func TestDovecotWireRefusesAServerWithAnotherSecret(t *testing.T) {
+	t.Parallel()
+	a, impostor := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = guessed\n"})
+	tap := startWireTap(t, impostor)
+	a.save("INBOX", 1, firstDelivery, "\nconfidential text\n")
+	if out, err := a.command(tap.syncCommand(a)...).CombinedOutput(); !strings.Contains(string(out), "the secret is wrong") {
+		t.Errorf("want a refusal, got %v:\n%s", err, out)
+	}
+	impostor.expectVisible()
+	tap.expectUnreadable(t, "confidential")
+}
+
+// wireTap forwards the port of an agent, and records both directions. It does not forward the doveadm port.
+type wireTap struct {
+	peer string // the value for --peer
+
+	mu       sync.Mutex
+	recorded []byte
+}
+
+func startWireTap(t *testing.T, server syncPeer) *wireTap {
+	t.Helper()
+	findAgent := func(doveadm string) string {
+		port, _ := strconv.Atoi(portOfAddress(doveadm))
+		return "127.0.0.1:" + strconv.Itoa(port+1)
+	}
+	tap := &wireTap{peer: freePortPair(t)}
+	l, err := net.Listen("tcp", findAgent(tap.peer))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	forward := func(to, from net.Conn) {
+		_, _ = io.Copy(to, io.TeeReader(from, tap))
+		to.Close()
+	}
+	go func() {
+		for service, err := l.Accept(); err == nil; service, err = l.Accept() {
+			agent, err := net.Dial("tcp", findAgent(server.shippedDovecot.doveadm))
+			if err != nil {
+				service.Close()
+				continue
+			}
+			go forward(agent, service)
+			go forward(service, agent)
+		}
+	}()
+	return tap
+}
+
+// syncCommand returns the command for one round on a server.
+func (tap *wireTap) syncCommand(d syncPeer) []string {
+	return []string{exe, "dovecot", "sync", "--once", "--peer", tap.peer, "--dovecot-config", d.config()}
+}
+
+// Write implements io.Writer.
+func (tap *wireTap) Write(data []byte) (int, error) {
+	tap.mu.Lock()
+	defer tap.mu.Unlock()
+	tap.recorded = append(tap.recorded, data...)
+	return len(data), nil
+}
+
+func (tap *wireTap) read() []byte {
+	tap.mu.Lock()
+	defer tap.mu.Unlock()
+	return tap.recorded
+}
+
+// expectUnreadable checks that the recording has none of the texts, and neither the secret, its hash, nor doveadm's login.
+func (tap *wireTap) expectUnreadable(t *testing.T, texts ...string) {
+	t.Helper()
+	hash := sha256.Sum256([]byte(pairSecret))
+	login := base64.StdEncoding.EncodeToString([]byte("\x00doveadm\x00" + pairSecret))
+	for _, text := range append(texts, pairSecret, string(hash[:]), login) {
+		if bytes.Contains(tap.read(), []byte(text)) {
+			t.Errorf("%q is readable on the wire", text)
+		}
+	}
+}
