@@ -37,41 +37,37 @@ var errStoppedPostfix = errors.New("redirects and vacation replies would never l
 // dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
 // failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
 func dovecotSetupCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "setup",
-		Usage: "add the settings for a failover to the Dovecot of this host",
-		Description: "It opens a port for LMTP, keeps deleted mail in the folder Expunged, " +
-			"and discards repeated deliveries that a mailbox has. " +
-			"It keeps your settings, shows each change, and reloads Dovecot. You can run it again: the settings of Dovecot keep their values " +
-			"if you leave out their flags, but --peer needs all flags of the pair again.\n" +
-			"For a pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. " +
-			"There it asks for the secret that the second server has printed, and for a token of the role mailbox.\n" +
-			example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),
-		Flags: []cli.Flag{
-			&cli.IntFlag{Name: "lmtp-port", DefaultText: "24", Usage: "`PORT` on which the members deliver mail"},
-			&cli.IntFlag{
-				Name:        "doveadm-port",
-				DefaultText: "none",
-				Usage:       "`PORT` for the other server of a pair, which also uses the next port; with --peer, the peer's is the default; 0 closes it",
-			},
-			stringFlag("listen", "IP `ADDRESS` of these ports; default: Dovecot's setting listen"),
-			&cli.IntFlag{
-				Name:        "keep-deleted-days",
-				DefaultText: "7",
-				Usage:       "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time",
-			},
-			consentFlag("folder Expunged", "Dovecot deletes old mail in it, if users have such a folder already"),
-			stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; starts the service that synchronizes the pair"),
-			stringFlag("database", "`NAME` of the database about which the service reports"),
-			stringFlag("copy", "`NAME` of the copy on this server"),
-			stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-			stringFlag("addr", "`HOST:PORT` of the members' cluster ports, separated by commas"),
-			&cli.StringFlag{Name: "identity", Value: syncIdentityDir, Usage: "`DIR` for the certificate of the service"},
-			boolFlag("dry-run", "show the changes without making them"),
-			dovecotConfigFlag,
+	return newCommand("setup", "add the settings for a failover to the Dovecot of this host\n"+
+		"It opens a port for LMTP, keeps deleted mail in the folder Expunged, "+
+		"and discards repeated deliveries that a mailbox has. "+
+		"It keeps your settings, shows each change, and reloads Dovecot. You can run it again: the settings of Dovecot keep their values "+
+		"if you leave out their flags, but --peer needs all flags of the pair again.\n"+
+		"For a pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. "+
+		"There it asks for the secret that the second server has printed, and for a token of the role mailbox.\n"+
+		example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),
+		setUpDovecot,
+		&cli.IntFlag{Name: "lmtp-port", DefaultText: "24", Usage: "`PORT` on which the members deliver mail"},
+		&cli.IntFlag{
+			Name:        "doveadm-port",
+			DefaultText: "none",
+			Usage:       "`PORT` for the other server of a pair, which also uses the next port; with --peer, the peer's is the default; 0 closes it",
 		},
-		Action: setUpDovecot,
-	}
+		stringFlag("listen", "IP `ADDRESS` of these ports; default: Dovecot's setting listen"),
+		&cli.IntFlag{
+			Name:        "keep-deleted-days",
+			DefaultText: "7",
+			Usage:       "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time",
+		},
+		consentFlag("folder Expunged", "Dovecot deletes old mail in it, if users have such a folder already"),
+		stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; starts the service that synchronizes the pair"),
+		stringFlag("database", "`NAME` of the database about which the service reports"),
+		stringFlag("copy", "`NAME` of the copy on this server"),
+		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
+		stringFlag("addr", "`HOST:PORT` of the members' cluster ports, separated by commas"),
+		presetFlag("identity", syncIdentityDir, "`DIR` for the certificate of the service"),
+		boolFlag("dry-run", "show the changes without making them"),
+		dovecotConfigFlag,
+	)
 }
 
 func setUpDovecot(c *cli.Context) error {
@@ -80,7 +76,7 @@ func setUpDovecot(c *cli.Context) error {
 	if err := cmp.Or(noArguments.check(c), err); err != nil {
 		return err
 	}
-	setup, err := dovecot.Server{Config: c.String("dovecot-config")}.NewSetup(c.Context)
+	setup, err := localDovecot(c).NewSetup(c.Context)
 	if err != nil {
 		return err
 	}

@@ -23,79 +23,68 @@ var dovecotPeerFlag = stringFlag("peer", "`HOST:PORT` of doveadm on the other se
 // dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
 // reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
-	return &cli.Command{
-		Name:   "sync",
-		Hidden: true,
-		Usage:  "keep two Dovecot servers synchronized, put twins away, and report to the boundary",
-		Description: "Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
-			example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b"),
-		Flags: append([]cli.Flag{
-			dovecotPeerFlag,
-			stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
-			stringFlag("copy", "`NAME` of the copy on this server"),
-			stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-			&cli.DurationFlag{Name: "every", Value: 4 * time.Second, Usage: "`TIME` from the start of one round to the next"},
-			boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
-			dovecotConfigFlag,
-		}, connectionFlags()...),
-		Action: syncDovecot,
-	}
+	help := "keep two Dovecot servers synchronized, put twins away, and report to the boundary\n" +
+		"Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
+		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
+	return hide(newCommand("sync", help, syncDovecot, append([]cli.Flag{
+		dovecotPeerFlag,
+		stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
+		stringFlag("copy", "`NAME` of the copy on this server"),
+		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
+		&cli.DurationFlag{Name: "every", Value: 4 * time.Second, Usage: "`TIME` from the start of one round to the next"},
+		boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
+		dovecotConfigFlag,
+	}, connectionFlags()...)...))
 }
 
 // dovecotAgentCommand is started by Dovecot on the server without the service, with a connection as its standard input.
 func dovecotAgentCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "agent",
-		Hidden:      true,
-		Usage:       "run the commands of the service on the other server",
-		Description: "Dovecot starts it for each connection to the port after --doveadm-port.\n\n" + example("mailraft dovecot agent"),
-		Flags:       []cli.Flag{dovecotConfigFlag},
-		Action: func(c *cli.Context) error {
+	return hide(newCommand("agent", "run the commands of the service on the other server\n"+
+		"Dovecot starts it for each connection to the port after --doveadm-port.\n\n"+example("mailraft dovecot agent"),
+		func(c *cli.Context) error {
 			conn, err := net.FileConn(os.Stdin)
 			if err != nil {
 				return usageError("only Dovecot starts this command: %w", err)
 			}
 			_ = os.Setenv("PATH", "/usr/local/bin:/usr/bin:/bin") // Dovecot passes no environment
-			return dovecot.Server{Config: c.String("dovecot-config")}.ServeAgent(c.Context, conn)
-		},
-	}
+			return localDovecot(c).ServeAgent(c.Context, conn)
+		}, dovecotConfigFlag))
+}
+
+func localDovecot(c *cli.Context) dovecot.Server {
+	return dovecot.Server{Config: c.String("dovecot-config")}
 }
 
 // dovecotRecoverCommand ends the wait of a mailbox that the service leaves alone, because only its passive side has some mail.
 func dovecotRecoverCommand() *cli.Command {
-	return &cli.Command{
-		Name:      "recover",
-		Usage:     "copy mail that only the passive server has to the active one",
-		ArgsUsage: "USER...",
-		Description: "Run it on the host of the service, for the mailboxes that \"mailraft status\" names. " +
-			"The messages return to their folders, and the passive mailbox is filled again. It deletes no mail.\n\n" +
-			example("mailraft dovecot recover anna@example.org"),
-		Flags:  []cli.Flag{dovecotConfigFlag},
-		Action: recoverMailboxes,
-	}
-}
-
-func recoverMailboxes(c *cli.Context) error {
-	if c.NArg() == 0 {
-		return usageError("name a user")
-	}
-	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", syncService)
-	return dovecot.Server{Config: c.String("dovecot-config")}.Recover(c.Context, c.Args().Slice(), c.App.Writer)
+	return newCommand("recover USER...", `copy mail that only the passive server has to the active one
+Run it on the host of the service, for the mailboxes that "mailraft status" names. `+
+		"The messages return to their folders, and the passive mailbox is filled again. It deletes no mail.\n\n"+
+		example("mailraft dovecot recover anna@example.org"),
+		func(c *cli.Context) error {
+			if c.NArg() == 0 {
+				return usageError("name a user")
+			}
+			fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", syncService)
+			return localDovecot(c).Recover(c.Context, c.Args().Slice(), c.App.Writer)
+		}, dovecotConfigFlag)
 }
 
 // dovecotTwinsCommand removes twins from the users' folders. Twins are two deliveries of one message: the failed server had
 // stored it, a failover sent it to the other server again, and replication then brings both together.
 func dovecotTwinsCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "twins",
-		Usage: "put away the second delivery of a message, for servers with a replication of their own",
-		Description: "Twins go to the folder Expunged. Run it with --peer when a server has returned, before the replication starts: " +
-			"afterwards it cannot tell whether a user has seen both twins, and keeps more of them. " +
-			"Without --peer, run it on the active server.\n\n" +
-			example("mailraft dovecot twins --peer mbx2.example.org:12345"),
-		Flags:  []cli.Flag{dovecotPeerFlag, dovecotConfigFlag},
-		Action: putTwinsAway,
-	}
+	return newCommand("twins", "put away the second delivery of a message, for servers with a replication of their own\n"+
+		"Twins go to the folder Expunged. Run it with --peer when a server has returned, before the replication starts: "+
+		"afterwards it cannot tell whether a user has seen both twins, and keeps more of them. "+
+		"Without --peer, run it on the active server.\n\n"+
+		example("mailraft dovecot twins --peer mbx2.example.org:12345"),
+		func(c *cli.Context) error {
+			pair, err := newDovecotPair(c)
+			if err != nil {
+				return err
+			}
+			return printRound(c, "checked", pair.PutTwinsAway(c.Context))
+		}, dovecotPeerFlag, dovecotConfigFlag)
 }
 
 func newDovecotPair(c *cli.Context) (*dovecot.Pair, error) {
@@ -103,17 +92,7 @@ func newDovecotPair(c *cli.Context) (*dovecot.Pair, error) {
 	if _, _, err := net.SplitHostPort(peer); err != nil && peer != "" {
 		return nil, usageError("--peer: %w; want HOST:PORT", err)
 	}
-	local := dovecot.Server{Config: c.String("dovecot-config")}
-	pair := &dovecot.Pair{Local: local, Peer: peer, Logger: newLogger("dovecot", "info", false)}
-	return pair, noArguments.check(c)
-}
-
-func putTwinsAway(c *cli.Context) error {
-	pair, err := newDovecotPair(c)
-	if err != nil {
-		return err
-	}
-	return printRound(c, "checked", pair.PutTwinsAway(c.Context))
+	return &dovecot.Pair{Local: localDovecot(c), Peer: peer, Logger: newLogger("dovecot", "info", false)}, noArguments.check(c)
 }
 
 // printRound prints the number of mailboxes, or returns an error that names those that have failed.
@@ -141,8 +120,7 @@ func syncDovecot(c *cli.Context) error {
 	case c.Duration("every") <= 0:
 		return usageError("--every must be more than 0")
 	}
-	members := &syncBoundary{cli: c}
-	pair.Boundary = members
+	pair.Boundary = &syncBoundary{cli: c}
 	if c.Bool("once") {
 		r, err := pair.SynchronizeOnce(c.Context)
 		if err != nil && r.Mailboxes == 0 {
@@ -170,7 +148,7 @@ func (b *syncBoundary) Roles(ctx context.Context) (dovecot.Roles, error) {
 		return dovecot.Roles{Activation: 1, Active: dovecot.LocalActive}, nil
 	}
 	var reply api.Roles
-	err := b.ask(ctx, "roles", func(ctx context.Context, c *api.Client, path string) error { return c.Get(ctx, path, nil, &reply) })
+	err := b.ask(ctx, "roles", nil, &reply)
 	roles := dovecot.Roles{Activation: reply.Activation, Active: dovecot.ThirdActive, Switchover: reply.Switchover}
 	switch reply.Active {
 	case b.cli.String("copy"):
@@ -208,13 +186,12 @@ func (b *syncBoundary) Report(ctx context.Context, r dovecot.Result) error {
 	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limits the size of the request
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
-	return b.ask(ctx, "report", func(ctx context.Context, c *api.Client, path string) error {
-		return c.Post(ctx, path, nil, report, new(api.Change))
-	})
+	return b.ask(ctx, "report", report, new(api.Change))
 }
 
-// ask sends a request about the database. It creates a new client each hour, because newClient renews the certificate.
-func (b *syncBoundary) ask(ctx context.Context, route string, send func(context.Context, *api.Client, string) error) (err error) {
+// ask sends a request about the database, as a POST if it has a body. It creates a new client each hour, because newClient
+// renews the certificate.
+func (b *syncBoundary) ask(ctx context.Context, route string, body, reply any) (err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
@@ -227,7 +204,12 @@ func (b *syncBoundary) ask(ctx context.Context, route string, send func(context.
 		}
 		b.createdAt = time.Now()
 	}
-	err = send(ctx, b.client, apiPath("databases", b.cli.String("database"), route))
+	path := apiPath("databases", b.cli.String("database"), route)
+	if body == nil {
+		err = b.client.Get(ctx, path, nil, reply)
+	} else {
+		err = b.client.Post(ctx, path, nil, body, reply)
+	}
 	if err != nil || time.Since(b.createdAt) > time.Hour {
 		b.client.Close()
 		b.client = nil

@@ -55,9 +55,7 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn) error {
 		cancel() // ServeConn waits for the running commands
 	}()
 	server := rpc.NewServer()
-	if err := server.RegisterName("Agent", &agent{ctx: ctx, server: s, tunnel: t}); err != nil {
-		return err
-	}
+	_ = server.RegisterName("Agent", &agent{ctx: ctx, server: s, tunnel: t}) // fails only for a type without methods
 	server.ServeConn(commands)
 	return nil
 }

@@ -139,10 +139,10 @@ type additions struct {
 	notes            []string
 
 	// Only the servers of a pair need these.
-	Agent                        string // this program, unless the host runs the service
-	AgentPort                    int
-	Logins                       []login
-	RemovedPrefix, RemovedFolder string
+	Agent         string // this program, unless the host runs the service
+	AgentPort     int
+	Logins        []login
+	RemovedPrefix string
 
 	// Only a server behind HAProxy needs these.
 	ProxyNetworks, TrustedNetworks string
@@ -175,7 +175,7 @@ type quotaRule struct{ Name, Folder string }
 
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
-	a := &additions{Setup: s, RemovedPrefix: removedPrefix, RemovedFolder: removedFolder}
+	a := &additions{Setup: s, RemovedPrefix: removedPrefix}
 	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair())
 	if err != nil {
 		return nil, err
