@@ -161,7 +161,8 @@ func (c *Chronicle) valuesIn(quarter, host int, r resource) (values []float64) {
 
 const enduranceIntroduction = `# A long run
 
-~make endurance~ runs the site of [Add mailraft behind Postfix](behind-postfix.md) on three Debian 12 hosts for %.0f minutes, and writes this page.
+~make endurance~ runs the site of [Add mailraft behind Postfix](behind-postfix.md) on three Debian 12 hosts for %.0f minutes,
+and writes this page.
 
 %d users got %d messages of [real mail](benchmarks.md). They read, moved, deleted or saved %d by IMAP, and some also ran mbsync and mpop.
 **No message was lost or doubled, and no UID named two messages.** Missing changes came back with the old server.
@@ -175,7 +176,8 @@ In between, %s.
 
 ![What the three hosts use during the run](pictures/endurance.svg)
 
-Mail was kept for 13 minutes, and erased every minute. These are the medians on ~mbx1~. The run fails if one in the last quarter is a tenth above its peak in the second.
+Mail was kept for 13 minutes, and erased every minute. These are the medians on ~mbx1~.
+The run fails if one in the last quarter is a tenth above its peak in the second.
 
 | quarter | 1 | 2 | 3 | 4 | |
 |---|--:|--:|--:|--:|---|

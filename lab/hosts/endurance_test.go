@@ -131,6 +131,7 @@ func (e *endurance) killDovecot() {
 
 func (e *endurance) switchOver() {
 	command := fmt.Sprintf("mailraft database activate --away-from 192.0.2.%d", 11+e.active)
+	defer e.typeCommand("host1", "mailraft database resume-activation DB1 --copy "+servers[e.active].copy)
 	if move := e.failOver("planned switch", func() { e.typeCommand("host1", command) }); move.Missing > 0 {
 		e.t.Errorf("users miss %d changes after a planned switch", move.Missing)
 	}

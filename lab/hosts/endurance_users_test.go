@@ -198,7 +198,7 @@ func (s *users) send(u *user) {
 }
 
 func (s *users) sendTo(host string, l *letter, text []byte) error {
-	conn, err := net.DialTimeout("tcp", host+":25", 3*time.Second)
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(host, "25"), 3*time.Second)
 	if err != nil {
 		return err
 	}
@@ -230,7 +230,7 @@ func (s *users) sendTo(host string, l *letter, text []byte) error {
 func (u *user) logIn() (c *imapclient.Client, err error) {
 	dialer := &net.Dialer{Timeout: 3 * time.Second}
 	config := &tls.Config{InsecureSkipVerify: true} // Debian's Dovecot has signed its own certificate
-	conn, err := tls.DialWithDialer(dialer, "tcp", servers[rand.IntN(2)].host+":993", config)
+	conn, err := tls.DialWithDialer(dialer, "tcp", net.JoinHostPort(servers[rand.IntN(2)].host, "993"), config)
 	if err != nil {
 		return nil, err
 	}
