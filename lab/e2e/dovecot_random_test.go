@@ -105,6 +105,13 @@ type randomLetter struct {
 	isOptional bool
 	// isJustMoved means that no round may have seen its last move. The loss of its file would then look like a deletion.
 	isJustMoved bool
+	story       []string // what its user and the faults have done with it, for the message of a failure
+}
+
+// tell adds an event to the story of a letter.
+func (p *randomPair) tell(number int, event string) {
+	l := p.letters[number]
+	l.story = append(l.story, fmt.Sprintf("%s %s while %s was active;", time.Now().Format("04:05.000"), event, p.names[p.active]))
 }
 
 type uidName struct {
@@ -277,6 +284,7 @@ func (p *randomPair) loseFile(server int) {
 		l := p.letters[number]
 		mayBeLost := !l.isOptional && !l.isJustMoved
 		if mayBeLost && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
+			p.tell(number, "lost on "+p.names[server])
 			return
 		}
 	}
@@ -358,6 +366,7 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 	messages, err := readFolder(c, createFolder(c, source), false)
 	if err != nil || len(messages) == 0 || action < 3 {
 		p.letters[len(p.letters)] = &randomLetter{user: user}
+		p.tell(len(p.letters)-1, "saved")
 		return saveSentMail(c, formatLetter(len(p.letters)-1))
 	}
 	m := messages[pick%len(messages)]
@@ -368,6 +377,7 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 		return c.Store(uid, &imap.StoreFlags{Op: op, Silent: true, Flags: []imap.Flag{imap.FlagSeen}}, nil).Close()
 	case action < 8 && source != target:
 		p.letters[m.number].isJustMoved = true
+		p.tell(m.number, "moved from "+source+" to "+target)
 		_, err = c.Move(uid, createFolder(c, target)).Wait()
 		return err
 	case action == 11 && source == "Work":
