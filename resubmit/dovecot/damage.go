@@ -43,6 +43,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			repeated[m.stamp.ID] = max(repeated[m.stamp.ID], m.stamp.Activation)
 		}
 	}
+	isGap := findGaps(now[passive], all.with(func(m message) bool { return m.side == passive }))
 	var slipped copies // removed by a run, because the active server lost them while it was running
 	for _, m := range all {
 		other := m.side.other()
@@ -52,7 +53,8 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			if !isOld(m) && !isKept[m.GUID] {
 				slipped = append(slipped, m)
 			}
-		case isOld(m):
+		// The run that has copied a message may have left no record. But a merge may have united folders with unrelated UIDs.
+		case isOld(m) || m.side == active && isGap(m) && !r.NeedsMerge:
 			if !stored[other][m.place()] {
 				f.lost[other] = append(f.lost[other], m)
 			}
@@ -113,6 +115,19 @@ func (r *record) findOld(all copies) func(message) bool {
 			return m.isBefore(r.Removed[m.side])
 		}
 		return m.UID < next[m.FolderGUID]
+	}
+}
+
+// findGaps returns a function that reports whether a server with this status and these messages has given out the UID of
+// a message, and no longer has it. UIDs from before a raise do not count, because they may have been skipped.
+func findGaps(now status, stored copies) func(message) bool {
+	byGUID, isUsed := now.byGUID(), map[place]bool{}
+	for _, m := range stored {
+		isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}] = true
+	}
+	return func(m message) bool {
+		next := byGUID[m.FolderGUID].UIDNext
+		return m.UID < next && next-m.UID < uidBlock/2 && !isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}]
 	}
 }
 

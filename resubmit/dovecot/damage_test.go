@@ -78,6 +78,16 @@ func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 	}
 }
 
+func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoRecord(t *testing.T) {
+	inbox := func(next number) status { return status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: next}} }
+	r := record{Folders: folders{inbox(1), inbox(1)}}
+	for next, want := range map[number]bool{1: false, 2: true, uidBlock: false} {
+		if got := r.judge(folders{inbox(2), inbox(next)}, parseMailbox(local, "INBOX/1=x"), local).isDamaged(peer); got != want {
+			t.Errorf("the passive server lacks UID 1, and has UIDNEXT %d: damaged is %t, want %t", next, got, want)
+		}
+	}
+}
+
 func TestLossIsFoundWithoutARecord(t *testing.T) {
 	all := append(parseMailbox(local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(peer, "INBOX/2=y")...)
 	if f := new(record).judge(folders{}, all, local); len(f.lost[peer]) != 1 || f.lost[peer][0].GUID != "x" {
