@@ -223,7 +223,7 @@ func (e *endurance) awaitResubmissions(host string) {
 // settle waits until the site can survive the next fault.
 func (e *endurance) settle() {
 	e.t.Helper()
-	e.await("all members run", "host1", "mailraft check | grep 'voters_up=3'")
+	e.await("all members and copies run", "host1", "mailraft check | grep 'voters_up=3 .* copies_dead=0'")
 	e.awaitResubmissions("host1")
 	e.awaitComplete(servers[1-e.active].copy)
 	out, _ := tryDebianHosts("", "run", "host1", "--", "mailraft", "check") // damaged disks leave warnings
