@@ -56,9 +56,9 @@ var importTable = []struct {
 	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},
 	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
 	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail"}, why: "reports the status without changing it"},
-	{pkg: "admin/console", only: []string{"admin/api", "internal/mail"}, why: "a client of the API, which can run without a member"},
+	{pkg: "admin/console", only: []string{"admin/api", "internal/await", "internal/mail"}, why: "a client of the API, which can run without a member"},
 	{pkg: "admin", but: []string{"admin/admintest"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP, Module + "/store", Module + "/cluster", Module + "/smtpd", Module + "/deliver", Module + "/resubmit", Module + "/member"}, why: "uses only the interfaces that member provides"},
-	{pkg: "member/alert", only: []string{"deliver", "fsm/tables", "member/queue", "internal/directory", "admin/api", "internal/files", "internal/mail"}, why: "decides when to send alerts, and sends them without the queue"},
+	{pkg: "member/alert", only: []string{"deliver", "fsm/tables", "member/queue", "internal/directory", "admin/api", "internal/await", "internal/files", "internal/mail"}, why: "decides when to send alerts, and sends them without the queue"},
 	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster", "fsm", "store", "internal/await", "internal/files", "internal/limit", "internal/mail"}, why: "works on a data directory, also without a running member"},
 	{pkg: "member/pressure", only: []string{"member/config", "cluster", "resubmit", "internal/await", "internal/mail"}, why: "measures resources; other packages react"},
 	{pkg: "member/proposal", only: []string{"fsm/command", "fsm/tables", "internal/mail"}, why: "uses the log through an interface"},
@@ -139,7 +139,7 @@ var (
 	}
 	exceptions = []struct{ pkg, use, why string }{
 		{"store/raftlog", "time.NewTicker", "the watchdog detects a hanging disk; this does not affect stored data"},
-		{"store/tracking", "time.NewTimer", "limits how often a full disk is tried; this does not affect stored data"},
+		{"store/tracking", "time.After", "limits how often a full disk is tried; this does not affect stored data"},
 	}
 )
 
