@@ -179,8 +179,8 @@ In between, %s.
 Mail was kept for 13 minutes, and erased every minute. These are the medians on ~mbx1~.
 The run fails if one in the last quarter is a tenth above its peak in the second.
 
-| quarter | 1 | 2 | 3 | 4 | |
-|---|--:|--:|--:|--:|---|
+| quarter | second | last | |
+|---|--:|--:|---|
 `
 
 func (c *Chronicle) writePage() []byte {
@@ -190,11 +190,8 @@ func (c *Chronicle) writePage() []byte {
 	}
 	page = fmt.Appendf(page, enduranceGrowth, strings.Join(c.Damages, ", "))
 	for _, r := range resources {
-		page = fmt.Appendf(page, "| %s |", r.title)
-		for quarter := range quarters {
-			page = fmt.Appendf(page, " %.3g |", median(c.valuesIn(quarter, 0, r)))
-		}
-		page = fmt.Appendf(page, " %s |\n", r.limit)
+		early, late := median(c.valuesIn(1, 0, r)), median(c.valuesIn(quarters-1, 0, r))
+		page = fmt.Appendf(page, "| %s | %.3g | %.3g | %s |\n", r.title, early, late, r.limit)
 	}
 	page = fmt.Appendf(page, "\nMeasured on %s.\n", c.Machine)
 	return bytes.ReplaceAll(page, []byte("~"), []byte("`"))
