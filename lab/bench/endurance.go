@@ -176,7 +176,7 @@ In between, %s.
 
 ![What the three hosts use during the run](pictures/endurance.svg)
 
-Mail was kept for 13 minutes, and erased every minute. These are the medians on ~mbx1~.
+The replication slack was 5 minutes. Mail was kept for 13, and erased every minute. These are the medians on ~mbx1~.
 The run fails if one in the last quarter is a tenth above its peak in the second.
 
 | quarter | second | last | |

@@ -95,7 +95,11 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	}
 	copyPackage(t, packageDir, allHosts...)
 	e.followPage()
-	// Mail must expire as fast as it arrives, but not within the replication slack of the page.
+	// Mail that is sent again counts as delivered again. With a failover within each slack, none would ever leave the Safety Net.
+	for _, server := range servers {
+		e.typeCommand("host1", "mailraft database copy set DB1 "+server.copy+" --replication-slack 5m")
+	}
+	// Mail must expire as fast as it arrives.
 	e.typeCommand("host1", "mailraft config set safety-net-hold-time=13m message-expiration-timeout=13m tracking-hold-time=13m")
 	e.users.createFolders()
 	e.settle()

@@ -538,7 +538,9 @@ SyncState *
 // runPrograms lets mbsync and mpop fetch a user's mail from either server. They trust that a UID always names the same message.
 func (s *users) runPrograms(u *user) error {
 	host := servers[rand.IntN(2)].host
-	script := `mkdir -p imap pop/cur pop/new pop/tmp && cat >mbsyncrc && mbsync --quiet --config mbsyncrc all &&
+	// mpop 1.4.18 writes without end if its session is closed in the middle of a message, as in a switch.
+	script := `ulimit -c 0 && ulimit -f 100000 &&
+		mkdir -p imap pop/cur pop/new pop/tmp && cat >mbsyncrc && mbsync --quiet --config mbsyncrc all &&
 		mpop --half-quiet --host=$0 --user=$1 --tls=on --tls-starttls=off --tls-certcheck=off --timeout=20 --auth=user \
 			--passwordeval='echo secret' --keep=on --only-new=on --uidls-file=uidls --delivery=maildir,$PWD/pop`
 	cmd := exec.Command("sh", "-c", script, host, u.address)
