@@ -43,7 +43,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			repeated[m.stamp.ID] = max(repeated[m.stamp.ID], m.stamp.Activation)
 		}
 	}
-	isGap := findGaps(now[passive], all.with(func(m message) bool { return m.side == passive }))
+	isGap := r.findGaps(now[passive], all, passive)
 	var slipped copies // removed by a run, because the active server lost them while it was running
 	for _, m := range all {
 		other := m.side.other()
@@ -53,8 +53,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			if !isOld(m) && !isKept[m.GUID] {
 				slipped = append(slipped, m)
 			}
-		// The run that has copied a message may have left no record. But a merge may have united folders with unrelated UIDs.
-		case isOld(m) || m.side == active && isGap(m) && !r.NeedsMerge:
+		case isOld(m) || isGap(m): // the run that has copied it may have left no record
 			if !stored[other][m.place()] {
 				f.lost[other] = append(f.lost[other], m)
 			}
@@ -118,16 +117,26 @@ func (r *record) findOld(all copies) func(message) bool {
 	}
 }
 
-// findGaps returns a function that reports whether a server with this status and these messages has given out the UID of
-// a message, and no longer has it. UIDs from before a raise do not count, because they may have been skipped.
-func findGaps(now status, stored copies) func(message) bool {
-	byGUID, isUsed := now.byGUID(), map[place]bool{}
-	for _, m := range stored {
-		isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}] = true
+// findGaps returns a function that reports whether the other server has given out the UID of a message: both have a later
+// message, or the passive folder has just passed that UID. UIDs from before a raise do not count, because they may have been skipped.
+func (r *record) findGaps(now status, all copies, passive side) func(message) bool {
+	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
+	byGUID, recorded := now.byGUID(), r.Folders[passive].byGUID()
+	isUsed, isSeen, lastCommon := map[place]bool{}, map[place]bool{}, map[place]number{}
+	for _, m := range all {
+		if m.side == passive {
+			isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}] = true
+		}
+		if isSeen[m.place()] {
+			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
+		}
+		isSeen[m.place()] = true
 	}
 	return func(m message) bool {
 		next := byGUID[m.FolderGUID].UIDNext
-		return m.UID < next && next-m.UID < uidBlock/2 && !isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}]
+		_, isRecorded := recorded[m.FolderGUID] // the folders of uniteFolders have given out their UIDs independently
+		isPassed := isRecorded && m.UID < next && next-m.UID < uidBlock/2
+		return m.UID < lastCommon[blockOf(m)] || isPassed && !isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}]
 	}
 }
 
