@@ -8,6 +8,7 @@ import (
 	"encoding/base64"
 	"io"
 	"net"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -50,6 +51,17 @@ func TestDovecotWireRefusesAServerWithAnotherSecret(t *testing.T) {
 	}
 	impostor.expectVisible()
 	tap.expectUnreadable(t, "confidential")
+}
+
+// Dovecot reads a value that begins with "<" from a file. The name of that file is easy to guess.
+func TestDovecotWireTakesTheSecretFromItsFile(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "secret")
+	writeText(t, file, pairSecret, 0o600)
+	a, b := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = <" + file + "\n"})
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	b.expectVisible("1 INBOX")
 }
 
 // wireTap forwards the port of an agent, and records both directions. It does not forward the doveadm port.

@@ -141,7 +141,10 @@ func (p *Pair) open(ctx context.Context) (release func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.usesAgent, p.secret = true, all.get("doveadm", "doveadm_password")
+	p.usesAgent = true
+	if p.secret, err = readSetting(ctx, p.Config, "doveadm_password"); err != nil {
+		return nil, err
+	}
 	p.hasQuota = hasWord(all.get("doveadm", "mail_plugins"), "quota") || all.get("doveadm", "mail_plugins*/quota") == "yes"
 	p.options = load[Options](filepath.Join(ownDir(p.Config), optionsFile))
 	if p.options.DoveadmPort == 0 {

@@ -33,7 +33,7 @@ func readSettings(ctx context.Context, config string) (settings, error) {
 
 // readSetting returns one setting, such as base_dir. Dovecot 2.4 prints its default only on request.
 func readSetting(ctx context.Context, config, name string) (string, error) {
-	out, err := runProgram(ctx, "doveconf", "-c", config, "-hP", name)
+	out, err := runProgram(ctx, "doveconf", "-c", config, "-hPx", name)
 	return strings.TrimSpace(out), err
 }
 

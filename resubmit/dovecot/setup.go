@@ -89,7 +89,9 @@ func (s Server) NewSetup(ctx context.Context) (*Setup, error) {
 	secret, _ := os.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
 	setup.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
 	if own := setup.own.get("doveadm", "doveadm_password"); own != "" {
-		setup.Secret, setup.HasOwnSecret = own, true
+		setup.HasOwnSecret = true
+		setup.Secret, err = readSetting(ctx, l.Config, "doveadm_password") // own may be the name of a file
+		return setup, err
 	}
 	return setup, nil
 }
