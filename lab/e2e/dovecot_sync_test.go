@@ -82,6 +82,17 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			b.save("INBOX", 9, "", "\ntext\n")
 			b.loseFile("ann", "2")
 		}},
+		"passive is set back to a deleted folder": {want: all[1:], damage: func(a, b syncPeer) {
+			b.restoreAfter(func() { a.imap("DELETE Old"); a.mustSync(b) })
+		}},
+		"passive is set back to deleted mail, and gets other mail": {isStopped: true, want: []string{"1 Old", "3 INBOX", "9 New"},
+			damage: func(a, b syncPeer) {
+				b.restoreAfter(func() { a.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "CLOSE"); a.mustSync(b) })
+				b.save("New", 9, "", "\ntext\n")
+			}},
+		"active is set back": {isStopped: true, want: withStray, damage: func(a, b syncPeer) {
+			a.restoreAfter(func() { a.save("INBOX", 9, "", "\ntext\n"); a.mustSync(b) })
+		}},
 		"user deletes a folder in which the used passive has new mail": {want: withStray[1:], damage: func(a, b syncPeer) {
 			b.markUsed()
 			b.save("Old", 9, "", "\ntext\n")
@@ -439,6 +450,13 @@ func (d syncPeer) save(folder string, n int, stamp, rest string) {
 		text = fmt.Sprintf("X-Mailraft-Id: %024d; %s\n%s", n, stamp, text)
 	}
 	d.doveadm(text, "save", "-u", "ann", "-m", folder)
+}
+
+// restoreAfter copies the disks of this server, calls change, and restores the copy.
+func (d syncPeer) restoreAfter(change func()) {
+	runCommand(d.t, "cp", "-a", d.dir+"/mail", d.dir+"/snapshot")
+	change()
+	runCommand(d.t, "sh", "-ec", `rm -rf "$0/mail"; mv "$0/snapshot" "$0/mail"`, d.dir)
 }
 
 // sync runs one round on this server. The shell script runs before each call of doveadm.

@@ -40,6 +40,17 @@ type account struct {
 // folders has the status of both sides.
 type folders [2]status
 
+// mapUIDNext returns the higher UIDNext of both sides for the GUID of each folder.
+func (f folders) mapUIDNext() map[string]number {
+	next := map[string]number{}
+	for _, ofSide := range f {
+		for _, one := range ofSide {
+			next[one.GUID] = max(next[one.GUID], one.UIDNext)
+		}
+	}
+	return next
+}
+
 // status has the folders of one mailbox by their names.
 type status map[string]folder
 

@@ -1,6 +1,10 @@
 package dovecot
 
-import "mailraft/internal/mail"
+import (
+	"slices"
+
+	"mailraft/internal/mail"
+)
 
 // "doveadm sync" cannot tell a lost message file from a deletion, and repeats both on the other server. This file tells
 // them apart. Whoever deletes or moves a message leaves a new copy of it: in Expunged, in removedFolder or in the target.
@@ -53,6 +57,9 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			if !isOld(m) && !isKept[m.GUID] {
 				slipped = append(slipped, m)
 			}
+		case m.side == passive && !stored[active][m.place()] && slices.ContainsFunc(r.Former, m.isBefore):
+			f.isSetBack[passive] = true // only a backup brings a deleted folder back
+			f.lost[active] = append(f.lost[active], m)
 		case isOld(m) || isGap(m): // the run that has copied it may have left no record
 			if !stored[other][m.place()] {
 				f.lost[other] = append(f.lost[other], m)
@@ -67,7 +74,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 	// Users can empty Expunged, and then only its counters show their deletions. The counters excuse nothing once the
 	// mailbox is stopped, because they keep growing while it waits.
 	for _, s := range bothSides {
-		f.isSetBack[s] = now[s].isBehind(r.Folders[s])
+		f.isSetBack[s] = f.isSetBack[s] || now[s].isBehind(r.Folders[s])
 		goneNew, goneAll := r.countEmptied(s, now[s], all)
 		// The deletion of new mail must not hide a loss. After a loss, more messages have left the folders than copies were kept.
 		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) })
@@ -91,12 +98,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 // findOld returns a function that reports whether a copy was in its folder at the last run. If there is no record of a
 // run, a copy is old if both servers have it, or a later message of its folder.
 func (r *record) findOld(all copies) func(message) bool {
-	next := map[string]number{} // by the GUID of a folder
-	for _, ofSide := range r.Folders {
-		for _, f := range ofSide {
-			next[f.GUID] = max(next[f.GUID], f.UIDNext)
-		}
-	}
+	next := r.Folders.mapUIDNext()
 	if len(next) == 0 {
 		isSeen := map[place]bool{}
 		for _, m := range all {

@@ -78,6 +78,49 @@ func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 	}
 }
 
+func TestBackupOfThePassiveServerBringsNoDeletedFolderBack(t *testing.T) {
+	backup, now := status{"Old": {GUID: "Old", UIDNext: 2, Messages: 1}}, status{"INBOX": {GUID: "INBOX", UIDNext: 1}}
+	r := record{Folders: folders{backup, backup}}
+	r.rememberFormer(folders{now, now})
+	r.Folders = folders{now, now}
+	f := r.judge(folders{now, backup}, parseMailbox(peer, "Old/1=x Old/2=z"), local)
+	if f.isDamaged(local) || !f.isDamaged(peer) {
+		t.Errorf("want only the passive server damaged, got %+v", f)
+	}
+	if len(f.own) != 1 || f.own[0].GUID != "z" {
+		t.Errorf("the passive server's own mail is %+v, want only z, which came later", f.own)
+	}
+}
+
+// The user may have moved the mail before deleting its folder.
+func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T) {
+	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
+	r := record{Folders: folders{was, was}, Former: []folder{{GUID: "Old", UIDNext: 2}}}
+	if f := r.judge(folders{}, parseMailbox(peer, "Old/1=x"), local); len(f.lost[local]) != 1 {
+		t.Errorf("the empty active server has lost %+v, want x", f.lost[local])
+	}
+}
+
+// Otherwise a later loss of its mail would count as a deletion.
+func TestFolderThatHasReturnedIsNoLongerFormer(t *testing.T) {
+	r, returned := record{Former: []folder{{GUID: "Old", UIDNext: 2}}}, status{"Old": {GUID: "Old", UIDNext: 2}}
+	if r.rememberFormer(folders{returned, returned}); len(r.Former) > 0 {
+		t.Errorf("former folders: %+v", r.Former)
+	}
+}
+
+func TestRecordKeepsOnlyTheLatestFormerFolders(t *testing.T) {
+	var r record
+	for n := range formerMax + 2 {
+		now := folders{{"Work": {GUID: fmt.Sprint(n), UIDNext: 1}}}
+		r.rememberFormer(now)
+		r.Folders = now
+	}
+	if len(r.Former) != formerMax || r.Former[0].GUID != "1" {
+		t.Errorf("former folders: %+v", r.Former)
+	}
+}
+
 func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoRecord(t *testing.T) {
 	inbox := func(next number) status { return status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: next}} }
 	r := record{Folders: folders{inbox(1), inbox(1)}}

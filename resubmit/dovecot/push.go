@@ -103,6 +103,7 @@ func (a *account) recordPush(f folders, state string) {
 			a.Deleted[s] = f[s].findExpunged()
 		}
 	}
+	a.rememberFormer(f)
 	a.Folders, a.State, a.Activation = f, state, a.round.activation
 	a.Through, a.Subscribed = a.began, a.subscribed
 	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}

@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"mailraft/internal/files"
@@ -27,6 +28,8 @@ type record struct {
 	// later prove a deletion, because moving a message leaves a copy too.
 	Deleted, Removed [2]folder
 	Subscribed       string // the folders to which the user had subscribed before the run
+	// Former has the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
+	Former []folder
 
 	// Fingerprints were taken before the last work on the mailbox. They are zero unless that has found nothing to do, because a
 	// restored backup could bring back the fingerprints from before a push.
@@ -49,13 +52,27 @@ type record struct {
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // the mailbox waits for "mailraft dovecot recover"
 
-	Passive     side   // the server that the next two fields describe
+	Passive     side   // the server that the next three fields describe
 	Damage      Damage // stays until a run succeeds
 	NeedsRefill bool
+	IsRecovered bool      // its mail was carried over, so the active mailbox is the truth, even if it was set back
 	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
 	RefilledAt  time.Time // of the last one
 	ReadAt      time.Time // when all messages were last opened
 	ExpiredAt   time.Time // when old removed mail was last deleted
+}
+
+// formerMax limits record.Former. A backup that has a folder beyond that needs an administrator.
+const formerMax = 100
+
+// rememberFormer updates Former from the present folders, before these replace Folders.
+func (r *record) rememberFormer(now folders) {
+	present := now.mapUIDNext()
+	for guid, next := range r.Folders.mapUIDNext() {
+		r.Former = append(r.Former, folder{GUID: guid, UIDNext: next})
+	}
+	former := slices.DeleteFunc(r.Former, func(f folder) bool { return present[f.GUID] > 0 })
+	r.Former = slices.Clone(former[max(len(former)-formerMax, 0):])
 }
 
 // Damage says how much of its old mail a mailbox or a server lacks.

@@ -38,8 +38,8 @@ func (a *account) scheduleRefill(d Damage) error {
 	return errRefillPending
 }
 
-// putAside moves the passive mailbox away.
-func (a *account) putAside(ctx context.Context) error {
+// putAside moves the passive mailbox away. remaining is the status of the active one.
+func (a *account) putAside(ctx context.Context, remaining status) error {
 	if err := a.undoUnfinishedPush(ctx); err != nil {
 		return err
 	}
@@ -47,8 +47,9 @@ func (a *account) putAside(ctx context.Context) error {
 	if _, err := a.runScript(ctx, a.passive, "aside"); err != nil {
 		return err
 	}
+	a.rememberFormer(folders{remaining})
 	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
-	a.NeedsRefill, a.Refills, a.RefilledAt = false, a.Refills+1, time.Now()
+	a.NeedsRefill, a.IsRecovered, a.Refills, a.RefilledAt = false, false, a.Refills+1, time.Now()
 	return a.save()
 }
 
@@ -166,8 +167,8 @@ func (a *account) copyMissing(ctx context.Context) (count int, err error) {
 		}
 		missing := append(found.own, found.lost[a.active]...)
 		if len(missing) == 0 {
-			// The active mailbox is the truth from now on, even if it was set back.
-			a.Folders, a.IsStopped, a.NeedsRefill, a.StrayUses = folders{}, false, true, 0
+			// Folders stays until the refill. Without it, the next run would take deleted mail in a backup for lost mail.
+			a.IsStopped, a.NeedsRefill, a.IsRecovered, a.StrayUses = false, true, true, 0
 			a.markDamage(SetBack)
 			return count, a.save()
 		}
