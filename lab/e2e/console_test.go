@@ -136,8 +136,8 @@ func (v *visitor) checkWidth(path string, width int64) {
 	if err := v.Resize(width, 900); err != nil {
 		v.t.Fatal(err)
 	}
-	v.eventually("the width is known", func() error { // not while the page loads again
-		if err := v.check(fmt.Sprintf("innerWidth === %d", width)); err != nil {
+	v.eventually("the width is known", func() error { // not while the page or its style sheet loads
+		if err := v.check(fmt.Sprintf(`innerWidth === %d && document.readyState === "complete"`, width)); err != nil {
 			return err
 		}
 		pixels, err := v.Overflow()
