@@ -103,7 +103,7 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M1, Term: 1})
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	st := currentStatus(t, b)
-	if slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Label == "Restart m1, or connect it again" }) {
+	if strings.Contains(st.Headline.Text, "cannot reach m1") {
 		t.Errorf("m1 cannot reach itself: %s", st.Headline.Text)
 	}
 }

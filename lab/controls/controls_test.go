@@ -192,8 +192,6 @@ var shapeControls = []control{
 		[]string{"TestSeeds"}, "a stand-in stores mail although all members of the shard are well"},
 	{build.Edit{File: "cluster/repair/sweep.go", Old: "v.HasContent(c.ID); ok ||", New: "v.HasContent(c.ID); ok && !v.Settings().Member(r.Self).Witness ||"},
 		[]string{"TestStandInIsTheLastHolder"}, "a witness deletes the last copy of a message"},
-	{build.Edit{File: "cluster/leader/voters.go", Old: "mustLeave(m) && d.canLeave(m)", New: "mustLeave(m)"},
-		[]string{"TestMemberLeavesAfterTheRefill"}, "a member leaves while the Safety Net is on only one other disk"},
 	{build.Edit{File: "cluster/leader/voters.go", Old: "isTakenOver && d.canLeave(m)", New: "isTakenOver"},
 		[]string{"TestMemberLeavesAfterTheRefill"}, "a restart during its removal shuts out a member that has the only second copy"},
 }

@@ -170,6 +170,10 @@ func TestHealedMemberVotesOnlyWithItsEntries(t *testing.T) {
 				if now := damaged.process().engine.Node().Stats()["term"]; now != term {
 					c.violate("%s has forgotten term %s, and would follow a leader of term %s", damaged.name, term, now)
 				}
+				time.Sleep(time.Second) // later, the greeting of the other member would also keep it from voting
+				if reason, _ := damaged.process().port.greeter.Limits(); reason == "" {
+					c.violate("%s may vote before it has its entries", damaged.name)
+				}
 				time.Sleep(3 * time.Minute)
 				if id, _ := other(leader).process().engine.Node().Leader(); id != 0 {
 					return errors.New("a member without any entry has elected a leader")
