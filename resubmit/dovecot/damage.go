@@ -72,7 +72,8 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		}
 	}
 	// Users can empty Expunged, and then only its counters show their deletions. The counters excuse nothing once the
-	// mailbox is stopped, because they keep growing while it waits.
+	// mailbox is stopped, because they keep growing while it waits. The record stays that old until the refill.
+	isOutdated := r.IsStopped || r.IsRecovered
 	for _, s := range bothSides {
 		f.isSetBack[s] = f.isSetBack[s] || now[s].isBehind(r.Folders[s])
 		goneNew, goneAll := r.countEmptied(s, now[s], all)
@@ -80,10 +81,10 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) })
 		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
-		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {
+		if len(f.lost[s]) <= goneNew && !isOutdated && !hasVanished {
 			f.lost[s] = nil
 		}
-		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped)
+		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || isOutdated)
 		if hasSlipped {
 			f.lost[s] = append(f.lost[s], slipped...)
 		}
