@@ -124,9 +124,7 @@ const settleTime = 2 * time.Minute
 // check verifies all guarantees after everything was repaired.
 func (w *world) check() {
 	ready := func() bool {
-		for _, m := range w.machines {
-			w.restart(m) // an earlier fault can still stop a member
-		}
+		w.restartAll()
 		return w.ready()
 	}
 	for _, must := range []struct {

@@ -276,6 +276,13 @@ func (w *world) heal() {
 	}
 }
 
+// restartAll starts all members that have stopped. It is needed after heal, because a sync that hung before keeps hanging.
+func (w *world) restartAll() {
+	for _, m := range w.machines {
+		w.restart(m)
+	}
+}
+
 // restartStopped restarts processes that have been down for more than 40 seconds.
 func (w *world) restartStopped(stop <-chan struct{}) {
 	idle := map[*machine]int{}

@@ -51,6 +51,7 @@ func (o *operator) finish() {
 	done := make(chan struct{})
 	go func() { o.wg.Wait(); close(done) }()
 	over := func() bool {
+		o.restartAll()
 		select {
 		case <-done:
 			return true
