@@ -93,6 +93,17 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 		"active is set back": {isStopped: true, want: withStray, damage: func(a, b syncPeer) {
 			a.restoreAfter(func() { a.save("INBOX", 9, "", "\ntext\n"); a.mustSync(b) })
 		}},
+		"active is set back, and gives old UIDs to new mail": {isStopped: true, want: append(slices.Clone(all), "7 INBOX", "9 INBOX"),
+			damage: func(a, b syncPeer) {
+				a.imap()
+				a.mustSync(b)
+				a.restoreAfter(func() { a.save("INBOX", 9, "", "\ntext\n"); a.save("INBOX", 7, "", "\ntext\n"); a.mustSync(b) })
+			}},
+		"an earlier recovery has failed": {isStopped: true, want: all, damage: func(a, b syncPeer) {
+			os.RemoveAll(a.home("ann"))
+			b.doveadm("", "mailbox", "create", "-u", "ann", "Recovered-X")
+			b.doveadm("", "copy", "-u", "ann", "Recovered-X", "mailbox", "INBOX", "all")
+		}},
 		"user deletes a folder in which the used passive has new mail": {want: withStray[1:], damage: func(a, b syncPeer) {
 			b.markUsed()
 			b.save("Old", 9, "", "\ntext\n")
@@ -167,11 +178,44 @@ func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	a.expectVisible("1 INBOX", "2 INBOX")
 }
 
-func TestDovecotSyncLimitsDeletedMail(t *testing.T) {
-	t.Parallel()
+// startPairWithQuota starts two servers on which a user has 100 kB.
+func startPairWithQuota(t *testing.T) (a, b syncPeer) {
 	quota := byVersion("mail_plugins = quota\nplugin {\n quota = maildir\n quota_rule = *:storage=100k\n}\n",
 		"mail_plugins = quota\nquota user {\n storage_size = 100k\n}\n")
-	a, b := startSyncPair(t, dovecotSite{settings: quota})
+	return startSyncPair(t, dovecotSite{settings: quota})
+}
+
+// The old mail fits into the quota neither twice, nor together with the mail that has arrived since the loss.
+func TestDovecotSyncRecoversMailBeyondTheQuota(t *testing.T) {
+	t.Parallel()
+	a, b := startPairWithQuota(t)
+	body := "\n" + strings.Repeat("30 kB of text\n", 2000)
+	a.save("INBOX", 1, "", body)
+	a.save("INBOX", 2, "", body)
+	a.mustSync(b)
+	os.RemoveAll(a.home("ann"))
+	a.save("INBOX", 3, "", body)
+	a.save("INBOX", 4, "", body)
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
+		t.Fatalf("the mailbox is not named: %v\n%s", err, out)
+	}
+	service := a.startService(a.syncCommand(b))
+	a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
+	service.kill()
+	a.mustSync(b)
+	for _, d := range []syncPeer{a, b} {
+		d.expectVisible("1 INBOX", "2 INBOX", "3 INBOX", "4 INBOX")
+		var usedKB int
+		_, usage, _ := strings.Cut(d.doveadm("", "-f", "tab", "quota", "get", "-u", "ann"), "STORAGE")
+		if fmt.Sscan(usage, &usedKB); usedKB/27 != 4 { // only Dovecot 2.4 counts two bytes for the end of a line
+			t.Errorf("the quota counts %d kB, want four messages of 27 to 30", usedKB)
+		}
+	}
+}
+
+func TestDovecotSyncLimitsDeletedMail(t *testing.T) {
+	t.Parallel()
+	a, b := startPairWithQuota(t)
 	for n := 1; n <= 8; n++ {
 		a.save("INBOX", n, firstDelivery, "\n"+strings.Repeat("30 kB of text\n", 2000))
 		a.mustSync(b)

@@ -47,6 +47,11 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			repeated[m.stamp.ID] = max(repeated[m.stamp.ID], m.stamp.Activation)
 		}
 	}
+	for _, m := range all { // a server that was set back gives old UIDs to recovered mail
+		if r.IsStopped && m.side == active && m.isInFolder() && !stored[passive][m.place()] {
+			hasNewCopy[active][m.GUID] = true
+		}
+	}
 	isGap := r.findGaps(now[passive], all, passive)
 	var slipped copies // removed by a run, because the active server lost them while it was running
 	for _, m := range all {
@@ -72,8 +77,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		}
 	}
 	// Users can empty Expunged, and then only its counters show their deletions. The counters excuse nothing once the
-	// mailbox is stopped, because they keep growing while it waits. The record stays that old until the refill.
-	isOutdated := r.IsStopped || r.IsRecovered
+	// mailbox is stopped, because they keep growing while it waits.
 	for _, s := range bothSides {
 		f.isSetBack[s] = f.isSetBack[s] || now[s].isBehind(r.Folders[s])
 		goneNew, goneAll := r.countEmptied(s, now[s], all)
@@ -81,10 +85,10 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) })
 		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
-		if len(f.lost[s]) <= goneNew && !isOutdated && !hasVanished {
+		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {
 			f.lost[s] = nil
 		}
-		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || isOutdated)
+		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped)
 		if hasSlipped {
 			f.lost[s] = append(f.lost[s], slipped...)
 		}

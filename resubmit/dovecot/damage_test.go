@@ -31,7 +31,6 @@ func TestJudgeTellsLossFromDeletion(t *testing.T) {
 		active, passive string
 		deletedNext     number // UIDNext of the active server's Expunged, if it has changed
 		isStopped       bool
-		isRecovered     bool
 		want            string // lost on the active server, lost on the passive one, own mail
 	}{
 		"new mail":                    {active: synced + " INBOX/3=z", want: "||"},
@@ -40,20 +39,18 @@ func TestJudgeTellsLossFromDeletion(t *testing.T) {
 		"expunged by doveadm":         {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
 		"deleted and emptied":         {active: "Old/1=x", deletedNext: 3, want: "||"},
 		"emptied while stopped":       {active: "Old/1=x", deletedNext: 3, isStopped: true, want: "y||"},
-		"emptied before the refill":   {active: "Old/1=x", deletedNext: 3, isRecovered: true, want: "y||"},
-		"recovered":                   {active: "INBOX/900=y Old/1=x", isRecovered: true, want: "||"},
+		"recovered with an old UID":   {active: "INBOX/1=y Old/1=x", isStopped: true, want: "|y|"},
 		"a raise is no deletion":      {active: "Old/1=x Expunged/1=x", deletedNext: 5 * uidBlock, want: "y||"},
 		"an old copy is no deletion":  {active: "INBOX/2=y Expunged/1=x", want: "x||"},
 		"backup got other mail":       {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
 		"lost during a run":           {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
 		"expired during a run":        {active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=x", want: "||"},
-		"lost again before a refill":  {active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=x", isRecovered: true, want: "x||"},
 		"passive has lost":            {passive: "Old/1=x Expunged/1=x", want: "|y|"},
 		"passive has own mail":        {passive: synced + " INBOX/3=z", want: "||z"},
 		"own mail was sent again":     {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
 		"passive has moved a message": {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
 	} {
-		r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}, IsStopped: c.isStopped, IsRecovered: c.isRecovered}
+		r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}, IsStopped: c.isStopped}
 		now := expunged
 		now.UIDNext = max(now.UIDNext, c.deletedNext)
 		all := append(parseMailbox(local, cmp.Or(c.active, synced)), parseMailbox(peer, cmp.Or(c.passive, synced))...)

@@ -83,12 +83,17 @@ func (a *account) trimFolder(ctx context.Context, s side, name string) (hasDelet
 	rows, err := readRows[row](ctx, a, s, "fetch", "uid size.virtual", "mailbox", name)
 	for _, r := range slices.Backward(rows) {
 		if room -= r.Size; room < 0 {
-			keepNothing := map[string]string{"2.3": "plugin/lazy_expunge=", "2.4": "lazy_expunge_mailbox="}[a.pair.Version]
-			return true, a.run(ctx, s, "-o "+keepNothing+" expunge", "mailbox", name, "uid", fmt.Sprintf("1:%d", r.UID))
+			return true, a.run(ctx, s, keepNothing[a.pair.Version]+"expunge", "mailbox", name, "uid", fmt.Sprintf("1:%d", r.UID))
 		}
 	}
 	return false, err
 }
+
+// Options of doveadm, by the version of Dovecot.
+var (
+	keepNothing = map[string]string{"2.3": "-o plugin/lazy_expunge= ", "2.4": "-o lazy_expunge_mailbox= "} // no copy in removedFolder
+	ignoreQuota = map[string]string{"2.3": "-o plugin/quota= ", "2.4": "-o quota_ignore=yes "}
+)
 
 // unlimited is the quota of a user without a limit.
 const unlimited = math.MaxInt64

@@ -52,10 +52,9 @@ type record struct {
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // the mailbox waits for "mailraft dovecot recover"
 
-	Passive     side   // the server that the next three fields describe
+	Passive     side   // the server that the next two fields describe
 	Damage      Damage // stays until a run succeeds
 	NeedsRefill bool
-	IsRecovered bool      // its mail was carried over, so the active mailbox is the truth, even if it was set back
 	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
 	RefilledAt  time.Time // of the last one
 	ReadAt      time.Time // when all messages were last opened

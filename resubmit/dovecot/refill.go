@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"mailraft/internal/await"
@@ -38,8 +39,11 @@ func (a *account) scheduleRefill(d Damage) error {
 	return errRefillPending
 }
 
-// putAside moves the passive mailbox away. remaining is the status of the active one.
+// putAside ends the sessions in the passive mailbox, and moves it away. remaining is the status of the active one.
 func (a *account) putAside(ctx context.Context, remaining status) error {
+	if err := a.releasePassive(ctx); err != nil {
+		return err
+	}
 	if err := a.undoUnfinishedPush(ctx); err != nil {
 		return err
 	}
@@ -49,7 +53,7 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 	}
 	a.rememberFormer(folders{remaining})
 	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
-	a.NeedsRefill, a.IsRecovered, a.Refills, a.RefilledAt = false, false, a.Refills+1, time.Now()
+	a.NeedsRefill, a.Refills, a.RefilledAt = false, a.Refills+1, time.Now()
 	return a.save()
 }
 
@@ -140,11 +144,19 @@ func (a *account) isRecoveryRequested() bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// recoverMail carries out a request of Recover.
+// recoverMail carries out a request of Recover. It puts the passive mailbox aside right after the last comparison. In any
+// time between the two, users and faults could make that comparison untrue, and the record is too old to show it.
 func (a *account) recoverMail(ctx context.Context) error {
-	count, err := a.copyMissing(ctx)
+	if !a.NeedsRefill || !a.mayRefill {
+		return a.scheduleRefill(SetBack)
+	}
+	count, f, err := a.copyMissing(ctx)
+	if err == nil {
+		a.NeedsMerge, a.StrayUses = false, 0
+		err = a.putAside(ctx, f[a.active])
+	}
 	if ctx.Err() != nil {
-		return err // the next round continues
+		return err // the next round continues, because the record says IsStopped until the request is gone
 	}
 	answer := recovery{Copied: count}
 	if err != nil {
@@ -153,11 +165,10 @@ func (a *account) recoverMail(ctx context.Context) error {
 	return errors.Join(err, store(a.pair.pathOf(a.user, answerSuffix), answer), os.Remove(a.pair.pathOf(a.user, requestSuffix)))
 }
 
-// copyMissing copies the mail that only the passive server has to the active one, and schedules a refill. It returns the
-// number of messages.
-func (a *account) copyMissing(ctx context.Context) (count int, err error) {
+// copyMissing copies the mail that only the passive server has to the active one. It returns the number of messages, and
+// the status of the folders afterwards.
+func (a *account) copyMissing(ctx context.Context) (count int, f folders, err error) {
 	for range syncAttempts {
-		var f folders
 		var found findings
 		if f, err = a.readFolders(ctx); err == nil {
 			found, err = a.examine(ctx, f, true)
@@ -165,12 +176,9 @@ func (a *account) copyMissing(ctx context.Context) (count int, err error) {
 		if err != nil {
 			continue // Dovecot may have repaired an index
 		}
-		missing := append(found.own, found.lost[a.active]...)
+		missing := leaveOutCarried(append(found.own, found.lost[a.active]...), a.pair.prefix+carrierName)
 		if len(missing) == 0 {
-			// Folders stays until the refill. Without it, the next run would take deleted mail in a backup for lost mail.
-			a.IsStopped, a.NeedsRefill, a.IsRecovered, a.StrayUses = false, true, true, 0
-			a.markDamage(SetBack)
-			return count, a.save()
+			return count, f, nil
 		}
 		byFolder := map[string]copies{}
 		for _, m := range missing {
@@ -178,18 +186,31 @@ func (a *account) copyMissing(ctx context.Context) (count int, err error) {
 		}
 		for _, name := range slices.Sorted(maps.Keys(byFolder)) {
 			if err := a.carryOver(ctx, byFolder[name]); err != nil {
-				return count, err
+				return count, f, err
 			}
 			count += len(byFolder[name])
 		}
 	}
-	return count, errors.Join(errors.New("the active server still lacks mail"), err)
+	return count, f, errors.Join(errors.New("the active server still lacks mail"), err)
+}
+
+// carrierName begins the name of each temporary folder of carryOver.
+const carrierName = "Recovered-"
+
+// leaveOutCarried leaves out the second copies that a failed recovery has left in its temporary folders.
+func leaveOutCarried(missing copies, carrierPrefix string) copies {
+	isCarried := func(m message) bool { return strings.HasPrefix(m.Folder, carrierPrefix) }
+	hasOriginal := map[string]bool{} // by GUID
+	for _, m := range missing.without(isCarried) {
+		hasOriginal[m.GUID] = true
+	}
+	return missing.without(func(m message) bool { return isCarried(m) && hasOriginal[m.GUID] })
 }
 
 // carryOver copies messages of one passive folder to the active server, where they get new UIDs. doveadm can only
-// synchronize whole folders, so they travel in a temporary one.
+// synchronize whole folders, so they travel in a temporary one. The user had this mail, so no quota may refuse it.
 func (a *account) carryOver(ctx context.Context, messages copies) error {
-	carrier, target := a.pair.prefix+"Recovered-"+rand.Text()[:8], messages[0].Folder
+	carrier, target := a.pair.prefix+carrierName+rand.Text()[:8], messages[0].Folder
 	if messages[0].isRemoved { // their folder is not known
 		target = "INBOX"
 	}
@@ -199,13 +220,14 @@ func (a *account) carryOver(ctx context.Context, messages copies) error {
 	if _, err := a.runScript(ctx, a.active, "claim"); err != nil {
 		return err
 	}
-	if err := a.transfer(ctx, "copy", carrier, buildQueries(messages)...); err != nil {
+	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
+	if err := a.transfer(ctx, options+"copy", carrier, buildQueries(messages)...); err != nil {
 		return err
 	}
 	if _, err := a.runSync(ctx, a.passive, false, "-1", "-f", "-m", carrier); err != nil {
 		return err
 	}
-	if err := a.transfer(ctx, "move", target, query{side: a.active, terms: []string{"mailbox", carrier, "all"}}); err != nil {
+	if err := a.transfer(ctx, options+"move", target, query{side: a.active, terms: []string{"mailbox", carrier, "all"}}); err != nil {
 		return err
 	}
 	return a.run(ctx, a.active, "mailbox delete", "-e", "--", carrier) // -e: only if it is empty

@@ -44,10 +44,7 @@ func (e stoppedError) Error() string {
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
 	if a.Passive != a.round.passive {
-		if a.IsRecovered { // the record would make the new mail of a server that was set back look old
-			a.Folders = folders{}
-		}
-		a.Passive, a.Damage, a.NeedsRefill, a.IsRecovered = a.round.passive, Undamaged, false, false
+		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
 	}
 	if a.FirstActivation == 0 {
 		a.FirstActivation = a.round.activation
@@ -162,7 +159,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	switch {
 	case len(found.lost[active]) > 0:
 		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(found.lost[active])))
-	case found.isSetBack[active] && f[passive].countMessages() > 0 && !a.IsRecovered:
+	case found.isSetBack[active] && f[passive].countMessages() > 0:
 		return f, a.stop("the active server has an older state than before, or has lost an index")
 	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
 		return f, a.stop(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
@@ -172,8 +169,8 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		return f, a.scheduleRefill(SetBack)
 	}
 	a.IsStopped = false
-	if marker.exists || isUsed || isPassiveDamaged {
-		a.NeedsMerge = isUsed && !isPassiveDamaged
+	a.NeedsMerge = isUsed && !isPassiveDamaged
+	if (marker.exists || isUsed) && !isPassiveDamaged {
 		if err := a.releasePassive(ctx); err != nil {
 			return f, err
 		}
@@ -194,7 +191,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 
 // stop records that the mailbox must be left alone, and returns the error that says why.
 func (a *account) stop(reason string) error {
-	a.IsStopped, a.NeedsRefill, a.IsRecovered = true, false, false
+	a.IsStopped, a.NeedsRefill = true, false
 	if err := a.save(); err != nil {
 		return err
 	}
