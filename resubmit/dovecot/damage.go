@@ -47,9 +47,10 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 			repeated[m.stamp.ID] = max(repeated[m.stamp.ID], m.stamp.Activation)
 		}
 	}
-	for _, m := range all { // a server that was set back gives old UIDs to recovered mail
+	isRecovered := map[[2]string]bool{} // by folder and GUID; a server that was set back gives old UIDs to recovered mail
+	for _, m := range all {
 		if r.IsStopped && m.side == active && m.isInFolder() && !stored[passive][m.place()] {
-			hasNewCopy[active][m.GUID] = true
+			isRecovered[[2]string{m.Folder, m.GUID}] = true
 		}
 	}
 	isGap := r.findGaps(now[passive], all, passive)
@@ -57,7 +58,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 	for _, m := range all {
 		other := m.side.other()
 		switch {
-		case hasNewCopy[other][m.GUID] || m.isExpunged:
+		case hasNewCopy[other][m.GUID] || m.isExpunged || m.side == passive && isRecovered[[2]string{m.Folder, m.GUID}]:
 		case m.isRemoved:
 			if !isOld(m) && !isKept[m.GUID] {
 				slipped = append(slipped, m)

@@ -40,6 +40,7 @@ func TestJudgeTellsLossFromDeletion(t *testing.T) {
 		"deleted and emptied":         {active: "Old/1=x", deletedNext: 3, want: "||"},
 		"emptied while stopped":       {active: "Old/1=x", deletedNext: 3, isStopped: true, want: "y||"},
 		"recovered with an old UID":   {active: "INBOX/1=y Old/1=x", isStopped: true, want: "|y|"},
+		"set back to before a move":   {active: "INBOX/1=x INBOX/2=y", isStopped: true, want: "x|x|"},
 		"a raise is no deletion":      {active: "Old/1=x Expunged/1=x", deletedNext: 5 * uidBlock, want: "y||"},
 		"an old copy is no deletion":  {active: "INBOX/2=y Expunged/1=x", want: "x||"},
 		"backup got other mail":       {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},

@@ -115,13 +115,14 @@ func (s Server) Recover(ctx context.Context, users []string, w io.Writer) error 
 	}
 	for _, user := range users {
 		path := l.pathOf(user, answerSuffix)
-		for load[*recovery](path) == nil {
+		for load[record](l.pathOf(user, ".json")).IsStopped && load[*recovery](path) == nil {
 			if !await.Sleep(ctx, time.Second/2) {
 				return errors.New("interrupted; the service will recover the mailboxes nevertheless")
 			}
 		}
 		answer := load[recovery](path)
 		_ = os.Remove(path)
+		_ = os.Remove(l.pathOf(user, requestSuffix)) // if the stop has ended by itself, this must not recover the next one
 		fmt.Fprintf(w, "%s: messages copied to the active server: %d\n", user, answer.Copied)
 		if answer.Failure != "" {
 			err = errors.Join(err, fmt.Errorf("mailbox %s: %s", user, answer.Failure))
@@ -162,7 +163,7 @@ func (a *account) recoverMail(ctx context.Context) error {
 	if err != nil {
 		answer.Failure = err.Error()
 	}
-	return errors.Join(err, store(a.pair.pathOf(a.user, answerSuffix), answer), os.Remove(a.pair.pathOf(a.user, requestSuffix)))
+	return errors.Join(err, store(a.pair.pathOf(a.user, answerSuffix), answer), os.RemoveAll(a.pair.pathOf(a.user, requestSuffix)))
 }
 
 // copyMissing copies the mail that only the passive server has to the active one. It returns the number of messages, and

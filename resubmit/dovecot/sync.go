@@ -168,7 +168,12 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case isPassiveDamaged && !a.NeedsRefill:
 		return f, a.scheduleRefill(SetBack)
 	}
-	a.IsStopped = false
+	if a.IsStopped { // Recover reads this from the disk, and the following push can take long
+		a.IsStopped = false
+		if err := a.save(); err != nil {
+			return f, err
+		}
+	}
 	a.NeedsMerge = isUsed && !isPassiveDamaged
 	if (marker.exists || isUsed) && !isPassiveDamaged {
 		if err := a.releasePassive(ctx); err != nil {
