@@ -393,6 +393,28 @@ func TestDovecotSyncKeepsAReplacedFolderNew(t *testing.T) {
 	}
 }
 
+func TestDovecotSyncLimitsOnlyRefillsThatRepairNoKnownDamage(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	for range 3 {
+		os.RemoveAll(b.home("ann") + "/Maildir")
+		a.mustSync(b)
+	}
+	a.save("INBOX", 2, firstDelivery, "\ntext\n")
+	isStopped := func() bool { // each call tries two refills
+		out, _ := a.sync(b, `case " $* " in *" sync "*) exit 0;; esac`)
+		return strings.Contains(out, "mailraft dovecot recover ann")
+	}
+	if isStopped() {
+		t.Fatal("the mailbox needs an administrator the first time that it stays different")
+	}
+	if !isStopped() && !isStopped() {
+		t.Error("the mailbox is put aside again and again")
+	}
+}
+
 func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})

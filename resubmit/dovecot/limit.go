@@ -64,7 +64,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 		}
 	}
 	if isAsideExpired {
-		a.Refills = 0
+		a.Refills, a.Mismatches = 0, 0
 	}
 	a.ExpiredAt = time.Now()
 	return nil

@@ -56,7 +56,8 @@ type record struct {
 	Damage      Damage // stays until a run succeeds
 	NeedsRefill bool
 	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
-	RefilledAt  time.Time // of the last one
+	Mismatches  int       // how many of these had no known damage, but stayed different
+	RefilledAt  time.Time // of the last refill
 	ReadAt      time.Time // when all messages were last opened
 	ExpiredAt   time.Time // when old removed mail was last deleted
 }

@@ -73,9 +73,10 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		a.State = ""
 	}
 	if errors.Is(err, errDiffers) && differences > 1 { // a single one may come from a user's changes during the comparison
-		if a.Refills >= refillsMax {
+		if a.Mismatches >= refillsMax {
 			return a.stop(err.Error())
 		}
+		a.Mismatches++
 		a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
 		return a.scheduleRefill(SetBack)
 	}
