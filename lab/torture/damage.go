@@ -86,8 +86,9 @@ func corruptFile(file string, cut bool, rng *rand.Rand) error {
 }
 
 // recoveryTime limits how long the members may take to have all data again. A replaced member applies the whole
-// log of the run, which took more than 90 seconds on a busy machine.
-const recoveryTime = 4 * time.Minute
+// log of the run, which took more than two minutes on a busy machine. The row of its predecessor goes only after
+// another pass over all messages, and the leader pauses for ten times as long as the last pass took.
+const recoveryTime = 10 * time.Minute
 
 // awaitRecovery waits until all members are up and vote, have all content, and have checked
 // disks that were damaged.
