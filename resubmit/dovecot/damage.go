@@ -83,7 +83,8 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		f.isSetBack[s] = f.isSetBack[s] || now[s].isBehind(r.Folders[s])
 		goneNew, goneAll := r.countEmptied(s, now[s], all)
 		// The deletion of new mail must not hide a loss. After a loss, more messages have left the folders than copies were kept.
-		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) })
+		// A twin that was put away has left two copies, and the one in Expunged is counted already.
+		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) && !m.hasFlag(mail.TwinKeyword) })
 		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
 		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {

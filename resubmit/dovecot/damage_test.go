@@ -70,6 +70,20 @@ func TestJudgeTellsLossFromDeletion(t *testing.T) {
 	}
 }
 
+// The user has deleted the new message n and emptied Expunged, the service has put the twin z away, and the file of y is lost.
+func TestTwinThatWasPutAwayExcusesNoLoss(t *testing.T) {
+	expunged := folder{Name: "Expunged", GUID: "Expunged", UIDNext: 1, IsExpunged: true}
+	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}, "Expunged": expunged}
+	r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}}
+	expunged.UIDNext, expunged.Messages = 3, 1
+	now := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 4}, "Expunged": expunged}
+	all := parseMailbox(local, "Expunged/2=z Removed/1=z")
+	all[0].Flags, all[1].Flags = mail.TwinKeyword, mail.TwinKeyword
+	if f := r.judge(folders{now, was}, append(all, parseMailbox(peer, "INBOX/1=y")...), local); len(f.lost[local]) != 1 {
+		t.Errorf("the active server has lost %+v, want y", f.lost[local])
+	}
+}
+
 func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: 1}}
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
