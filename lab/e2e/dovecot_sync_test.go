@@ -410,9 +410,12 @@ func TestDovecotSyncLimitsOnlyRefillsThatRepairNoKnownDamage(t *testing.T) {
 	if isStopped() {
 		t.Fatal("the mailbox needs an administrator the first time that it stays different")
 	}
-	if !isStopped() && !isStopped() {
-		t.Error("the mailbox is put aside again and again")
+	for range 2 {
+		if isStopped() {
+			return
+		}
 	}
+	t.Error("the mailbox is put aside again and again")
 }
 
 func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
