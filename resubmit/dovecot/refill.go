@@ -145,8 +145,8 @@ func (a *account) isRecoveryRequested() bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// recoverMail carries out a request of Recover. It puts the passive mailbox aside right after the last comparison. In any
-// time between the two, users and faults could make that comparison untrue, and the record is too old to show it.
+// recoverMail carries out a request of Recover. It puts the passive mailbox aside right after the last comparison, because
+// the record is from before the damage, and cannot tell whether a later change is a deletion or another loss.
 func (a *account) recoverMail(ctx context.Context) error {
 	if !a.NeedsRefill || !a.mayRefill {
 		return a.scheduleRefill(SetBack)
