@@ -70,6 +70,20 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	check("doveadm fails", stamp(2, true), true)
 }
 
+// A server is busiest just when mail is sent again. By default, Dovecot would end the check after ten seconds, and store the message.
+func TestDovecotWaitsForASlowCheck(t *testing.T) {
+	t.Parallel()
+	d := startSyncPeer(t, dovecotSite{})
+	script := filepath.Join(d.dir, "mailraft", "mailraft-has-message")
+	text, _ := os.ReadFile(script)
+	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
+	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
+	writeText(t, script, strings.Replace(string(text), "\ndigits=", "\nsleep 12\ndigits=", 1), 0o755)
+	stamp.Repeated = true
+	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
+	d.expectVisible("1 INBOX")
+}
+
 // ownSettings are those of an administrator who uses everything that the setup needs.
 const ownSettings = `
 doveadm_password = their-secret
@@ -89,6 +103,7 @@ plugin {
   sieve_plugins = sieve_imapsieve
   sieve_global_extensions = +editheader
   sieve_execute_bin_dir = DIR/etc
+  sieve_execute_exec_timeout = 30s
 }
 `
 
@@ -116,6 +131,7 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 		{"lmtp", "plugin/sieve_plugins", "sieve_imapsieve sieve_extprograms"},
 		{"lmtp", "plugin/sieve_global_extensions", "+editheader +vnd.dovecot.execute"},
 		{"lmtp", "plugin/sieve_execute_bin_dir", d.dir + "/etc"},
+		{"lmtp", "plugin/sieve_execute_exec_timeout", "30s"},
 	} {
 		got := strings.TrimSpace(runCommand(t, "doveconf", "-c", d.config(), "-f", "protocol="+c.protocol, "-hP", c.name))
 		if got != c.want {

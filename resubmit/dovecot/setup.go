@@ -131,6 +131,7 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 type additions struct {
 	*Setup
 	Doveadm, ProgramDir        string
+	ProgramTime                string // after which Sieve ends a program
 	Namespace                  string // the namespace with INBOX
 	EnableLMTP, SetAutoexpunge bool
 	Listeners                  []listener
@@ -386,6 +387,11 @@ var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 // addSieve adds the script that checks for duplicates before the rules of the user run.
 func (a *additions) addSieve() {
 	a.ProgramDir = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_bin_dir"), a.own.get("lmtp", "sieve_execute_bin_dir"), a.Dir)
+	a.ProgramTime = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_exec_timeout"), a.own.get("lmtp", "sieve_execute_exec_timeout"))
+	// A server that is busy after a failover can need more than Dovecot's default, and would then store the message twice.
+	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
+		a.ProgramTime = "2min" // both programs end within the five minutes for which a delivery waits
+	}
 	a.LoadSieve = !hasWord(a.own.get("lmtp", "mail_plugins"), "sieve")
 	a.SievePlugins = addWord(a.own.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
 	a.SieveExtensions = a.own.get("lmtp", "plugin/sieve_global_extensions")
