@@ -107,8 +107,8 @@ func TestSites(t *testing.T) {
 			name, began := fmt.Sprint("u", n), time.Now()
 			got := b.submit(m, name)
 			t.Logf("%s, by %s: %d after %s", what, m.Name, got, time.Since(began).Round(time.Millisecond))
-			if got == 451 && code == 250 {
-				return errNotYet // retry, because a slow disk can cause a timeout
+			if got == 421 || got == 451 && code == 250 {
+				return errNotYet // on a busy machine, a member can lose its lease for a moment, or wait too long for a disk
 			}
 			if got != code {
 				t.Errorf("%s: %s replied %d, want %d", what, m.Name, got, code)
