@@ -88,9 +88,10 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
 		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {
+			goneAll -= len(f.lost[s]) // each emptied message excuses only one
 			f.lost[s] = nil
 		}
-		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped)
+		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped || hasVanished)
 		if hasSlipped {
 			f.lost[s] = append(f.lost[s], slipped...)
 		}

@@ -84,6 +84,32 @@ func TestTwinThatWasPutAwayExcusesNoLoss(t *testing.T) {
 	}
 }
 
+// A failed run has removed y from the passive server, because the active one lost its file meanwhile.
+func TestEmptyingExpungedExcusesNoLossDuringARun(t *testing.T) {
+	inbox := func(messages number) folder {
+		return folder{Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: messages}
+	}
+	expunged := func(messages number) folder {
+		return folder{Name: "Expunged", GUID: "Expunged", UIDNext: 2, Messages: messages, IsExpunged: true}
+	}
+	for name, c := range map[string]struct {
+		was             status
+		messages        number // in the active INBOX
+		active, passive string
+	}{
+		"the copy that a move of x had left has expired": {
+			was: status{"INBOX": inbox(2), "Expunged": expunged(1)}, messages: 1, active: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x Removed/2=y"},
+		"x was the first deletion, and was emptied": {was: status{"INBOX": inbox(2)}, passive: "INBOX/1=x Removed/1=y"},
+	} {
+		r := record{Folders: folders{c.was, c.was}, Deleted: [2]folder{c.was["Expunged"], c.was["Expunged"]}}
+		now := status{"INBOX": inbox(c.messages), "Expunged": expunged(0)}
+		f := r.judge(folders{now, c.was}, append(parseMailbox(local, c.active), parseMailbox(peer, c.passive)...), local)
+		if lost := f.lost[local]; len(lost) != 1 || lost[0].GUID != "y" {
+			t.Errorf("%s: the active server has lost %+v, want y", name, lost)
+		}
+	}
+}
+
 func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: 1}}
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
