@@ -390,7 +390,7 @@ func (a *additions) addSieve() {
 	a.ProgramTime = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_exec_timeout"), a.own.get("lmtp", "sieve_execute_exec_timeout"))
 	// A server that is busy after a failover can need more than Dovecot's default, and would then store the message twice.
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // both programs end within the five minutes for which a delivery waits
+		a.ProgramTime = "2min" // both programs end well within longestDelivery
 	}
 	a.LoadSieve = !hasWord(a.own.get("lmtp", "mail_plugins"), "sieve")
 	a.SievePlugins = addWord(a.own.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
