@@ -33,11 +33,9 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 	stored := [2]map[place]bool{{}, {}}
 	hasNewCopy := [2]map[string]bool{{}, {}} // by GUID
 	hasOldCopy := map[string]bool{}          // by GUID: in one of the user's folders on the active server
-	isKept := map[string]bool{}              // by GUID: it is somewhere else than in the passive server's removedFolder
 	repeated := map[mail.ID]uint64{}         // the latest activation in which the active server got it again
 	for _, m := range all {
 		stored[m.side][m.place()] = true
-		isKept[m.GUID] = isKept[m.GUID] || m.side == active || !m.isRemoved
 		if !isOld(m) {
 			hasNewCopy[m.side][m.GUID] = true
 		} else if m.side == active && m.isInFolder() {
@@ -48,7 +46,9 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		}
 	}
 	isRecovered := map[[2]string]bool{} // by folder and GUID; a server that was set back gives old UIDs to recovered mail
+	isKept := map[string]bool{}         // by GUID; a copy in both Expunged does not count, because an old move may have left it
 	for _, m := range all {
+		isKept[m.GUID] = isKept[m.GUID] || m.isInFolder() || m.isExpunged && !stored[m.side.other()][m.place()]
 		if r.IsStopped && m.side == active && m.isInFolder() && !stored[passive][m.place()] {
 			isRecovered[[2]string{m.Folder, m.GUID}] = true
 		}
@@ -60,7 +60,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		switch {
 		case hasNewCopy[other][m.GUID] || m.isExpunged || m.side == passive && isRecovered[[2]string{m.Folder, m.GUID}]:
 		case m.isRemoved:
-			if !isOld(m) && !isKept[m.GUID] {
+			if m.side == passive && !isOld(m) && !isKept[m.GUID] {
 				slipped = append(slipped, m)
 			}
 		case m.side == passive && !stored[active][m.place()] && slices.ContainsFunc(r.Former, m.isBefore):

@@ -33,25 +33,30 @@ func TestJudgeTellsLossFromDeletion(t *testing.T) {
 		isStopped       bool
 		want            string // lost on the active server, lost on the passive one, own mail
 	}{
-		"new mail":                    {active: synced + " INBOX/3=z", want: "||"},
-		"deleted":                     {active: "Old/1=x Expunged/1=x Expunged/2=y", deletedNext: 3, want: "||"},
-		"moved":                       {active: "Old/1=x Old/2=y Expunged/1=x", want: "||"},
-		"expunged by doveadm":         {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
-		"deleted and emptied":         {active: "Old/1=x", deletedNext: 3, want: "||"},
-		"emptied while stopped":       {active: "Old/1=x", deletedNext: 3, isStopped: true, want: "y||"},
-		"recovered with an old UID":   {active: "INBOX/1=y Old/1=x", isStopped: true, want: "|y|"},
-		"set back to before a move":   {active: "INBOX/1=x INBOX/2=y", isStopped: true, want: "x|x|"},
-		"a raise is no deletion":      {active: "Old/1=x Expunged/1=x", deletedNext: 5 * uidBlock, want: "y||"},
-		"an old copy is no deletion":  {active: "INBOX/2=y Expunged/1=x", want: "x||"},
-		"backup got other mail":       {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
-		"lost during a run":           {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
-		"expired during a run":        {active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=x", want: "||"},
-		"passive has lost":            {passive: "Old/1=x Expunged/1=x", want: "|y|"},
-		"passive has own mail":        {passive: synced + " INBOX/3=z", want: "||z"},
-		"own mail was sent again":     {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
-		"passive has moved a message": {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
+		"new mail":                      {active: synced + " INBOX/3=z", want: "||"},
+		"deleted":                       {active: "Old/1=x Expunged/1=x Expunged/2=y", deletedNext: 3, want: "||"},
+		"moved":                         {active: "Old/1=x Old/2=y Expunged/1=x", want: "||"},
+		"expunged by doveadm":           {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
+		"deleted and emptied":           {active: "Old/1=x", deletedNext: 3, want: "||"},
+		"emptied while stopped":         {active: "Old/1=x", deletedNext: 3, isStopped: true, want: "y||"},
+		"recovered with an old UID":     {active: "INBOX/1=y Old/1=x", isStopped: true, want: "|y|"},
+		"set back to before a move":     {active: "INBOX/1=x INBOX/2=y", isStopped: true, want: "x|x|"},
+		"a raise is no deletion":        {active: "Old/1=x Expunged/1=x", deletedNext: 5 * uidBlock, want: "y||"},
+		"an old copy is no deletion":    {active: "INBOX/2=y Expunged/1=x", want: "x||"},
+		"backup got other mail":         {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
+		"lost during a run":             {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
+		"moved, and lost during a run":  {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
+		"merged, and lost during a run": {active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
+		"passive has put a twin away":   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
+		"expired on the passive server": {active: "Expunged/1=z INBOX/2=y", passive: "INBOX/2=y Removed/1=z", want: "||"},
+		"expired during a run":          {active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=x", want: "||"},
+		"passive has lost":              {passive: "Old/1=x Expunged/1=x", want: "|y|"},
+		"passive has own mail":          {passive: synced + " INBOX/3=z", want: "||z"},
+		"own mail was sent again":       {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
+		"passive has moved a message":   {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
 	} {
 		r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}, IsStopped: c.isStopped}
+		r.Removed[local] = folder{GUID: "Removed", UIDNext: 1}
 		now := expunged
 		now.UIDNext = max(now.UIDNext, c.deletedNext)
 		all := append(parseMailbox(local, cmp.Or(c.active, synced)), parseMailbox(peer, cmp.Or(c.passive, synced))...)

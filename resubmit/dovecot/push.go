@@ -66,7 +66,8 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	if a.alignModSeqs(ctx, after) {
 		state = ""
 	}
-	mayHaveRemoved := isThorough || after[passive].countGone() != before[passive].countGone()
+	hasDeletions := after[passive].findExpunged() != before[passive].findExpunged() // a deleted folder lowers countGone
+	mayHaveRemoved := isThorough || hasDeletions || after[passive].countGone() != before[passive].countGone()
 	if mayHaveRemoved {
 		if err := a.limitRemovedMail(ctx); err != nil {
 			return err
