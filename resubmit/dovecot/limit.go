@@ -31,6 +31,7 @@ func (a *account) limitDeletedMail(ctx context.Context, f folders) (folders, err
 
 // limitRemovedMail limits removedFolder on both servers, and records its status.
 func (a *account) limitRemovedMail(ctx context.Context) error {
+	var both [2]folder // recorded together, because the active server's new copies explain those of the passive one
 	for _, s := range bothSides {
 		removed, err := a.readStatus(ctx, s, removedPrefix+"*")
 		now := removed[removedFolder]
@@ -40,8 +41,9 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		a.Removed[s] = now
+		both[s] = now
 	}
+	a.Removed = both
 	return nil
 }
 
