@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -71,4 +73,46 @@ func TestDovecotSyncUnitesFoldersWithGaps(t *testing.T) {
 	a.save("Drafts", 4, "", "\ntext\n")
 	a.mustSync(b)
 	a.expectVisible("1 INBOX", "3 Drafts", "4 Drafts")
+}
+
+// A server loses the file of message 1 after the merge has looked for damage, so doveadm removes it from the other one too.
+func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
+	t.Parallel()
+	for _, loser := range []string{"active", "passive"} {
+		t.Run(loser, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{})
+			a.save("INBOX", 1, firstDelivery, "\ntext\n")
+			a.save("INBOX", 2, firstDelivery, "\ntext\n")
+			a.mustSync(b)
+			b.imap("SELECT INBOX", `STORE 2 +FLAGS Label`)
+			a.save("INBOX", 3, firstDelivery, "\ntext\n")
+			const loseOnce = `case " $* " in *" sync "*) mkdir %s/once && rm $(grep -rlx 'Subject: 1' %s/Maildir/new %[2]s/Maildir/cur);; esac`
+			out, err := a.sync(b, fmt.Sprintf(loseOnce, t.TempDir(), map[string]syncPeer{"active": a, "passive": b}[loser].home("ann")))
+			if isStopped := strings.Contains(out, "dovecot recover"); isStopped != (loser == "active") {
+				t.Fatalf("the mailbox is stopped: %t; %v: %s", isStopped, err, out)
+			}
+			if loser == "active" {
+				service := a.startService(a.syncCommand(b))
+				a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
+				service.kill()
+			}
+			a.mustSync(b)
+			a.expectVisible("1 INBOX", "2 INBOX Label", "3 INBOX")
+		})
+	}
+}
+
+// The deleted folder has left more copies in Expunged than the counters explain. Those must not pass for new ones.
+func TestDovecotSyncFindsALossRightAfterTheFirstCopy(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
+	a.save("Old", 2, firstDelivery, "\ntext\n")
+	a.imap("DELETE Old", "CREATE Filed", "SELECT INBOX", "MOVE 1 Filed")
+	a.mustSync(b)
+	a.loseFile("ann", "1")
+	a.imap("SELECT Filed")
+	t.Log(a.sync(b, ""))
+	b.expectVisible("1 Filed")
 }

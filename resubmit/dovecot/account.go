@@ -3,6 +3,7 @@ package dovecot
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -128,6 +129,9 @@ type place struct {
 }
 
 func (m message) place() place { return place{folderGUID: m.FolderGUID, uid: m.UID, guid: m.GUID} }
+
+// slot returns the folder and the UID alone, which a damaged server may have given to another message.
+func (m message) slot() place { return place{folderGUID: m.FolderGUID, uid: m.UID} }
 
 // isInFolder reports whether the message is in one of the user's folders, and not in one that keeps deleted mail.
 func (m message) isInFolder() bool { return !m.isExpunged && !m.isRemoved }
@@ -266,6 +270,13 @@ func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, fi
 		}
 	}
 	return messages, nil
+}
+
+// fetchEverything lists all messages of some servers, with those in removedFolder first.
+func (a *account) fetchEverything(ctx context.Context, f folders, sides []side, fields string) (copies, error) {
+	all, err := a.fetchMessages(ctx, f, sides, fields, "all")
+	removed, failure := a.fetchMessages(ctx, f, sides, fields, "mailbox", removedPrefix+"*")
+	return append(removed, all...), errors.Join(err, failure)
 }
 
 // query selects messages on one server.

@@ -135,7 +135,7 @@ func (r *record) findGaps(now status, all copies, passive side) func(message) bo
 	isUsed, isSeen, lastCommon := map[place]bool{}, map[place]bool{}, map[place]number{}
 	for _, m := range all {
 		if m.side == passive {
-			isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}] = true
+			isUsed[m.slot()] = true
 		}
 		if isSeen[m.place()] {
 			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
@@ -146,7 +146,7 @@ func (r *record) findGaps(now status, all copies, passive side) func(message) bo
 		next := byGUID[m.FolderGUID].UIDNext
 		_, isRecorded := recorded[m.FolderGUID] // the folders of uniteFolders have given out their UIDs independently
 		isPassed := isRecorded && m.UID < next && next-m.UID < uidBlock/2
-		return m.UID < lastCommon[blockOf(m)] || isPassed && !isUsed[place{folderGUID: m.FolderGUID, uid: m.UID}]
+		return m.UID < lastCommon[blockOf(m)] || isPassed && !isUsed[m.slot()]
 	}
 }
 
@@ -220,11 +220,10 @@ func (now status) isBehind(was status) bool {
 func hasConflict(all copies) bool {
 	guids := map[place]string{}
 	for _, m := range all {
-		p := place{folderGUID: m.FolderGUID, uid: m.UID}
-		if known, exists := guids[p]; exists && known != m.GUID {
+		if known, exists := guids[m.slot()]; exists && known != m.GUID {
 			return true
 		}
-		guids[p] = m.GUID
+		guids[m.slot()] = m.GUID
 	}
 	return false
 }

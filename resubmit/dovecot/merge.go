@@ -28,6 +28,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 		return err
 	}
 	_, syncErr := a.runSync(ctx, a.active, false, "-f")
+	syncErr = errors.Join(syncErr, a.keepSlipped(ctx, f, all))
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.
 	if m, err := a.readMarker(ctx, a.passive); err != nil || m.exists {
@@ -43,29 +44,52 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err != nil {
 		return err
 	}
-	// The following push brings all else that the passive server lacks.
-	wanted := before.with(func(m message) bool { return m.side == a.passive && m.isInFolder() })
-	if m, isMissing := findUncopied(wanted, after, a.active); isMissing {
-		return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
-	}
-	return nil
+	return a.checkCopied(before, after) // the following push brings all else that the passive server lacks
 }
 
-// findUncopied returns a wanted message that the passive server still has in one of the user's folders, and the
-// active one nowhere.
-func findUncopied(wanted, stored copies, active side) (message, bool) {
+// keepSlipped returns an error if mail that both servers had before the synchronization is only in removedFolder now. One of them
+// has then lost its file meanwhile. The active server takes such mail back from its own removedFolder, and the next attempt
+// judges what is in the other one.
+func (a *account) keepSlipped(ctx context.Context, f folders, before copies) error {
+	after, err := a.fetchEverything(ctx, f, bothSides, placeFields)
+	if err != nil {
+		return err
+	}
+	servers, isMissing := map[place]int{}, map[string]bool{}
+	for _, m := range before {
+		if servers[m.place()]++; servers[m.place()] == 2 && m.isInFolder() {
+			isMissing[m.GUID] = true
+		}
+	}
+	for _, m := range after {
+		if m.isInFolder() || m.isExpunged && servers[m.place()] == 0 { // the user may have deleted it meanwhile
+			delete(isMissing, m.GUID)
+		}
+	}
+	if len(isMissing) == 0 {
+		return nil
+	}
+	slipped := after.with(func(m message) bool {
+		return isMissing[m.GUID] && m.side == a.active && m.isRemoved && !m.isBefore(a.Removed[a.active])
+	})
+	return errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
+}
+
+// checkCopied returns an error if the passive server has a message in one of the user's folders before and after the
+// synchronization, and the active one has it nowhere.
+func (a *account) checkCopied(before, after copies) error {
 	isShown := [2]map[string]bool{{}, {}} // by GUID
-	for _, m := range stored {
-		if m.side == active || m.isInFolder() {
+	for _, m := range after {
+		if m.side == a.active || m.isInFolder() {
 			isShown[m.side][m.GUID] = true
 		}
 	}
-	for _, m := range wanted {
-		if isShown[active.other()][m.GUID] && !isShown[active][m.GUID] {
-			return m, true
+	for _, m := range before {
+		if m.side == a.passive && m.isInFolder() && isShown[a.passive][m.GUID] && !isShown[a.active][m.GUID] {
+			return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
 		}
 	}
-	return message{}, false
+	return nil
 }
 
 // leaveDeletedFolders moves new mail to INBOX if the user has deleted its folder on the other server. The merge would

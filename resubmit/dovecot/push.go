@@ -14,6 +14,9 @@ import (
 // errDiffers means that a push has not made the passive mailbox equal to the active one.
 var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
 
+// errVanished means that a server may have lost files while doveadm was running.
+var errVanished = errors.New("messages have vanished during the synchronization")
+
 // shortPushMax limits the new messages, with those just before them, of a push that counts as short.
 const shortPushMax = 500
 
@@ -55,7 +58,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return err
 	}
 	if after[active].countUnexplained(before[active]) > 0 || after[active].isBehind(before[active]) {
-		return errors.New("messages have vanished from the active server during the synchronization")
+		return errVanished
 	}
 	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
 	if isThorough || !hasSameShape || state == "" {
@@ -100,7 +103,8 @@ func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) 
 func (a *account) recordPush(f folders, state string) {
 	for _, s := range bothSides {
 		// Dovecot makes the copy in Expunged first, so a surplus may belong to a deletion that the next run will see.
-		if s == a.passive || f[s].countUnexplained(a.Folders[s]) >= 0 {
+		// A first copy has nothing to compare with, and all old copies would pass for such a surplus.
+		if s == a.passive || a.Folders[s] == nil || f[s].countUnexplained(a.Folders[s]) >= 0 {
 			a.Deleted[s] = f[s].findExpunged()
 		}
 	}

@@ -64,18 +64,19 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	if a.RemovingAt.IsZero() || a.RemovingOn != active {
 		return nil
 	}
-	all, err := a.fetchMessages(ctx, folders{}, []side{active}, placeFields, "all")
-	removed, failure := a.fetchMessages(ctx, folders{}, []side{active}, messageFields, "mailbox", removedPrefix+"*")
-	if err := errors.Join(err, failure); err != nil {
+	all, err := a.fetchEverything(ctx, folders{}, []side{active}, messageFields)
+	if err != nil {
 		return err
 	}
 	isSettled := map[string]bool{} // by GUID: the user sees the message, or has deleted it after the failover
 	for _, m := range all {
-		isSettled[m.GUID] = isSettled[m.GUID] || m.isInFolder() || uint64(m.UID) >= firstBlock(a.round.activation, active)*uidBlock
+		if m.isInFolder() || m.isExpunged && uint64(m.UID) >= firstBlock(a.round.activation, active)*uidBlock {
+			isSettled[m.GUID] = true
+		}
 	}
 	var missing copies
-	for _, m := range removed {
-		isOfPush := !m.isBefore(a.Removed[active]) && int64(m.Saved) <= a.RemovingAt.Add(jobTimeout).Unix()
+	for _, m := range all {
+		isOfPush := m.isRemoved && !m.isBefore(a.Removed[active]) && int64(m.Saved) <= a.RemovingAt.Add(jobTimeout).Unix()
 		if isOfPush && !isSettled[m.GUID] {
 			missing, isSettled[m.GUID] = append(missing, m), true
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -215,18 +216,14 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 			return found, err
 		}
 	}
-	all, err := a.fetchMessages(ctx, f, bothSides, messageFields, "all")
-	if err != nil {
-		return found, err
-	}
-	removed, err := a.fetchMessages(ctx, f, bothSides, messageFields, "mailbox", removedPrefix+"*")
+	all, err := a.fetchEverything(ctx, f, bothSides, messageFields)
 	if err != nil {
 		return found, err
 	}
 	if f, err = a.readFolders(ctx); err != nil {
 		return found, err
 	}
-	found = a.judge(f, append(removed, all...), a.active)
+	found = a.judge(f, all, a.active)
 	found.lost[a.active] = a.leaveOutShared(ctx, f, found.lost[a.active])
 	return found, nil
 }
@@ -244,10 +241,8 @@ func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) co
 		}
 		type right struct{ Global string }
 		rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
-		for _, r := range rights {
-			if r.Global == "" {
-				lost = lost.without(isInFolder)
-			}
+		if slices.Contains(rights, right{Global: ""}) {
+			lost = lost.without(isInFolder)
 		}
 	}
 	return lost

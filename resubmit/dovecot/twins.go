@@ -273,7 +273,7 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 		}
 	}
 	findContent := func(m message) (content, bool) {
-		c, exists := contents[m.side][place{folderGUID: m.FolderGUID, uid: m.UID}]
+		c, exists := contents[m.side][m.slot()]
 		return c, exists
 	}
 	for _, all := range batch {
