@@ -205,7 +205,7 @@ func (p *randomPair) switchOver() {
 	p.awaitHealthyCopy("DB2", p.names[1-p.active])
 	p.awaitHealthyCopy("DB2", p.names[p.active])
 	p.work()
-	before := p.list(p.active)
+	before := p.listWithoutTwins()
 	p.active = 1 - p.active
 	p.cli("database", "activate", "DB2", "--copy", p.names[p.active])
 	if after := p.list(p.active); !slices.Equal(after, before) {
@@ -216,7 +216,7 @@ func (p *randomPair) switchOver() {
 }
 
 func (p *randomPair) damagePassive(damage func(server int)) {
-	before := p.list(p.active)
+	before := p.listWithoutTwins()
 	p.stop(1 - p.active)
 	p.damage(1-p.active, damage)
 	p.start(1 - p.active)
@@ -385,6 +385,20 @@ func (p *randomPair) list(server int) (all []listed) {
 		all, err = p.tryToList(server, func(uidName, uint64) {})
 		return err
 	})
+	return all
+}
+
+// listWithoutTwins lists the active server. If a user has just moved two twins into one folder, it lets a round put one away first.
+func (p *randomPair) listWithoutTwins() []listed {
+	all, isShown := p.list(p.active), map[listed]bool{}
+	for _, m := range all {
+		name := listed{folder: m.folder, number: m.number}
+		if isShown[name] && m.folder != expunged {
+			p.settle()
+			return p.list(p.active)
+		}
+		isShown[name] = true
+	}
 	return all
 }
 
