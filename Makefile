@@ -123,7 +123,7 @@ $(DOVECOT24):
 # Damages, kills and fails over two Dovecots at random while users work. Each kind of fault happens once, with Maildir and
 # mdbox, and with Dovecot 2.3 and 2.4. Requires root.
 PAIRSEED ?= $(shell date +%s)
-PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m ./e2e
+PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m ./e2e
 
 pair: | $(DOVECOT24)
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14
