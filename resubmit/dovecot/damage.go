@@ -46,7 +46,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 		}
 	}
 	isRecovered := map[[2]string]bool{} // by folder and GUID; a server that was set back gives old UIDs to recovered mail
-	isKept := map[string]bool{}         // by GUID; a copy in both Expunged does not count, because an old move may have left it
+	isKept := map[string]bool{}         // by GUID; not if both servers have it only in Expunged, where an old move leaves it
 	for _, m := range all {
 		isKept[m.GUID] = isKept[m.GUID] || m.isInFolder() || m.isExpunged && !stored[m.side.other()][m.place()]
 		if r.IsStopped && m.side == active && m.isInFolder() && !stored[passive][m.place()] {

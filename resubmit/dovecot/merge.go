@@ -48,8 +48,8 @@ func (a *account) merge(ctx context.Context, f folders) error {
 }
 
 // keepSlipped returns an error if mail that both servers had before the synchronization is only in removedFolder now. One of them
-// has then lost its file meanwhile. The active server takes such mail back from its own removedFolder, and the next attempt
-// judges what is in the other one.
+// has then lost its file meanwhile. If that was the passive server, keepSlipped copies the message from the active server's
+// removedFolder to INBOX. If it was the active server, the next attempt stops the mailbox.
 func (a *account) keepSlipped(ctx context.Context, f folders, before copies) error {
 	after, err := a.fetchEverything(ctx, f, bothSides, placeFields)
 	if err != nil {
