@@ -7,13 +7,13 @@ import (
 )
 
 // Size returns the disk space of the tables in bytes.
-func (d *DB) Size() int64 { return int64(d.db.Metrics().DiskSpaceUsage()) }
+func (d *DB) Size() int64 { return int64(engine(d).Metrics().DiskSpaceUsage()) }
 
 // LiveSize returns the approximate size of the rows on disk in bytes. It does not
 // include the changes of the last minutes, which are not in a table file yet, or files
 // that are kept for reuse.
 func (d *DB) LiveSize() (n int64) {
-	for _, l := range d.db.Metrics().Levels {
+	for _, l := range engine(d).Metrics().Levels {
 		n += l.TablesSize
 	}
 	return n
@@ -36,7 +36,7 @@ func (d *DB) compactPieces(ctx context.Context, pieceSize uint64) error {
 	ends, err := d.splitTables(pieceSize)
 	for _, to := range append(ends, []byte("s")) {
 		if err == nil && bytes.Compare(from, to) < 0 {
-			err = d.db.Compact(ctx, from, to, false)
+			err = engine(d).Compact(ctx, from, to, false)
 		}
 		from = append(bytes.Clone(to), 0) // the first key after to
 	}
@@ -48,7 +48,7 @@ func (d *DB) compactPieces(ctx context.Context, pieceSize uint64) error {
 
 // splitTables returns keys that divide the tables into pieces of about the given size.
 func (d *DB) splitTables(pieceSize uint64) (ends [][]byte, err error) {
-	levels, err := d.db.SSTables()
+	levels, err := engine(d).SSTables()
 	if err != nil {
 		return nil, err
 	}

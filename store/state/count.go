@@ -63,7 +63,7 @@ func (d *DB) countCommit(commit func(tally []byte) error) error {
 // readTally continues the count of commits. It returns ErrDamaged if commits before the last one are missing.
 func (d *DB) readTally() error {
 	var t tally
-	value, closer, err := d.db.Get(keyTally)
+	value, closer, err := engine(d).Get(keyTally)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil
 	}

@@ -66,7 +66,7 @@ func writeTable(t *testing.T, dir string) string {
 		k, v := damageTestRow(i)
 		setRows(d, k, v)
 	}
-	if err := errors.Join(d.db.Flush(), d.Close()); err != nil {
+	if err := errors.Join(engine(d).Flush(), d.Close()); err != nil {
 		t.Fatal(err)
 	}
 	tables, err := filepath.Glob(filepath.Join(dir, "*.sst"))
@@ -125,7 +125,7 @@ func TestDamagedManifestLeavesNoHole(t *testing.T) {
 			setRows(d, key, "x")
 		}
 		if i < 3 {
-			err = errors.Join(err, d.db.Flush())
+			err = errors.Join(err, engine(d).Flush())
 		}
 	}
 	if err := errors.Join(err, d.Close()); err != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -113,14 +114,14 @@ func useAndClose(it *pebble.Iterator, f func(*pebble.Iterator) error) (err error
 // further log entries are applied. Until the view is closed, the disk space of rows that were deleted
 // since then is not freed.
 type View struct {
-	reader
-	snap *pebble.Snapshot
+	Reader
+	snap io.Closer
 }
 
 // View opens a view of all committed changes.
 func (d *DB) View() *View {
-	s := d.db.NewSnapshot()
-	return &View{reader: reader{src: s, fatal: d.fatal}, snap: s}
+	s := engine(d).NewSnapshot()
+	return &View{Reader: reader{src: s, fatal: d.fatal}, snap: s}
 }
 
 // Close frees the view.

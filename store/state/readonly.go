@@ -4,7 +4,6 @@ import (
 	"io"
 	"io/fs"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -15,11 +14,10 @@ func OpenReadOnly(o Options) (*DB, error) {
 	po := pebbleOptions(o)
 	po.ReadOnly = true
 	po.FS = readOnlyFS{o.FS}
-	db, err := pebble.Open(o.Dir, po)
+	d, err := openEngine(o, po)
 	if err != nil {
-		return nil, describeOpenError(o.Dir, err)
+		return nil, err
 	}
-	d := &DB{db: db, fs: o.FS, dir: o.Dir, opts: po, fatal: o.Fatal}
 	if err := d.readTally(); err != nil {
 		o.Fatal(describeOpenError(o.Dir, err)) // the rows that are left can still be read
 	}

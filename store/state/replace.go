@@ -84,7 +84,7 @@ func (w *installWriter) ingest(tally []byte) error {
 	if err != nil {
 		return err
 	}
-	return w.d.db.Ingest(context.Background(), w.paths)
+	return engine(w.d).Ingest(context.Background(), w.paths)
 }
 
 func (w *installWriter) createTable() error {
@@ -94,8 +94,7 @@ func (w *installWriter) createTable() error {
 		return err
 	}
 	w.paths = append(w.paths, path)
-	options := w.d.opts.MakeWriterOptions(0, format.MaxTableFormat())
-	w.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), options)
+	w.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), w.d.tableOptions)
 	w.size = 0
 	return nil
 }

@@ -70,7 +70,7 @@ func TestReplaceDoesNotChangeOpenViews(t *testing.T) {
 				setRows(d, k, "old")
 			}
 			if flushed {
-				if err := d.db.Flush(); err != nil {
+				if err := engine(d).Flush(); err != nil {
 					t.Fatal(err)
 				}
 			}

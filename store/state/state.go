@@ -27,6 +27,7 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 )
@@ -44,11 +45,11 @@ type Options struct {
 
 // DB has the open tables. All methods may be called concurrently.
 type DB struct {
-	db    *pebble.DB
-	fs    vfs.FS
-	dir   string
-	opts  *pebble.Options
-	fatal func(error)
+	db           any // a *pebble.DB, see engine
+	fs           vfs.FS
+	dir          string
+	tableOptions sstable.WriterOptions // for Replace
+	fatal        func(error)
 
 	committing sync.Mutex
 	commits    uint64 // guarded by committing; the number of the last commit
@@ -60,24 +61,36 @@ func Open(o Options) (*DB, error) {
 	// If the manifest is lost, Pebble would begin anew and delete the tables.
 	names, _ := o.FS.List(o.Dir) // Pebble reports why the directory cannot be read
 	po.ErrorIfNotExists = slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, ".sst") })
+	d, err := openEngine(o, po)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.readTally(); err != nil {
+		return nil, errors.Join(describeOpenError(o.Dir, err), d.Close())
+	}
+	// The caller relies on the commits that it finds here. After a crash of the process
+	// they may be only in the page cache, so sync them.
+	if err := engine(d).LogData(nil, pebble.Sync); err != nil {
+		return nil, errors.Join(fmt.Errorf("sync state tables in %s: %w", o.Dir, err), d.Close())
+	}
+	if err := removeUninstalled(o.FS, o.Dir); err != nil {
+		return nil, errors.Join(fmt.Errorf("remove unfinished files from %s: %w", o.Dir, err), d.Close())
+	}
+	return d, nil
+}
+
+// openEngine opens the database of Pebble, and does not check what it has.
+func openEngine(o Options, po *pebble.Options) (*DB, error) {
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
 		return nil, describeOpenError(o.Dir, err)
 	}
-	d := &DB{db: db, fs: o.FS, dir: o.Dir, opts: po, fatal: o.Fatal}
-	if err := d.readTally(); err != nil {
-		return nil, errors.Join(describeOpenError(o.Dir, err), db.Close())
-	}
-	// The caller relies on the commits that it finds here. After a crash of the process
-	// they may be only in the page cache, so sync them.
-	if err := db.LogData(nil, pebble.Sync); err != nil {
-		return nil, errors.Join(fmt.Errorf("sync state tables in %s: %w", o.Dir, err), db.Close())
-	}
-	if err := removeUninstalled(o.FS, o.Dir); err != nil {
-		return nil, errors.Join(fmt.Errorf("remove unfinished files from %s: %w", o.Dir, err), db.Close())
-	}
-	return d, nil
+	return &DB{db: db, fs: o.FS, dir: o.Dir, tableOptions: po.MakeWriterOptions(0, format.MaxTableFormat()), fatal: o.Fatal}, nil
 }
+
+// engine returns the database of d. No field or method of an exported type may lead to the types of Pebble. Otherwise the
+// compiler instantiates all of Pebble's generic code anew in each package that uses the state, which takes two seconds each time.
+func engine(d *DB) *pebble.DB { return d.db.(*pebble.DB) }
 
 // describeOpenError returns the error of opening the tables. Pebble marks only some of the faults in its files as
 // corruption, so each error counts as damage unless it comes from the operating system, such as a full disk.
@@ -112,12 +125,12 @@ func IsDamage(err error) bool {
 }
 
 // Close closes the tables. All views and batches must be closed before.
-func (d *DB) Close() error { return d.db.Close() }
+func (d *DB) Close() error { return engine(d).Close() }
 
 // Sync returns when everything that was committed before the call is on disk.
 func (d *DB) Sync() {
 	defer handleWritePanic(d.fatal)
-	if err := d.db.LogData(nil, pebble.Sync); err != nil {
+	if err := engine(d).LogData(nil, pebble.Sync); err != nil {
 		d.fatal(fmt.Errorf("sync state tables: %w", err))
 	}
 }
