@@ -109,7 +109,8 @@ func FindWays(ctx context.Context, users, lmtpPorts []string) (w Ways, err error
 
 func (all Settings) findAgent(ctx context.Context, transport string) agent {
 	name, _, _ := strings.Cut(transport, ":")
-	entry, _ := program.Run(ctx, "", "postconf", "-M", name+"/unix") // an unknown service stores nothing
+	// An unknown service stores nothing. Without a name, postconf would sleep for a second before it fails.
+	entry, _ := program.Run(ctx, "", "postconf", "-M", cmp.Or(name, "none")+"/unix")
 	const commandColumn = 7
 	switch words := strings.Fields(entry); {
 	case len(words) <= commandColumn:
