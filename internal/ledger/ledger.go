@@ -40,7 +40,7 @@ type Entry struct {
 type Ledger struct {
 	mu      sync.Mutex
 	entries map[string]*Entry
-	acks    []time.Time
+	acks    int      // number of acknowledged entries
 	refused []string // permanent replies; valid messages must not get any
 }
 
@@ -65,7 +65,7 @@ func (l *Ledger) recordAck(e *Entry, target, id string, at time.Time) {
 	e.Acked = at
 	e.Target = target
 	e.QueueID = id
-	l.acks = append(l.acks, at)
+	l.acks++
 }
 
 func (l *Ledger) recordRefusal(text string) {
@@ -85,14 +85,7 @@ func (l *Ledger) Refusals() []string {
 func (l *Ledger) Accepted() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.acks)
-}
-
-// Acks returns the times of all acknowledgements, in the order in which they were recorded.
-func (l *Ledger) Acks() []time.Time {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.acks)
+	return l.acks
 }
 
 // Audit is the result of comparing the mailboxes with the ledger.

@@ -65,9 +65,7 @@ func (s *Sender) runSession(ctx context.Context, target int) {
 		}
 		began := time.Now()
 		c = s.sendUntilAccepted(ctx, c, n, &target)
-		if left := s.Every - time.Since(began); left > 0 {
-			await.Sleep(ctx, left)
-		}
+		await.Sleep(ctx, s.Every-time.Since(began))
 	}
 }
 

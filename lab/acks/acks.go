@@ -2,6 +2,7 @@
 package acks
 
 import (
+	"slices"
 	"time"
 
 	"mailraft/internal/ledger"
@@ -9,19 +10,18 @@ import (
 
 // First returns the time of the first acknowledgement after t, and false if there is none.
 func First(l *ledger.Ledger, t time.Time) (time.Time, bool) {
-	var first time.Time
-	for _, a := range l.Acks() {
-		if a.After(t) && (first.IsZero() || a.Before(first)) {
-			first = a
+	for _, a := range list(l) {
+		if a.After(t) {
+			return a, true
 		}
 	}
-	return first, !first.IsZero()
+	return time.Time{}, false
 }
 
 // LongestGap returns the longest time without an acknowledgement between from and to.
 func LongestGap(l *ledger.Ledger, from, to time.Time) time.Duration {
 	longest, last := time.Duration(0), from
-	for _, a := range append(l.Acks(), to) {
+	for _, a := range append(list(l), to) {
 		if a.Before(from) || a.After(to) {
 			continue
 		}
@@ -29,4 +29,15 @@ func LongestGap(l *ledger.Ledger, from, to time.Time) time.Duration {
 		last = a
 	}
 	return longest
+}
+
+// list returns the times of all acknowledgements, the earliest first.
+func list(l *ledger.Ledger) (times []time.Time) {
+	for _, e := range l.Entries() {
+		if !e.Acked.IsZero() {
+			times = append(times, e.Acked)
+		}
+	}
+	slices.SortFunc(times, time.Time.Compare)
+	return times
 }
