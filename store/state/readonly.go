@@ -28,11 +28,7 @@ func OpenReadOnly(o Options) (*DB, error) {
 // Lock succeeds without doing anything, because Pebble creates a lock file even in read-only mode.
 type readOnlyFS struct{ vfs.FS }
 
-type noLock struct{}
-
-func (noLock) Close() error { return nil }
-
-func (readOnlyFS) Lock(string) (io.Closer, error) { return noLock{}, nil }
+func (readOnlyFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
 
 func refuse(operation, path string) error {
 	return &fs.PathError{Op: operation, Path: path, Err: fs.ErrPermission}

@@ -88,8 +88,8 @@ func openEngine(o Options, po *pebble.Options) (*DB, error) {
 	return &DB{db: db, fs: o.FS, dir: o.Dir, tableOptions: po.MakeWriterOptions(0, format.MaxTableFormat()), fatal: o.Fatal}, nil
 }
 
-// engine returns the database of d. No field or method of an exported type may lead to the types of Pebble. Otherwise the
-// compiler instantiates all of Pebble's generic code anew in each package that uses the state, which takes two seconds each time.
+// engine returns the database of d. No field or method of an exported type may lead to pebble.DB or pebble.Batch. Otherwise
+// the compiler instantiates Pebble's generic code anew in each package that uses the state, which takes two seconds each time.
 func engine(d *DB) *pebble.DB { return d.db.(*pebble.DB) }
 
 // describeOpenError returns the error of opening the tables. Pebble marks only some of the faults in its files as
