@@ -176,8 +176,10 @@ In between, %s.
 
 ![What the three hosts use during the run](pictures/endurance.svg)
 
-The replication slack was 5 minutes. Mail was kept for 13, and erased every minute. These are the medians on ~mbx1~.
-The run fails if one in the last quarter is a tenth above its peak in the second.
+So that mail expires during the run, the replication slack was only 5 minutes, and mail was kept for 13 minutes.
+It was erased every minute. These are the medians on ~mbx1~.
+The run fails if one in the last quarter is a tenth above its peak in the second. Content and state may have 1 MB
+more than that, the service's files and the queue of Postfix 2 more, and the tracking records may grow.
 
 | quarter | second | last | |
 |---|--:|--:|---|
