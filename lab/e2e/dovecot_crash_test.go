@@ -84,8 +84,13 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 			a, b := startSyncPair(t, dovecotSite{})
 			a.save("INBOX", 1, firstDelivery, "\ntext\n")
 			a.save("INBOX", 2, firstDelivery, "\ntext\n")
+			a.save("INBOX", 4, firstDelivery, "\ntext\n")
+			a.save("INBOX", 5, firstDelivery, "\ntext\n")
+			a.imap("CREATE Filed", "SELECT INBOX", "MOVE 4 Filed")
 			a.mustSync(b)
-			b.imap("SELECT INBOX", `STORE 2 +FLAGS Label`)
+			// A deletion on one server and an emptied copy on the other must not excuse the loss.
+			b.imap("SELECT INBOX", `STORE 2 +FLAGS Label`, `STORE 3 +FLAGS \Deleted`, "CLOSE")
+			a.imap("SELECT Expunged", `STORE 1 +FLAGS \Deleted`, "CLOSE")
 			a.save("INBOX", 3, firstDelivery, "\ntext\n")
 			const loseOnce = `case " $* " in *" sync "*) mkdir %s/once && rm $(grep -rlx 'Subject: 1' %s/Maildir/new %[2]s/Maildir/cur);; esac`
 			out, err := a.sync(b, fmt.Sprintf(loseOnce, t.TempDir(), map[string]syncPeer{"active": a, "passive": b}[loser].home("ann")))
@@ -98,7 +103,7 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 				service.kill()
 			}
 			a.mustSync(b)
-			a.expectVisible("1 INBOX", "2 INBOX Label", "3 INBOX")
+			a.expectVisible("1 INBOX", "2 INBOX Label", "3 INBOX", "5 Filed")
 		})
 	}
 }
@@ -115,4 +120,19 @@ func TestDovecotSyncFindsALossRightAfterTheFirstCopy(t *testing.T) {
 	a.imap("SELECT Filed")
 	t.Log(a.sync(b, ""))
 	b.expectVisible("1 Filed")
+}
+
+// The new folder begins at UID 1, so its copy looks older than the one that the other server has under the same name.
+func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.imap("CREATE Expunged")
+	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.save("Work", 2, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	b.save("INBOX", 3, firstDelivery, "\ntext\n")
+	b.imap("SELECT INBOX")
+	a.imap("RENAME Work Old", "CREATE Work", "SELECT Old", "MOVE 2 Work")
+	a.mustSync(b)
+	a.expectVisible("1 Old", "2 Work", "3 INBOX")
 }

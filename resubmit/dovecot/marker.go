@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"time"
 )
 
@@ -27,7 +26,7 @@ func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	if roles.Active != s.role() {
 		activation++
 	}
-	args := []string{"announce", strconv.FormatUint(firstBlock(activation, s), 10), strconv.Itoa(int(max(closed.Seconds(), 0)))}
+	args := []string{"announce", fmt.Sprint(firstBlock(activation, s)), fmt.Sprint(int(max(closed.Seconds(), 0)))}
 	_, err := p.execute(ctx, s, Command{IsScript: true, Args: args})
 	return err
 }

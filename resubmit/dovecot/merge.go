@@ -1,6 +1,7 @@
 package dovecot
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -28,14 +29,12 @@ func (a *account) merge(ctx context.Context, f folders) error {
 		return err
 	}
 	_, syncErr := a.runSync(ctx, a.active, false, "-f")
-	syncErr = errors.Join(syncErr, a.keepSlipped(ctx, f, all))
+	f, err = a.keepSlipped(ctx, f, all)
+	syncErr = errors.Join(syncErr, err)
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.
 	if m, err := a.readMarker(ctx, a.passive); err != nil || m.exists {
 		return errors.Join(errors.New("the passive mailbox was used during the merge"), err, a.releasePassive(ctx))
-	}
-	if f, err = a.readFolders(ctx); err != nil {
-		return errors.Join(syncErr, err)
 	}
 	if conflicts := f.findConflicts(); len(conflicts) > 0 || syncErr != nil {
 		return errors.Join(errors.New("the folders could not be merged"), syncErr, a.uniteFolders(ctx, conflicts))
@@ -49,11 +48,13 @@ func (a *account) merge(ctx context.Context, f folders) error {
 
 // keepSlipped returns an error if mail that both servers had before the synchronization is only in removedFolder now. One of them
 // has then lost its file meanwhile. If that was the passive server, keepSlipped copies the message from the active server's
-// removedFolder to INBOX. If it was the active server, the next attempt stops the mailbox.
-func (a *account) keepSlipped(ctx context.Context, f folders, before copies) error {
+// removedFolder to INBOX. If it was the active server, it stops the mailbox. If the user has also deleted and emptied mail there,
+// that may be the same message, so the next attempt decides. keepSlipped also returns the present status of the folders.
+func (a *account) keepSlipped(ctx context.Context, f folders, before copies) (folders, error) {
 	after, err := a.fetchEverything(ctx, f, bothSides, placeFields)
-	if err != nil {
-		return err
+	f, failure := a.readFolders(ctx)
+	if err := errors.Join(err, failure); err != nil {
+		return f, err
 	}
 	servers, isMissing := map[place]int{}, map[string]bool{}
 	for _, m := range before {
@@ -67,12 +68,15 @@ func (a *account) keepSlipped(ctx context.Context, f folders, before copies) err
 		}
 	}
 	if len(isMissing) == 0 {
-		return nil
+		return f, nil
 	}
 	slipped := after.with(func(m message) bool {
 		return isMissing[m.GUID] && m.side == a.active && m.isRemoved && !m.isBefore(a.Removed[a.active])
 	})
-	return errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
+	if emptied, _ := a.countEmptied(a.active, f[a.active], after); len(slipped)+emptied == 0 {
+		return f, a.stop("the active server has lost mail during a merge")
+	}
+	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
 }
 
 // checkCopied returns an error if the passive server has a message in one of the user's folders before and after the
@@ -110,10 +114,11 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 // both servers, it has a different UID on each. doveadm must renumber such a message, and sometimes leaves it twice or
 // not at all. So one copy is put away, and the merge simply copies the other one.
 func (a *account) putDoubleMovesAway(ctx context.Context, all copies) error {
-	type name struct{ guid, folder string }
-	byName := map[name]copies{}
+	synced := a.Folders[local].byGUID()
+	byName := map[[2]string]copies{} // by folder and GUID
 	for _, m := range all.with(message.isVisible) {
-		n := name{guid: m.GUID, folder: m.Folder}
+		// New folders are merged by their names. An old one goes by its GUID, because another folder may have taken its name.
+		n := [2]string{cmp.Or(synced[m.FolderGUID].GUID, m.Folder), m.GUID}
 		byName[n] = append(byName[n], m)
 	}
 	var steps []step
@@ -145,11 +150,8 @@ func (a *account) uniteFolders(ctx context.Context, names []string) (err error) 
 	return err
 }
 
-func newGUID() string {
-	guid := make([]byte, 16)
-	rand.Read(guid)
-	return fmt.Sprintf("%x", guid)
-}
+// newGUID returns 16 bytes in hexadecimal, with 80 random bits.
+func newGUID() string { return fmt.Sprintf("%.16x", rand.Text()) }
 
 // findConflicts returns the names under which the servers have unrelated folders. A folder that the
 // other server knows by another name was renamed, which Dovecot can synchronize.
@@ -165,6 +167,5 @@ func (f folders) findConflicts() (names []string) {
 			names = append(names, name)
 		}
 	}
-	slices.Sort(names)
 	return names
 }

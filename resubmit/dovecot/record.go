@@ -72,7 +72,7 @@ func (r *record) rememberFormer(now folders) {
 		r.Former = append(r.Former, folder{GUID: guid, UIDNext: next})
 	}
 	former := slices.DeleteFunc(r.Former, func(f folder) bool { return present[f.GUID] > 0 })
-	r.Former = slices.Clone(former[max(len(former)-formerMax, 0):])
+	r.Former = former[max(len(former)-formerMax, 0):]
 }
 
 // Damage says how much of its old mail a mailbox or a server lacks.

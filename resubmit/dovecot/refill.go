@@ -7,9 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -186,11 +184,11 @@ func (a *account) copyMissing(ctx context.Context) (count int, f folders, err er
 		for _, m := range missing {
 			byFolder[m.Folder] = append(byFolder[m.Folder], m)
 		}
-		for _, name := range slices.Sorted(maps.Keys(byFolder)) {
-			if err := a.carryOver(ctx, byFolder[name]); err != nil {
+		for _, messages := range byFolder {
+			if err := a.carryOver(ctx, messages); err != nil {
 				return count, f, err
 			}
-			count += len(byFolder[name])
+			count += len(messages)
 		}
 	}
 	return count, f, errors.Join(errors.New("the active server still lacks mail"), err)
