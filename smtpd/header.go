@@ -160,10 +160,5 @@ func has8Bit(p []byte) bool {
 		}
 		p = p[8:]
 	}
-	for _, b := range p {
-		if b >= 0x80 {
-			return true
-		}
-	}
-	return false
+	return !mail.IsASCII(string(p))
 }

@@ -102,9 +102,8 @@ type Audit struct {
 }
 
 // Audit reads every Maildir below dirs and compares it with the ledger.
-func (l *Ledger) Audit(dirs ...string) (Audit, error) {
+func (l *Ledger) Audit(dirs ...string) (a Audit, err error) {
 	arrived := map[string][][sha256.Size]byte{} // the checksums of the files, by marker
-	var a Audit
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {

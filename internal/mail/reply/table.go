@@ -43,12 +43,13 @@ const (
 	Other    Stage = "other commands"
 )
 
-var table []*Entry
+// All is the table of all entries, in no particular order. Only define changes it.
+var All []*Entry
 
 // define adds a reply to the table.
 func define(at Stage, code int, enhanced, text string) *Entry {
 	e := &Entry{At: at, Code: code, Enhanced: enhanced, Text: text}
-	table = append(table, e)
+	All = append(All, e)
 	return e
 }
 
@@ -69,9 +70,6 @@ func (e *Entry) replacing(text string) *Entry {
 	libraryTexts[code] = append(libraryTexts[code], libraryText{text: text, entry: e})
 	return e
 }
-
-// All returns all entries, in no particular order.
-func All() []*Entry { return table }
 
 // Reply returns the reply with its text formatted.
 func (e *Entry) Reply(args ...any) *mail.Reply {
@@ -102,7 +100,7 @@ var verbs = strings.NewReplacer("%d", `-?\d+`, "%s", `.*`)
 // patterns returns the patterns of all entries by their codes.
 var patterns = sync.OnceValue(func() map[string][]pattern {
 	all := map[string][]pattern{}
-	for _, e := range table {
+	for _, e := range All {
 		format := mail.Reply{Code: e.Code, Enhanced: e.Enhanced, Text: e.Text}
 		text := verbs.Replace(regexp.QuoteMeta(format.String()))
 		code := strconv.Itoa(e.Code)
