@@ -109,30 +109,62 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 }
 
 // The deleted folder has left more copies in Expunged than the counters explain. Those must not pass for new ones.
-func TestDovecotSyncFindsALossRightAfterTheFirstCopy(t *testing.T) {
+func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 	t.Parallel()
-	a, b := startSyncPair(t, dovecotSite{})
-	a.save("INBOX", 1, firstDelivery, "\ntext\n")
-	a.save("Old", 2, firstDelivery, "\ntext\n")
-	a.imap("DELETE Old", "CREATE Filed", "SELECT INBOX", "MOVE 1 Filed")
-	a.mustSync(b)
-	a.loseFile("ann", "1")
-	a.imap("SELECT Filed")
-	t.Log(a.sync(b, ""))
-	b.expectVisible("1 Filed")
+	for name, rounds := range map[string]struct{ before, after int }{"first copy": {0, 1}, "later round": {1, 2}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{})
+			a.save("INBOX", 1, firstDelivery, "\ntext\n")
+			for range rounds.before {
+				a.mustSync(b)
+			}
+			a.save("Old", 2, firstDelivery, "\ntext\n")
+			a.imap("DELETE Old", "CREATE Filed", "SELECT INBOX", "MOVE 1 Filed")
+			for range rounds.after {
+				a.mustSync(b)
+			}
+			a.loseFile("ann", "1")
+			a.imap("SELECT Filed")
+			t.Log(a.sync(b, ""))
+			b.expectVisible("1 Filed")
+		})
+	}
 }
 
 // The new folder begins at UID 1, so its copy looks older than the one that the other server has under the same name.
 func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
 	t.Parallel()
+	for name, script := range map[string]string{"recorded": "", "unrecorded": killAfterSync} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{})
+			a.imap("CREATE Expunged")
+			a.mustSync(b)
+			a.save("Work", 1, firstDelivery, "\ntext\n")
+			a.save("Work", 2, firstDelivery, "\ntext\n")
+			t.Log(a.sync(b, script))
+			b.save("INBOX", 3, firstDelivery, "\ntext\n")
+			b.imap("SELECT INBOX")
+			a.imap("RENAME Work Old", "CREATE Work", "SELECT Old", "MOVE 2 Work")
+			a.mustSync(b)
+			a.expectVisible("1 Old", "2 Work", "3 INBOX")
+		})
+	}
+}
+
+// The other server remembers that the message has left UID 1 of the folder that the new one replaces.
+func TestDovecotSyncMergesAMessageThatReturnsToAReplacedFolder(t *testing.T) {
+	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.imap("CREATE Expunged")
 	a.save("Work", 1, firstDelivery, "\ntext\n")
-	a.save("Work", 2, firstDelivery, "\ntext\n")
 	a.mustSync(b)
-	b.save("INBOX", 3, firstDelivery, "\ntext\n")
+	a.imap("SELECT Work", "MOVE 1 INBOX")
+	a.mustSync(b)
+	b.save("INBOX", 2, firstDelivery, "\ntext\n")
 	b.imap("SELECT INBOX")
-	a.imap("RENAME Work Old", "CREATE Work", "SELECT Old", "MOVE 2 Work")
+	a.imap("DELETE Work", "CREATE Work", "SELECT INBOX", "MOVE 1 Work")
 	a.mustSync(b)
-	a.expectVisible("1 Old", "2 Work", "3 INBOX")
+	a.expectVisible("1 Work", "2 INBOX")
 }

@@ -288,6 +288,7 @@ func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
 	a.doveadm("", "acl", "set", "-u", "ann", "Team", "user=bob", "lookup", "read", "write-deleted", "expunge")
 	a.mustSync(b)
 	a.runIMAP("bob", "SELECT Users.ann.Team", `STORE 1 +FLAGS \Deleted`, "CLOSE")
+	a.imap("RENAME Team Crew")
 	a.mustSync(b)
 	b.expectVisible()
 }

@@ -25,7 +25,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, all)); err != nil {
+	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, f, all)); err != nil {
 		return err
 	}
 	_, syncErr := a.runSync(ctx, a.active, false, "-f")
@@ -113,12 +113,15 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 // putDoubleMovesAway works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
 // both servers, it has a different UID on each. doveadm must renumber such a message, and sometimes leaves it twice or
 // not at all. So one copy is put away, and the merge simply copies the other one.
-func (a *account) putDoubleMovesAway(ctx context.Context, all copies) error {
-	synced := a.Folders[local].byGUID()
+func (a *account) putDoubleMovesAway(ctx context.Context, f folders, all copies) error {
+	synced, conflicts := a.Folders[local].byGUID(), f.findConflicts()
 	byName := map[[2]string]copies{} // by folder and GUID
 	for _, m := range all.with(message.isVisible) {
-		// New folders are merged by their names. An old one goes by its GUID, because another folder may have taken its name.
-		n := [2]string{cmp.Or(synced[m.FolderGUID].GUID, m.Folder), m.GUID}
+		where := m.FolderGUID                     // another folder may have taken its name
+		if slices.Contains(conflicts, m.Folder) { // two new folders of one name will be united
+			where = cmp.Or(synced[where].GUID, m.Folder)
+		}
+		n := [2]string{where, m.GUID}
 		byName[n] = append(byName[n], m)
 	}
 	var steps []step

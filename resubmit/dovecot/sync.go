@@ -113,6 +113,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	a.subscribed = strings.TrimSpace(string(subscribed))
 	if !isUnusual && maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed {
 		a.Through, a.Fingerprints = a.began, a.seen
+		a.Deleted[active] = f[active].findExpunged() // no deletion has followed a surplus that recordPush has left open
 		return nil
 	}
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
@@ -234,14 +235,14 @@ func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) co
 	if !a.pair.hasShared {
 		return lost
 	}
-	for name := range f[a.active] {
-		isInFolder := func(m message) bool { return m.Folder == name }
+	for name, one := range f[a.active] {
+		isInFolder := func(m message) bool { return m.FolderGUID == one.GUID }
 		if !lost.has(isInFolder) {
 			continue
 		}
 		type right struct{ Global string }
 		rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
-		if slices.Contains(rights, right{Global: ""}) {
+		if slices.Contains(rights, right{}) {                                 // a right that is not global
 			lost = lost.without(isInFolder)
 		}
 	}
@@ -279,8 +280,7 @@ func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ..
 	if isShort {
 		lockSeconds = "1"
 	}
-	args := append(flags, "-l", lockSeconds)
-	out, err := a.execute(ctx, from, Command{Name: "sync", Args: args, IsFrequent: isShort, UsesTunnel: true})
+	out, err := a.execute(ctx, from, Command{Name: "sync", Args: append(flags, "-l", lockSeconds), IsFrequent: isShort, UsesTunnel: true})
 	if hasExitCode(err, exitIncomplete) {
 		return "", nil
 	}
