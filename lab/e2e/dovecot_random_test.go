@@ -360,7 +360,11 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 		for _, m := range messages {
 			p.letters[m.number].isOptional = true
 		}
-		return errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
+		err = errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
+		if err != nil && strings.Contains(err.Error(), "added to mailbox during deletion") {
+			return nil // Dovecot keeps a folder that gets mail meanwhile, such as the twin that stays; it has no code for this
+		}
+		return err
 	}
 	p.letters[m.number].isOptional = true
 	if err := deletes.apply(c, uid); err != nil || action != 10 {
