@@ -2,7 +2,6 @@ package tables
 
 import (
 	"bytes"
-	"maps"
 	"slices"
 )
 
@@ -65,7 +64,13 @@ func (t *Tx) DropRequest(id uint64) {
 // RequestIDs returns the numbers of the requests that this entry has read, changed
 // or created. They are sorted, because every member must apply an entry in the same
 // order.
-func (t *Tx) RequestIDs() []uint64 { return slices.Sorted(maps.Keys(t.Edited)) }
+func (t *Tx) RequestIDs() (ids []uint64) {
+	for id := range t.Edited {
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	return ids
+}
 
 // SaveRequest writes a request and its index keys, if it has changed.
 func (t *Tx) SaveRequest(r *RequestEdit) {
