@@ -51,10 +51,6 @@ var keyJournal = []byte("Journal")
 // last process left in it to db. salt must be random and secret, and a new one for each
 // start.
 func WithJournal(db Bolt, fs vfs.FS, path string, salt uint64) (Bolt, error) {
-	return openJournal(db, fs, path, salt)
-}
-
-func openJournal(db Bolt, fs vfs.FS, path string, salt uint64) (*journal, error) {
 	j := &journal{Bolt: db, salt: salt, write: make(chan struct{}, 1)}
 	if err := j.open(fs, path); err != nil {
 		if j.file != nil {
