@@ -129,6 +129,9 @@ func (r *referee) isDown(id mail.MemberID) bool {
 // stop, and boot clocks differ by 2 %. A member that is down must never have a lease.
 // Afterwards all members must have one.
 func TestNoLeaseWhileDown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for seed := range uint64(3) {
 		for _, span := range []time.Duration{6 * second, 30 * second} {
 			t.Run(fmt.Sprintf("%d/%v", seed, span), func(t *testing.T) {

@@ -27,6 +27,9 @@ func (m *machine) apply(entry []byte) command.Answer {
 // This must not panic, stop the process or break an invariant, and a second machine
 // must reach the same state.
 func FuzzApply(f *testing.F) {
+	if testing.Short() {
+		f.Skip("repeats one thing for seconds")
+	}
 	files, err := filepath.Glob("../testdata/entries/*.hex")
 	if err != nil || len(files) == 0 {
 		f.Fatalf("no entries: %v", err)

@@ -578,6 +578,9 @@ func (w *world) promises() {
 }
 
 func TestRandomCommands(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for _, seed := range []uint64{1, 11, 16} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

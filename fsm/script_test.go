@@ -48,7 +48,9 @@ func TestScripts(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			s.again()
+			if !testing.Short() {
+				s.again()
+			}
 		})
 	}
 	for name := range commands {

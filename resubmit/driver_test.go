@@ -223,6 +223,9 @@ func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 }
 
 func TestFewMessagesForAServerThatAcceptsNone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for name, deferAll := range map[string]bool{"no answers": false, "all recipients deferred": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -11,6 +11,9 @@ import (
 // A client can disconnect after any byte, in several ways. The message may be accepted
 // only if it was complete.
 func TestCutAnywhere(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	const body = "a: b\r\n\r\n..x\r\n.y\r\n"
 	scripts := map[string]string{
 		"data": hello + envelope + "DATA\r\n" + body + ".\r\n",

@@ -89,6 +89,9 @@ func (h *hostile) RemoteAddr() net.Addr             { return &net.TCPAddr{IP: h.
 // endless header. Their memory must be limited, and all of them must be disconnected in
 // the end.
 func TestHostileSessions(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	const sessions = 10_000
 	kinds := []hostile{
 		{},

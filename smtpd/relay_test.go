@@ -118,6 +118,9 @@ func strangers() map[string]Listener {
 // A client without the right to relay can only send to our own domains and to relay
 // domains. In relay domains, it cannot use a local part that names another destination.
 func TestNeverAnOpenRelay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for name, d := range strangers() {
 		for _, from := range []string{"", "a@b.example", "bob@corp.example", "victim@evil.example", "postmaster@[127.0.0.1]"} {
 			t.Run(name+" from "+from, func(t *testing.T) { tryToRelay(t, d, from) })

@@ -151,6 +151,9 @@ func checkRecipients(t *testing.T, l *tables, recipients []string, got []Resolve
 }
 
 func TestResultDoesNotDependOnLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for seed := range uint64(2000) {
 		checkRandom(t, seed)
 	}

@@ -192,6 +192,9 @@ func TestADiskThatFailsDelaysNoReply(t *testing.T) {
 }
 
 func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	const clients, attemptsEach = 1000, 1000
 	b := newBoundary(t)
 	tr := b.newTracker(1)

@@ -204,6 +204,9 @@ func compare(t *testing.T, s *Store, l *ledger) {
 // The process crashes before each file operation of the script, and a part of the unsynced
 // data is lost.
 func TestCrashEverywhere(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	type state struct {
 		op     string
 		fs     *vfs.MemFS

@@ -76,6 +76,9 @@ func readCopy(t *testing.T, path string, b []byte, entries uint64) (right bool) 
 // Each flipped bit must be detected, unless it is in an unused place. bbolt alone would
 // panic.
 func TestFlippedBitIsDetected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	const entries = 700
 	b := newLogFile(t, entries)
 	path := filepath.Join(t.TempDir(), "raft.db")

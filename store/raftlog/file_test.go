@@ -39,6 +39,9 @@ func newMostlyFree(t *testing.T, path string) map[uint64]string {
 }
 
 func TestStartReleasesFreePages(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for _, c := range []struct {
 		name    string
 		prepare func(copied string) error

@@ -164,6 +164,9 @@ func (h *history) change(t *testing.T, begin func(map[uint64]string)) {
 // After a power failure at any moment, the log is as it was before or after the change in
 // progress, no matter which unsynced pages reached the disk.
 func TestJournalAtEveryCrash(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	for seed := range uint64(12) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		mem, db := vfs.NewCrashableMem(), newFakeBolt()
@@ -254,6 +257,9 @@ func crashedLog(t *testing.T, n uint64) (dir string) {
 
 // One damaged place in either half loses no entry.
 func TestDamagedJournal(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	const entries = 90
 	dir := crashedLog(t, entries)
 	path := filepath.Join(dir, "raft.db")

@@ -24,6 +24,9 @@ func damageTestRow(i int) (key, value string) {
 // Damage of the write-ahead log is not tested here. It only makes the tables older, and
 // the Raft log has the missing changes.
 func TestDamagedTableIsFound(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
 	dir := t.TempDir()
 	table := writeTable(t, dir)
 	intact, err := os.ReadFile(table)
