@@ -185,7 +185,6 @@ ROUNDS ?= 1
 SOAKTIME ?= 1h
 
 sim:
-	go test -count=1 -vet=off ./fsm -run TestResubmission -rapid.checks=60
 	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
 
 # Runs real processes under load while members, disks, links and clocks fail. Cutting links and
