@@ -113,7 +113,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	a.subscribed = strings.TrimSpace(string(subscribed))
 	if !isUnusual && maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed {
 		a.Through, a.Fingerprints = a.began, a.seen
-		a.Deleted[active] = f[active].findExpunged() // no deletion has followed a surplus that recordPush has left open
+		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all copies in Expunged are old
 		return nil
 	}
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {

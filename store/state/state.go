@@ -79,7 +79,7 @@ func Open(o Options) (*DB, error) {
 	return d, nil
 }
 
-// openEngine opens the database of Pebble, and does not check what it has.
+// openEngine opens the Pebble database. The caller must check that no commits are missing.
 func openEngine(o Options, po *pebble.Options) (*DB, error) {
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
