@@ -149,7 +149,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	if err == nil && !isHere {
 		r.counts.Fetched++
 		r.counts.FetchedBytes += item.content.Size
-		r.survey.fetched(item.content.Size)
+		r.survey.fetched(item.message, item.content.Size)
 		if item.damaged {
 			r.counts.Repaired++
 			r.Logger.Info("fetched damaged content again from another member",

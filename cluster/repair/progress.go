@@ -10,19 +10,23 @@ import (
 // long a new or returning member needs to catch up. The scan that finds content to fetch cannot
 // give this number, because it pauses when a few thousand contents are queued.
 type survey struct {
-	round    int   // number of this survey; older ones that still run are ignored
-	done     bool  // the survey has looked at all messages
-	exact    bool  // the scan is complete, so the queues contain all missing content
-	contents int64 // this many are still missing
+	round    int     // number of this survey; older ones that still run are ignored
+	next     mail.ID // it has looked at the messages with lower IDs
+	done     bool    // the survey has looked at all messages
+	exact    bool    // the scan is complete, so the queues contain all missing content
+	contents int64   // this many are still missing
 	bytes    int64
 	began    time.Time
 	got      int64 // this many bytes were fetched since began
 }
 
-// fetched records that a content of the given size is no longer missing.
-func (s *survey) fetched(size int64) {
-	s.contents--
-	s.bytes -= size
+// fetched records that a content is no longer missing. It subtracts only what the survey has counted. That excludes
+// content that arrives before the survey reaches its message, and new mail.
+func (s *survey) fetched(message mail.ID, size int64) {
+	if message.Compare(s.next) < 0 {
+		s.contents--
+		s.bytes -= size
+	}
 	s.got += size
 }
 
@@ -35,11 +39,6 @@ func (r *Repairer) startSurvey(end mail.ID) {
 	r.spawn(func() {
 		for low := (mail.ID{}); low != end && r.ctx.Err() == nil; {
 			low = r.countMissing(round, low, end)
-		}
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if r.survey.round == round {
-			r.survey.done = true
 		}
 	})
 }
@@ -76,6 +75,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	if r.survey.round == round {
 		r.survey.contents += contents
 		r.survey.bytes += bytes
+		r.survey.next, r.survey.done = next, next == high
 	}
 	return next
 }
@@ -96,7 +96,7 @@ type Progress struct {
 
 // Progress returns the progress for administrators. The survey may have counted content
 // that was fetched meanwhile. The figures are never lower than the content that
-// is known to be missing.
+// is known to be missing. Only the scan proves that nothing is missing, so until its end Missing or Counting is set.
 func (r *Repairer) Progress() Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -111,9 +111,8 @@ func (r *Repairer) Progress() Progress {
 	}
 	s.Missing = max(s.Missing, r.survey.contents)
 	s.MissingBytes = max(s.MissingBytes, r.survey.bytes)
-	s.Counting = !r.survey.done
-	canEstimate := r.survey.got > 0 && s.MissingBytes > 0 && !s.Counting
-	if canEstimate {
+	s.Counting = !r.survey.done || r.survey.contents <= 0
+	if r.survey.got > 0 && !s.Counting {
 		took := time.Since(r.survey.began)
 		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.got) * float64(took.Milliseconds()))
 	}
