@@ -179,6 +179,17 @@ func TestImpossibleElectionIsNotPromised(t *testing.T) {
 	}
 }
 
+// A member that has just returned lacks nothing of the mail that it knows, but does not know that of the outage yet.
+func TestFullWitnessIsKeptUntilAMemberHasCaughtUp(t *testing.T) {
+	b := admintest.NewShape(t, 1, 1, admintest.Witness)
+	returned, witness := working(admintest.M1), working(admintest.M1)
+	returned.Refusal, witness.Refusal = &api.Check{Name: api.CheckQuorum}, &api.Check{Name: api.CheckDisk}
+	b.Reported = byMember{admintest.M2: returned, admintest.M3: witness}
+	if advice := strings.Join(listCommands(currentStatus(t, b)), "; "); strings.Contains(advice, "--replace w1") {
+		t.Errorf("the advice is: %s", advice)
+	}
+}
+
 func TestFullWitnessCostsNoSafetyNet(t *testing.T) {
 	for name, isDown := range map[string]bool{"mailraft boundary token --replace w1": false, "reject-message-on-shadow-failure=false": true} {
 		b := admintest.NewShape(t, 1, 1, admintest.Witness)
