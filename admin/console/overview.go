@@ -217,7 +217,7 @@ func describeStored(m moment, x *api.MemberInfo) string {
 	case x.Witness:
 		return "only that of outages"
 	case x.State == api.MemberDown && x.Contact != 0:
-		return "all up to " + m.At(x.Contact).Text
+		return "nothing newer than " + m.At(x.Contact).Text
 	case x.Refill == nil:
 		return "unknown"
 	case x.Refill.Counting:

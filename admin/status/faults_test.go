@@ -76,7 +76,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		{"a disk has damaged content", func(b *admintest.Boundary) {
 			b.Member.Refill = api.Refill{Damaged: 2, Repaired: 2}
 			b.Member.Scrub = api.Scrub{Damaged: 2, LastDamage: "content 12: wrong checksum", LastDamageTime: b.Now.Add(-time.Hour)}
-		}, api.ValueWarn, "The disk of m1 has damaged stored messages. All of them were replaced from other members.", "mx1.test", "journalctl --dmesg --priority=err"},
+		}, api.ValueWarn, "The disk of m1 has damaged stored messages. Those found so far were replaced from other members.", "mx1.test", "journalctl --dmesg --priority=err"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
 			b := admintest.New(t)

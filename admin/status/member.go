@@ -166,7 +166,7 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 		return
 	}
 	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
-	state := "All of them were replaced from other members."
+	state := "Those found so far were replaced from other members."
 	var protected api.StatusAnswer
 	if left > 0 {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."

@@ -67,7 +67,7 @@ func TestDamagedDisk(t *testing.T) {
 	b.audit(s.Ledger)
 	b.checkSameState()
 	for _, seen := range b.Members {
-		b.awaitAdvice(seen, "The disk of m3 has damaged stored messages. All of them were replaced from other members.", "journalctl --dmesg --priority=err")
+		b.awaitAdvice(seen, "The disk of m3 has damaged stored messages. Those found so far were replaced from other members.", "journalctl --dmesg --priority=err")
 	}
 
 	damageLog := func() {
