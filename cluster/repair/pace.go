@@ -51,8 +51,8 @@ const (
 	throttleMax   = 50 * time.Millisecond // of work that one pause makes up for; more was probably idle time
 )
 
-// pause sleeps if throttleAfter has passed since the last pause. Callers should call it
-// every few hundred microseconds.
+// pause sleeps if throttleAfter has passed since the last pause. It is cheap enough to be called
+// for each row.
 func (t *throttle) pause() {
 	worked := time.Since(t.begun)
 	if worked < throttleAfter {

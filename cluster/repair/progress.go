@@ -62,9 +62,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 		if id.Compare(high) >= 0 {
 			break
 		}
-		if n%throttleRows == 0 {
-			throttle.pause()
-		}
+		throttle.pause()
 		if r.findMissing(v, lookup, id, c) != nil {
 			contents++
 			bytes += c.Size

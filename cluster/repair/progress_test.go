@@ -61,3 +61,18 @@ func TestOnlyTheScanProvesThatNothingIsMissing(t *testing.T) {
 		}
 	})
 }
+
+// After an outage, the missed mail is new to the scan, which pauses when enough is queued.
+func TestPausedScanDoesNotKnowAllThatIsMissing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stop := newDisk(t, 0).open()
+		defer stop()
+		for n := range queuedMax {
+			r.enqueue(&missingContent{content: mail.Content{ID: mail.ContentID{byte(n >> 8), byte(n)}}})
+		}
+		r.updateProgress()
+		if p := r.Progress(); !p.Counting {
+			t.Errorf("%+v, want Counting", p)
+		}
+	})
+}

@@ -35,10 +35,9 @@ type scan struct {
 }
 
 const (
-	scanEvery    = 250 * time.Millisecond
-	restTime     = 750 * time.Millisecond // is added while the state is unchanged, and only damage can be found
-	scanMax      = 20_000                 // messages checked in one view, because an open view keeps disk space from being freed
-	throttleRows = 100                    // messages between two calls of throttle.pause
+	scanEvery = 250 * time.Millisecond
+	restTime  = 750 * time.Millisecond // is added while the state is unchanged, and only damage can be found
+	scanMax   = 20_000                 // messages checked in one view, because an open view keeps disk space from being freed
 )
 
 // addBacklog makes the backlog of all messages that exist now.
@@ -71,7 +70,6 @@ func (r *Repairer) countBacklog() {
 // hasAllContent reports whether this member has all content that the state refers to,
 // as after most restarts if there is one shard. This takes a tenth of the time of checking each message.
 func (r *Repairer) hasAllContent(v *tables.View) bool {
-	n := 0
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
 	for c := range v.Contents(mail.ContentID{}) {
@@ -79,9 +77,7 @@ func (r *Repairer) hasAllContent(v *tables.View) bool {
 		if _, ok := contents.Stat(c.ID); !ok || r.ctx.Err() != nil {
 			return false
 		}
-		if n++; n%throttleRows == 0 {
-			throttle.pause()
-		}
+		throttle.pause()
 	}
 	return true
 }
@@ -187,9 +183,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 			r.addMissing(found)
 			return !r.isFull(queuedMax)
 		}
-		if n%throttleRows == 0 {
-			throttle.pause()
-		}
+		throttle.pause()
 		r.scan.backlog = id
 		if item := r.findMissing(v, contents, id, c); item != nil {
 			found = append(found, item)
@@ -271,7 +265,7 @@ func (r *Repairer) updateProgress() {
 			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))
 		}
 	}
-	r.survey.exact = r.scan.backlog.IsZero()
+	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < queuedMax // otherwise the scan may have paused
 	r.mu.Unlock()
 	r.completeTo.Store(completeTo)
 	r.activeCompleteTo.Store(activeCompleteTo)
