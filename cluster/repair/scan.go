@@ -265,7 +265,8 @@ func (r *Repairer) updateProgress() {
 			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))
 		}
 	}
-	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < queuedMax // otherwise the scan may have paused
+	// With full queues, the scan may have paused before it has found all missing content.
+	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < queuedMax
 	r.mu.Unlock()
 	r.completeTo.Store(completeTo)
 	r.activeCompleteTo.Store(activeCompleteTo)
