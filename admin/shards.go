@@ -21,7 +21,7 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 			removed.Shard.Number())
 	}
 	text := "without " + removed.Name + ", some mail is no longer on two disks"
-	switch countDisksLeft(p.v, removed, order.Now) {
+	switch p.countDisksLeft(removed, order.Now) {
 	case enoughDisks:
 		return nil
 	case 0:
@@ -45,34 +45,35 @@ func (c *call) checkReplacement(name string) error {
 		return nil
 	}
 	const atOnce = true // the member is shut out as soon as its successor joins
-	if _, isRunning := c.Host.Reports(c.ctx).ByMember[m.ID]; !isRunning || countDisksLeft(c.v, m, atOnce) == enoughDisks {
+	if _, isRunning := c.Host.Reports(c.ctx).ByMember[m.ID]; !isRunning || c.countDisksLeft(m, atOnce) == enoughDisks {
 		return nil
 	}
 	return api.Conflictf(
-		"%s is running, and without it some mail is no longer on two disks. Add the new member under another name, "+
-			"and then remove %s. If you want to give up its disk now, stop it first", m.Name, m.Name)
+		"%s is running, and without it some mail is no longer on two disks. If another member still fetches mail, wait for it. "+
+			"Otherwise add the new member under another name, and then remove %s. To give up its disk now, stop it first", m.Name, m.Name)
 }
 
 const enoughDisks = 2
 
 // countDisksLeft returns on how many disks the worst protected message of a member remains without it, but at most
-// enoughDisks. A running member of the message's shard counts, because it fetches missing content. A new member may need
-// hours for that, so it does not count if the member leaves at once.
-func countDisksLeft(v *tables.View, m tables.Member, atOnce bool) int {
-	others := findRemaining(v.Settings(), m)
+// enoughDisks. A running member of the message's shard counts, because it fetches missing content. A new or returning
+// member may need hours for that. So if the member leaves at once, the others count only with the mail that they have.
+func (c *call) countDisksLeft(m tables.Member, atOnce bool) int {
+	others := findRemaining(c.v.Settings(), m)
+	reports := c.Host.Reports(c.ctx).ByMember
 	fetches := map[mail.MemberID]bool{}
 	for _, o := range others {
-		fetches[o.ID] = o.Up && !(atOnce && v.IsFilling(&o))
+		fetches[o.ID] = o.Up && (!atOnce || reports[o.ID].HasAllMail() && !c.v.IsFilling(&o))
 	}
 	// The messages, which may be millions, are read only if a shard is short of members.
 	isShort := func(shard tables.Shard) bool {
 		return tables.Count(others, func(o tables.Member) bool { return fetches[o.ID] && o.InShard(shard) }) < enoughDisks
 	}
 	disks := enoughDisks
-	if !slices.ContainsFunc(v.Settings().Shards(), isShort) {
+	if !slices.ContainsFunc(c.v.Settings().Shards(), isShort) {
 		return disks
 	}
-	for msg := range v.Messages(mail.ID{}) {
+	for msg := range c.v.Messages(mail.ID{}) {
 		stores := func(o tables.Member) bool { return o.Has(msg) || fetches[o.ID] && o.InShard(msg.Shard) }
 		if m.Keeps(msg) && !msg.Lost() {
 			disks = min(disks, tables.Count(others, stores))

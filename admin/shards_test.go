@@ -94,6 +94,38 @@ func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
 	}
 }
 
+// After an outage of m2, the witness has the second copy of the mail that arrived meanwhile.
+func TestWitnessStaysUntilAReturnedMemberHasTheMailOfItsOutage(t *testing.T) {
+	leased := api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}
+	fetching, counting := leased, leased
+	fetching.Refill.Missing, counting.Refill.Counting = 1, true
+	for name, tt := range map[string]struct {
+		returned  api.MemberReport
+		isRefused bool
+	}{
+		"has no lease":    {api.MemberReport{}, true},
+		"applies the log": {api.MemberReport{MemberStatus: leased, Refusal: &api.Check{Name: api.CheckQuorum}}, true},
+		"counts":          {api.MemberReport{MemberStatus: counting}, true},
+		"fetches":         {api.MemberReport{MemberStatus: fetching}, true},
+		"has all mail":    {api.MemberReport{MemberStatus: leased}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := admintest.NewShape(t, pair...)
+			b.AcceptOn(1, 1, 3)
+			b.Reported = map[mail.MemberID]api.MemberReport{2: tt.returned, 3: {}}
+			c := newClient(t, b)
+			err := c.Post(t.Context(), "/v1/tokens", nil, api.TokenOrder{Replace: "w1"}, new(api.Token))
+			if (err != nil) != tt.isRefused {
+				t.Errorf("replace: %v", err)
+			}
+			err = c.Post(t.Context(), "/v1/members/w1/remove", nil, api.MemberOrder{Now: true}, new(api.Change))
+			if (err != nil) != tt.isRefused {
+				t.Errorf("remove at once: %v", err)
+			}
+		})
+	}
+}
+
 func TestWitnessRefusesWhatNeedsMailOrMailboxServers(t *testing.T) {
 	b := admintest.NewShape(t, pair...)
 	id := b.AcceptOn(1, 1, 2)
