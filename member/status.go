@@ -38,7 +38,6 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 	// For the lag, Raft's own applied index counts too, because the state machine does not see all kinds of entries.
 	last := number("last_log_index")
 	disk := m.content.Stats()
-	refill := api.Refill(m.repair.Progress()) // the fetching of content that this member lacks
 	s := api.MemberStatus{
 		ID:              m.id.ID,
 		Name:            m.cfg.Name,
@@ -54,8 +53,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		DiskTotal:       report.DiskTotal(m.cfg.Dir),
 		ContentBytes:    disk.Bytes,
 		ContentSegments: disk.Segments,
-		ContentMissing:  int(refill.Missing),
-		Refill:          refill,
+		Refill:          api.Refill(m.repair.Progress()),
 		Scrub:           api.Scrub(m.repair.ScrubProgress()),
 		StateBytes:      m.stores.State.Size(),
 		LogBytes:        m.stores.Log.Size(),

@@ -34,9 +34,8 @@ type MemberStatus struct {
 	DiskTotal       int64                 `json:"disk_total"` // size of that disk in bytes; -1 if unknown
 	ContentBytes    int64                 `json:"content_bytes"`
 	ContentSegments int                   `json:"content_segments"`
-	ContentMissing  int                   `json:"content_missing"` // contents that messages need and this member lacks
-	Refill          Refill                `json:"refill"`          // progress of fetching missing content
-	Scrub           Scrub                 `json:"scrub"`           // progress of checking stored content for damage
+	Refill          Refill                `json:"refill"` // progress of fetching missing content
+	Scrub           Scrub                 `json:"scrub"`  // progress of checking stored content for damage
 	StateBytes      int64                 `json:"state_bytes"`
 	LogBytes        int64                 `json:"log_bytes"`                   // size of the Raft log
 	TrackedSince    mail.Time             `json:"tracked_since,omitzero"`      // when the tracking records of the member begin
@@ -112,9 +111,7 @@ func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == n
 
 // HasAllMail reports whether the member is known to lack no content of its shard. Refill covers only the log entries that
 // the member has applied, and it accepts no mail until it has applied the others.
-func (r MemberReport) HasAllMail() bool {
-	return r.AcceptsMail() && r.Refill.Missing == 0 && !r.Refill.Counting
-}
+func (r MemberReport) HasAllMail() bool { return r.AcceptsMail() && !r.Refill.IsPending() }
 
 // HasLease reports whether the member knows a leader, and has a lease that has not ended.
 func (r MemberReport) HasLease() bool { return r.Leader != 0 && r.LeaseLeft > 0 }
@@ -145,7 +142,7 @@ type Settings struct {
 // Refill is the progress of fetching missing content. The counts begin with the start of
 // the member.
 type Refill struct {
-	Missing       int64         `json:"missing"`
+	Missing       int64         `json:"missing"` // contents that messages need and the member lacks
 	MissingBytes  int64         `json:"missing_bytes"`
 	Unavailable   int64         `json:"unavailable,omitempty"`    // missing contents that could not be fetched yet
 	Counting      bool          `json:"counting,omitempty"`       // more content may be missing than was found so far
@@ -155,6 +152,9 @@ type Refill struct {
 	Damaged       int64         `json:"damaged"`  // damaged contents that were found
 	Repaired      int64         `json:"repaired"` // damaged contents that were replaced from another member
 }
+
+// IsPending reports whether the member lacks content, or may lack some that it has not counted yet.
+func (r Refill) IsPending() bool { return r.Missing > 0 || r.Counting }
 
 // Scrub is the progress of checking stored content for damage.
 type Scrub struct {

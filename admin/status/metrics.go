@@ -106,7 +106,7 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("disk_total_bytes", "Size of the disk of the data directory.", float64(m.DiskTotal))
 	w.Gauge("content_bytes", "Size of stored content.", float64(m.ContentBytes))
 	w.Gauge("content_segments", "Files with stored content.", float64(m.ContentSegments))
-	w.Gauge("content_missing", "Contents that messages need and the member lacks.", float64(m.ContentMissing))
+	w.Gauge("content_missing", "Contents that messages need and the member lacks.", float64(m.Refill.Missing))
 	w.Gauge("state_bytes", "Size of the state tables.", float64(m.StateBytes))
 }
 

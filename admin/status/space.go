@@ -72,9 +72,7 @@ func describeClients(clients []tables.Stored) string {
 // other members have fetched it. To shorten that time would cost their Safety Net too, so it is not suggested.
 func (j *judgement) freeWitness(witness *api.MemberInfo) []remedy {
 	remedies := []remedy{advise("Enlarge the disk of the witness, or delete other files", showDisks).on(hostOf(witness))}
-	mayLackMail := func(m api.MemberInfo) bool {
-		return m.ID != witness.ID && !(m.IsRunning() && j.reports[m.ID].HasAllMail())
-	}
+	mayLackMail := func(m api.MemberInfo) bool { return m.ID != witness.ID && !j.reports[m.ID].HasAllMail() }
 	if !slices.ContainsFunc(j.Members, mayLackMail) {
 		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", witness.Name))
 	}

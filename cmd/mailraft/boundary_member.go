@@ -86,7 +86,7 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	if m.Gap != nil {
 		notes = append(notes, "lost its Safety Net from before "+formatTime(m.Gap.Until))
 	}
-	if m.Refill != nil && (m.Refill.Missing > 0 || m.Refill.Counting) {
+	if m.Refill != nil && m.Refill.IsPending() {
 		notes = append(notes, refillText(*m.Refill))
 	}
 	return localizeSentence(strings.Join(notes, ", "))

@@ -251,8 +251,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 			return false, nil
 		}
 		s, err := d.cluster.Status(ctx, victim)
-		lacksContent := s.Member.ContentMissing > 0 || s.Member.Refill.Counting || s.Member.Lag > 0
-		if err != nil || lacksContent {
+		if err != nil || s.Member.Refill.IsPending() || s.Member.Lag > 0 {
 			return false, nil
 		}
 		for _, m := range s.Members {

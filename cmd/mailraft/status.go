@@ -113,7 +113,7 @@ func printStatus(w screen, st api.Status) {
 	if text := self.Pressure.Distance(); text != "" {
 		w.printf("        pressure %s: %s\n", self.Pressure.Level, text)
 	}
-	if self.ContentMissing > 0 {
+	if self.Refill.Missing > 0 {
 		w.printf("        %s\n", refillText(self.Refill))
 	}
 	if self.Refill.Damaged > 0 {

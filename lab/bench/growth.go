@@ -256,7 +256,7 @@ func hasContent(ctx context.Context, b *loopback.Boundary, m *loopback.Member) (
 	}
 	for _, i := range s.Members {
 		if i.Name == m.Name && i.State == api.MemberUp && i.Refill != nil {
-			return i.Refill.Missing == 0 && !i.Refill.Counting, nil
+			return !i.Refill.IsPending(), nil
 		}
 	}
 	return false, nil

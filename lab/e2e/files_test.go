@@ -149,7 +149,7 @@ func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
 			return nil
 		}
 		st, err := b.Status(b.ctx, m)
-		isRead := st.Member.Scrub.Finished > began && st.Member.ContentMissing == 0 && !st.Member.Refill.Counting
+		isRead := st.Member.Scrub.Finished > began && !st.Member.Refill.IsPending()
 		if err != nil || !isRead || len(slices.DeleteFunc(st.Reasons, isHarmless)) > 0 {
 			return fmt.Errorf("%s (%v)", line, err)
 		}

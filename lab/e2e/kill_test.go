@@ -158,8 +158,8 @@ func TestFetchMissedMessages(t *testing.T) {
 	b.awaitReady()
 	b.eventually("the restarted member has all content", func() error {
 		st, err := b.Status(b.ctx, away)
-		if err == nil && (st.Member.ContentMissing > 0 || st.Member.Lag > 0) {
-			err = fmt.Errorf("content of %d messages is missing, %d log entries behind", st.Member.ContentMissing, st.Member.Lag)
+		if err == nil && (st.Member.Refill.Missing > 0 || st.Member.Lag > 0) {
+			err = fmt.Errorf("content of %d messages is missing, %d log entries behind", st.Member.Refill.Missing, st.Member.Lag)
 		}
 		if err == nil && st.Members[1].CompleteIndex < uint64(10_000) {
 			err = fmt.Errorf("complete up to %d", st.Members[1].CompleteIndex)

@@ -35,8 +35,8 @@ func (b *boundary) awaitContent(m *loopback.Member, since time.Time) time.Durati
 	b.t.Helper()
 	b.eventually(m.Name+" has all content", func() error {
 		st, err := b.Status(b.ctx, m)
-		if err == nil && (st.Member.ContentMissing > 0 || st.Member.Refill.Counting || st.Member.Lag > 0) {
-			err = fmt.Errorf("content of %d messages is missing, %d log entries behind", st.Member.ContentMissing, st.Member.Lag)
+		if err == nil && (st.Member.Refill.IsPending() || st.Member.Lag > 0) {
+			err = fmt.Errorf("content of %d messages is missing, %d log entries behind", st.Member.Refill.Missing, st.Member.Lag)
 		}
 		return err
 	})

@@ -139,8 +139,8 @@ func (r *run) checkMember(i int, m *loopback.Member, upTo uint64) error {
 	switch {
 	case s.Member.AppliedIndex < upTo:
 		return fmt.Errorf("applied %d of %d", s.Member.AppliedIndex, upTo)
-	case s.Member.ContentMissing > 0 || s.Member.Refill.Counting:
-		return fmt.Errorf("the content of %d messages is missing", s.Member.ContentMissing)
+	case s.Member.Refill.IsPending():
+		return fmt.Errorf("the content of %d messages is missing", s.Member.Refill.Missing)
 	case damaged && !s.Member.Scrub.Finished.Std().After(at):
 		return errors.New("the disk was not checked since it was damaged")
 	}
