@@ -15,7 +15,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/await"
 	"mailraft/internal/ledger"
@@ -255,8 +254,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 			return false, nil
 		}
 		for _, m := range s.Members {
-			isVoter := m.State == api.MemberUp && m.Role != api.RoleNonVoter
-			if m.Name == victim.Name && isVoter {
+			if m.Name == victim.Name && isReadyVoter(&m) {
 				d.refill = time.Since(began)
 				size := mail.FormatSize(s.Member.ContentBytes >> 20 << 20) // whole MiB
 				d.printLine("  %s has joined again, has all %s of mail, and is a voter after %s",
