@@ -29,7 +29,7 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 	}
 	if !order.Stolen && !p.hasConsent(order.Consent, removed.Name) {
 		return api.Forbiddenf(
-			"%s. First add a member to its shard and let it copy the mail, or start the members that are down. "+
+			"%s. First start the members that are down, or add one to the shard, and wait until they have fetched the mail. "+
 				"If %s has failed, replace it instead. "+
 				"To remove a whole shard, drain its members, and wait until its mail has expired. To accept the risk, use %s",
 			text, removed.Name, mail.ShellCommand("--consent", removed.Name))
@@ -57,24 +57,23 @@ const enoughDisks = 2
 
 // countDisksLeft returns on how many disks the worst protected message of a member remains without it, but at most
 // enoughDisks. A running member of the message's shard counts, because it fetches missing content. A new or returning
-// member may need hours for that. So if the member leaves at once, the others count only with the mail that they have.
+// member may need hours for that. So if the member leaves at once, another one counts only if it says that it lacks nothing.
+// The state cannot tell that, because it does not forget what a restored or damaged disk once had. The report alone is not
+// enough either, because a member learns of the mail of its outage a moment before it looks for the content.
 func (c *call) countDisksLeft(m tables.Member, atOnce bool) int {
-	others := findRemaining(c.v.Settings(), m)
-	reports := c.Host.Reports(c.ctx).ByMember
-	fetches := map[mail.MemberID]bool{}
-	for _, o := range others {
-		fetches[o.ID] = o.Up && (!atOnce || reports[o.ID].HasAllMail() && !c.v.IsFilling(&o))
-	}
+	v, reports := c.v, c.Host.Reports(c.ctx).ByMember
+	lacksMail := func(o tables.Member) bool { return atOnce && (!reports[o.ID].HasAllMail() || v.IsFilling(&o, o.Since)) }
+	others := slices.DeleteFunc(findRemaining(v.Settings(), m), lacksMail)
 	// The messages, which may be millions, are read only if a shard is short of members.
 	isShort := func(shard tables.Shard) bool {
-		return tables.Count(others, func(o tables.Member) bool { return fetches[o.ID] && o.InShard(shard) }) < enoughDisks
+		return tables.Count(others, func(o tables.Member) bool { return o.Up && o.InShard(shard) }) < enoughDisks
 	}
 	disks := enoughDisks
-	if !slices.ContainsFunc(c.v.Settings().Shards(), isShort) {
+	if !slices.ContainsFunc(v.Settings().Shards(), isShort) {
 		return disks
 	}
-	for msg := range c.v.Messages(mail.ID{}) {
-		stores := func(o tables.Member) bool { return o.Has(msg) || fetches[o.ID] && o.InShard(msg.Shard) }
+	for msg := range v.Messages(mail.ID{}) {
+		stores := func(o tables.Member) bool { return o.Has(msg) || o.Up && o.InShard(msg.Shard) }
 		if m.Keeps(msg) && !msg.Lost() {
 			disks = min(disks, tables.Count(others, stores))
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
@@ -94,35 +95,47 @@ func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
 	}
 }
 
-// After an outage of m2, the witness has the second copy of the mail that arrived meanwhile.
-func TestWitnessStaysUntilAReturnedMemberHasTheMailOfItsOutage(t *testing.T) {
-	leased := api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}
-	fetching, counting := leased, leased
-	fetching.Refill.Missing, counting.Refill.Counting = 1, true
+func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
+	complete := api.MemberReport{MemberStatus: api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}}
+	fetching, counting, refusing := complete, complete, complete
+	fetching.Refill.Missing, counting.Refill.Counting, refusing.Refusal = 1, true, &api.Check{Name: api.CheckDisk}
+	restart := func(b *admintest.Boundary) {
+		b.Fail(2)
+		b.Now = b.Now.Add(time.Minute)
+		b.Must(command.KindMemberUp, command.MemberChange{Member: 2})
+	}
 	for name, tt := range map[string]struct {
-		returned  api.MemberReport
+		second    api.MemberReport
+		do        func(*admintest.Boundary)
 		isRefused bool
 	}{
-		"has no lease":    {api.MemberReport{}, true},
-		"applies the log": {api.MemberReport{MemberStatus: leased, Refusal: &api.Check{Name: api.CheckQuorum}}, true},
-		"counts":          {api.MemberReport{MemberStatus: counting}, true},
-		"fetches":         {api.MemberReport{MemberStatus: fetching}, true},
-		"has all mail":    {api.MemberReport{MemberStatus: leased}, false},
+		"m2 has all mail":        {second: complete},
+		"m2 accepts no new mail": {second: refusing},
+		"m2 applies the log":     {isRefused: true},
+		"m2 counts":              {second: counting, isRefused: true},
+		"m2 fetches":             {second: fetching, isRefused: true},
+		"m2 has not looked yet":  {second: complete, do: restart, isRefused: true},
 	} {
-		t.Run(name, func(t *testing.T) {
-			b := admintest.NewShape(t, pair...)
-			b.AcceptOn(1, 1, 3)
-			b.Reported = map[mail.MemberID]api.MemberReport{2: tt.returned, 3: {}}
-			c := newClient(t, b)
-			err := c.Post(t.Context(), "/v1/tokens", nil, api.TokenOrder{Replace: "w1"}, new(api.Token))
-			if (err != nil) != tt.isRefused {
-				t.Errorf("replace: %v", err)
-			}
-			err = c.Post(t.Context(), "/v1/members/w1/remove", nil, api.MemberOrder{Now: true}, new(api.Change))
-			if (err != nil) != tt.isRefused {
-				t.Errorf("remove at once: %v", err)
-			}
-		})
+		// The second copy is on the third member, or on all three until the disk of m2 loses it.
+		for _, holders := range [][]mail.MemberID{{1, 3}, {1, 2, 3}} {
+			t.Run(fmt.Sprint(name, holders), func(t *testing.T) {
+				b := admintest.NewShape(t, 1, 1, 1)
+				b.AcceptOn(1, holders...)
+				if tt.do != nil {
+					tt.do(b)
+				}
+				b.Reported = map[mail.MemberID]api.MemberReport{2: tt.second, 3: complete}
+				c := newClient(t, b)
+				err := c.Post(t.Context(), "/v1/tokens", nil, api.TokenOrder{Replace: "m3"}, new(api.Token))
+				if (err != nil) != tt.isRefused {
+					t.Errorf("replace: %v", err)
+				}
+				err = c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberOrder{Now: true}, new(api.Change))
+				if (err != nil) != tt.isRefused {
+					t.Errorf("remove at once: %v", err)
+				}
+			})
+		}
 	}
 }
 

@@ -110,8 +110,8 @@ type MemberReport struct {
 func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == nil }
 
 // HasAllMail reports whether the member is known to lack no content of its shard. Refill covers only the log entries that
-// the member has applied, and it accepts no mail until it has applied the others.
-func (r MemberReport) HasAllMail() bool { return r.AcceptsMail() && !r.Refill.IsPending() }
+// the member has applied, and it has no lease until it has applied the others.
+func (r MemberReport) HasAllMail() bool { return r.HasLease() && !r.Refill.IsPending() }
 
 // HasLease reports whether the member knows a leader, and has a lease that has not ended.
 func (r MemberReport) HasLease() bool { return r.Leader != 0 && r.LeaseLeft > 0 }

@@ -183,7 +183,7 @@ func TestImpossibleElectionIsNotPromised(t *testing.T) {
 func TestFullWitnessIsKeptUntilAMemberHasCaughtUp(t *testing.T) {
 	b := admintest.NewShape(t, 1, 1, admintest.Witness)
 	returned, witness := working(admintest.M1), working(admintest.M1)
-	returned.Refusal, witness.Refusal = &api.Check{Name: api.CheckQuorum}, &api.Check{Name: api.CheckDisk}
+	returned.LeaseLeft, witness.Refusal = 0, &api.Check{Name: api.CheckDisk}
 	b.Reported = byMember{admintest.M2: returned, admintest.M3: witness}
 	if advice := strings.Join(listCommands(currentStatus(t, b)), "; "); strings.Contains(advice, "--replace w1") {
 		t.Errorf("the advice is: %s", advice)

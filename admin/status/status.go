@@ -84,7 +84,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
 	filling := map[mail.MemberID]bool{}
 	for m := range v.Members() {
-		filling[m.ID] = v.IsFilling(&m)
+		filling[m.ID] = v.IsFilling(&m, m.Joined)
 	}
 	var awaited []string
 	for f := range v.Formers() {

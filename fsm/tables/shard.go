@@ -60,10 +60,10 @@ func (m *Member) Has(msg *Message) bool {
 	return m.InShard(msg.Shard) && hasFetched && !msg.ContentLost
 }
 
-// IsFilling reports whether a new member may still lack mail of its shard that was accepted before it joined. It votes
-// and accepts mail long before it has copied the delivered mail.
-func (t Tables) IsFilling(m *Member) bool {
-	for id := range t.MessageContentsBack(mail.ID{}, mail.NewID(m.Joined, 0, 0)) {
+// IsFilling reports whether a member may still lack mail of its shard that was accepted before it joined or returned, at
+// the given time. It votes and accepts mail long before it has copied the delivered mail.
+func (t Tables) IsFilling(m *Member, since mail.Time) bool {
+	for id := range t.MessageContentsBack(mail.ID{}, mail.NewID(since, 0, 0)) {
 		return m.Complete < id.Index()
 	}
 	return false
