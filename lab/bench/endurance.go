@@ -54,6 +54,7 @@ type resource struct {
 	source  string // name in the output of hosts/testdata/sample.sh
 	unit    float64
 	slack   float64 // growth in units that counts as noise, because the values are small
+	warmUp  float64 // further growth in units that is allowed in runs shorter than warmFrom
 	limit   string  // what ends its growth, if that takes longer than a quarter of an hour
 	mayGrow bool    // the limit is too far away for a run
 }
@@ -61,7 +62,10 @@ type resource struct {
 const megabyte = 1e6
 
 var resources = []resource{
-	{title: "member: memory, MB", source: "process_resident_memory_bytes", unit: megabyte, limit: "its caches (48 MiB) fill slowly"},
+	// Pebble doubles its write buffers as they fill, and the garbage collector lets the heap grow to four times the live data.
+	// So 8 MB more in buffers are a step of 32 MB. Under this load, such a step can come 40 minutes after a start.
+	{title: "member: memory, MB", source: "process_resident_memory_bytes", unit: megabyte, warmUp: 32,
+		limit: "its caches and write buffers fill slowly"},
 	{title: "member: goroutines", source: "go_goroutines", unit: 1},
 	{title: "member: open files", source: "process_open_fds", unit: 1},
 	{title: "content/, MB", source: "content", unit: megabyte, slack: 1},
@@ -77,8 +81,9 @@ var resources = []resource{
 
 const (
 	chronicleFile = "bin/endurance.json"
-	judgedFrom    = time.Hour // the first quarter of a shorter run ends before the first mail has left the Safety Net
-	growthMax     = 1.1       // of the median in the last quarter, relative to the peak in the second quarter
+	judgedFrom    = time.Hour     // the first quarter of a shorter run ends before the first mail has left the Safety Net
+	warmFrom      = 2 * time.Hour // the second quarter of a shorter run ends before the members have warmed up
+	growthMax     = 1.1           // of the median in the last quarter, relative to the peak in the second quarter
 	quarters      = 4
 )
 
@@ -133,6 +138,9 @@ func ReportEndurance(root string, out io.Writer) error {
 // checkGrowth returns an error for each resource that a host uses more of at the end, unless it may grow.
 func (c *Chronicle) checkGrowth() (err error) {
 	for _, r := range resources {
+		if c.Time < warmFrom {
+			r.slack += r.warmUp
+		}
 		for host, name := range hostNames {
 			early, late := c.valuesIn(1, host, r), c.valuesIn(quarters-1, host, r)
 			if host > 0 && len(early) == 0 && len(late) == 0 { // only the first host runs all programs
@@ -180,6 +188,7 @@ So that mail expires during the run, the replication slack was only 5 minutes, a
 It was erased every minute. These are the medians on ~mbx1~.
 The run fails if one in the last quarter is a tenth above its peak in the second. Content and state may have 1 MB
 more than that, the service's files and the queue of Postfix 2 more, and the tracking records may grow.
+A member is still warming up after half an hour, so its memory may have 32 MB more, except with ~ENDURANCETIME=2h~.
 
 | quarter | second | last | |
 |---|--:|--:|---|

@@ -32,6 +32,23 @@ func TestWarmingUpAndRisingAndFallingIsNoGrowth(t *testing.T) {
 	}
 }
 
+func TestAStepOfMemoryIsWarmUpOnlyInAShortRun(t *testing.T) {
+	for stretch, wantsError := range map[time.Duration]bool{1: false, 2: true} {
+		c := chronicleOf(func(int) int { return 100 })
+		c.Time *= stretch
+		for i, s := range c.Samples {
+			c.Samples[i].At *= stretch
+			s.Values["process_resident_memory_bytes"] = 150 * megabyte
+			if s.At > 40*time.Minute {
+				s.Values["process_resident_memory_bytes"] = 180 * megabyte
+			}
+		}
+		if err := c.checkGrowth(); (err != nil) != wantsError {
+			t.Errorf("a run of %s: %v", c.Time, err)
+		}
+	}
+}
+
 func TestAServiceWithoutSamplesFailsTheRun(t *testing.T) {
 	c := chronicleOf(func(int) int { return 100 })
 	for _, s := range c.Samples {
