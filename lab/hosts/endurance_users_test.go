@@ -539,10 +539,12 @@ SyncState *
 func (s *users) runPrograms(u *user) error {
 	host := servers[rand.IntN(2)].host
 	// mpop 1.4.18 writes without end if its session is closed in the middle of a message, as in a switch.
+	// It keeps a list of UIDs for each host, so the list is renamed. Its path is absolute, because mpop changes its directory.
 	script := `ulimit -c 0 && ulimit -f 100000 &&
 		mkdir -p imap pop/cur pop/new pop/tmp && cat >mbsyncrc && mbsync --quiet --config mbsyncrc all &&
+		touch uidls && sed -i "s/ host[12] / $0 /" uidls &&
 		mpop --half-quiet --host=$0 --user=$1 --tls=on --tls-starttls=off --tls-certcheck=off --timeout=20 --auth=user \
-			--passwordeval='echo secret' --keep=on --only-new=on --uidls-file=uidls --delivery=maildir,$PWD/pop`
+			--passwordeval='echo secret' --keep=on --only-new=on --uidls-file=$PWD/uidls --delivery=maildir,$PWD/pop`
 	cmd := exec.Command("sh", "-c", script, host, u.address)
 	cmd.Dir = u.programs
 	cmd.Stdin = bytes.NewReader(fmt.Appendf(nil, mbsyncSettings, host, u.address, s.certificates, u.programs))
