@@ -39,7 +39,8 @@ func (b *boundary) awaitCaughtUp(m *loopback.Member) {
 	b.eventually(m.Name+" has all entries and content", func() error {
 		s, err := b.Status(b.ctx, m)
 		if err == nil && (s.Member.AppliedIndex < lead.Member.CommitIndex || s.Member.Refill.Missing > 0) {
-			err = fmt.Errorf("applied %d of %d, content of %d messages missing", s.Member.AppliedIndex, lead.Member.CommitIndex, s.Member.Refill.Missing)
+			err = fmt.Errorf("applied %d of %d, content of %d messages missing",
+				s.Member.AppliedIndex, lead.Member.CommitIndex, s.Member.Refill.Missing)
 		}
 		for _, x := range s.Members {
 			if err == nil && x.ID == s.Member.ID && (x.Progress == nil || x.Progress.CompleteIndex < lead.Member.AppliedIndex) {
