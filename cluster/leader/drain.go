@@ -22,6 +22,10 @@ import (
 const (
 	passRows  = 500             // messages looked at in one entry
 	passPause = 2 * time.Second // least time between two passes
+
+	// passLagMax is the number of entries by which a member may be behind before a pass slows down. A lease
+	// counts only once the entries before it are applied. With millions of rows, LagMax such entries outlast a lease.
+	passLagMax = 50
 )
 
 // pass describes the last pass over all messages on behalf of one member.
@@ -116,10 +120,10 @@ func (d *duties) yield(context.Context) error {
 	return err
 }
 
-// isCatchingUp reports whether a running member is far behind the leader.
+// isCatchingUp reports whether a running member is too far behind the leader for a pass at full speed.
 func isCatchingUp(beats cluster.Heartbeats, now time.Duration) bool {
 	for _, beat := range beats {
-		if beat.Lag > cluster.LagMax && now-beat.At < cluster.LeaseMax {
+		if beat.Lag > passLagMax && now-beat.At < cluster.LeaseMax {
 			return true
 		}
 	}

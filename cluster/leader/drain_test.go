@@ -9,13 +9,14 @@ import (
 
 func TestIsCatchingUp(t *testing.T) {
 	const now = time.Hour
-	current := cluster.Heartbeat{Member: 1, Lag: cluster.LagMax, At: now}
+	current := cluster.Heartbeat{Member: 1, Lag: passLagMax, At: now}
 	for _, c := range []struct {
 		name   string
 		report cluster.Heartbeat
 		want   bool
 	}{
 		{"caught up", current, false},
+		{"as far behind as a member that is up", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax, At: now}, true},
 		{"far behind", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - time.Second}, true},
 		{"far behind and silent", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - cluster.LeaseMax}, false},
 	} {
