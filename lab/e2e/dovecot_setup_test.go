@@ -84,6 +84,28 @@ func TestDovecotWaitsForASlowCheck(t *testing.T) {
 	d.expectVisible("1 INBOX")
 }
 
+// doveadm searches one folder after the other. Here the user deletes the message just between two of them.
+func TestDovecotFindsAMessageThatMovesDuringTheCheck(t *testing.T) {
+	t.Parallel()
+	d := startSyncPeer(t, dovecotSite{})
+	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
+	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
+	doveadm, _ := exec.LookPath("doveadm")
+	script, slowDoveadm := filepath.Join(d.dir, "mailraft", "mailraft-has-message"), filepath.Join(d.dir, "doveadm")
+	text, _ := os.ReadFile(script)
+	writeText(t, script, strings.Replace(string(text), doveadm, slowDoveadm, 1), 0o755)
+	writeText(t, slowDoveadm, `#!/bin/sh
+export PATH=/usr/bin:/bin
+doveadm "$@" mailbox Expunged
+doveadm -c "$2" mailbox create -u "$USER" Expunged 2>/dev/null
+doveadm -c "$2" move -u "$USER" Expunged mailbox INBOX all
+doveadm "$@" mailbox INBOX
+`, 0o755)
+	stamp.Repeated = true
+	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
+	d.expectVisible()
+}
+
 // ownSettings are those of an administrator who uses everything that the setup needs.
 const ownSettings = `
 doveadm_password = their-secret
