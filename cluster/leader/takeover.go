@@ -63,8 +63,7 @@ func (d *duties) declareDown(ctx context.Context) error {
 // for members that were removed or replaced (retired), and emptyMembers does it.
 func (d *duties) takeOver(ctx context.Context) error {
 	for _, m := range d.members() {
-		hasMessagesLeft := m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows
-		if m.Up || !hasMessagesLeft {
+		if m.Up || !m.Phase.MovesActive() {
 			continue
 		}
 		n, err := d.proposeAll(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: takeoverRows})

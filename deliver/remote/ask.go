@@ -35,7 +35,7 @@ const refusalsMax = 5
 
 // askOn asks on a session. It keeps the session for the next message, or closes it.
 func (t *Transport) askOn(ctx context.Context, s *session, recipient string) (r mail.Reply, err error) {
-	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
+	stop := s.closeWith(ctx)
 	defer stop()
 	r, err = s.ask(recipient)
 	if r.Code/100 != 2 {

@@ -41,7 +41,7 @@ func (s *session) confirm(ctx context.Context) bool {
 		go s.quit() // a slow reply must not use up the time of the probe
 		return false
 	}
-	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
+	stop := s.closeWith(ctx)
 	_, err := s.conn.exchange(&command{line: "NOOP", positive: "250", timeout: greetingTimeout})
 	if !stop() || err != nil {
 		s.conn.Close()

@@ -224,7 +224,7 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	if err != nil {
 		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q for it: %v", s.name, name, err)
 	}
-	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
+	stop := s.closeWith(ctx)
 	defer stop()
 	var lines []string
 	encode := base64.StdEncoding.EncodeToString
@@ -299,4 +299,9 @@ func (s *session) quit() (surplus []mail.Reply, complete bool) {
 		}
 		surplus = append(surplus, r)
 	}
+}
+
+// closeWith closes the connection when ctx ends, which interrupts a command. stop undoes this, and returns false if it is too late.
+func (s *session) closeWith(ctx context.Context) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { s.conn.Close() })
 }

@@ -129,7 +129,7 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 // keeps the session for the next message, or closes it. It returns errNewConnection if some
 // recipients need a new connection.
 func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) error {
-	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
+	stop := s.closeWith(ctx)
 	defer stop()
 	d.session, d.peer = s, peerOf(s.conn)
 	reusable, err := d.transactWithFallback()

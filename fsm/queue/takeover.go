@@ -70,7 +70,7 @@ func Takeover(t *tables.Tx, c command.MemberChange) (a command.Answer) {
 	switch {
 	case !ok:
 		return command.Answer{}
-	case !m.Up && (m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows):
+	case !m.Up && m.Phase.MovesActive():
 		a = reassignMessages(t, &m, c.Rows)
 	case m.Phase == tables.PhaseHolders, m.Draining && m.Drained == 0 && m.Retired == 0:
 		a = drainMessages(t, &m, c.Rows)
@@ -126,7 +126,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 			m.Phase = tables.PhaseDone
 		}
 	}
-	return command.Answer{Count: len(keys), More: m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows}
+	return command.Answer{Count: len(keys), More: m.Phase.MovesActive()}
 }
 
 // replacePrimary moves an active message from its primary server to another member, and makes

@@ -97,6 +97,9 @@ const (
 	PhaseHolders   Phase = 3 // only if retired: its Safety Net entries and all other references get another member
 )
 
+// MovesActive reports whether the takeover is still moving active messages, which must not wait.
+func (p Phase) MovesActive() bool { return p == PhasePrimaries || p == PhaseShadows }
+
 // MemberSettings is what a member reports from its own configuration.
 type MemberSettings struct {
 	SMTP string `cbor:"1,keyasint,omitempty"` // address where it accepts mail

@@ -196,9 +196,8 @@ func (c *conn) data(text []byte) (id string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if _, after, ok := strings.Cut(line, "queued as "); ok {
-		id, _, _ = strings.Cut(after, " ")
-	}
+	_, after, _ := strings.Cut(line, "queued as ")
+	id, _, _ = strings.Cut(after, " ")
 	return id, nil
 }
 
