@@ -15,7 +15,7 @@ import (
 // again, so users would miss their last flags, moves and sent mail. If the service of a Dovecot pair replicates the
 // two copies, a switchover therefore waits for it:
 //
-//  1. The database gets a deadline, which the service sees when it asks for the roles.
+//  1. The database gets a deadline, which the service sees when it asks for the roles. Its mail waits in the queue.
 //  2. The service keeps users out of the active copy, ends their sessions, synchronizes, and reports with that deadline.
 //  3. If no mailbox has failed, the other copy is activated. Otherwise the deadline is removed, and users return.
 //
@@ -33,8 +33,7 @@ func (c *call) prepareSwitchover(body any, isForced bool) error {
 	}
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
-	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.v, d, activate.From)
-	if !isNeeded {
+	if !d.ArePartners(activate.From, activate.Copy) || !isKnownHealthy(c.v, d, activate.From) {
 		return nil
 	}
 	change := command.DatabaseChange{Op: ops.Switchover, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}

@@ -43,7 +43,7 @@ type Database struct {
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
 
 	// Switchover is the deadline of a planned activation that waits for a last run of the replication, or zero.
-	// The replication keeps users out of the active copy until then. An activation ends the wait.
+	// The replication keeps users out of the active copy until then, and its mail waits. An activation ends the wait.
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
 }
 

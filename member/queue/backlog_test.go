@@ -13,6 +13,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/store/state"
 )
 
@@ -72,6 +73,11 @@ func (b *scheduleBench) accept(to ...string) mail.ID {
 
 // query returns the due jobs. Databases have room for 20 in all, and domains for domainRoom.
 func (b *scheduleBench) query(domainRoom int, recheck bool) []deliver.Job {
+	jobs, _, _ := b.schedule.Due(b.Now, b.limits(domainRoom, recheck))
+	return jobs
+}
+
+func (b *scheduleBench) limits(domainRoom int, recheck bool) deliver.Limits {
 	limits := deliver.Limits{Jobs: 5000, Recheck: recheck, Mailboxes: map[string]int{}}
 	limits.Room = func(to deliver.Destination) int {
 		if b.reads++; to.IsDomain() {
@@ -87,8 +93,7 @@ func (b *scheduleBench) query(domainRoom int, recheck bool) []deliver.Job {
 			limits.Mailboxes[r.Address]++
 		}
 	}
-	jobs, _, _ := b.schedule.Due(b.Now, limits)
-	return jobs
+	return limits
 }
 
 // finish reports a result for all recipients of jobs. Deferred ones are due after an hour.
@@ -147,6 +152,36 @@ func TestDeadDomainsCostOtherMailNothing(t *testing.T) {
 			t.Errorf("%d reads while the domains wait for a retry, and %d before", cost, usual)
 		}
 		b.Pass(time.Hour)
+	}
+}
+
+func TestMailWaitsDuringASwitchover(t *testing.T) {
+	const wait = 2 * time.Minute
+	for name, end := range map[string]func(*scheduleBench, command.DatabaseChange){
+		"it is given up": func(b *scheduleBench, c command.DatabaseChange) {
+			c.Wait = 0
+			b.Must(command.KindDatabase, c)
+		},
+		"its deadline passes": func(b *scheduleBench, _ command.DatabaseChange) { b.Now = b.Now.Add(wait) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newScheduleBench(t)
+			b.accept("bob@example.test")
+			database := b.query(0, false)[0].Destination.Database
+			change := command.DatabaseChange{Op: ops.Switchover, Name: database, Wait: mail.Duration(wait.Milliseconds())}
+			b.Must(command.KindDatabase, change)
+			jobs, next, _ := b.schedule.Due(b.Now, b.limits(0, false))
+			if len(jobs) != 0 {
+				t.Errorf("%d jobs during the switchover", len(jobs))
+			}
+			if next != b.Now.Add(wait) {
+				t.Errorf("the next query is at %v, want the deadline %v", next, b.Now.Add(wait))
+			}
+			end(b, change)
+			if jobs := b.query(0, false); len(jobs) != 1 {
+				t.Errorf("%d jobs after the switchover, want 1", len(jobs))
+			}
+		})
 	}
 }
 

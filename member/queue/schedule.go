@@ -132,7 +132,14 @@ func (s *Schedule) wakeDestinations(now mail.Time) {
 }
 
 // visit collects the jobs for a destination, and lets the destination sleep if it needs no attention for now.
+//
+// A database gets no mail during a switchover. The last run of the replication would miss it, so the new copy
+// would get it twice: from the Safety Net, and from the old copy.
 func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
+	if d, _ := q.v.SharedDatabase(to.Database); d.Switchover > q.now {
+		s.wakeAt = min(s.wakeAt, d.Switchover)
+		return
+	}
 	b := s.backlogs[to.Key]
 	isResting := false
 	if b.mayBeDue(q.now) {
