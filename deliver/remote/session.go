@@ -301,7 +301,7 @@ func (s *session) quit() (surplus []mail.Reply, complete bool) {
 	}
 }
 
-// closeWith closes the connection when ctx ends, which interrupts a command. stop undoes this, and returns false if it is too late.
-func (s *session) closeWith(ctx context.Context) (stop func() bool) {
+// closeWith closes the connection when ctx ends, which interrupts a command. Its result is that of context.AfterFunc.
+func (s *session) closeWith(ctx context.Context) func() bool {
 	return context.AfterFunc(ctx, func() { s.conn.Close() })
 }
