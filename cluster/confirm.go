@@ -92,7 +92,7 @@ func (n *Node) runConfirmations() {
 // requests that were sent after the call began. Raft's VerifyLeader alone is not enough,
 // because it also accepts answers to older requests.
 func (n *Node) confirmOnce(l *leadership) error {
-	since := n.clock.Boot()
+	since := n.Boot()
 	ctx, cancel := context.WithTimeout(l.ctx, 2*electionTimeout)
 	defer cancel()
 	if _, err := awaitFuture(ctx, n, n.raft.VerifyLeader); err != nil {
@@ -114,6 +114,6 @@ func (n *Node) confirmOnce(l *leadership) error {
 		return errTermOver
 	}
 	// The leader declares members down only while it is confirmed regularly, because only then can they get leases.
-	l.leases.noteConfirmation(n.clock.Boot(), n.cfg.Span())
+	l.leases.noteConfirmation(n.Boot(), n.cfg.Span())
 	return nil
 }

@@ -49,7 +49,7 @@ func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 	index, _ := n.cfg.Machine.Applied()
 	req.Active = max(req.Active, req.Complete)
 	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
-	ticket := l.leases.recordHeartbeat(req, index, n.clock.Boot(), span)
+	ticket := l.leases.recordHeartbeat(req, index, n.Boot(), span)
 	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 	if index < l.index { // l.index is the entry with which this leader opened its term
 		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
@@ -70,7 +70,7 @@ func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 		return leaseAnswer{Refused: err.Error()}
 	}
 	length := leaseTime(span)
-	if why := l.leases.addLease(req.Member, ticket, n.clock.Boot(), length); why != "" {
+	if why := l.leases.addLease(req.Member, ticket, n.Boot(), length); why != "" {
 		return leaseAnswer{Refused: why}
 	}
 	return leaseAnswer{Index: index, Length: length}
@@ -98,14 +98,14 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 	if !n.isAskedByMajority(span / 2) {
 		span = max(span, 3*patience) // the fault is probably here, so give the majority time to replace this leader
 	}
-	return l.leases.findOverdue(up, down, n.clock.Boot(), span)
+	return l.leases.findOverdue(up, down, n.Boot(), span)
 }
 
 // isAskedByMajority reports whether a majority of the voters has asked for a lease within the given time.
 func (n *Node) isAskedByMajority(within time.Duration) bool {
 	voters, asking := n.Voters(), 0
 	for _, beat := range n.Heartbeats() {
-		if slices.Contains(voters, beat.Member) && n.clock.Boot()-beat.At <= within {
+		if slices.Contains(voters, beat.Member) && n.Boot()-beat.At <= within {
 			asking++
 		}
 	}
@@ -120,7 +120,7 @@ func (n *Node) isAskedByMajority(within time.Duration) bool {
 // BlockLeases has returned true and before AllowLeases is called.
 func (n *Node) BlockLeases(id mail.MemberID) (over bool) {
 	l := n.readyLeadership()
-	return l != nil && l.leases.setBlocked(id, true, n.clock.Boot())
+	return l != nil && l.leases.setBlocked(id, true, n.Boot())
 }
 
 // AllowLeases ends the effect of BlockLeases, as the end of the term does. Call it when the
@@ -128,7 +128,7 @@ func (n *Node) BlockLeases(id mail.MemberID) (over bool) {
 // result is unknown.
 func (n *Node) AllowLeases(id mail.MemberID) {
 	if l := n.readyLeadership(); l != nil {
-		l.leases.setBlocked(id, false, n.clock.Boot())
+		l.leases.setBlocked(id, false, n.Boot())
 	}
 }
 

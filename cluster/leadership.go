@@ -130,7 +130,7 @@ func (n *Node) updateLeader() {
 
 func (n *Node) beginTerm() {
 	_, now := n.cfg.Machine.Applied()
-	began := n.clock.Boot()
+	began := n.Boot()
 	l := &leadership{
 		term:   n.raft.CurrentTerm(),
 		ready:  make(chan struct{}),
@@ -311,14 +311,14 @@ func (n *Node) noteChoice(member mail.MemberID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	pause := min(max(2*n.chosen[member].pause, successionPauseMin), successionPauseMax)
-	n.chosen[member] = succession{pause: pause, until: n.clock.Boot() + pause}
+	n.chosen[member] = succession{pause: pause, until: n.Boot() + pause}
 }
 
 // hasFailedToLead reports whether it is too early to choose a member again.
 func (n *Node) hasFailedToLead(id mail.MemberID) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.clock.Boot() < n.chosen[id].until
+	return n.Boot() < n.chosen[id].until
 }
 
 // findSuccessor returns a voter that could lead at once: the member to, or for AnySuccessor the
@@ -328,7 +328,7 @@ func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	if l == nil {
 		return best, ErrNotLeader
 	}
-	now, beats := n.clock.Boot(), n.Heartbeats()
+	now, beats := n.Boot(), n.Heartbeats()
 	leastLag := uint64(LagMax + 1)
 	for _, s := range n.Configuration().Servers {
 		id := memberOf(s.ID)
@@ -362,7 +362,7 @@ func (n *Node) Silent() (ids []mail.MemberID) {
 	if l == nil {
 		return nil
 	}
-	since := n.clock.Boot() - answerAge
+	since := n.Boot() - answerAge
 	for _, s := range n.Configuration().Servers {
 		id := memberOf(s.ID)
 		if id != n.cfg.ID && !n.transport.hasAnswered(s.ID, l.term, since) {
@@ -395,7 +395,7 @@ func (t *transferGuard) checkRefusal(n *Node, refused bool) {
 		t.last = 0
 		return
 	}
-	now := n.clock.Boot()
+	now := n.Boot()
 	// A longer gap than several retries of Propose begins a new series.
 	if t.last == 0 || now-t.last > 4*retryMax {
 		t.first = now

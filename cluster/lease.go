@@ -177,7 +177,7 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 	}
 	ctx, cancel := context.WithTimeout(e.ctx, wait)
 	defer cancel()
-	sent := n.clock.Boot()
+	sent := n.Boot()
 	applied, _ := n.cfg.Machine.Applied()
 	all, active := n.cfg.Complete()
 	clock := n.wall.read()

@@ -64,9 +64,9 @@ func (n *Node) judgeLeader(e *epoch) {
 	var lost time.Duration // time with late answers, less the time with prompt ones
 	agreed := 0            // polls in a row in which a majority has complained
 	for e.ctx.Err() == nil {
-		began := n.clock.Boot()
+		began := n.Boot()
 		err := n.probeLeader(e)
-		took := min(n.clock.Boot()-began, patience/2) // a pause of this process is not the leader's fault
+		took := min(n.Boot()-began, patience/2) // a pause of this process is not the leader's fault
 		if err == nil {
 			took = -took
 		}
@@ -76,7 +76,7 @@ func (n *Node) judgeLeader(e *epoch) {
 		crashed := errors.Is(err, link.ErrUnreachable) && n.isLeaderSilent()
 		e.complains.Store(limps || crashed)
 		if limps {
-			n.shunned.Store(&shunning{leader: e.leader, until: n.clock.Boot() + patience})
+			n.shunned.Store(&shunning{leader: e.leader, until: n.Boot() + patience})
 		}
 
 		term := n.raft.CurrentTerm()
@@ -105,7 +105,7 @@ func (n *Node) untilSilent() time.Duration { return silenceMax - time.Since(n.ra
 // that this member has on disk. The limit grows with the delays of this member, so that the leader
 // is not blamed if all disks are slow or all processors are busy.
 func (n *Node) probeLeader(e *epoch) error {
-	due := n.clock.Boot()
+	due := n.Boot()
 	latest := due + probeInterval
 	// The follower sleeps in steps, so that it probes early if the leader falls silent.
 	pause := probePause
@@ -117,14 +117,14 @@ func (n *Node) probeLeader(e *epoch) error {
 	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {
 		return err
 	}
-	sent := n.clock.Boot()
+	sent := n.Boot()
 	ownDelay := max(sent-due, 0) + time.Duration(n.raftLog.writeTime.Load())
 	limit := probeLimit + 4*ownDelay
 
 	ctx, cancel := context.WithTimeout(e.ctx, 4*limit)
 	defer cancel()
 	_, err := probeMethod.Call(ctx, n.cfg.Link, e.addr, index)
-	if err == nil && n.clock.Boot()-sent > limit {
+	if err == nil && n.Boot()-sent > limit {
 		return errLate
 	}
 	return err
@@ -186,7 +186,7 @@ func (n *Node) campaign(e *epoch, term uint64) {
 	}
 	if n.isShunned(e.leader) { // do not hand the role back, for example because this member is drained
 		n.mu.Lock()
-		n.chosen[e.leader] = succession{until: n.clock.Boot() + successionPauseMax}
+		n.chosen[e.leader] = succession{until: n.Boot() + successionPauseMax}
 		n.mu.Unlock()
 	}
 	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
@@ -198,7 +198,7 @@ func (n *Node) campaign(e *epoch, term uint64) {
 
 func (n *Node) isShunned(id mail.MemberID) bool {
 	s := n.shunned.Load()
-	return s != nil && s.leader == id && n.clock.Boot() < s.until
+	return s != nil && s.leader == id && n.Boot() < s.until
 }
 
 // passRequests passes the requests of other members to Raft until Raft has stopped. It refuses pre-votes
