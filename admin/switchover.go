@@ -33,7 +33,8 @@ func (c *call) prepareSwitchover(body any, isForced bool) error {
 	}
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
-	if !d.ArePartners(activate.From, activate.Copy) || !isKnownHealthy(c.v, d, activate.From) {
+	isOutdated := d.Activation != activate.Activation // it will be refused, and must not close the copy that is active now
+	if isOutdated || !d.ArePartners(activate.From, activate.Copy) || !isKnownHealthy(c.v, d, activate.From) {
 		return nil
 	}
 	change := command.DatabaseChange{Op: ops.Switchover, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}

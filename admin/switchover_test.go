@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // newPair returns a boundary whose healthy copies a and b are replicated by a service that prepares switchovers.
@@ -28,8 +29,8 @@ func rolesOf(t *testing.T, c *api.Client) api.Roles {
 	return get[api.Roles](t, c, "/v1/databases/DB1/roles")
 }
 
-// switchWithService asks for a switchover, answers it as the service with these failures, and returns the result.
-func switchWithService(t *testing.T, c *api.Client, path string, order any, failed ...api.FailedMailbox) error {
+// startSwitchover asks for a switchover of DB1, and returns when that waits for the service.
+func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- c.Post(t.Context(), path, nil, order, new(any)) }()
 	for rolesOf(t, c).Switchover == 0 {
@@ -39,6 +40,12 @@ func switchWithService(t *testing.T, c *api.Client, path string, order any, fail
 		case <-time.After(time.Millisecond):
 		}
 	}
+	return result
+}
+
+// switchWithService asks for a switchover, answers it as the service with these failures, and returns the result.
+func switchWithService(t *testing.T, c *api.Client, path string, order any, failed ...api.FailedMailbox) error {
+	result := startSwitchover(t, c, path, order)
 	run := api.RunState{Prepares: true, Switchover: rolesOf(t, c).Switchover}
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Failed: failed, RunState: run})
 	return <-result
@@ -67,6 +74,26 @@ func TestUsersReturnIfTheLastRunFails(t *testing.T) {
 		t.Errorf("roles %+v, want %+v", got, want)
 	}
 	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
+}
+
+// A command for a whole host plans all activations first. Somebody else activates DB2 while it waits for DB1.
+func TestOutdatedActivationClosesNoCopy(t *testing.T) {
+	b, c := newPair(t)
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
+	copies := []tables.Copy{{Name: "b", Addr: "lmtp://b.example.test:24"}, {Name: "a", Addr: "lmtp://a.example.test:24"}}
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: copies})
+	b.SetHealth("DB2", "a", true)
+	b.SetHealth("DB2", "b", true)
+	run := api.RunState{Prepares: true}
+	post[api.Change](t, c, "/v1/databases/DB2/report", nil, api.CopyReport{DataThrough: at(b.Now), RunState: run})
+	result := startSwitchover(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostOrder{})
+	post[api.Activation](t, c, "/v1/databases/DB2/activate", nil, api.ActivateOrder{Copy: "a", Force: true})
+	run.Switchover = rolesOf(t, c).Switchover
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
+	<-result
+	if roles := get[api.Roles](t, c, "/v1/databases/DB2/roles"); roles.Switchover != 0 {
+		t.Errorf("the command has ended, and DB2 is closed: %+v", roles)
+	}
 }
 
 func TestActivationDoesNotWaitForADeadServer(t *testing.T) {
