@@ -177,7 +177,7 @@ func (j *judgement) judgeActivation(d *api.Database) {
 		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
 		j.add(problem{
 			text:     "database " + d.Name + ": " + fault,
-			headline: d.Name + " would not fail over by itself, because " + fault + ".",
+			headline: d.Name + " would not fail over" + mail.Prefix(" to copy ", copyName) + " by itself, because " + fault + ".",
 			remedies: []remedy{advise("Allow automatic failover again", resume)},
 		})
 	}
