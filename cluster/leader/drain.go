@@ -22,22 +22,31 @@ import (
 const (
 	passRows  = 500             // messages looked at in one entry
 	passPause = 2 * time.Second // least time between two passes
-
-	// passLagMax is the number of entries by which a member may be behind before a pass slows down. A lease
-	// counts only once the entries before it are applied. With millions of rows, LagMax such entries outlast a lease.
-	passLagMax = 50
 )
 
 // pass describes the last pass over all messages on behalf of one member.
 type pass struct {
 	took  time.Duration // without the time between its entries
 	ended time.Duration // boot time of the last entry; 0 if there was none in this term
+	index uint64        // a member that has applied this entry has done the pass so far
 }
 
 // mustWait reports whether it is too early for another pass. The pause is ten
 // times as long as the last pass, so that passes use at most a tenth of the time.
 func (p pass) mustWait(now time.Duration) bool {
 	return p.ended != 0 && now-p.ended < max(passPause, 10*p.took)
+}
+
+// isAhead reports whether the pass must wait until a running member has applied its entries. A lease counts only once the
+// entries before it are applied, so a slower member would otherwise accept no mail until the pass ends. The wait is
+// limited, because a member whose disk hangs must not stop a drain.
+func (p pass) isAhead(beats cluster.Heartbeats, now time.Duration) bool {
+	for _, beat := range beats {
+		if beat.Applied < p.index && now-beat.At < cluster.LeaseMax {
+			return now-p.ended < cluster.LeaseMax
+		}
+	}
+	return false
 }
 
 // endRetired declares removed and replaced members down as soon as their last
@@ -62,8 +71,7 @@ func (d *duties) endRetired(ctx context.Context) error {
 
 // emptyMembers moves the messages of drained and retired members to other
 // members. Each round does a part of a pass over all messages. Passes are
-// repeated until one finds nothing to move. While another member is catching up,
-// each round proposes only one entry, so that the member does not fall behind.
+// repeated until one finds nothing to move.
 //
 // A member gets passes in two cases:
 //
@@ -86,15 +94,11 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 				continue
 			}
 			p.took = 0
+		} else if p.isAhead(d.node.Heartbeats(), now) {
+			continue
 		}
-		var err error
-		entry := command.MemberChange{Member: m.ID, Rows: passRows}
-		if isCatchingUp(d.node.Heartbeats(), now) {
-			_, err = d.propose(ctx, command.KindTakeover, entry)
-		} else {
-			err = d.proposeForRound(ctx, command.KindTakeover, entry)
-		}
-		p.ended = d.node.Boot()
+		err := d.proposeForRound(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
+		p.ended, p.index = d.node.Boot(), d.state.LastWork()
 		p.took += p.ended - now
 		d.passes[m.ID] = p
 		if err != nil {
@@ -118,14 +122,4 @@ func (d *duties) yield(context.Context) error {
 		return nil
 	}
 	return err
-}
-
-// isCatchingUp reports whether a running member is too far behind the leader for a pass at full speed.
-func isCatchingUp(beats cluster.Heartbeats, now time.Duration) bool {
-	for _, beat := range beats {
-		if beat.Lag > passLagMax && now-beat.At < cluster.LeaseMax {
-			return true
-		}
-	}
-	return false
 }

@@ -7,20 +7,22 @@ import (
 	"mailraft/cluster"
 )
 
-func TestIsCatchingUp(t *testing.T) {
-	const now = time.Hour
-	current := cluster.Heartbeat{Member: 1, Lag: passLagMax, At: now}
+func TestPassWaitsForASlowMember(t *testing.T) {
+	const now, index = time.Hour, 1000
+	current := cluster.Heartbeat{Member: 1, Applied: index, At: now}
 	for _, c := range []struct {
 		name   string
 		report cluster.Heartbeat
+		waited time.Duration
 		want   bool
 	}{
-		{"caught up", current, false},
-		{"as far behind as a member that is up", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax, At: now}, true},
-		{"far behind", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - time.Second}, true},
-		{"far behind and silent", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - cluster.LeaseMax}, false},
+		{"it has applied the entries", cluster.Heartbeat{Member: 2, Applied: index, At: now}, 0, false},
+		{"it lacks only other entries", cluster.Heartbeat{Member: 2, Applied: index, Lag: 5000, At: now}, 0, false},
+		{"it lacks one of the entries", cluster.Heartbeat{Member: 2, Applied: index - 1, At: now - time.Second}, time.Second, true},
+		{"it is silent", cluster.Heartbeat{Member: 2, At: now - cluster.LeaseMax}, 0, false},
+		{"it does not advance", cluster.Heartbeat{Member: 2, At: now}, cluster.LeaseMax, false},
 	} {
-		if got := isCatchingUp(byMember(current, c.report), now); got != c.want {
+		if got := (pass{index: index, ended: now - c.waited}).isAhead(byMember(current, c.report), now); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
