@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -169,11 +170,27 @@ func writeConfig(o Options, addr string) error {
 			}
 		}
 	}
-	main := fmt.Sprintf(mainFile, o.Dir) + o.Main
+	main := dropOverridden(fmt.Sprintf(mainFile, o.Dir) + o.Main)
 	master := fmt.Sprintf(masterFile, addr) + o.Services
 	return errors.Join(os.WriteFile(filepath.Join(o.Dir, "etc", "main.cf"), []byte(main), 0o644),
 		os.WriteFile(filepath.Join(o.Dir, "etc", "master.cf"), []byte(master), 0o644))
 }
+
+// dropOverridden keeps only the last setting of each parameter in a main.cf. Each daemon would warn of the others when
+// it starts. If these warnings fill the socket of postlogd before that reads it, it blocks for ever on its own.
+func dropOverridden(main string) string {
+	settings := settingPattern.FindAllStringSubmatch(main, -1)
+	var kept strings.Builder
+	for i, setting := range settings {
+		if !slices.ContainsFunc(settings[i+1:], func(later []string) bool { return later[1] == setting[1] }) {
+			kept.WriteString(setting[0] + "\n")
+		}
+	}
+	return kept.String()
+}
+
+// settingPattern matches a line of main.cf with its continuation lines (postconf(5)). The group is the parameter.
+var settingPattern = regexp.MustCompile(`(?m)^([^\s=#]+).*(?:\n+[ \t#].*)*`)
 
 func userID(u *user.User, err error) (int, error) {
 	if err != nil {
