@@ -76,7 +76,7 @@ func TestUsersReturnIfTheLastRunFails(t *testing.T) {
 	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
 }
 
-// A command for a whole host plans all activations first. Somebody else activates DB2 while it waits for DB1.
+// "--away-from" switches DB1, and then DB2. While it waits for DB1, another administrator switches DB2.
 func TestOutdatedActivationClosesNoCopy(t *testing.T) {
 	b, c := newPair(t)
 	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})

@@ -28,7 +28,7 @@ const (
 type pass struct {
 	took  time.Duration // without the time between its entries
 	ended time.Duration // boot time of the last entry; 0 if there was none in this term
-	index uint64        // a member that has applied this entry has done the pass so far
+	index uint64        // log index at the end of the last round; isAhead waits until the members reach it
 }
 
 // mustWait reports whether it is too early for another pass. The pause is ten
