@@ -6,7 +6,7 @@ import "github.com/urfave/cli/v2"
 // and keep a pair of servers synchronized, so that either server can take over. Package dovecot does the work.
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "prepare the Dovecot of this host for failovers",
-		dovecotSetupCommand(), dovecotRecoverCommand(), dovecotTwinsCommand(), dovecotSyncCommand(), dovecotAgentCommand())
+		dovecotSetupCommand(), dovecotRecoverCommand(), dovecotSyncCommand(), dovecotAgentCommand())
 }
 
 var dovecotConfigFlag = stringFlag("dovecot-config", "main configuration `FILE` of Dovecot, if it is not the usual one")

@@ -235,7 +235,7 @@ func printPorts(w io.Writer, setup *dovecot.Setup) {
 		return
 	}
 	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, because the secret gives full access to this host. "+
-		"The synchronization is encrypted, but LMTP and \"mailraft dovecot twins --peer\" are not.\n",
+		"The synchronization is encrypted, but LMTP is not.\n",
 		setup.DoveadmPort, setup.DoveadmPort+1)
 	if setup.HasOwnSecret {
 		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")

@@ -18,8 +18,6 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-var dovecotPeerFlag = stringFlag("peer", "`HOST:PORT` of doveadm on the other server")
-
 // dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
 // reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
@@ -27,7 +25,7 @@ func dovecotSyncCommand() *cli.Command {
 		"Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
 		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
 	return hide(newCommand("sync", help, syncDovecot, append([]cli.Flag{
-		dovecotPeerFlag,
+		stringFlag("peer", "`HOST:PORT` of doveadm on the other server"),
 		stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
@@ -70,64 +68,46 @@ Run it on the host of the service, for the mailboxes that "mailraft status" name
 		}, dovecotConfigFlag)
 }
 
-// dovecotTwinsCommand removes twins from the users' folders. Twins are two deliveries of one message: the failed server had
-// stored it, a failover sent it to the other server again, and replication then brings both together.
-func dovecotTwinsCommand() *cli.Command {
-	return newCommand("twins", "put away the second delivery of a message, for servers with a replication of their own\n"+
-		"Twins go to the folder Expunged. Run it with --peer when a server has returned, before the replication starts: "+
-		"afterwards it cannot tell whether a user has seen both twins, and keeps more of them. "+
-		"Without --peer, run it on the active server.\n\n"+
-		example("mailraft dovecot twins --peer mbx2.example.org:12345"),
-		func(c *cli.Context) error {
-			pair, err := newDovecotPair(c)
-			if err != nil {
-				return err
-			}
-			return printRound(c, "checked", pair.PutTwinsAway(c.Context))
-		}, dovecotPeerFlag, dovecotConfigFlag)
-}
-
-func newDovecotPair(c *cli.Context) (*dovecot.Pair, error) {
-	peer := strings.TrimPrefix(c.String("peer"), "tcp:") // as doveadm sync wants it
-	if _, _, err := net.SplitHostPort(peer); err != nil && peer != "" {
-		return nil, usageError("--peer: %w; want HOST:PORT", err)
-	}
-	return &dovecot.Pair{Local: localDovecot(c), Peer: peer, Logger: newLogger("dovecot", "info", false)}, noArguments.check(c)
-}
-
 // printRound prints the number of mailboxes, or returns an error that names those that have failed.
-func printRound(c *cli.Context, verb string, r dovecot.Result) error {
+func printRound(c *cli.Context, r dovecot.Result) error {
 	err := r.Err
 	for _, f := range r.Failed {
 		err = errors.Join(err, fmt.Errorf("mailbox %s: %s", f.Mailbox, f.Err))
 	}
 	if err == nil {
-		fmt.Fprintf(c.App.Writer, "mailboxes %s: %d\n", verb, r.Mailboxes)
+		fmt.Fprintf(c.App.Writer, "mailboxes synchronized: %d\n", r.Mailboxes)
 	}
 	return err
 }
 
 func syncDovecot(c *cli.Context) error {
-	pair, err := newDovecotPair(c)
+	if err := noArguments.check(c); err != nil {
+		return err
+	}
+
+	peer := strings.TrimPrefix(c.String("peer"), "tcp:") // as doveadm sync wants it
+	_, _, invalid := net.SplitHostPort(peer)
 	namesCopies := c.String("copy") != "" && c.String("peer-copy") != ""
 	switch {
-	case err != nil:
-		return err
-	case pair.Peer == "":
+	case peer == "":
 		return usageError("name the other server with --peer HOST:PORT")
+	case invalid != nil:
+		return usageError("--peer: %w; want HOST:PORT", invalid)
 	case c.String("database") != "" && !namesCopies:
 		return usageError("--database requires --copy and --peer-copy")
 	case c.Duration("every") <= 0:
 		return usageError("--every must be more than 0")
 	}
-	pair.Boundary = &syncBoundary{cli: c}
+
+	pair := &dovecot.Pair{Local: localDovecot(c), Peer: peer, Boundary: &syncBoundary{cli: c}, Logger: newLogger("dovecot", "info", false)}
 	if c.Bool("once") {
 		r, err := pair.SynchronizeOnce(c.Context)
 		if err != nil && r.Mailboxes == 0 {
 			return err
 		}
-		return errors.Join(printRound(c, "synchronized", r), err)
+		return errors.Join(printRound(c, r), err)
 	}
+
 	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
 	return pair.Run(c.Context, c.Duration("every"))
 }

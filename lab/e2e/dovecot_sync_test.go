@@ -343,9 +343,9 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 }
 
 // Mail that was sent again without a check lies next to its twin. The folder for deleted mail has a prefix here.
-func TestDovecotTwinsOnOneServer(t *testing.T) {
+func TestDovecotSyncPutsTwinsOfOneServerAway(t *testing.T) {
 	t.Parallel()
-	d := startSyncPeer(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n}\n"})
+	d, passive := startSyncPair(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n}\n"})
 	d.save("INBOX", 1, firstDelivery, "\ntext\n")
 	d.save("INBOX.Expunged", 2, firstDelivery, "\ntext\n")
 	d.save("INBOX", 3, firstDelivery, "\ntext\n")
@@ -355,13 +355,13 @@ func TestDovecotTwinsOnOneServer(t *testing.T) {
 	}
 	// The user sees message 3 twice, and deletes one.
 	d.doveadm("", "move", "-u", "ann", "INBOX.Expunged", "mailbox", "INBOX", "uid", "2")
-	d.run(exe, "dovecot", "twins", "--dovecot-config", d.config())
+	d.mustSync(passive)
 	d.expectVisible("1 INBOX", "3 INBOX")
 
 	// The user wants message 2 after all.
 	time.Sleep(2100 * time.Millisecond)
 	d.doveadm("", "move", "-u", "ann", "INBOX", "mailbox", "INBOX.Expunged", "subject", "2", "keyword", "$MailraftTwin")
-	d.run(exe, "dovecot", "twins", "--dovecot-config", d.config())
+	d.mustSync(passive)
 	d.expectVisible("1 INBOX", "2 INBOX $MailraftTwin", "3 INBOX")
 }
 

@@ -161,9 +161,6 @@ func (a *account) run(ctx context.Context, s side, name string, args ...string) 
 
 func (a *account) execute(ctx context.Context, s side, c Command) ([]byte, error) {
 	c.User = a.user
-	if s == peer && !a.pair.usesAgent {
-		s, c.Args = local, append([]string{"-S", a.pair.Peer}, c.Args...)
-	}
 	return a.pair.execute(ctx, s, c)
 }
 
@@ -190,7 +187,7 @@ func readTable[T any](ctx context.Context, a *account, s side, c Command) (rows 
 }
 
 func (a *account) readFolders(ctx context.Context) (all folders, err error) {
-	for _, s := range a.pair.sides() {
+	for _, s := range bothSides {
 		if all[s], err = a.readStatus(ctx, s, a.pair.Patterns...); err != nil {
 			return all, err
 		}

@@ -50,15 +50,14 @@ type ending struct {
 // Pair is the Dovecot of this host and its peer. Call only one of its methods, once.
 type Pair struct {
 	Local    Server
-	Peer     string   // HOST:PORT of the peer's doveadm; only PutTwinsAway works without it
-	Boundary Boundary // PutTwinsAway does not need it
+	Peer     string // HOST:PORT of the peer's doveadm
+	Boundary Boundary
 	Logger   hclog.Logger
 
 	layout
 	options      Options
 	secret       string
 	hasQuota     bool
-	usesAgent    bool // otherwise the peer may lack our settings, and is reached by "doveadm -S"
 	looksAtFiles bool // otherwise no mailbox has fingerprints
 	agent        atomic.Pointer[agentConn]
 	closedUntil  [2]time.Time // until when each server keeps users out
@@ -117,32 +116,6 @@ type Result struct {
 type Failure struct {
 	Mailbox string
 	Err     error
-}
-
-// PutTwinsAway only removes duplicates. Twins are two deliveries of one message, before and after a
-// failover. One of them is moved to the folder for deleted mail.
-func (p *Pair) PutTwinsAway(ctx context.Context) Result {
-	if _, err := p.readSettings(ctx); err != nil {
-		return Result{Err: err}
-	}
-	jobs, err := p.listJobs(ctx)
-	if err == nil {
-		err = p.runJobs(ctx, queues{background: jobs}, round{active: local, passive: peer}, func(a *account, ctx context.Context) error {
-			f, err := a.readFolders(ctx)
-			if err == nil {
-				_, err = a.putTwinsAway(ctx, f, p.sides(), mergeLookBack)
-			}
-			return err
-		})
-	}
-	return p.summarize(Roles{}, err)
-}
-
-func (p *Pair) readSettings(ctx context.Context) (all settings, err error) {
-	p.layout, all, err = p.Local.readLayout(ctx)
-	p.Local.Config = p.Config
-	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
-	return all, err
 }
 
 // task is the work that a round does on each mailbox.
@@ -341,7 +314,7 @@ func (p *Pair) execute(ctx context.Context, s side, c Command) ([]byte, error) {
 
 // checkPeer returns an error unless the peer's agent answers. It connects again if necessary.
 func (p *Pair) checkPeer(ctx context.Context) error {
-	if !p.usesAgent || ctx.Err() != nil {
+	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if c := p.agent.Load(); c != nil && c.check(ctx) == nil {
@@ -360,11 +333,4 @@ func (p *Pair) disconnect() {
 	if c := p.agent.Load(); c != nil {
 		c.close()
 	}
-}
-
-func (p *Pair) sides() []side {
-	if p.Peer == "" {
-		return []side{local}
-	}
-	return bothSides
 }

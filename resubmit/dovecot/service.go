@@ -137,11 +137,13 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 
 // open reads the settings, and locks the records for this process.
 func (p *Pair) open(ctx context.Context) (release func(), err error) {
-	all, err := p.readSettings(ctx)
-	if err != nil {
+	var all settings
+	if p.layout, all, err = p.Local.readLayout(ctx); err != nil {
 		return nil, err
 	}
-	p.usesAgent = true
+	p.Local.Config = p.Config
+	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
+
 	if p.secret, err = readSetting(ctx, p.Config, "doveadm_password"); err != nil {
 		return nil, err
 	}
@@ -150,6 +152,7 @@ func (p *Pair) open(ctx context.Context) (release func(), err error) {
 	if p.options.DoveadmPort == 0 {
 		return nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
 	}
+
 	unlock, err := files.LockDir(p.recordsDir())
 	return func() { p.disconnect(); unlock() }, err
 }
