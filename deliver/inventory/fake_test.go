@@ -19,6 +19,7 @@ import (
 type fakeServer struct {
 	mu         sync.Mutex
 	folders    map[string][]stored
+	parents    []string          // names that are listed, but are no folders
 	namespaces string            // reply to NAMESPACE
 	search     string            // reply to SEARCH
 	refusals   map[string]bool   // commands, such as "AUTHENTICATE" or `EXAMINE Lists`
@@ -97,6 +98,9 @@ func (f *fakeServer) answer(command, selected string) (data string, ok bool) {
 	case words[0] == "NAMESPACE":
 		data = "* NAMESPACE " + f.namespaces + "\r\n"
 	case words[0] == "LIST":
+		for _, name := range f.parents {
+			data += fmt.Sprintf("* LIST (\\Noselect) \"/\" %q\r\n", name)
+		}
 		for _, name := range slices.Sorted(maps.Keys(f.folders)) {
 			data += fmt.Sprintf("* LIST () \"/\" %q\r\n", name)
 		}

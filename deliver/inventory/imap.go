@@ -156,7 +156,7 @@ type scan struct {
 	nextUID  map[string]imap.UID // each folder had this UIDNEXT when it was read
 }
 
-// readMailbox reads all personal folders. The user may move a message meanwhile to a folder that was read already.
+// readMailbox reads the user's own folders. The user may move a message meanwhile to a folder that was read already.
 // Therefore a second round reads the folders that have got messages since the first one.
 func (s *scan) readMailbox() error {
 	// With a wrong ACL, Dovecot lists INBOX, but does not open it. Such a mailbox must not count as empty.
@@ -164,7 +164,7 @@ func (s *scan) readMailbox() error {
 		return fmt.Errorf("folder INBOX: %w", err)
 	}
 	for range 2 {
-		folders, err := listPersonalFolders(s.client)
+		folders, err := listOwnFolders(s.client)
 		if err != nil {
 			return fmt.Errorf("list folders: %w", err)
 		}

@@ -76,6 +76,9 @@ func TestSharedFoldersDoNotCount(t *testing.T) {
 		`(("" "/")) (("Users/" "/")) NIL`:          {"Usership", "Users/bob/INBOX"},
 		`(("" "/")) NIL (("Team/" "/"))`:           {"Archive/Team", "Team"},
 		`(("" "/")) NIL (("&ANY-ffentlich/" "/"))`: {"Lists", "&ANY-ffentlich/Team"},
+		`(("" "/")("Virtual/" "/")) NIL NIL`:       {"Archive", "Virtual/Unread"},
+		`(("INBOX/" "/")("Views/" "/")) NIL NIL`:   {"INBOX/Archive", "Views/Unread"},
+		`(("mail/" "/")) NIL (("Public/" "/"))`:    {"mail/Archive", "Public/Team"},
 		`(("INBOX/" "/")) NIL (("" "/"))`:          {"INBOX/Lists", "Team"},
 	} {
 		t.Run(c.shared, func(t *testing.T) {
@@ -84,6 +87,18 @@ func TestSharedFoldersDoNotCount(t *testing.T) {
 			f.folders[c.personal], f.folders[c.shared] = []stored{stamped(id(1))}, []stored{stamped(id(2))}
 			wantFolders(t, map[mail.ID]string{id(1): c.personal})
 		})
+	}
+}
+
+func TestFoldersThatMayBeInAHiddenNamespaceDoNotCount(t *testing.T) {
+	for _, prefix := range []string{"", "INBOX/", "mail/"} {
+		f := newFakeServer(t)
+		f.namespaces = `(("` + prefix + `" "/")) NIL NIL`
+		f.parents = []string{"mail", prefix + "Shared", prefix + "Archive/2026"}
+		f.folders[prefix+"Archive/2026/May"] = []stored{stamped(id(1))}
+		f.folders[prefix+"Shared/bob"] = []stored{stamped(id(2))}
+
+		wantFolders(t, map[mail.ID]string{id(1): prefix + "Archive/2026/May"})
 	}
 }
 
