@@ -96,10 +96,10 @@ func TestDovecotFindsAMessageThatMovesDuringTheCheck(t *testing.T) {
 	writeText(t, script, strings.Replace(string(text), doveadm, slowDoveadm, 1), 0o755)
 	writeText(t, slowDoveadm, `#!/bin/sh
 export PATH=/usr/bin:/bin
-doveadm "$@" mailbox Expunged
+doveadm "$@" not mailbox INBOX
 doveadm -c "$2" mailbox create -u "$USER" Expunged 2>/dev/null
 doveadm -c "$2" move -u "$USER" Expunged mailbox INBOX all
-doveadm "$@" mailbox INBOX
+doveadm "$@" not mailbox Expunged
 `, 0o755)
 	stamp.Repeated = true
 	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
@@ -303,12 +303,17 @@ func (d unpreparedDovecot) mustSetUp(flags ...string) string {
 	return out
 }
 
-// deliver delivers a message by LMTP.
 func (d unpreparedDovecot) deliver(user, message string) {
 	d.t.Helper()
-	c, err := textproto.Dial("tcp", d.addr)
+	deliverTo(d.t, d.addr, user, message)
+}
+
+// deliverTo delivers a message by LMTP.
+func deliverTo(t *testing.T, addr, user, message string) {
+	t.Helper()
+	c, err := textproto.Dial("tcp", addr)
 	if err != nil {
-		d.t.Fatal(err)
+		t.Fatal(err)
 	}
 	defer c.Close()
 	_, _, err = c.ReadResponse(220)
@@ -321,7 +326,7 @@ func (d unpreparedDovecot) deliver(user, message string) {
 			code, text, err = c.ReadResponse(0)
 		}
 		if err != nil || code >= 400 {
-			d.t.Fatalf("%s: %d %s, %v", line, code, text, err)
+			t.Fatalf("%s: %d %s, %v", line, code, text, err)
 		}
 	}
 }

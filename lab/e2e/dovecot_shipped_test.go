@@ -108,6 +108,18 @@ func (d *shippedDovecot) config() string { return filepath.Join(d.dir, "dovecot.
 
 func (d *shippedDovecot) home(user string) string { return filepath.Join(d.dir, "mail", user) }
 
+// addSettings adds lines to the administrator's settings, and restarts Dovecot.
+func (d *shippedDovecot) addSettings(lines string) {
+	d.t.Helper()
+	text, err := os.ReadFile(d.config())
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	writeText(d.t, d.config(), strings.Replace(string(text), "!include_try mailraft/", lines+"!include_try mailraft/", 1), 0o644)
+	d.kill()
+	d.restart()
+}
+
 // indexDir returns the directory of a user's indexes if the site has them on another disk.
 func (d *shippedDovecot) indexDir(user string) string {
 	return filepath.Join(d.dir, "mail", ".index", user)

@@ -214,9 +214,9 @@ const (
 	mergeLookBack = 60 * 24 * time.Hour
 )
 
-// fetchRecent returns the messages that were received within the given time.
-func (a *account) fetchRecent(ctx context.Context, f folders, sides []side, age time.Duration) (copies, error) {
-	return a.fetchMessages(ctx, f, sides, messageFields, "since", time.Now().Add(-age).Format(time.DateOnly))
+// fetchRecent returns the messages of the user's own folders that were received within the given time.
+func (a *account) fetchRecent(ctx context.Context, sides []side, age time.Duration) (copies, error) {
+	return a.fetchOwn(ctx, sides, messageFields, "since", time.Now().Add(-age).Format(time.DateOnly))
 }
 
 // fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
@@ -233,32 +233,42 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 			sides = bothSides
 		}
 		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
-		some, err := a.fetchMessages(ctx, f, sides, messageFields, "mailbox", name, "uid", uids)
+		some, err := a.fetchFolders(ctx, sides, messageFields, name, "uid", uids)
 		if err != nil {
 			return nil, err
 		}
 		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
-			return a.fetchRecent(ctx, f, bothSides, lookBack)
+			return a.fetchRecent(ctx, bothSides, lookBack)
 		}
 		latest = append(latest, some...)
 	}
 	return latest, nil
 }
 
-// fetchMessages returns the messages of some sides that match a query of "doveadm fetch".
-func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, fields string, terms ...string) (messages copies, err error) {
-	command := Command{Name: "fetch", Args: query{terms: terms}.after(fields), Columns: fields, IsFrequent: true}
+// fetchOwn returns the messages of the user's own folders that match a query of "doveadm fetch". No other message may be
+// evidence. A shared folder can have a message with the same stamp, because it was sent to both the user and a colleague.
+func (a *account) fetchOwn(ctx context.Context, sides []side, fields string, terms ...string) (own copies, err error) {
+	for _, pattern := range a.pair.Patterns {
+		some, err := a.fetchFolders(ctx, sides, fields, pattern, terms...)
+		if err != nil {
+			return nil, err
+		}
+		own = append(own, some...)
+	}
+	return own, nil
+}
+
+// fetchFolders returns the messages that match a query of "doveadm fetch", from the folders that match a pattern.
+func (a *account) fetchFolders(ctx context.Context, sides []side, fields, pattern string, terms ...string) (messages copies, err error) {
+	q := query{terms: append([]string{"mailbox", pattern}, terms...)}
+	command := Command{Name: "fetch", Args: q.after(fields), Columns: fields, IsFrequent: true}
+
 	for _, s := range sides {
-		// A query that names no folder covers only the user's own folders, not shared or public ones.
 		rows, err := readTable[message](ctx, a, s, command)
 		if err != nil {
 			return nil, err
 		}
 		for _, m := range rows {
-			// A virtual folder lists a message again, with its own GUID but the name of the real folder.
-			if real, isKnown := f[s][m.Folder]; isKnown && real.GUID != m.FolderGUID && a.pair.hasVirtual {
-				continue
-			}
 			topmost, _, _ := strings.Cut(m.Stamps, "\n")
 			m.stamp, _ = mail.ParseStamp(topmost)
 			m.side = s
@@ -270,9 +280,9 @@ func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, fi
 }
 
 // fetchEverything lists all messages of some servers, with those in removedFolder first.
-func (a *account) fetchEverything(ctx context.Context, f folders, sides []side, fields string) (copies, error) {
-	all, err := a.fetchMessages(ctx, f, sides, fields, "all")
-	removed, failure := a.fetchMessages(ctx, f, sides, fields, "mailbox", removedPrefix+"*")
+func (a *account) fetchEverything(ctx context.Context, sides []side, fields string) (copies, error) {
+	all, err := a.fetchOwn(ctx, sides, fields)
+	removed, failure := a.fetchFolders(ctx, sides, fields, removedPrefix+"*")
 	return append(removed, all...), errors.Join(err, failure)
 }
 

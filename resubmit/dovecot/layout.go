@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -27,12 +29,14 @@ type layout struct {
 	prefix   string // of that namespace
 	Expunged string // mail.ExpungedFolder with that prefix
 	format   string // such as "maildir"; empty if Dovecot detects it, or the user database sets it
-	// Patterns match all folders of that namespace in "doveadm mailbox status". "*" does not enter a namespace with a prefix.
+	// Patterns match the user's own folders, which are those of that namespace. In a pattern of doveadm, "*" enters no other
+	// namespace. A query without a pattern also covers virtual folders, and each inbox that a colleague shares with the user.
 	Patterns []string
 
-	hasListIndex          bool     // Dovecot keeps an index of the folder list, as it does by default
-	hasShared, hasVirtual bool     // there are such namespaces
-	separate              []string // sections of personal namespaces with a location of their own, which "doveadm sync" leaves out
+	hasListIndex bool     // Dovecot keeps an index of the folder list, as it does by default
+	hasShared    bool     // there is a shared namespace
+	foreign      []string // how the names of shared and public folders begin
+	separate     []string // sections of personal namespaces with a location of their own, which "doveadm sync" leaves out
 }
 
 // readLayout returns the layout, and all settings.
@@ -68,15 +72,24 @@ func (s Server) readLayout(ctx context.Context) (l layout, all settings, err err
 		section := p.sections[0]
 		location := findLocation(section)
 		hasOwnLocation := location != "" && location != home || all.get("imap", section+"/mail_path") != ""
+		isDisabled := all.get("imap", section+"/disabled") == "yes"
 		switch kind := all.get("imap", section+"/type"); {
-		case section == l.inbox || kind == "public" || all.get("imap", section+"/disabled") == "yes":
-		case kind == "shared":
-			l.hasShared = true
-		case strings.HasPrefix(location, "virtual"):
-			l.hasVirtual = true
+		case kind == "shared" || kind == "public": // the user database may enable a disabled one
+			l.hasShared = l.hasShared || kind == "shared" && !isDisabled
+			l.foreign = append(l.foreign, prefixEnd.ReplaceAllString(p.value, ""))
+		case section == l.inbox || isDisabled || strings.HasPrefix(location, "virtual"):
 		case hasOwnLocation:
 			l.separate = append(l.separate, section)
 		}
 	}
 	return l, all, err
+}
+
+// prefixEnd matches what the prefix of a namespace does not share with all of its folders: the variables for the owner,
+// and the separator, which the name of its root lacks.
+var prefixEnd = regexp.MustCompile(`[%$].*|.$`)
+
+// isForeign reports whether a folder may be a shared or a public one, judged by its name.
+func (l layout) isForeign(folder string) bool {
+	return slices.ContainsFunc(l.foreign, func(start string) bool { return strings.HasPrefix(folder, start) })
 }

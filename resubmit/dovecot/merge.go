@@ -17,11 +17,11 @@ import (
 func (a *account) merge(ctx context.Context, f folders) error {
 	a.pair.Logger.Info("merging a mailbox that was used on both servers", "mailbox", a.user)
 	// A synchronization hides which server had which twin, so the twins go first.
-	before, err := a.putTwinsAway(ctx, f, bothSides, mergeLookBack)
+	before, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
 	if err != nil {
 		return err
 	}
-	all, err := a.fetchMessages(ctx, f, bothSides, placeFields, "all")
+	all, err := a.fetchOwn(ctx, bothSides, placeFields)
 	if err != nil {
 		return err
 	}
@@ -29,7 +29,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 		return err
 	}
 	_, syncErr := a.runSync(ctx, a.active, false, "-f")
-	f, err = a.keepSlipped(ctx, f, all)
+	f, err = a.keepSlipped(ctx, all)
 	syncErr = errors.Join(syncErr, err)
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.
@@ -39,7 +39,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if conflicts := f.findConflicts(); len(conflicts) > 0 || syncErr != nil {
 		return errors.Join(errors.New("the folders could not be merged"), syncErr, a.uniteFolders(ctx, conflicts))
 	}
-	after, err := a.putTwinsAway(ctx, f, bothSides, mergeLookBack)
+	after, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
 	if err != nil {
 		return err
 	}
@@ -50,8 +50,8 @@ func (a *account) merge(ctx context.Context, f folders) error {
 // has then lost its file meanwhile. If that was the passive server, keepSlipped copies the message from the active server's
 // removedFolder to INBOX. If it was the active server, it stops the mailbox. If the user has also deleted and emptied mail there,
 // that may be the same message, so the next attempt decides. keepSlipped also returns the present status of the folders.
-func (a *account) keepSlipped(ctx context.Context, f folders, before copies) (folders, error) {
-	after, err := a.fetchEverything(ctx, f, bothSides, placeFields)
+func (a *account) keepSlipped(ctx context.Context, before copies) (folders, error) {
+	after, err := a.fetchEverything(ctx, bothSides, placeFields)
 	f, failure := a.readFolders(ctx)
 	if err := errors.Join(err, failure); err != nil {
 		return f, err

@@ -26,7 +26,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	active, passive := a.active, a.passive
 	recent = recent.with(func(m message) bool { return m.side == active })
 	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
-		if _, err := a.putTwinsAway(ctx, before, []side{active}, lookBack); err != nil {
+		if _, err := a.putTwinsAway(ctx, []side{active}, lookBack); err != nil {
 			return err
 		}
 	}
@@ -168,19 +168,28 @@ func (now status) hasShapeOf(other status) bool {
 // compareMessages lists all messages, and returns errDiffers unless the passive server has the state that the
 // active one had at the time of the status before. after is the status after the push.
 func (a *account) compareMessages(ctx context.Context, before status, after folders) error {
-	all, err := a.fetchMessages(ctx, after, bothSides, placeFields, "all")
+	all, err := a.fetchOwn(ctx, bothSides, placeFields)
 	if err != nil {
 		return err
 	}
+
+	// The first message of each personal folder shows whether the user has a further namespace. Errors are ignored, because this query
+	// also opens virtual folders and shared inboxes, whose trouble must not stop the copying.
+	command := Command{Name: "fetch", Args: []string{"mailbox", "1"}, Columns: "mailbox", IsFrequent: true}
+	samples, _ := readTable[message](ctx, a, a.active, command)
+
 	now, err := a.readStatus(ctx, a.active, a.pair.Patterns...)
 	if err != nil {
 		return err
 	}
-	for _, m := range all { // later rounds would not see the changes of such a folder
-		if m.side == a.active && now[m.Folder].GUID == "" && before[m.Folder].GUID == "" {
+
+	for _, m := range samples {
+		isOwn := now[m.Folder].GUID != "" || before[m.Folder].GUID != ""
+		if !isOwn && !a.pair.isForeign(m.Folder) { // no round would copy such a folder
 			return fmt.Errorf("the folder %s is outside of the namespace with INBOX", m.Folder)
 		}
 	}
+
 	if difference := findDifference(before, now, after[a.passive], all, a.active); difference != "" {
 		return fmt.Errorf("%w: %s", errDiffers, difference)
 	}

@@ -62,7 +62,7 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	if a.RemovingAt.IsZero() || a.RemovingOn != active {
 		return nil
 	}
-	all, err := a.fetchEverything(ctx, folders{}, []side{active}, messageFields)
+	all, err := a.fetchEverything(ctx, []side{active}, messageFields)
 	if err != nil {
 		return err
 	}

@@ -330,7 +330,8 @@ func (a *additions) addExpunged() error {
 		case protocol == "doveadm":
 			r.Folder = removedFolder
 		case own != a.Expunged:
-			a.addNote("Your lazy_expunge folder %s is kept for %s. Deleted mail stays deleted only if it is a personal folder.", own, protocol)
+			a.addNote("Your lazy_expunge folder %s is kept for %s. Deleted mail stays deleted only if it is in the namespace with INBOX.",
+				own, protocol)
 			r.Folder = ""
 		}
 		a.Readers = append(a.Readers, r)

@@ -140,7 +140,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	if f, err = a.resolve(ctx, f, found, isPassiveChanged); err != nil {
 		return err
 	}
-	recent, err := a.fetchRecent(ctx, f, []side{active}, lookBack)
+	recent, err := a.fetchRecent(ctx, []side{active}, lookBack)
 	if err != nil {
 		return err
 	}
@@ -217,7 +217,7 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 			return found, err
 		}
 	}
-	all, err := a.fetchEverything(ctx, f, bothSides, messageFields)
+	all, err := a.fetchEverything(ctx, bothSides, messageFields)
 	if err != nil {
 		return found, err
 	}
@@ -256,14 +256,22 @@ func (a *account) isReadingDue() bool {
 
 // openAllMessages makes Dovecot notice lost files. It then repairs its index, so that the counters show the loss.
 func (a *account) openAllMessages(ctx context.Context) (err error) {
-	command := Command{Name: "fetch", User: a.user, Args: []string{"hdr", "all"}, DropsOutput: true}
+	var commands []Command
 	if a.pair.format == "maildir" { // it is enough that Dovecot reads the directories
-		command = Command{IsScript: true, Args: []string{"rescan", a.user}}
+		commands = append(commands, Command{IsScript: true, Args: []string{"rescan", a.user}})
+	} else {
+		for _, pattern := range a.pair.Patterns {
+			commands = append(commands, Command{Name: "fetch", User: a.user, Args: []string{"hdr", "mailbox", pattern}, DropsOutput: true})
+		}
 	}
+
 	for _, s := range bothSides {
-		_, failure := a.pair.execute(ctx, s, command)
-		err = errors.Join(err, failure)
+		for _, command := range commands {
+			_, failure := a.pair.execute(ctx, s, command)
+			err = errors.Join(err, failure)
+		}
 	}
+
 	if err == nil {
 		a.ReadAt = a.began
 	}

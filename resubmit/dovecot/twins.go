@@ -211,13 +211,13 @@ func (c copies) hasSideOf(m message) bool {
 
 // putTwinsAway puts away the twins among the messages that some sides have received within a time, and returns these
 // messages as they are afterwards.
-func (a *account) putTwinsAway(ctx context.Context, f folders, sides []side, age time.Duration) (copies, error) {
+func (a *account) putTwinsAway(ctx context.Context, sides []side, age time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // for one message; the next synchronization continues
 		batchSize = 20 // limits the memory for bodies, and the time in which a user can act unnoticed
 	)
 	for pass := 0; ; pass++ {
-		all, err := a.fetchRecent(ctx, f, sides, age)
+		all, err := a.fetchRecent(ctx, sides, age)
 		if err != nil || pass == maxSteps {
 			return all, err
 		}

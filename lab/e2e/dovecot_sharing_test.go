@@ -1,0 +1,263 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/deliver/inventory"
+	"mailraft/internal/mail"
+)
+
+// A message that was sent to Ann and to a colleague has one stamp in both mailboxes. These tests show Ann the colleague's copy in
+// each way that Dovecot has. It must never pass for her own.
+
+// foreignFolders has the folders in which Ann sees mail of others, and the number of the message in each.
+var foreignFolders = map[int]struct{ owner, folder, seenAs string }{
+	1: {owner: "bob", folder: "INBOX", seenAs: "Shared/bob"},
+	2: {owner: "bob", folder: "OWNTeam", seenAs: "Shared/bob/Team"},
+	3: {owner: "bob", folder: "Public/News", seenAs: "Public/News"},
+}
+
+// sharingSite says how a site names its folders.
+type sharingSite struct {
+	prefix   string // of the namespace with INBOX
+	isHidden bool   // the other namespaces are listed, but NAMESPACE does not name them
+	format   string
+}
+
+var sharingSites = map[string]sharingSite{
+	"usual":             {},
+	"prefix and mdbox":  {prefix: "INBOX/", format: "mdbox"},
+	"hidden namespaces": {isHidden: true},
+}
+
+func TestDovecotTakesNoSharedMessageForTheUsers(t *testing.T) {
+	t.Parallel()
+	for name, site := range sharingSites {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := site.start(t), site.start(t)
+			for _, d := range []syncPeer{a, b} {
+				d.addUsers(map[string]string{"bob": ""})
+			}
+			site.share(a)
+			a.deliverStamped("ann", 4, 1)
+			a.mustSync(b)
+			site.shareOn(b)
+
+			// The check by IMAP.
+			if found := a.listByIMAP(); !slices.Equal(found, []mail.ID{sharedID(4)}) {
+				t.Errorf("IMAP finds %v in the mailbox, want only %v", found, sharedID(4))
+			}
+
+			// The check in Sieve. Server b has taken over, and Ann has lacked three messages there.
+			for n := 1; n <= 4; n++ {
+				b.deliverStamped("ann", n, 2)
+			}
+			want := []string{"1 INBOX", "2 INBOX", "3 INBOX", "4 INBOX"}
+			site.expectOwn(b, "ann", want...)
+
+			// The service, after server a has returned.
+			for range 2 {
+				b.mustSync(a)
+			}
+			for _, d := range []syncPeer{a, b} {
+				site.expectOwn(d, "ann", want...)
+				site.expectOwn(d, "bob", "1 INBOX", "2 "+site.prefix+"Team")
+			}
+		})
+	}
+}
+
+// A personal namespace that is added after the setup is not copied, so its mailbox must not count as complete.
+func TestDovecotSyncNamesAMailboxWithAFurtherNamespace(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	location := byVersion("location = maildir:~/old", "mail_driver = maildir\n mail_path = ~/old")
+	a.addSettings("namespace old {\n prefix = Old.\n " + location + "\n}\n")
+	a.save("Old.2020", 1, firstDelivery, "\ntext\n")
+
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "the folder Old.2020 is outside") {
+		t.Errorf("the folder is not named: %v\n%s", err, out)
+	}
+}
+
+func (s sharingSite) start(t *testing.T) syncPeer {
+	hidden := "no"
+	if s.isHidden {
+		hidden = "yes"
+	}
+	settings := strings.NewReplacer("PREFIX", s.prefix, "HIDDEN", hidden).Replace(byVersion(sharing23, sharing24))
+	if s.format != "" {
+		settings = strings.NewReplacer("maildir:%%h", s.format+":%%h", "maildir # of the owner", s.format).Replace(settings)
+	}
+
+	d := startSyncPeer(t, dovecotSite{settings: settings, format: s.format})
+	view := filepath.Join(d.dir, "mail", "virtual", "All")
+	runCommand(t, "install", "-d", "-o", "65534", filepath.Dir(view), view)
+	writeText(t, filepath.Join(view, "dovecot-virtual"), "*\nShared/bob/*\nShared/bob\nPublic/*\n  all\n", 0o644)
+	writeText(t, filepath.Join(d.dir, "acl"), "Public/* anyone lrwstipk\nPublic anyone lrk\n* user=mailraft lr\n", 0o644)
+	return d
+}
+
+// share stores a message in each of the foreignFolders.
+func (s sharingSite) share(d syncPeer) {
+	for n, f := range foreignFolders {
+		folder := strings.Replace(f.folder, "OWN", s.prefix, 1)
+		if folder != "INBOX" {
+			d.doveadm("", "mailbox", "create", "-u", f.owner, folder)
+		}
+		d.doveadm(sharedMessage(n, 1), "save", "-u", f.owner, "-m", folder)
+	}
+	s.shareOn(d)
+}
+
+// shareOn lets Ann see the foreignFolders on a server, directly and through a virtual folder.
+func (s sharingSite) shareOn(d syncPeer) {
+	d.t.Helper()
+	if d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "bob", "Public/News").Run() == nil { // no service copies it
+		d.doveadm(sharedMessage(3, 1), "save", "-u", "bob", "-m", "Public/News")
+	}
+	for _, folder := range []string{"INBOX", s.prefix + "Team"} {
+		d.doveadm("", "acl", "set", "-u", "bob", folder, "user=ann", "all")
+	}
+
+	for n, f := range foreignFolders {
+		for _, folder := range []string{f.seenAs, "Virtual/All"} {
+			if d.doveadm("", "search", "-u", "ann", "mailbox", folder, "subject", fmt.Sprint(n)) == "" {
+				d.t.Fatalf("Ann does not see message %d in %s", n, folder)
+			}
+		}
+	}
+}
+
+// expectOwn compares the subjects and the folders of a user's own messages.
+func (s sharingSite) expectOwn(d syncPeer, user string, want ...string) {
+	d.t.Helper()
+	var got []string
+	for _, folder := range []string{"INBOX", s.prefix + "Team", s.prefix + "Expunged"} {
+		rows := d.doveadm("", "-f", "flow", "fetch", "-u", user, "hdr.subject", "mailbox", folder)
+		for subject := range strings.FieldsSeq(strings.ReplaceAll(rows, "hdr.subject=", "")) {
+			got = append(got, subject+" "+folder)
+		}
+	}
+
+	if slices.Sort(got); !slices.Equal(got, want) {
+		d.t.Errorf("%s has %q, want %q", user, got, want)
+	}
+}
+
+var sharedTime = mail.At(time.Now())
+
+func sharedID(n int) mail.ID { return mail.NewID(sharedTime, uint64(n), 0) }
+
+// sharedMessage returns a delivery of message n, which is also its subject. It is a repeated one unless activation is 1.
+func sharedMessage(n int, activation uint64) string {
+	stamp := mail.Stamp{ID: sharedID(n), Activation: activation, Repeated: activation > 1}
+	return fmt.Sprintf("%sSubject: %d\r\n\r\ntext\r\n", stamp.Field(), n)
+}
+
+func (d syncPeer) deliverStamped(user string, n int, activation uint64) {
+	d.t.Helper()
+	deliverTo(d.t, d.lmtp, user, sharedMessage(n, activation))
+}
+
+// listByIMAP returns the queue ids that a member finds in Ann's mailbox.
+func (d syncPeer) listByIMAP() []mail.ID {
+	d.t.Helper()
+	login := func(string, string) (inventory.Login, error) {
+		return inventory.Login{User: dovecotMaster, Password: dovecotPassword}, nil
+	}
+	found, err := inventory.Read(d.ctx, login, "imap://"+d.shippedDovecot.imap, "ann", sharedTime)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	return slices.Collect(maps.Keys(found.Folders))
+}
+
+const sharing23 = `
+mail_plugins = acl virtual
+plugin {
+  acl = vfile:DIR/acl
+  acl_shared_dict = file:DIR/mail/shares
+}
+namespace inbox {
+  prefix = PREFIX
+  separator = /
+}
+namespace shared {
+  type = shared
+  prefix = Shared/%%u/
+  separator = /
+  location = maildir:%%h/Maildir
+  list = children
+  hidden = HIDDEN
+  subscriptions = no
+}
+namespace public {
+  type = public
+  prefix = Public/
+  separator = /
+  location = maildir:DIR/mail/public
+  hidden = HIDDEN
+}
+namespace virtual {
+  prefix = Virtual/
+  separator = /
+  location = virtual:DIR/mail/virtual:INDEX=~/virtual
+  hidden = HIDDEN
+}
+`
+
+const sharing24 = `
+mail_plugins = acl virtual
+acl_driver = vfile
+acl_sharing_map {
+  dict file {
+    path = DIR/mail/shares
+  }
+}
+acl user=mailraft {
+  rights = lr
+}
+namespace inbox {
+  prefix = PREFIX
+  separator = /
+}
+namespace shared {
+  type = shared
+  prefix = Shared/$user/
+  separator = /
+  mail_driver = maildir # of the owner
+  mail_path = %{owner_home}/Maildir
+  list = children
+  hidden = HIDDEN
+  subscriptions = no
+}
+namespace public {
+  type = public
+  prefix = Public/
+  separator = /
+  mail_driver = maildir
+  mail_path = DIR/mail/public
+  hidden = HIDDEN
+  acl anyone {
+    rights = lrwstipk
+  }
+}
+namespace virtual {
+  prefix = Virtual/
+  separator = /
+  mail_driver = virtual
+  mail_path = DIR/mail/virtual
+  mail_index_path = ~/virtual
+  hidden = HIDDEN
+}
+`
