@@ -71,19 +71,6 @@ func (s Server) Doveadm(ctx context.Context, args ...string) ([]byte, error) {
 	return s.execute(ctx, Command{Args: args}).unpack()
 }
 
-// ListUsers returns the names of all users. It returns an error if there are none.
-func (s Server) ListUsers(ctx context.Context) ([]string, error) {
-	out, err := s.Doveadm(ctx, "user", "*")
-	if err != nil {
-		return nil, fmt.Errorf("cannot list the users: %w", err)
-	}
-	users := strings.FieldsFunc(string(out), func(r rune) bool { return r == '\n' })
-	if len(users) == 0 {
-		return nil, errors.New(`"doveadm user '*'" lists no users; let the user database of Dovecot list them`)
-	}
-	return users, nil
-}
-
 // execute runs a command on this host. The script needs s.Config.
 func (s Server) execute(ctx context.Context, c Command) *Outcome {
 	if c.IsFrequent && s.pool != nil {

@@ -61,6 +61,7 @@ type Pair struct {
 	looksAtFiles bool // otherwise no mailbox has fingerprints
 	agent        atomic.Pointer[agentConn]
 	closedUntil  [2]time.Time // until when each server keeps users out
+	filled       filledServers
 	running      sync.WaitGroup
 	pending      [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
 	ended        chan ending
@@ -103,7 +104,8 @@ type Result struct {
 	// Through is the time before which the passive server has all mail. It is zero unless that is known for each mailbox.
 	Through time.Time
 	Damage  Damage
-	// IsFilled means that the passive server is neither new nor emptied, although single mailboxes may have failed.
+	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
+	// knows, although single mailboxes may have failed.
 	IsFilled   bool
 	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
 	Failed     []Failure
@@ -255,7 +257,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	defer p.mu.Unlock()
 	active, passive := roles.Source, roles.Source.other()
 	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
-	var emptied, withMail, neverCopied int
+	var known, emptied, withMail, neverCopied int
 	isFilling := false
 	for i, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
@@ -270,6 +272,12 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		case time.Since(j.last.Through) > patience+j.pause:
 			r.Waiting++
 		}
+
+		if errors.Is(j.err, errDenied) { // it cannot be copied, and no user misses it in a failover
+			continue
+		}
+		known++
+
 		damage := Undamaged
 		if j.last.Passive == passive {
 			damage = j.last.Damage
@@ -290,11 +298,17 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		hasFailed := !j.isRunning && j.err != nil && j.err != errRefillPending
 		isFilling = isFilling || !hasFailed && (damage == Emptied || j.last.Activation == 0)
 	}
-	// A server that was set up anew has another secret.
-	if emptied > withMail || neverCopied == len(p.jobs) && neverCopied > 0 || errors.Is(roundErr, ErrSecret) && !r.IsPeerActive {
+
+	isNew := known > 0 && neverCopied == known
+	hasNewSecret := errors.Is(roundErr, ErrSecret) && !r.IsPeerActive // it was set up anew
+	if emptied > withMail || isNew || hasNewSecret {
 		r.Damage = Emptied
 	}
-	r.IsFilled = roundErr == nil && r.Damage != Emptied && !isFilling && emptied+neverCopied <= max(1, len(p.jobs)/100)
+
+	hasTriedAll := roundErr == nil && known > 0 && !isFilling
+	lacksFew := emptied+neverCopied <= max(1, known/100)
+	r.IsFilled = hasTriedAll && lacksFew && r.Damage != Emptied
+
 	if roundErr != nil {
 		r.Failed, r.Waiting, r.Err = nil, 0, roundErr
 	}

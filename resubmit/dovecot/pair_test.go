@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -223,6 +224,53 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 		}
 		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsFilled != c.isFilled {
 			t.Errorf("%s: damage %d and filled %t, want %d and %t", name, r.Damage, r.IsFilled, c.damage, c.isFilled)
+		}
+	}
+}
+
+func TestUsersWhomBothServersDenyDoNotKeepAServerUnfilled(t *testing.T) {
+	p, jobs := newPairWithUsers(5)
+	for _, j := range jobs {
+		j.err = errDenied
+	}
+	if p.summarize(Roles{}, nil).IsFilled {
+		t.Error("the server is filled, although no mailbox was copied")
+	}
+
+	jobs[0].err, jobs[0].last = nil, record{Activation: 1}
+	if !p.summarize(Roles{}, nil).IsFilled {
+		t.Error("the server is not filled, although the only known user was copied")
+	}
+}
+
+func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
+	dir := t.TempDir()
+	noList := Result{Err: errors.New("cannot list the users")}
+
+	for _, step := range []struct {
+		name   string
+		active side
+		round  Result
+		want   Damage
+	}{
+		{name: "a new pair without a list", round: noList, want: Emptied},
+		{name: "during the first copy", round: Result{Waiting: 1}, want: Emptied},
+		{name: "the source after a forced failover", active: peer, round: noList},
+		{name: "a server that was active", round: noList},
+		{name: "emptied", round: Result{Damage: Emptied}, want: Emptied},
+		{name: "emptied, and then without a list", round: noList, want: Emptied},
+		{name: "filled", round: Result{IsFilled: true}},
+		{name: "filled, and then without a list", round: noList},
+	} {
+		// The service is restarted before each round.
+		p := &Pair{layout: layout{StateDir: dir}, Logger: hclog.NewNullLogger()}
+		if err := os.MkdirAll(p.recordsDir(), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		p.filled = load[filledServers](p.filledPath())
+
+		if got := p.recordFilling(Roles{Source: step.active}, step.round).Damage; got != step.want {
+			t.Errorf("%s: the damage is %d, want %d", step.name, got, step.want)
 		}
 	}
 }

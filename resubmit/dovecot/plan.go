@@ -134,15 +134,21 @@ func (f File) write(text string) error {
 
 // Reload lets Dovecot use the new settings. It returns false if Dovecot is not running.
 func (s *Setup) Reload(ctx context.Context) (isRunning bool, err error) {
+	if isRunning, err = s.isRunning(ctx); err != nil || !isRunning {
+		return false, err
+	}
+	_, err = Server{Config: s.Config}.Doveadm(ctx, "reload")
+	return true, err
+}
+
+// isRunning reports whether Dovecot has been started, and not stopped.
+func (s *Setup) isRunning(ctx context.Context) (bool, error) {
 	dir, err := readSetting(ctx, s.Config, "base_dir")
 	if err != nil {
 		return false, err
 	}
-	if _, err := os.Stat(filepath.Join(dir, "master.pid")); errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	_, err = Server{Config: s.Config}.Doveadm(ctx, "reload")
-	return true, err
+	_, err = os.Stat(filepath.Join(dir, "master.pid"))
+	return !errors.Is(err, fs.ErrNotExist), nil
 }
 
 // checkPortFree returns an error if another program uses a port. Dovecot would only log this when it reloads.

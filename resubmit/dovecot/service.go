@@ -147,13 +147,14 @@ func (p *Pair) open(ctx context.Context) (release func(), err error) {
 	if p.secret, err = readSetting(ctx, p.Config, "doveadm_password"); err != nil {
 		return nil, err
 	}
-	p.hasQuota = hasWord(all.get("doveadm", "mail_plugins"), "quota") || all.get("doveadm", "mail_plugins*/quota") == "yes"
+	p.hasQuota = all.lists("doveadm", "mail_plugins", "quota")
 	p.options = load[Options](filepath.Join(ownDir(p.Config), optionsFile))
 	if p.options.DoveadmPort == 0 {
 		return nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
 	}
 
 	unlock, err := files.LockDir(p.recordsDir())
+	p.filled = load[filledServers](p.filledPath())
 	return func() { p.disconnect(); unlock() }, err
 }
 
@@ -201,7 +202,8 @@ func (a *account) confirmRoles(ctx context.Context) error {
 // damage before a mailbox is put aside, and learns of an empty server before its long filling.
 // See round for the meaning of length.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
-	r = p.summarize(roles, p.runRound(ctx, roles, length))
+	roundErr := p.runRound(ctx, roles, length)
+	r = p.recordFilling(roles, p.summarize(roles, roundErr))
 	if !r.needsRefill() { // otherwise the next round answers
 		r.Switchover = roles.Switchover
 	}
@@ -225,7 +227,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	if err = errors.Join(err, listErr); err != nil {
 		return err
 	}
-	if isFirst && p.summarize(roles, nil).Damage == Emptied { // the end of the round repeats this report
+	if isFirst && !p.filled[current.passive] { // the end of the round repeats this report
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
 	}
 	if p.looksAtFiles {
@@ -233,7 +235,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 			return err
 		}
 	}
-	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronize)
+	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
+		return a.markDenied(ctx, a.synchronize(ctx))
+	})
 }
 
 // prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.

@@ -2,6 +2,7 @@ package dovecot
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os/exec"
@@ -23,6 +24,12 @@ type setting struct {
 	sections []string // such as "service lmtp" and "inet_listener lmtp"
 	name     string
 	value    string
+}
+
+// nameSection returns the name of the innermost section, such as "lmtp" for "inet_listener lmtp".
+func (s setting) nameSection() string {
+	_, name, _ := strings.Cut(s.sections[len(s.sections)-1], " ")
+	return name
 }
 
 // readSettings returns the settings of a configuration file, including passwords and most defaults.
@@ -84,9 +91,38 @@ func (all settings) get(protocol, pattern string) string {
 	return found[0].value
 }
 
+// getOfPlugin is like get for a setting of a plugin, which Dovecot 2.3 keeps in a section.
+func (all settings) getOfPlugin(protocol, name string) string {
+	return cmp.Or(all.get(protocol, "plugin/"+name), all.get(protocol, name))
+}
+
+// lists reports whether a list, such as mail_plugins, has an item for a protocol. In Dovecot 2.4, a list is a section.
+func (all settings) lists(protocol, list, item string) bool {
+	words := all.getOfPlugin(protocol, list)
+	return hasWord(words, item) || hasWord(words, "+"+item) || all.get(protocol, list+"/"+item) == "yes"
+}
+
+// listDrivers returns the drivers of the sections of a kind, "userdb" or "passdb". In Dovecot 2.4, the name of a section
+// is its driver unless it names another one.
+func (all settings) listDrivers(kind string) (drivers []string) {
+	for _, s := range all {
+		if len(s.sections) == 0 || !strings.HasPrefix(s.sections[0], kind+" ") {
+			continue
+		}
+		name := strings.TrimPrefix(s.sections[0], kind+" ")
+		switch {
+		case s.name == "driver" && len(s.sections) == 1:
+			drivers = append(drivers, s.value)
+		case name != "" && all.get("", s.sections[0]+"/driver") == "":
+			drivers = append(drivers, name)
+		}
+	}
+	return drivers
+}
+
 // serves reports whether Dovecot serves a protocol.
 func (all settings) serves(protocol string) bool {
-	return hasWord(all.get("", "protocols"), protocol) || all.get("", "protocols*/"+protocol) == "yes"
+	return all.lists("", "protocols", protocol)
 }
 
 // findWith returns the first setting that matches a pattern and has a value.
