@@ -115,7 +115,7 @@ DOVECOT24 ?= /var/cache/mailraft-dovecot24
 
 $(DOVECOT24):
 	rm -rf $@.new
-	mmdebstrap --variant=extract --include=base-files,coreutils,dash,findutils,grep,sed,util-linux,dovecot-imapd,dovecot-lmtpd,dovecot-pop3d,dovecot-sieve trixie $@.new
+	mmdebstrap --variant=extract --include=base-files,coreutils,dash,findutils,grep,sed,util-linux,dovecot-flatcurve,dovecot-imapd,dovecot-lmtpd,dovecot-pop3d,dovecot-sieve trixie $@.new
 	printf '%s\n' root:x:0:0::/root:/bin/sh mail:x:8:8::/:/bin/false nobody:x:65534:65534::/:/bin/false >$@.new/etc/passwd
 	printf '%s\n' root:x:0: nogroup:x:65534: >$@.new/etc/group
 	mv $@.new $@

@@ -148,8 +148,9 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 		{"imap", "plugin/quota_rule2", "INBOX.Trash:storage=+100M"},
 		{"imap", "plugin/quota_rule3", "INBOX.Expunged:ignore"},
 		{"lmtp", "mail_plugins", "quota lazy_expunge sieve"},
-		{"lmtp", "plugin/sieve_before", d.dir + "/etc/spam.sieve"},
-		{"lmtp", "plugin/sieve_before2", d.dir + "/mailraft/mailraft.sieve"},
+		{"lmtp", "plugin/sieve_before", d.dir + "/mailraft/mailraft.sieve"},
+		{"lmtp", "plugin/sieve_before2", d.dir + "/etc/spam.sieve"},
+		{"lda", "plugin/sieve_before", d.dir + "/etc/spam.sieve"},
 		{"lmtp", "plugin/sieve_plugins", "sieve_imapsieve sieve_extprograms"},
 		{"lmtp", "plugin/sieve_global_extensions", "+editheader +vnd.dovecot.execute"},
 		{"lmtp", "plugin/sieve_execute_bin_dir", d.dir + "/etc"},
@@ -197,7 +198,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 
 	writeText(t, d.dir+"/etc/local.conf", "plugin {\n sieve_extensions = fileinto\n}\n", 0o644) // the script cannot be compiled
 	checkRefusal("nothing was changed", "--consent", "Expunged")
-	if files, _ := filepath.Glob(d.dir + "/mailraft/*"); len(files) > 0 {
+	if files := runCommand(t, "find", d.dir+"/mailraft", "-type", "f"); files != "" {
 		t.Errorf("files are left: %q", files)
 	}
 }

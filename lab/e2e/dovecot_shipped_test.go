@@ -48,6 +48,7 @@ type dovecotSite struct {
 	relay       string // gets vacation replies and redirects
 	format      string // empty: maildir
 	hasOwnIndex bool   // the indexes are on another disk
+	userdb      string // empty: the file "users"
 	settings    string // further lines of dovecot.conf
 }
 
@@ -72,6 +73,18 @@ func byVersion(for23, for24 string) string {
 // startShippedDovecot starts a Dovecot without users, and sets it up.
 func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *shippedDovecot {
 	t.Helper()
+	d := startUnprepared(ctx, t, site)
+
+	users := filepath.Join(d.dir, "users")
+	writeText(t, users, "first::65534:65534::/nonexistent::\n", 0o644) // the setup needs a list of users
+	d.mustSetUp()
+	writeText(t, users, "", 0o644)
+	return d
+}
+
+// startUnprepared starts a Dovecot without users, as a site runs it before the setup.
+func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shippedDovecot {
+	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("the synchronization of mailboxes requires root")
 	}
@@ -84,7 +97,8 @@ func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *s
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	text := byVersion(siteSettings+siteSettings23, siteSettings24+siteSettings) + site.settings
+	text := byVersion(siteSettings+siteSettings23, siteSettings24+siteSettings)
+	text += cmp.Or(site.userdb, byVersion(userdb23, userdb24)) + site.settings
 	index := ""
 	if site.hasOwnIndex {
 		index = byVersion(":INDEX=DIR/mail/.index/%u", "mail_index_path = DIR/mail/.index/%{user}")
@@ -97,11 +111,24 @@ func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *s
 	writeText(t, filepath.Join(dir, "masters"), dovecotMaster+":{PLAIN}"+dovecotPassword+"\n", 0o644)
 	d.launch()
 	d.awaitPort(d.imap)
-	d.run(exe, "dovecot", "setup", "--dovecot-config", d.config(),
-		"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.doveadm))
+	return d
+}
+
+// setUp runs the setup for a server of a pair, and returns its output.
+func (d *shippedDovecot) setUp() (string, error) {
+	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(),
+		"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.doveadm)).CombinedOutput()
+	return string(out), err
+}
+
+// mustSetUp returns when Dovecot has opened the ports of a pair.
+func (d *shippedDovecot) mustSetUp() {
+	d.t.Helper()
+	if out, err := d.setUp(); err != nil {
+		d.t.Fatalf("dovecot setup: %v\n%s", err, out)
+	}
 	d.awaitPort(d.lmtp)
 	d.awaitPort(d.doveadm)
-	return d
 }
 
 func (d *shippedDovecot) config() string { return filepath.Join(d.dir, "dovecot.conf") }
@@ -352,9 +379,18 @@ passdb {
   driver = passwd-file
   args = DIR/users
 }
+`
+
+const userdb23 = `
 userdb {
   driver = passwd-file
   args = DIR/users
+}
+`
+
+const userdb24 = `
+userdb passwd-file {
+  passwd_file_path = DIR/users
 }
 `
 
@@ -369,9 +405,6 @@ passdb masters {
   passwd_file_path = DIR/masters
 }
 passdb passwd-file {
-  passwd_file_path = DIR/users
-}
-userdb passwd-file {
   passwd_file_path = DIR/users
 }
 sieve_script personal {

@@ -451,11 +451,16 @@ func publicNamespace() string {
 	return "namespace public {\n type = public\n prefix = Public.\n " + location + "\n}\n"
 }
 
-func startSyncPeer(t *testing.T, site dovecotSite) syncPeer {
-	t.Helper()
+// limitScenario returns a context that ends with the test, or after scenarioTime.
+func limitScenario(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), scenarioTime)
 	t.Cleanup(cancel)
-	d := startShippedDovecot(ctx, t, site)
+	return ctx
+}
+
+func startSyncPeer(t *testing.T, site dovecotSite) syncPeer {
+	t.Helper()
+	d := startShippedDovecot(limitScenario(t), t, site)
 	d.addUsers(map[string]string{"ann": ""})
 	return syncPeer{d}
 }
@@ -530,9 +535,9 @@ func (d syncPeer) restoreAfter(change func()) {
 }
 
 // sync runs one round on this server. The shell script runs before each call of doveadm.
-func (d syncPeer) sync(peer syncPeer, script string) (string, error) {
+func (d syncPeer) sync(peer syncPeer, script string, flags ...string) (string, error) {
 	d.t.Helper()
-	cmd := d.command(append(d.syncCommand(peer), "--once")...)
+	cmd := d.command(slices.Concat(d.syncCommand(peer), flags, []string{"--once"})...)
 	if script != "" {
 		bin := d.t.TempDir()
 		writeText(d.t, filepath.Join(bin, "doveadm"), fmt.Sprintf("#!/bin/sh\n%s\nexec /usr/bin/doveadm \"$@\"\n", script), 0o755)

@@ -42,6 +42,7 @@ type Options struct {
 	Listen          string `json:"listen,omitempty"`       // address of all ports; empty: Dovecot's setting "listen"
 	KeepDeletedDays int    `json:"keep_deleted_days"`
 	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
+	SieveKey        string `json:"sieve_key"`              // shows sieveProgram that its caller is our script
 	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
 	// The last one has the family that they use between the hosts.
 	Proxies []string   `json:"proxies,omitempty"`
@@ -130,8 +131,8 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 // additions are the values for the templates: what the administrator's settings lack.
 type additions struct {
 	*Setup
-	Doveadm, ProgramDir        string
-	ProgramTime                string // after which Sieve ends a program
+	sieveAdditions
+	Doveadm                    string
 	Namespace                  string // the namespace with INBOX
 	EnableLMTP, SetAutoexpunge bool
 	Listeners                  []listener
@@ -152,10 +153,7 @@ type additions struct {
 	ProxyListen                    string // all addresses of the family that the proxies use
 	RequiresTLS                    bool
 
-	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
-	LoadSieve                                  bool
-	SieveBefore, SievePlugins, SieveExtensions string
-	QuotaRules                                 []quotaRule
+	QuotaRules []quotaRule // only Dovecot 2.3 needs them
 }
 
 type listener struct {
@@ -179,24 +177,25 @@ type quotaRule struct{ Name, Folder string }
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: removedPrefix}
-	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair())
+	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx))
 	if err != nil {
 		return nil, err
 	}
 	a.addSieve()
 	a.addProxy()
+
 	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
 	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
 	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
 	p.addFile(filepath.Join(s.Dir, optionsFile), string(options)+"\n", 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
-	p.addFile(filepath.Join(a.ProgramDir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
+	p.addFile(filepath.Join(a.ProgramDir, sieveProgram), a.render(sieveProgram), 0o755)
+	p.addFile(filepath.Join(s.Dir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
 	if s.DoveadmPort != 0 {
-		for _, dir := range slices.Compact([]string{s.Dir, a.ProgramDir}) {
-			p.addFile(filepath.Join(dir, mailboxScript), a.render(mailboxScript), 0o755)
-		}
+		p.addFile(filepath.Join(s.Dir, mailboxScript), a.render(mailboxScript), 0o755)
 	}
+
 	secret := ""
 	if s.Secret != "" && !s.HasOwnSecret {
 		secret = "doveadm_password = " + strconv.Quote(s.Secret) + "\n"
@@ -208,13 +207,10 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 
 // Remove takes our settings out of Dovecot's configuration, and deletes our scripts. The caller must restart Dovecot.
 func (s *Setup) Remove() error {
-	a := &additions{Setup: s}
-	a.addSieve()
 	if err := (File{Path: s.Config}).write(s.ownText); err != nil {
 		return err
 	}
-	return errors.Join(os.RemoveAll(filepath.Join(a.ProgramDir, "mailraft-has-message")),
-		os.RemoveAll(filepath.Join(a.ProgramDir, mailboxScript)), os.RemoveAll(s.Dir))
+	return errors.Join(os.RemoveAll(filepath.Join(s.findProgramDir(), sieveProgram)), os.RemoveAll(s.Dir))
 }
 
 // Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
@@ -319,9 +315,7 @@ func (a *additions) addExpunged() error {
 	}
 	for _, protocol := range protocols {
 		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}
-		get := func(name string) string {
-			return cmp.Or(a.own.get(protocol, "plugin/"+name), a.own.get(protocol, name))
-		}
+		get := func(name string) string { return a.own.getOfPlugin(protocol, name) }
 		own := cmp.Or(get("lazy_expunge"), get("lazy_expunge_mailbox"), a.Expunged)
 		switch {
 		case a.DoveadmPort != 0 && (own != a.Expunged || get("lazy_expunge_only_last_instance") == "yes"):
@@ -346,17 +340,14 @@ func (a *additions) addExpunged() error {
 }
 
 // addPair adds the agent and the script for logins to a server of a pair. It refuses a server on which a pair cannot work.
-func (a *additions) addPair() (err error) {
-	switch {
-	case a.DoveadmPort == 0:
+func (a *additions) addPair(ctx context.Context) (err error) {
+	if a.DoveadmPort == 0 {
 		return nil
-	case a.format == "mbox":
-		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
-			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
-			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
-	case len(a.separate) > 0:
-		return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", a.separate[0], a.inbox)
 	}
+	if err := errors.Join(a.checkStorage(), a.checkReplicator(), a.checkUserList(ctx)); err != nil {
+		return err
+	}
+
 	script := filepath.Join(a.Dir, mailboxScript)
 	for _, service := range []string{"imap", "pop3"} {
 		executable := cmp.Or(a.own.get("", "service "+service+"/executable"), service)
@@ -371,6 +362,7 @@ func (a *additions) addPair() (err error) {
 				"let that service begin with: executable = script-login -d %s", service, ownHook, script)
 		}
 	}
+
 	if a.RunsService {
 		return nil
 	}
@@ -382,30 +374,45 @@ func (a *additions) addPair() (err error) {
 	return err
 }
 
+// checkStorage returns an error if a pair cannot copy and merge all personal folders.
+func (a *additions) checkStorage() error {
+	switch {
+	case a.format == "mbox":
+		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
+			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
+			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
+	case len(a.separate) > 0:
+		return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", a.separate[0], a.inbox)
+	}
+	return nil
+}
+
+// checkReplicator returns an error if the replicator of Dovecot 2.3 may run. It would merge two mailboxes while the service
+// puts their twins away, and so undo the user's deletions. The user database can name the replica, so each part counts.
+func (a *additions) checkReplicator() error {
+	var parts []string
+	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
+		if a.own.get(protocol, "plugin/mail_replica") != "" {
+			parts = append(parts, "mail_replica")
+		}
+		if a.own.lists(protocol, "mail_plugins", "replication") {
+			parts = append(parts, "replication in mail_plugins")
+		}
+	}
+	if cmp.Or(a.own.get("", "service replicator/process_min_avail"), "0") != "0" {
+		parts = append(parts, "service replicator")
+	}
+
+	if len(parts) == 0 {
+		return nil
+	}
+	slices.Sort(parts)
+	return fmt.Errorf("the replicator of Dovecot would bring deleted mail back after a failover; on both servers, remove these settings: %s; "+
+		`see "Move from the replicator" in docs/dovecot.md`, strings.Join(slices.Compact(parts), ", "))
+}
+
 // programOptions matches the options in the executable of a service. A word that remains names a post-login service.
 var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
-
-// addSieve adds the script that checks for duplicates before the rules of the user run.
-func (a *additions) addSieve() {
-	a.ProgramDir = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_bin_dir"), a.own.get("lmtp", "sieve_execute_bin_dir"), a.Dir)
-	a.ProgramTime = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_exec_timeout"), a.own.get("lmtp", "sieve_execute_exec_timeout"))
-	// A server that is busy after a failover can need more than Dovecot's default, and would then store the message twice.
-	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // both programs end well within longestDelivery
-	}
-	a.LoadSieve = !hasWord(a.own.get("lmtp", "mail_plugins"), "sieve")
-	a.SievePlugins = addWord(a.own.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
-	a.SieveExtensions = a.own.get("lmtp", "plugin/sieve_global_extensions")
-	if !strings.Contains(a.SieveExtensions+a.own.get("lmtp", "plugin/sieve_extensions"), "vnd.dovecot.execute") {
-		a.SieveExtensions = addWord(a.SieveExtensions, "+vnd.dovecot.execute")
-	}
-	a.SieveBefore = "sieve_before"
-	if own := a.own.get("lmtp", "plugin/sieve_before"); own != "" {
-		a.SieveBefore = a.own.findUnused("sieve_before", 1)[0]
-		a.addNote("Your sieve_before = %s is kept, and runs before the check for duplicates. Mail that it files can be stored twice. "+
-			"To avoid this, number your scripts from sieve_before2, and run this command again.", own)
-	}
-}
 
 func (a *additions) addNote(format string, args ...any) {
 	a.notes = append(a.notes, fmt.Sprintf(format, args...))

@@ -3,7 +3,7 @@
 require ["index", "variables", "vnd.dovecot.execute"];
 
 if header :index 1 :matches "X-Mailraft-Id" "*; activation=*; repeated" {
-  if execute "mailraft-has-message" "${1}" {
+  if execute "mailraft-sieve" ["{{.SieveKey}}", "has-message", "${1}"] {
     discard;
     stop;
   }
@@ -16,5 +16,5 @@ set "activation" "0";
 if header :index 1 :matches "X-Mailraft-Id" "*; activation=*" {
   set "activation" "${2}";
 }
-if execute "mailraft-mailbox" ["deliver", "${activation}"] {}
+if execute "mailraft-sieve" ["{{.SieveKey}}", "deliver", "${activation}"] {}
 {{- end}}

@@ -1,0 +1,175 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"mailraft/lab/page"
+)
+
+// These tests give "mailraft dovecot setup" the settings of running sites on which a pair would lose mail.
+
+func TestDovecotSetupRefusesAPairThatCannotListItsUsers(t *testing.T) {
+	t.Parallel()
+	static := byVersion("userdb {\n driver = static\n args = uid=65534\n}\n", "userdb static {\n fields {\n uid = 65534\n }\n}\n")
+	system := byVersion("userdb {\n driver = passwd\n}\n", "userdb passwd {\n}\n")
+	byDomain := byVersion("userdb {\n driver = passwd-file\n args = /etc/%d/users\n}\n",
+		"userdb passwd-file {\n passwd_file_path = /etc/%{user | domain}/users\n}\n")
+	empty := byVersion("userdb {\n driver = passwd-file\n args = /dev/null\n}\n", "userdb passwd-file {\n passwd_file_path = /dev/null\n}\n")
+
+	for name, userdb := range map[string]string{
+		"static": static, "static beside system users": system + static, "a file for each domain": byDomain, "empty list": empty,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startUnprepared(limitScenario(t), t, dovecotSite{userdb: userdb})
+
+			if out, err := d.setUp(); err == nil || !strings.Contains(out, "for a file that has all users") {
+				t.Errorf("want a refusal with the missing setting, got %v:\n%s", err, out)
+			}
+		})
+	}
+}
+
+// The list breaks after the setup. Each round is a new process, as after a restart of the service.
+func TestDovecotCopyIsEmptyUntilTheListedUsersAreCopied(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("INBOX", 1, "", "\ntext\n")
+	members := startBoundary(t, slowTakeover)
+	members.cli("database", "add", "DB2", "--copy", "a=lmtp://"+a.lmtp, "--copy", "b=lmtp://"+b.lmtp)
+
+	isUnfilledAfterRound := func(list string) bool {
+		reports := []string{"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", members.Members[0].Socket}
+		out, _ := a.sync(b, `case " $* " in *" user * "*) `+list+`;; esac`, reports...)
+		t.Log(out)
+		return strings.Contains(members.cli("database", "show", "DB2", "-o", "json"), `"unfilled"`)
+	}
+
+	if !isUnfilledAfterRound("exit 75") {
+		t.Error("the copy counts as filled without a list")
+	}
+	if !isUnfilledAfterRound("echo disabled; exit") {
+		t.Error("the copy counts as filled, although Dovecot knows none of the listed users")
+	}
+	if isUnfilledAfterRound("printf '%s\\n' ann disabled retired; exit") {
+		t.Error("the copy counts as empty, although only users are missing whom Dovecot denies")
+	}
+	if isUnfilledAfterRound("exit 75") {
+		t.Error("the filled copy counts as empty because the list has failed")
+	}
+}
+
+// replicatorSettings are those of Dovecot's manual for 2.3.
+const replicatorSettings = `
+mail_plugins = $mail_plugins notify replication
+service aggregator {
+  fifo_listener replication-notify-fifo {
+    user = nobody
+  }
+  unix_listener replication-notify {
+    user = nobody
+  }
+}
+service replicator {
+  process_min_avail = 1
+  unix_listener replicator-doveadm {
+    user = nobody
+  }
+}
+service doveadm {
+  inet_listener {
+    port = %s
+  }
+}
+plugin {
+  mail_replica = tcp:%s
+}
+`
+
+// Follows "Move from the replicator" in docs/dovecot.md, while a user goes on working.
+func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
+	t.Parallel()
+	if *dovecot24Tree != "" {
+		t.Skip("Dovecot 2.4 has no replicator")
+	}
+	site := dovecotSite{settings: "!include_try DIR/replicator.conf\n"}
+	a, b := syncPeer{startUnprepared(limitScenario(t), t, site)}, syncPeer{startUnprepared(limitScenario(t), t, site)}
+	setReplicator := func(d syncPeer, settings string) {
+		writeText(t, d.dir+"/replicator.conf", settings, 0o644)
+		d.kill()
+		d.launch()
+		d.awaitPort(d.shippedDovecot.imap)
+	}
+	for d, other := range map[syncPeer]syncPeer{a: b, b: a} {
+		d.addUsers(map[string]string{"ann": ""})
+		setReplicator(d, fmt.Sprintf(replicatorSettings, portOfAddress(d.shippedDovecot.doveadm), other.shippedDovecot.doveadm))
+	}
+
+	for n := 1; n <= 6; n++ {
+		a.save("INBOX", n, "", "\ntext\n")
+	}
+	a.imap("CREATE Old", "SELECT INBOX", "MOVE 1 Old")
+	a.await("the replicator has copied the mail", func() error {
+		if files := b.listFiles(); len(files) != 6 || !strings.Contains(files["1"].path, "/.Old/") {
+			return errNotYet
+		}
+		return nil
+	})
+	before := b.listFiles()
+
+	if out, err := a.setUp(); err == nil || !strings.Contains(out, "mail_replica, replication in mail_plugins, service replicator") {
+		t.Fatalf("want a refusal that names the settings, got %v:\n%s", err, out)
+	}
+
+	setReplicator(a, "")
+	setReplicator(b, "")
+	a.imap("SELECT INBOX", `UID STORE 2 +FLAGS \Deleted`, "CLOSE", "SELECT INBOX", "UID MOVE 3 Old")
+	b.mustSetUp()
+	a.mustSetUp()
+
+	steps := page.Read(t, "dovecot").Replace("# on mbx1", "", "mbx2.example.org:12345", b.shippedDovecot.doveadm,
+		"doveadm ", "doveadm -c "+a.config()+" ")
+	a.run("sh", "-ec", steps.Section("Move from the replicator")[0])
+	a.imap("SELECT INBOX", `UID STORE 6 +FLAGS \Deleted`, "CLOSE")
+	a.save("INBOX", 7, "", "\ntext\n")
+
+	a.mustSync(b)
+	for _, d := range []syncPeer{a, b} {
+		d.expectVisible("1 Old", "3 Old", "4 INBOX", "5 INBOX", "7 INBOX")
+	}
+	after := b.listFiles()
+	for _, unchanged := range []string{"1", "4", "5"} {
+		if after[unchanged].inode != before[unchanged].inode {
+			t.Errorf("message %s was copied again", unchanged)
+		}
+	}
+	if aside, _ := filepath.Glob(b.home("ann") + "/*.mailraft-*"); len(aside) > 0 {
+		t.Errorf("the mailbox was put aside: %q", aside)
+	}
+}
+
+type mailFile struct {
+	path  string
+	inode uint64
+}
+
+// listFiles returns the files of the messages in Ann's Maildir, by subject.
+func (d syncPeer) listFiles() map[string]mailFile {
+	files := map[string]mailFile{}
+	_ = filepath.Walk(d.home("ann")+"/Maildir", func(path string, info fs.FileInfo, _ error) error { // Dovecot may be renaming files
+		text, _ := os.ReadFile(path)
+		if rest, isMail := strings.CutPrefix(string(text), "Subject: "); isMail && info != nil {
+			files[rest[:1]] = mailFile{path: path, inode: info.Sys().(*syscall.Stat_t).Ino}
+		}
+		return nil
+	})
+	return files
+}

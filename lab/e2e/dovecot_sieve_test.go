@@ -1,0 +1,142 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// Sites have Sieve scripts and programs of their own. These tests run with both versions of Dovecot, and judge by what
+// a user finds in the mailbox.
+
+// The site's first script marks each message, and its second one files it, which ends the sequence.
+func TestDovecotRunsOurScriptBeforeThoseOfTheSite(t *testing.T) {
+	t.Parallel()
+	site := dovecotSite{settings: byVersion(
+		"plugin {\n sieve_before = DIR/mark.sieve\n sieve_before2 = DIR/file.sieve\n sieve_before4 = DIR/unused.sieve\n}\n",
+		"sieve_script file {\n type = before\n precedence = 1\n path = DIR/file.sieve\n}\n"+
+			"sieve_script mark {\n type = before\n precedence = 0\n path = DIR/mark.sieve\n}\n")}
+	a, b := startSyncPair(t, site)
+	writeText(t, a.dir+"/mark.sieve", `require "imap4flags"; addflag "marked"; if header :is "Subject" "2" { discard; }`, 0o644)
+	writeText(t, a.dir+"/file.sieve", `require ["fileinto", "mailbox"]; if header :is "Subject" "1" { fileinto :create "Junk"; }`, 0o644)
+	writeText(t, a.dir+"/unused.sieve", `discard;`, 0o644)
+	a.doveadm("", "mailbox", "create", "-u", "ann", "Junk")
+	a.mustSync(b)
+
+	a.deliverStamped("ann", 1, 1)
+	a.deliverStamped("ann", 1, 2)
+	if uids := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "Junk"); uids != "uid=524288\n" {
+		t.Errorf("Junk has %q, want one message with a raised UID", uids)
+	}
+
+	a.deliverStamped("ann", 2, 1)
+	a.deliverStamped("ann", 3, 1)
+	if subjects := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "hdr.subject", "mailbox", "INBOX"); subjects != "hdr.subject=3\n" {
+		t.Errorf("INBOX has %q, want only the message that no script of the site has filed or discarded", subjects)
+	}
+}
+
+// dovecot-lda lacks the extension that our script needs, and a script that fails would disable the rules of the user.
+func TestDovecotLeavesTheRulesOfLocalDeliveriesAlone(t *testing.T) {
+	t.Parallel()
+	d := startSyncPeer(t, dovecotSite{settings: "protocol lda {\n mail_plugins = sieve\n}\n"})
+	d.addUsers(map[string]string{"bob": `require ["fileinto", "mailbox"]; fileinto :create "Filed";`})
+
+	lda := d.command("/usr/lib/dovecot/dovecot-lda", "-c", d.config(), "-d", "bob")
+	lda.Stdin = strings.NewReader("Subject: 1\n\ntext\n")
+	if out, err := lda.CombinedOutput(); err != nil {
+		t.Fatalf("dovecot-lda: %v\n%s", err, out)
+	}
+
+	if d.doveadm("", "search", "-u", "bob", "mailbox", "Filed") == "" {
+		t.Error("the user's rule has not run")
+	}
+}
+
+func TestDovecotGivesRulesTheProgramsThatTheyHadBefore(t *testing.T) {
+	t.Parallel()
+	const plugin23, plugin24 = " sieve_plugins = sieve_extprograms\n", "sieve_plugins {\n sieve_extprograms = yes\n}\n"
+	const directories = " sieve_execute_bin_dir = DIR/programs\n sieve_pipe_bin_dir = DIR/programs\n"
+
+	for name, c := range map[string]struct {
+		extension string
+		hasPlugin bool
+	}{
+		"users may execute":               {extension: "execute", hasPlugin: true},
+		"users may pipe":                  {extension: "pipe", hasPlugin: true},
+		"execute is listed, but unloaded": {extension: "execute"},
+		"pipe is listed, but unloaded":    {extension: "pipe"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			settings := directories + byVersion(" sieve_extensions = +vnd.dovecot."+c.extension+"\n",
+				"sieve_extensions {\n vnd.dovecot."+c.extension+" = yes\n}\n")
+			if c.hasPlugin {
+				settings += byVersion(plugin23, plugin24)
+			}
+			a, b := startSyncPair(t, dovecotSite{settings: byVersion("plugin {\n"+settings+"}\n", settings)})
+			a.mustSync(b)
+
+			results := filepath.Join(a.dir, "mail")
+			writeText(t, a.dir+"/programs/approved", "#!/bin/sh\n: >"+results+"/approved\n", 0o755)
+			a.addUsers(map[string]string{"bob": tryAllPrograms(t, c.extension, a.dir+"/programs", results)})
+			a.deliverStamped("bob", 1, 1)
+
+			if _, err := os.Stat(results + "/approved"); (err == nil) != c.hasPlugin {
+				t.Errorf("the approved program has run: %t, want %t", err == nil, c.hasPlugin)
+			}
+			if _, err := os.Stat(results + "/forbidden"); err == nil {
+				t.Error("the rule has run a shell")
+			}
+			if marker, _ := os.ReadFile(a.home("bob") + "/mailraft-used"); !strings.HasPrefix(string(marker), "2 ") {
+				t.Errorf("the marker is %q, want the block that the service has announced", marker)
+			}
+
+			a.deliverStamped("ann", 1, 1)
+			a.deliverStamped("ann", 1, 2)
+			a.expectVisible("1 INBOX")
+		})
+	}
+}
+
+// tryAllPrograms returns a rule that calls each program of a directory, with arguments for a shell and for raising the UIDs.
+func tryAllPrograms(t *testing.T, extension, dir, results string) string {
+	programs, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	rule := fmt.Sprintf(`require ["copy", "vnd.dovecot.%s"];`, extension)
+	arguments := []string{`"/bin/sh", "-c", ": >` + results + `/forbidden"`, `"deliver", "50"`, `"", "deliver", "50"`}
+	for _, program := range programs {
+		if extension == "pipe" { // Dovecot pipes a message only once to each program
+			rule += fmt.Sprintf("\npipe :copy :try %q [%s];", program.Name(), arguments[0])
+			continue
+		}
+		for _, some := range arguments {
+			rule += fmt.Sprintf("\nif execute %q [%s] {}", program.Name(), some)
+		}
+	}
+	return rule
+}
+
+func TestDovecotFindsAStampThatTheSearchIndexLeavesOut(t *testing.T) {
+	t.Parallel()
+	if *dovecot24Tree == "" {
+		t.Skip("needs the search index flatcurve, which comes with Dovecot 2.4")
+	}
+	const index = "mail_plugins = fts fts_flatcurve\nfts flatcurve {\n}\nlanguage en {\n default = yes\n}\nlanguage_tokenizers = generic\n"
+	d := startSyncPeer(t, dovecotSite{settings: index + "fts_search_add_missing = yes\nfts_header_excludes {\n X-* = yes\n}\n"})
+	d.deliverStamped("ann", 1, 1)
+	d.doveadm("", "index", "-u", "ann", "INBOX")
+	if d.doveadm("", "search", "-u", "ann", "header", "X-Mailraft-Id", sharedID(1).String()) != "" {
+		t.Fatal("the index has not left the field out")
+	}
+
+	d.deliverStamped("ann", 1, 2)
+	d.expectVisible("1 INBOX")
+}
