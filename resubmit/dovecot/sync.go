@@ -242,7 +242,8 @@ func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) co
 		}
 		type right struct{ Global string }
 		rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
-		if slices.Contains(rights, right{}) {                                 // a right that is not global
+		isSharedByUser := slices.Contains(rights, right{Global: ""})
+		if isSharedByUser {
 			lost = lost.without(isInFolder)
 		}
 	}
