@@ -34,9 +34,11 @@ func (c *call) prepareSwitchover(body any, isForced bool) error {
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
 	isOutdated := d.Activation != activate.Activation // it will be refused, and must not close the copy that is active now
-	if isOutdated || !d.ArePartners(activate.From, activate.Copy) || !isKnownHealthy(c.v, d, activate.From) {
+	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.v, d, activate.From)
+	if isOutdated || !isNeeded {
 		return nil
 	}
+
 	change := command.DatabaseChange{Op: ops.Switchover, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}
 	if _, err := c.propose(command.KindDatabase, change); err != nil {
 		return err
