@@ -51,6 +51,14 @@ var keyJournal = []byte("Journal")
 // last process left in it to db. salt must be random and secret, and a new one for each
 // start.
 func WithJournal(db Bolt, fs vfs.FS, path string, salt uint64) (Bolt, error) {
+	j, err := openJournal(db, fs, path, salt)
+	if err != nil {
+		return nil, err // a nil *journal would not be a nil Bolt
+	}
+	return j, nil
+}
+
+func openJournal(db Bolt, fs vfs.FS, path string, salt uint64) (*journal, error) {
 	j := &journal{Bolt: db, salt: salt, write: make(chan struct{}, 1)}
 	if err := j.open(fs, path); err != nil {
 		if j.file != nil {

@@ -85,11 +85,10 @@ func Open(o Options) (*Store, error) {
 	if err := syncDir(o.FS, filepath.Dir(o.Path)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open raft log %s: %w", o.Path, err), db.Close())
 	}
-	withJournal, err := WithJournal(db, o.FS, journalPath(o.Path), o.Salt)
+	j, err := openJournal(db, o.FS, journalPath(o.Path), o.Salt)
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	j := withJournal.(*journal)
 	s := Guard(j, o)
 	s.sizes.blocks = sizes.blocks
 	s.sizes.addLogs(j.found)
