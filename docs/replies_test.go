@@ -53,7 +53,7 @@ func TestRepliesDocument(t *testing.T) {
 	for _, stage := range stages {
 		fmt.Fprintf(&b, "\n## %s\n\n| reply | text | when | limit |\n|---|---|---|---|\n", stage)
 		var rows []*reply.Entry
-		for _, e := range reply.All {
+		for _, e := range reply.All() {
 			if e.At == stage {
 				rows = append(rows, e)
 			}
@@ -77,7 +77,7 @@ func TestRepliesDocument(t *testing.T) {
 func TestRepliesAreValid(t *testing.T) {
 	definitions := readDefinitions(t)
 	seen := map[string]bool{}
-	for _, e := range reply.All {
+	for _, e := range reply.All() {
 		line := e.Reply(make([]any, strings.Count(e.Text, "%"))...).String()
 		switch {
 		case e.Text == "" || definitions[e.Text+e.Enhanced].when == "" || !slices.Contains(stages, e.At):
@@ -139,10 +139,10 @@ func TestRepliesAreTested(t *testing.T) {
 			}
 		}
 	}
-	if len(names) < len(reply.All) {
-		t.Errorf("%d names for %d replies", len(names), len(reply.All))
+	if len(names) < len(reply.All()) {
+		t.Errorf("%d names for %d replies", len(names), len(reply.All()))
 	}
-	for _, e := range reply.All {
+	for _, e := range reply.All() {
 		if name := names[e.Text+e.Enhanced].name; !tested[e] && !named[name] {
 			t.Errorf("no test produces %s: %d %s %s", name, e.Code, e.Enhanced, e.Text)
 		}
@@ -180,7 +180,7 @@ func findUnique(text string) (one *reply.Entry) {
 	if e, ok := reply.Find(text); ok {
 		return e
 	}
-	for _, e := range reply.All {
+	for _, e := range reply.All() {
 		line := strings.TrimSpace(fmt.Sprint(e.Code, " ", e.Enhanced))
 		head, _, _ := strings.Cut(line+" "+e.Text, "%")
 		if len(text) < len(line)+5 || !strings.HasPrefix(head, text) && !strings.HasPrefix(text, head) {

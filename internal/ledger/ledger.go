@@ -102,7 +102,8 @@ type Audit struct {
 }
 
 // Audit reads every Maildir below dirs and compares it with the ledger.
-func (l *Ledger) Audit(dirs ...string) (a Audit, err error) {
+func (l *Ledger) Audit(dirs ...string) (Audit, error) {
+	var a Audit
 	arrived := map[string][][sha256.Size]byte{} // the checksums of the files, by marker
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

@@ -2,6 +2,7 @@ package reply
 
 import (
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -43,13 +44,15 @@ const (
 	Other    Stage = "other commands"
 )
 
-// All is the table of all entries, in no particular order. Only define changes it.
-var All []*Entry
+var table []*Entry
+
+// All returns all entries, in no particular order.
+func All() []*Entry { return slices.Clone(table) }
 
 // define adds a reply to the table.
 func define(at Stage, code int, enhanced, text string) *Entry {
 	e := &Entry{At: at, Code: code, Enhanced: enhanced, Text: text}
-	All = append(All, e)
+	table = append(table, e)
 	return e
 }
 
@@ -100,7 +103,7 @@ var verbs = strings.NewReplacer("%d", `-?\d+`, "%s", `.*`)
 // patterns returns the patterns of all entries by their codes.
 var patterns = sync.OnceValue(func() map[string][]pattern {
 	all := map[string][]pattern{}
-	for _, e := range All {
+	for _, e := range table {
 		format := mail.Reply{Code: e.Code, Enhanced: e.Enhanced, Text: e.Text}
 		text := verbs.Replace(regexp.QuoteMeta(format.String()))
 		code := strconv.Itoa(e.Code)
