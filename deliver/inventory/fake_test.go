@@ -74,7 +74,7 @@ func (f *fakeServer) serve(c net.Conn) {
 		case ok:
 			fmt.Fprintf(c, "%s%s OK %s done\r\n", data, tag, capabilities)
 		default:
-			fmt.Fprintf(c, "%s NO refused\r\n", tag)
+			fmt.Fprintf(c, "%s NO refused: %s\r\n", tag, command)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
@@ -114,13 +115,26 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 	}
 	// The mailbox is the authorization identity (RFC 4616 §2).
 	err = client.Authenticate(sasl.NewPlainClient(mailbox, login.User, login.Password))
-	if refusal, ok := errors.AsType[*imap.Error](err); ok && refusal.Code != imap.ResponseCodeUnavailable {
-		err = fmt.Errorf("%w: %w", errLoginRefused, err)
-	}
 	if err != nil {
-		return nil, fmt.Errorf("log in as master user %s: %w", login.User, err)
+		return nil, explainFailedLogin(err, mailbox, login)
 	}
 	return client, nil
+}
+
+// explainFailedLogin returns the error for a login that has failed with err. The error never quotes the password.
+func explainFailedLogin(err error, mailbox string, login Login) error {
+	refusal, isReply := errors.AsType[*imap.Error](err)
+
+	sent := base64.StdEncoding.EncodeToString([]byte(mailbox + "\x00" + login.User + "\x00" + login.Password))
+	secrets := mail.Secrets{sent, login.Password}
+	if secrets.AreQuotedIn(err.Error()) {
+		err = errors.New(mail.WithheldReply)
+	}
+
+	if isReply && refusal.Code != imap.ResponseCodeUnavailable {
+		err = fmt.Errorf("%w: %w", errLoginRefused, err)
+	}
+	return fmt.Errorf("log in as master user %s: %w", login.User, err)
 }
 
 // sessionMax limits the bytes that a server can send in one session, because the library keeps each answer in memory,

@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"encoding/base64"
 	"errors"
 	"maps"
 	"net"
@@ -168,5 +169,17 @@ func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
 	}
 	if text := found.Unreadable.Error(); strings.Contains(text, "\x1b") {
 		t.Errorf("got %q", text)
+	}
+}
+
+func TestRefusalDoesNotRevealTheLogin(t *testing.T) {
+	f := newFakeServer(t)
+	f.refusals["AUTHENTICATE"] = true // the server quotes each command that it refuses
+	_, err := read(t)
+	if !errors.Is(err, errLoginRefused) {
+		t.Fatalf("got %v, want a refused login", err)
+	}
+	if sent := base64.StdEncoding.EncodeToString([]byte(f.logins[0])); strings.Contains(err.Error(), sent) {
+		t.Errorf("the error contains the login: %v", err)
 	}
 }

@@ -39,6 +39,8 @@ type conn struct {
 	received  []byte      // from the server, after the last complete reply
 	heard     atomic.Bool // while listen runs, the server has sent something or hung up
 	lost      error       // why the connection was lost while listen ran
+
+	secrets mail.Secrets // of the login; they are removed from all text of the server
 }
 
 // command is a line for the server, with the reply that we expect.
@@ -84,9 +86,14 @@ func (c *conn) prepare(commands ...*command) (string, error) {
 // checkUnasked returns an error if the server has sent more than the reply to the last command.
 func (c *conn) checkUnasked() error {
 	if len(c.received) > 0 {
-		return fmt.Errorf("%w: %s", errUnasked, mail.CleanText(string(c.received), replyLineMax))
+		return fmt.Errorf("%w: %s", errUnasked, c.quoteReceived())
 	}
 	return nil
+}
+
+// quoteReceived returns the unread text of the server, in a form that suits an error.
+func (c *conn) quoteReceived() string {
+	return mail.CleanText(c.secrets.Hide(string(c.received)), replyLineMax)
 }
 
 // Write sends a part of a message while listen runs. It returns errEarlyReply if the server has replied meanwhile.
@@ -141,7 +148,7 @@ func (c *conn) receiveReply() (lines []string, err error) {
 				break
 			}
 			line := strings.TrimRight(string(c.received[next:next+length]), "\r\n")
-			lines = append(lines, line)
+			lines = append(lines, c.secrets.Hide(line))
 			next += length
 			if endsReply(line, len(lines) == 1) {
 				c.received = c.received[next:]
@@ -156,7 +163,7 @@ func (c *conn) receiveReply() (lines []string, err error) {
 		c.received = append(c.received, c.buffer[:n]...)
 		if n == 0 && err != nil {
 			if len(c.received) > 0 {
-				err = fmt.Errorf("%w after the incomplete reply: %s", err, mail.CleanText(string(c.received), replyLineMax))
+				err = fmt.Errorf("%w after the incomplete reply: %s", err, c.quoteReceived())
 			}
 			return nil, err
 		}

@@ -226,27 +226,47 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	}
 	stop := s.closeWith(ctx)
 	defer stop()
+
 	var lines []string
+	var encoded string // the part of the lines that contains the password
 	encode := base64.StdEncoding.EncodeToString
 	switch {
 	case c.IsToken && !slices.Contains(s.extensions["AUTH"], "XOAUTH2"):
 		return mail.Replyf(451, "4.7.0", "cannot log in to %s with a token: it does not offer AUTH XOAUTH2", s.name)
 	case c.IsToken: // a server may explain its refusal in a 334 reply, which gets an empty line
-		lines = []string{"AUTH XOAUTH2 " + encode([]byte("user="+c.User+"\x01auth=Bearer "+c.Password+"\x01\x01")), ""}
+		encoded = encode([]byte("user=" + c.User + "\x01auth=Bearer " + c.Password + "\x01\x01"))
+		lines = []string{"AUTH XOAUTH2 " + encoded, ""}
 	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // RFC 4616 §2, as initial response
-		lines = []string{"AUTH PLAIN " + encode([]byte("\x00"+c.User+"\x00"+c.Password))}
+		encoded = encode([]byte("\x00" + c.User + "\x00" + c.Password))
+		lines = []string{"AUTH PLAIN " + encoded}
 	case slices.Contains(s.extensions["AUTH"], "LOGIN"): // the prompts differ between servers, but not their order
-		lines = []string{"AUTH LOGIN", encode([]byte(c.User)), encode([]byte(c.Password))}
+		encoded = encode([]byte(c.Password))
+		lines = []string{"AUTH LOGIN", encode([]byte(c.User)), encoded}
 	default:
 		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it offers neither AUTH PLAIN nor AUTH LOGIN", s.name)
 	}
+
+	return s.sendLogin(lines, mail.Secrets{encoded, c.Password})
+}
+
+// sendLogin sends the lines of a login. It keeps the secrets out of its error, and out of all later replies.
+func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 	r, err := s.runDialogue(lines...)
 	if err != nil {
+		if secrets.AreQuotedIn(err.Error()) {
+			return errors.New("log in: invalid reply " + mail.WithheldReply)
+		}
 		return fmt.Errorf("log in: %w", err)
 	}
+
 	if r.Code != 235 {
-		return mail.Replyf(451, "4.7.8", "%s rejects the credential %q: %s", s.name, name, r.String())
+		if secrets.AreQuotedIn(r.Text) {
+			r.Text = mail.WithheldReply
+		}
+		return mail.Replyf(451, "4.7.8", "%s rejects the credential %q: %s", s.name, s.target.hop.Credential, r.String())
 	}
+
+	s.conn.secrets = secrets
 	return nil
 }
 

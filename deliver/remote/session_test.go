@@ -293,3 +293,54 @@ func TestParseTarget(t *testing.T) {
 		}
 	}
 }
+
+func TestRepliesDoNotRevealTheCredential(t *testing.T) {
+	const password = "correct-horse-battery-staple"
+	config := serverTLS(t)
+	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
+	for mechanism, sent := range map[string]string{
+		"PLAIN":   encode("\x00ann\x00" + password),
+		"LOGIN":   encode(password),
+		"XOAUTH2": encode("user=ann\x01auth=Bearer " + password + "\x01\x01"),
+	} {
+		for name, replies := range map[string]script{
+			"quoted":               {"AUTH": "535 5.7.8 cannot accept <" + sent + ">"},
+			"decoded":              {"AUTH": "535 5.7.8 " + password + " is wrong"},
+			"cut":                  {"AUTH": "535 5.7.8 " + sent[:len(sent)-5] + "..."},
+			"in two lines":         {"AUTH": "535-5.7.8 " + sent[:14] + "\r\n535 5.7.8 " + sent[14:]},
+			"in upper case":        {"AUTH": "500 unknown command " + strings.ToUpper(sent)},
+			"in an invalid reply":  {"AUTH": "what is " + sent},
+			"in an unasked reply":  {"AUTH": "235 welcome\r\n500 what is " + sent},
+			"in a later refusal":   {"RCPT a@x.test": "550 5.7.1 not allowed for " + sent},
+			"in the final success": {"DOT": "250 2.0.0 queued for ann:" + password},
+		} {
+			t.Run(mechanism+" "+name, func(t *testing.T) {
+				f := &fakeServer{tls: config, extensions: "AUTH " + mechanism, script: replies}
+				tr := transportWith(t, directory.NextHop{Credential: "isp", TLS: directory.TLSRequired})
+				tr.Credential = func(string, string) (Credential, error) {
+					return Credential{User: "ann", Password: password, IsToken: mechanism == "XOAUTH2"}, nil
+				}
+				reply := send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test"))[0].Reply.String()
+
+				for _, secret := range []string{password, sent[14:30]} {
+					if strings.Contains(strings.ToLower(reply), strings.ToLower(secret)) {
+						t.Errorf("the reply contains %q: %s", secret, reply)
+					}
+				}
+			})
+		}
+	}
+}
+
+// A sender could guess the password letter by letter if a notice showed which parts of an address were hidden.
+func TestPartOfThePasswordIsNotHiddenAfterTheLogin(t *testing.T) {
+	const refusal = "550 5.1.1 <correct-horse@x.test> is unknown"
+	f := &fakeServer{tls: serverTLS(t), extensions: "AUTH PLAIN", script: script{"RCPT correct-horse@x.test": refusal}}
+	tr := transportWith(t, directory.NextHop{Credential: "isp", TLS: directory.TLSRequired})
+	tr.Credential = func(string, string) (Credential, error) {
+		return Credential{User: "ann", Password: "correct-horse-battery-staple"}, nil
+	}
+	if got := send(t, tr, newAttempt("smtp://"+f.listen(t), "correct-horse@x.test"))[0].Reply.String(); got != refusal {
+		t.Errorf("got %q, want %q", got, refusal)
+	}
+}
