@@ -171,6 +171,18 @@ func Each[T any](ctx context.Context, c *Client, path string, q url.Values, f fu
 // ErrUnreachable is wrapped by the errors of a Client that gets no reply from its member.
 var ErrUnreachable = errors.New("no member reachable")
 
+// interruption is the error of a request that the caller has cancelled, for example because of Ctrl-C.
+type interruption struct{ mayHaveChanged bool }
+
+func (e interruption) Error() string {
+	if e.mayHaveChanged {
+		return "interrupted before the member replied, so the command may or may not have taken effect; see: mailraft boundary events"
+	}
+	return "interrupted"
+}
+
+func (interruption) Unwrap() error { return context.Canceled }
+
 // expectTime limits how long a client waits for "100 Continue" before it sends the body.
 const expectTime = 5 * time.Second
 
@@ -210,6 +222,9 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 		return nil, Forbiddenf(
 			"%s refuses this certificate: it has expired, or this client is not enrolled or was removed; "+
 				"enroll it again with a token from: mailraft boundary token --role client", c.path)
+	}
+	if err != nil && ctx.Err() == context.Canceled {
+		return nil, interruption{mayHaveChanged: method != http.MethodGet}
 	}
 	if err != nil { // always a *url.Error, whose URL says nothing, because its host is "member"
 		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, errors.Unwrap(err))

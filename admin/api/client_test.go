@@ -36,3 +36,24 @@ func TestClientUsesTheFirstMemberThatAnswers(t *testing.T) {
 		}
 	})
 }
+
+func TestInterruptedRequestDoesNotBlameTheMember(t *testing.T) {
+	ctx, interrupt := context.WithCancel(t.Context())
+	c := NewRemoteClient([]string{"m1"}, func(context.Context, string) (net.Conn, error) {
+		here, there := net.Pipe()
+		go func() {
+			defer there.Close()
+			there.Read(make([]byte, 1))
+			interrupt()
+		}()
+		return here, nil
+	})
+
+	err := c.Post(ctx, "/v1/databases/DB1/activate", nil, ActivateOrder{}, new(any))
+	if errors.Is(err, ErrUnreachable) {
+		t.Errorf("the member is blamed: %v", err)
+	}
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want a cancelled request", err)
+	}
+}
