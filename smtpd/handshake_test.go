@@ -109,3 +109,10 @@ func TestHandshakeLogLimits(t *testing.T) {
 		t.Errorf("%d lines for one client a minute later, want 1", n)
 	}
 }
+
+func TestUnlistedProxyIsToldSoOnAPortWithImplicitTLS(t *testing.T) {
+	_, _, _, implicit := handshakeServer(t)
+	p := dialRaw(t, implicit)
+	p.send("PROXY UNKNOWN\r\n")
+	p.want("421 4.3.5")
+}

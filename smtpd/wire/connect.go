@@ -75,10 +75,15 @@ func (c *Conn) refuseEarlyTalker() *mail.Reply {
 	switch input := c.findEarlyInput(); {
 	case len(input) == 0:
 		return nil
-	case bytes.HasPrefix(input, []byte(proxyVerb)), bytes.HasPrefix(input, []byte(proxySignature[:len(proxyVerb)])):
+	case beginsProxyHeader(input):
 		return reply.ProxyUnlisted.Reply()
 	}
 	return reply.EarlyTalker.Reply()
+}
+
+// beginsProxyHeader reports whether the first bytes of a connection are those of a PROXY header of either version.
+func beginsProxyHeader(input []byte) bool {
+	return bytes.HasPrefix(input, []byte(proxyVerb)) || bytes.HasPrefix(input, []byte(proxySignature[:len(proxyVerb)]))
 }
 
 // findEarlyInput returns the beginning of what the client has sent before the greeting. With

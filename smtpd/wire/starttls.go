@@ -28,7 +28,7 @@ func (c *Conn) startImplicitTLS() error {
 	return c.handshake(c.cfg.tls())
 }
 
-// handshake starts TLS. If it fails, nothing may be sent in clear text, so the connection
+// handshake starts TLS. If it fails, the dialogue must not go on in clear text, so the connection
 // is closed, and go-smtp reads the end of the input.
 func (c *Conn) handshake(cfg *tls.Config) error {
 	if cfg == nil {
@@ -45,13 +45,31 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	}
 	c.raw.SetDeadline(time.Time{})
 	if err != nil {
-		c.reportFailedHandshake(tc, err)
+		if !c.refuseUnlistedProxy(err) {
+			c.reportFailedHandshake(tc, err)
+		}
 		c.raw.Close()
 		c.readErr = io.EOF
 		return io.EOF
 	}
 	c.tls, c.nc = tc, tc
 	return nil
+}
+
+// refuseUnlistedProxy replies in clear text if implicit TLS has failed because the connection began with a PROXY header.
+// Otherwise the proxy could not tell that it is missing in the configuration. The result reports whether it has replied.
+func (c *Conn) refuseUnlistedProxy(err error) bool {
+	record, isNoTLS := errors.AsType[tls.RecordHeaderError](err)
+	isProxy := c.implicit && isNoTLS && beginsProxyHeader(record.RecordHeader[:])
+	if !isProxy {
+		return false
+	}
+
+	r := reply.ProxyUnlisted.Reply()
+	c.cfg.Refused(c, "connect", r.Code, r.String())
+	c.raw.SetWriteDeadline(time.Now().Add(closeTime))
+	_, _ = io.WriteString(c.raw, r.String()+"\r\n") // the connection is closed anyway
+	return true
 }
 
 // reportFailedHandshake passes the reason to the owner, unless the server itself has closed
