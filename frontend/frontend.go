@@ -122,16 +122,29 @@ func (f *Frontend) healthHandler() http.Handler {
 	registry.MustRegister(metric.Collector(f.writeMetrics))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError}))
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		for _, p := range f.ports {
-			if !slices.ContainsFunc(p.members, func(m *member) bool { return m.ready.Load() }) {
-				http.Error(w, "no member accepts mail for "+p.Listen, http.StatusServiceUnavailable)
-				return
+	mux.HandleFunc("GET /readyz", f.serveReadiness)
+	return mux
+}
+
+// serveReadiness also names the members that refuse the PROXY header, because their own status does not show this fault.
+func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
+	verdict := "ok"
+	for _, p := range f.ports {
+		if !slices.ContainsFunc(p.members, (*member).acceptsMail) {
+			verdict = "no member accepts mail for " + p.Listen
+			w.WriteHeader(http.StatusServiceUnavailable)
+			break
+		}
+	}
+	fmt.Fprintln(w, verdict)
+
+	for _, p := range f.ports {
+		for _, m := range p.members {
+			if m.refusesHeader.Load() {
+				fmt.Fprintf(w, "%s refuses the PROXY header; %s\n", m.SMTP, headerRemedy)
 			}
 		}
-		fmt.Fprintln(w, "ok")
-	})
-	return mux
+	}
 }
 
 func (f *Frontend) writeMetrics(w metric.Writer) {
@@ -141,7 +154,9 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 			float64(p.refused.Load()), "listener", p.Listen)
 		for _, m := range p.members {
 			w.Gauge("frontend_member_ready", "1 if a member accepts mail.",
-				metric.Bool(m.ready.Load()), "listener", p.Listen, "member", m.SMTP)
+				metric.Bool(m.acceptsMail()), "listener", p.Listen, "member", m.SMTP)
+			w.Gauge("frontend_header_refused", "1 if a member refuses the PROXY header, because proxy-from lacks this front end.",
+				metric.Bool(m.refusesHeader.Load()), "listener", p.Listen, "member", m.SMTP)
 		}
 	}
 }

@@ -24,6 +24,7 @@ type fakeMember struct {
 	listener  net.Listener
 	isDrained atomic.Bool
 	hangs     atomic.Bool
+	refusal   atomic.Value // string that replaces the greeting, unless it is empty
 }
 
 func startMember(t *testing.T, site string) *fakeMember {
@@ -52,6 +53,10 @@ func startMember(t *testing.T, site string) *fakeMember {
 				defer conn.Close()
 				r := bufio.NewReader(conn)
 				header, _ := r.ReadString('\n')
+				if refusal, _ := m.refusal.Load().(string); refusal != "" {
+					fmt.Fprintf(conn, "%s\r\n", refusal)
+					return
+				}
 				fmt.Fprintf(conn, "220 %s %s", site, header)
 				rest, _ := io.ReadAll(r)
 				conn.Write(rest)
@@ -160,6 +165,79 @@ func TestClientGetsTheNearestReadyMember(t *testing.T) {
 	near.isDrained.Store(false)
 	far.isDrained.Store(false)
 	expect(f.ports[0], "220 far")
+}
+
+// pollAll updates what the front end knows about its members. Its own poll may overwrite that with an older result.
+func pollAll(f *Frontend) {
+	for _, p := range f.ports {
+		for _, m := range p.members {
+			m.poll(time.Minute)
+		}
+	}
+}
+
+func TestMemberThatRefusesTheHeaderGetsNoSession(t *testing.T) {
+	unlisted := reply.ProxyUnlisted.Reply().String()
+	for name, refusal := range map[string]string{
+		"instead of the greeting": unlisted,
+		"after the greeting":      "220 near\r\n" + unlisted,
+	} {
+		t.Run(name, func(t *testing.T) {
+			far, near := startMember(t, "far"), startMember(t, "near")
+			f := startFrontend(t, far, near)
+			awaitGreeting := func(want string) {
+				await(t, "a client gets "+want, func() bool {
+					pollAll(f)
+					conn, got := connect(t, f.ports[0], 1)
+					conn.Close()
+					return strings.HasPrefix(got, want)
+				})
+			}
+
+			near.refusal.Store(refusal)
+			awaitGreeting("220 far")
+
+			near.refusal.Store("")
+			awaitGreeting("220 near")
+		})
+	}
+}
+
+func TestRefusedHeaderIsShownToTheAdministrator(t *testing.T) {
+	m := startMember(t, "near")
+	f := startFrontend(t, m)
+	m.refusal.Store(reply.ProxyUnlisted.Reply().String())
+	awaitHealth := func(path, want string) (w *httptest.ResponseRecorder) {
+		await(t, path+" shows "+want, func() bool {
+			pollAll(f)
+			w = askHealth(f, path)
+			return strings.Contains(w.Body.String(), want)
+		})
+		return w
+	}
+
+	if w := awaitHealth("/readyz", "no member accepts mail"); w.Code != http.StatusServiceUnavailable {
+		t.Errorf("/readyz answers %d", w.Code)
+	}
+	awaitHealth("/readyz", "proxy-from")
+	awaitHealth("/metrics", fmt.Sprintf(`mailraft_frontend_header_refused{listener="127.0.0.1:0",member=%q} 1`, m.SMTP))
+}
+
+func TestStrangerCannotMakeAMemberCountAsFaulty(t *testing.T) {
+	m := startMember(t, "near")
+	f := startFrontend(t, m)
+
+	// A client can get the refusal by sending a header of its own, and can fill the member with connections.
+	conn, _ := connect(t, f.ports[0], 1)
+	fmt.Fprintf(conn, "%s\r\n", reply.ProxyUnlisted.Reply().String()) // the member sends it back
+	conn.CloseWrite()
+	io.ReadAll(conn)
+	m.refusal.Store(reply.Busy.Reply().String())
+	pollAll(f)
+
+	if w := askHealth(f, "/readyz"); w.Code != http.StatusOK {
+		t.Errorf("/readyz answers %d: %s", w.Code, w.Body)
+	}
 }
 
 func TestOneClientCannotUseUpTheSessions(t *testing.T) {

@@ -35,6 +35,8 @@ type member struct {
 	ready  atomic.Bool  // result of the last poll
 	logged atomic.Value // readiness that was logged last; nil before the first poll
 	conns  sync.Map     // has the *net.TCPConn of each session as a key
+
+	refusesHeader atomic.Bool // the member does not have this front end in proxy-from; see header.go
 }
 
 // watchMember returns a member that is polled until ctx and its last session have ended.
@@ -58,9 +60,17 @@ func (m *member) hasSessions() bool {
 	return false
 }
 
-// poll updates m.ready. It closes the sessions of a member that hangs, because their clients would wait for minutes.
+// acceptsMail reports whether the last poll has found that the member accepts mail from this front end.
+func (m *member) acceptsMail() bool { return m.ready.Load() && !m.refusesHeader.Load() }
+
+// poll updates what is known about the member. It closes the sessions of a member that hangs, because their clients
+// would wait for minutes.
 func (m *member) poll(timeout time.Duration) {
 	err := m.askReady(timeout)
+	if err == nil {
+		m.checkHeader() // before the member counts as ready, because it may have restarted with other settings
+	}
+
 	m.ready.Store(err == nil)
 	if isKnown := m.logged.Swap(err == nil) == (err == nil); !isKnown {
 		m.log.Info("readiness of a member has changed", "ready", err == nil, "error", err)
@@ -89,11 +99,14 @@ func (m *member) askReady(timeout time.Duration) error {
 }
 
 // rankMembers returns the members in the order in which a client tries them: the ready ones of the site, the other
-// ready ones, and the rest, which may have become ready since the last poll. Equal members are in random order.
+// ready ones, and the rest, which may have become ready since the last poll. Members that refuse the PROXY header
+// come last. Equal members are in random order.
 func rankMembers(all []*member, site string) []*member {
-	var near, far, unready []*member
+	var near, far, unready, refusing []*member
 	for _, i := range rand.Perm(len(all)) {
 		switch m := all[i]; {
+		case m.refusesHeader.Load():
+			refusing = append(refusing, m)
 		case !m.ready.Load():
 			unready = append(unready, m)
 		case m.Site == site:
@@ -102,7 +115,7 @@ func rankMembers(all []*member, site string) []*member {
 			far = append(far, m)
 		}
 	}
-	return slices.Concat(near, far, unready)
+	return slices.Concat(near, far, unready, refusing)
 }
 
 // relay passes bytes in both directions until the member ends the session. It returns false if the member

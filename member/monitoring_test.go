@@ -129,6 +129,9 @@ func alertExpressions(t *testing.T) (list []expression) {
 		if fields["expr"] == "" || fields["summary"] == "" || !remedy.MatchString(fields["description"]) {
 			t.Errorf("the rule %s lacks an expression, a summary or a command that helps", fields["alert"])
 		}
+		if strings.HasPrefix(fields["expr"], "mailraft_frontend_") {
+			continue // a member does not have this series, and package frontend tests it
+		}
 		list = append(list, expression{fields["expr"], fields["summary"] + fields["description"]})
 	}
 	return list

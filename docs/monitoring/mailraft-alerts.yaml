@@ -28,6 +28,14 @@ groups:
           summary: The member or front end {{ $labels.instance }} does not answer Prometheus
           description: Run `mailraft status` on a member. If mailraft runs there, check `listen` in `[http]` and the firewall.
 
+      - alert: MailraftFrontEndRefused
+        expr: mailraft_frontend_header_refused == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.member }} refuses all clients of the front end {{ $labels.instance }}
+          description: Add the front end to `proxy-from` of that listener, and run `systemctl restart mailraft` on the member.
+
       - alert: MailraftDown
         expr: max by (job) (up{job=~"mailraft.*"}) == 0 or max by (job) (last_over_time(mailraft_health[1d])) unless max by (job) (mailraft_health)
         for: 2m

@@ -57,6 +57,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="MailraftProcessDown",job="mailraft"}', value: 1}
 
+  - name: a member does not list a front end
+    interval: 1m
+    input_series:
+      - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x10}
+      - {series: 'mailraft_frontend_header_refused{job="mailraft",instance="f1",listener=":25",member="m1:25"}', values: 1x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="MailraftFrontEndRefused",job="mailraft"}', value: 1}
+
   - name: nothing is scraped
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="MailraftNotMonitored"}', value: 1}]}
