@@ -36,7 +36,8 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	}
 	queues := map[string]api.Queue{}
 	for name, g := range groups {
-		queues[name] = api.Queue{QueueGroup: g.QueueGroup}
+		d, _ := c.v.SharedDatabase(mail.QueueKey(name).Database())
+		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
 	for suspension := range c.v.Suspensions() {
 		isSelected := len(selection.Queues) == 0 || slices.Contains(selection.Queues, suspension.Key)

@@ -88,9 +88,5 @@ func showRoles(c *call) (roles api.Roles, err error) {
 		return roles, err
 	}
 	d, err := c.findDatabase()
-	roles = api.Roles{Active: d.Active, Activation: d.Activation}
-	if d.Switchover > c.now {
-		roles.Switchover = d.Switchover
-	}
-	return roles, err
+	return api.Roles{Active: d.Active, Activation: d.Activation, Switchover: d.PendingSwitchover(c.now)}, err
 }

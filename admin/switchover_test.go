@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -121,5 +122,35 @@ func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasFilled(t *testing.T) {
 	}
 	if !isAllowed(api.RunState{Damage: api.SetBack, Filled: true}) {
 		t.Error("a filled copy cannot be activated")
+	}
+}
+
+func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
+	const wait = 2 * time.Minute
+	b, c := newPair(t)
+	b.Accept(1, "anna@example.org", 100, "bob@example.test")
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.Duration(wait.Milliseconds())})
+	deadline := rolesOf(t, c).Switchover
+
+	st := get[api.Status](t, c, "/v1/status")
+	if !strings.Contains(st.Headline.Text, "planned switch") {
+		t.Errorf("the headline does not name the switch: %s", st.Headline.Text)
+	}
+	if st.Answers.Delivered.Value == api.ValueOK {
+		t.Errorf("the status says that mail is delivered: %+v", st.Answers.Delivered)
+	}
+	if got := st.Flow.Out[0].State; got != api.FlowWaits {
+		t.Errorf("the flow to the database is %q, want %q", got, api.FlowWaits)
+	}
+	if got := get[api.List[api.Queue]](t, c, "/v1/queues").Items[0].Switchover; got != deadline {
+		t.Errorf("the queue waits until %v, want %v", got, deadline)
+	}
+
+	b.Pass(wait + time.Second)
+	if st := get[api.Status](t, c, "/v1/status"); strings.Contains(strings.Join(st.Reasons, " "), "planned switch") {
+		t.Errorf("the switch is reported after its deadline: %q", st.Reasons)
+	}
+	if got := get[api.List[api.Queue]](t, c, "/v1/queues").Items[0].Switchover; got != 0 {
+		t.Errorf("after the deadline, the queue waits until %v", got)
 	}
 }

@@ -26,6 +26,9 @@ type Database struct {
 	Reported   mail.Time      `json:"reported,omitzero"` // time of the last report about any of its copies
 
 	TestMailbox string `json:"test_mailbox,omitempty"` // gets a test message if a copy seems to store no mail
+
+	// a planned activation waits for the replication, and users and mail wait with it, until this time at the latest
+	Switchover mail.Time `json:"switchover,omitzero"`
 }
 
 // DatabaseCopy is a copy of a database and its health.

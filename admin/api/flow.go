@@ -31,7 +31,7 @@ const (
 	FlowSlow      FlowState = "slow"      // the destination defers mail
 	FlowSuspended FlowState = "suspended" // an administrator has suspended the queue
 	FlowAgain     FlowState = "again"     // delivered mail is being sent again
-	FlowWaits     FlowState = "waits"     // there is no quorum
+	FlowWaits     FlowState = "waits"     // there is no quorum, or a planned activation is under way
 )
 
 // FlowQueuesMax limits the number of destinations in a Flow.

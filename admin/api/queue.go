@@ -14,6 +14,9 @@ type Queue struct {
 	SuspendedBy string    `json:"suspended_by,omitempty"`
 	SuspendedAt mail.Time `json:"suspended_at,omitzero"`
 	Reason      string    `json:"reason,omitempty"`
+
+	// the mail waits for a planned activation of its database, until this time at the latest
+	Switchover mail.Time `json:"switchover,omitzero"`
 }
 
 // QueueGroup counts the unfinished messages with a common property, such as the destination or the sender.

@@ -130,6 +130,8 @@ func describeNext(m moment, l *queueLine) string {
 		return "–"
 	case l.Suspended:
 		return "after it is resumed"
+	case l.Switchover != 0:
+		return "after the planned switch"
 	case l.Since != nil:
 		return "as soon as it answers"
 	case l.NextAttempt > m.Now:

@@ -28,6 +28,7 @@ func (j *judgement) judgeDatabases() {
 		if why := j.findObstacle(d); why != "" {
 			j.reportWaitingMail(d, why)
 		}
+		j.judgeSwitchover(d)
 		j.judgeSuspicion(d)
 		j.judgeCopies(d)
 		j.judgeActivation(d)
@@ -35,6 +36,25 @@ func (j *judgement) judgeDatabases() {
 			j.judgeReplication(d, c)
 		}
 	}
+}
+
+// judgeSwitchover reports a planned activation that waits for the last run of the replication. This takes seconds,
+// but up to two minutes if the service is silent. Meanwhile the database gets no mail, and its users are kept out.
+func (j *judgement) judgeSwitchover(d *api.Database) {
+	if d.Switchover <= j.now {
+		return
+	}
+	left := formatSpan(d.Switchover.Sub(j.now))
+	key := "database " + d.Name + ": a planned switch waits for the replication"
+	j.add(problem{
+		key:      key,
+		text:     key + ", for at most " + left,
+		headline: fmt.Sprintf("Mail and users of %s wait for a planned switch, for at most %s.", d.Name, left),
+		stopped:  []string{d.Name},
+		since:    unknownSince,
+		remedies: []remedy{advise("If the switch takes more than a few seconds, read the log of the service that synchronizes the copies",
+			"journalctl -u mailraft-dovecot")},
+	})
 }
 
 // findStuck returns the leader's explanation of why it has not replaced the dead active copy, which is empty if there is none.

@@ -71,15 +71,18 @@ func addOutflows(a, b api.Outflow) api.Outflow {
 }
 
 // judgeOutflow returns the state of a destination, and the reason or a remark. The first of these that applies counts:
-// an administrator has suspended it, there is no leader, the members report trouble with it, or it is a mailbox
-// database whose active copy is dead. Otherwise it is up, or "again" if its queue has delivered mail that a resubmit
-// request sends again. The remark then names that request or a recent failover.
+// an administrator has suspended it, there is no leader, it waits for a planned switch, the members report trouble with
+// it, or it is a mailbox database whose active copy is dead. Otherwise it is up, or "again" if its queue has delivered
+// mail that a resubmit request sends again. The remark then names that request or a recent failover.
 func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
+	d := st.FindDatabase(f.Queue.Database())
 	switch {
 	case v.Settings().IsSuspended(f.Queue):
 		return api.FlowSuspended, ""
 	case st.Member.Leader == 0:
 		return api.FlowWaits, ""
+	case d != nil && d.Switchover > st.Now():
+		return api.FlowWaits, "planned switch"
 	case f.State == api.FlowDown || f.State == api.FlowSlow:
 		return f.State, f.Note
 	}
@@ -87,7 +90,6 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 	if f.Queue.Kind() == mail.QueueResubmit {
 		state = api.FlowAgain
 	}
-	d := st.FindDatabase(f.Queue.Database())
 	if d == nil {
 		return state, ""
 	}

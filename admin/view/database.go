@@ -38,6 +38,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Verify:      d.Verify,
 		Request:     RequestID(d.Request),
 		TestMailbox: d.TestMailbox,
+		Switchover:  d.PendingSwitchover(v.Tables.Applied().Time),
 		Copies:      []api.DatabaseCopy{},
 	}
 	records := v.Health(d.Name)

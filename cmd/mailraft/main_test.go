@@ -17,6 +17,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -161,6 +162,8 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 			b.must(command.KindMemberDown, command.MemberChange{Member: m1, Term: 1})
 		case "upgraded":
 			b.must(command.KindUseFormat, command.UseFormat{Format: fsm.Format + 1, At: b.now.Add(time.Minute)})
+		case "switching":
+			b.must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.Duration(time.Minute.Milliseconds())})
 		case "later":
 			b.now = b.now.Add(time.Hour)
 		case "sent":

@@ -47,11 +47,15 @@ func listQueues(s *session) error {
 		fit:    true,
 		row: func(now mail.Time, queue api.Queue) cells {
 			state, last := "active", queue.LastError
-			if queue.Suspended {
+			switch {
+			case queue.Suspended:
 				state = "suspended"
 				if queue.Reason != "" {
 					last = "suspended: " + queue.Reason
 				}
+			case queue.Switchover != 0:
+				state, last = "waiting", "a planned switch waits for the replication"
+				queue.NextAttempt = max(queue.NextAttempt, queue.Switchover)
 			}
 			return slices.Concat(cells{queue.Name, state}, groupRow(now, queue.QueueGroup), cells{joinLines(last)})
 		},

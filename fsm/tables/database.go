@@ -47,6 +47,14 @@ type Database struct {
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
 }
 
+// PendingSwitchover returns the deadline of the switchover for which users and mail wait at the given time, or zero.
+func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
+	if d.Switchover <= now {
+		return 0
+	}
+	return d.Switchover
+}
+
 // Copy is one copy of a mailbox database. Lag is its replay lag, by which it is kept behind on purpose.
 // Slack is a safety margin. When the copy is activated, it is sent all mail since DataThrough less Lag and Slack.
 type Copy struct {
