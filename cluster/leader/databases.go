@@ -75,6 +75,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 		Active:     d.Active,
 		Activation: d.Activation,
 		Since:      d.Since,
+		Automatic:  d.CountFailovers(now.Add(-automaticTime)),
 		Suspended:  d.Suspended != nil || v.Settings().Boundary.Restored.Suspended(),
 	}
 	known := map[string]tables.CopyRecord{}
@@ -82,9 +83,8 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 		known[r.Copy] = r
 	}
 	copies := d.Copies
-	// Earlier failovers and the order of the copies matter only for a failover, and take time to read.
+	// The order of the copies matters only for a failover, and takes time to read.
 	if !known[d.Active].Healthy {
-		out.Automatic = v.CountFailovers(d.Name, now.Add(-automaticTime))
 		copies = failover.RankCopies(v.Tables, d, now)
 	}
 	for _, c := range copies {

@@ -50,6 +50,9 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	d.Since, d.Switchover = t.Now(), 0
 	d.Request, d.MissingFrom = r.ID, 0
 	d.Previous = c.From
+	if c.Auto {
+		d.RecordFailover(t.Now())
+	}
 	if c.Vacate {
 		d.Vacated = append(d.Vacated, c.From)
 	}

@@ -104,19 +104,6 @@ func (t Tables) BoundaryEvents(after uint64) iter.Seq[BoundaryEvents] {
 	})
 }
 
-// CountFailovers returns how many automatic activations of a database there were since the given time.
-func (t Tables) CountFailovers(database string, since mail.Time) (n int) {
-	for row := range t.BoundaryEvents(0) {
-		if row.At < since {
-			break
-		}
-		if slices.ContainsFunc(row.Events, func(e BoundaryEvent) bool { return e.Failover && e.Name == database }) {
-			n++
-		}
-	}
-	return n
-}
-
 // HasExpiredEvents reports whether there are events from before the given time.
 func (t Tables) HasExpiredEvents(before mail.Time) bool {
 	for e := range Rows[BoundaryEvents](t, Tab(tabEvents)) {

@@ -45,6 +45,31 @@ type Database struct {
 	// Switchover is the deadline of a planned activation that waits for a last run of the replication, or zero.
 	// The replication keeps users out of the active copy until then, and its mail waits. An activation ends the wait.
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
+
+	// Failovers has the times of the last automatic activations, the oldest first. The events have them too, but the
+	// leader asks for them all the time while a copy is dead, and an import can cause thousands of events.
+	Failovers []mail.Time `cbor:"21,keyasint,omitempty"`
+}
+
+// failoversMax limits Database.Failovers. More would not lengthen the pause between two failovers.
+const failoversMax = 12
+
+// RecordFailover notes the time of an automatic activation.
+func (d *Database) RecordFailover(at mail.Time) {
+	d.Failovers = append(d.Failovers, at)
+	if len(d.Failovers) > failoversMax {
+		d.Failovers = d.Failovers[1:]
+	}
+}
+
+// CountFailovers returns how many automatic activations there were since the given time, up to failoversMax.
+func (d *Database) CountFailovers(since mail.Time) (n int) {
+	for _, at := range d.Failovers {
+		if at >= since {
+			n++
+		}
+	}
+	return n
 }
 
 // PendingSwitchover returns the deadline of the switchover for which users and mail wait at the given time, or zero.

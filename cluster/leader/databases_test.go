@@ -1,0 +1,77 @@
+package leader
+
+import (
+	"iter"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
+	"mailraft/store/state"
+)
+
+// newFailingPair returns a boundary in which DB1 has failed over from copy a to copy b, and b has died as well.
+func newFailingPair(t *testing.T) *admintest.Boundary {
+	b := admintest.New(t)
+	second := tables.Copy{Name: "b", Addr: "lmtp://b.example.test:24"}
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB1", Copies: []tables.Copy{second}})
+	b.SetHealth("DB1", "a", false)
+	b.SetHealth("DB1", "b", true)
+	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
+	b.SetHealth("DB1", "b", false)
+	return b
+}
+
+// backwardCounter counts the rows that are read from the newest to the oldest, as events are.
+type backwardCounter struct {
+	state.Reader
+	rows *int
+}
+
+func (r backwardCounter) ScanBack(lower, upper []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(k, v []byte) bool) {
+		for k, v := range r.Reader.ScanBack(lower, upper) {
+			*r.rows++
+			if !yield(k, v) {
+				return
+			}
+		}
+	}
+}
+
+// countFailovers returns the recent failovers of DB1 as the leader sees them, and the rows that it has scanned for them.
+func countFailovers(b *admintest.Boundary) (failovers, rows int) {
+	v := b.View()
+	defer v.Close()
+	v.Reader = backwardCounter{Reader: v.Reader, rows: &rows}
+	d, _ := v.Database("DB1")
+	failovers = databaseOf(v, d, b.Now).Automatic
+	return failovers, rows
+}
+
+func TestOnlyAutomaticActivationsOfTheLastHourCount(t *testing.T) {
+	b := newFailingPair(t)
+	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "a", From: "b", Activation: 2})
+	if n, _ := countFailovers(b); n != 1 {
+		t.Errorf("%d failovers, want 1", n)
+	}
+
+	b.Pass(automaticTime + time.Minute)
+	if n, _ := countFailovers(b); n != 0 {
+		t.Errorf("%d failovers after an hour, want none", n)
+	}
+}
+
+func TestCostOfADeadCopyDoesNotGrowWithTheEvents(t *testing.T) {
+	b := newFailingPair(t)
+	_, before := countFailovers(b)
+	for range 10 { // each change is an event
+		b.SetHealth("DB1", "a", true)
+		b.SetHealth("DB1", "a", false)
+	}
+	if _, after := countFailovers(b); after > before {
+		t.Errorf("%d rows are read, and %d before the events", after, before)
+	}
+}
