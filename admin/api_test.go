@@ -399,7 +399,7 @@ func TestDirectoryAndImport(t *testing.T) {
 		Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "db2", Aliases: []string{"a@example.test", "z@example.test"}}},
 		Groups:    []api.DocumentGroup{{Address: "all@example.test", Members: []string{"ann@example.test", "far@away.test"}}},
 	}
-	order := api.ImportOrder{Document: doc, Order: api.Order{DryRun: true}}
+	order := api.ImportOrder{Document: doc, Force: true, Order: api.Order{DryRun: true}}
 	if got := post[api.Change](t, c, "/v1/import", nil, order); got.Count != 8 || got.Index != 0 {
 		t.Errorf("dry run: %+v", got)
 	}
@@ -511,7 +511,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 	post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"postmaster@example.test"}}}}})
 	exported := get[api.ExportedDocument](t, c, "/v1/directory").Document
 	for _, aliases := range [][]string{nil, {}} {
-		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: aliases}}}})
+		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: aliases}}}, Force: true})
 		err := c.Get(t.Context(), "/v1/mailboxes/postmaster@example.test", nil, new(any))
 		if (err == nil) != (aliases == nil) {
 			t.Errorf("aliases %#v: %v", aliases, err)
@@ -520,7 +520,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 	// If an alias becomes a mailbox, the other aliases must stay.
 	for _, ann := range [][]string{nil, {"b@example.test"}} {
 		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"a@example.test", "postmaster@example.test"}}}}})
-		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: ann}, {Address: "a@example.test", Database: "DB1", Aliases: nil}}}})
+		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: ann}, {Address: "a@example.test", Database: "DB1", Aliases: nil}}}, Force: true})
 		if m := get[api.One[api.Mailbox]](t, c, "/v1/mailboxes/a@example.test").Item; m.Address != "a@example.test" || len(m.Aliases) > 0 {
 			t.Errorf("%+v", m)
 		}

@@ -76,9 +76,10 @@ type directoryPlan struct {
 	needsForce []api.ObjectProblem // reasons why the plan needs "force"
 
 	// These fields are set only for imports.
-	database string // new mailboxes get it; if it is empty, they get the database of their domain
-	source   string // name of the list, if it is imported again and again
-	imported int    // number of addresses that earlier imports of the source have added
+	isImport bool
+	database string   // new mailboxes get it; if it is empty, they get the database of their domain
+	source   string   // name of the list, if it is imported again and again
+	newLists []string // keys of the relay domains to which startLists has given a list
 }
 
 // fail adds a problem of an object.
@@ -207,7 +208,9 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 // finishPlan adds the remaining steps to the plan, or returns an error with all problems.
 func (d *directoryPlan) finishPlan() error {
 	d.checkAddresses()
-	d.checkShrinking()
+	if d.isImport {
+		d.guardImport()
+	}
 	d.checkDomains()
 	if len(d.problems) > 0 {
 		p := &api.Problem{Status: d.status, Objects: d.problems, Text: "nothing was changed:"}

@@ -58,7 +58,14 @@ func planImport(p *plan, order api.ImportOrder) error {
 	if order.Prune && order.Source != "" {
 		return api.BadRequestf("--prune is for the output of \"directory export\", without --source")
 	}
-	d := &directoryPlan{plan: p, force: order.Force, database: order.Database, verifyCheck: newVerifyCheck(p.call)}
+	d := &directoryPlan{
+		plan:        p,
+		force:       order.Force,
+		verifyCheck: newVerifyCheck(p.call),
+		isImport:    true,
+		database:    order.Database,
+		source:      order.Source,
+	}
 	doc := order.Document
 	surplus := d.findSurplus(order)
 	parameters := &plan{call: p.call}
@@ -71,6 +78,7 @@ func planImport(p *plan, order api.ImportOrder) error {
 		p.extend(parameters)
 	}
 	for _, x := range doc.Databases {
+		d.guardActiveCopy(x)
 		if err := p.putDatabase(d.verifyCheck, d.newImportedPut(x, surplus)); err != nil {
 			return err
 		}

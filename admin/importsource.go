@@ -22,10 +22,9 @@ import (
 //  1. The objects in the document are added or changed.
 //  2. An object of this source that is no longer in the document is removed. If an administrator or another source
 //     has added it too, it stays, and only loses this source.
-//  3. The import needs consent ("force" in the order) to overwrite what others have set, or to remove more than
-//     removedMax percent of its addresses.
+//  3. The import needs consent ("force" in the order) to overwrite what others have set, or to remove or move
+//     many addresses (see guardImport).
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
-	known := d.countImported(source)
 	listed := listObjectKeys(doc)
 	used := usedAddresses(doc)
 	for _, m := range doc.Mailboxes {
@@ -58,7 +57,6 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 			d.removeObject(ops.Group, g.Address, true, formatGroup(g), []string{g.Key()})
 		}
 	}
-	d.imported, d.source = known, source
 }
 
 // startLists gives a list to the relay domains of the mailboxes, so that their other addresses are refused. Only the
@@ -69,6 +67,7 @@ func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
 		if domain := d.findHome(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil)
+			d.newLists = append(d.newLists, domain.Key())
 			d.warnf("domain %s now has a list of recipients; mail for its other addresses is not relayed unchecked any more", domain.Name)
 		}
 	}
@@ -116,21 +115,6 @@ func (d *directoryPlan) countImported(source string) (n int) {
 		}
 	}
 	return n
-}
-
-// removedMax is the percentage of its addresses that an import can remove without consent. If there
-// are more, the file is probably incomplete.
-const removedMax = 5
-
-// checkShrinking asks for consent if an import removes many addresses.
-func (d *directoryPlan) checkShrinking() {
-	n := len(d.removed)
-	if d.source == "" || n*100 <= d.imported*removedMax {
-		return
-	}
-	examples := strings.Join(d.removed[:min(n, 3)], ", ")
-	d.requireForce(ops.Import, d.source, "it removes %d of the %d addresses that come from %s, which is more than %d %%, such as %s",
-		n, d.imported, d.source, removedMax, examples)
 }
 
 // importMailbox plans to add or change a mailbox of a source. used has the keys of all addresses in its

@@ -131,6 +131,27 @@ func ResolveOne(l Lookup, address string) (Resolved, bool) {
 	return found[0], true
 }
 
+// IsMoved reports whether a change of the directory takes the mail for an address away from all its destinations: the
+// mail is refused afterwards, or goes to other databases, next hops or people. It returns false if the mail was refused before.
+func IsMoved(before, after Lookup, address string) bool {
+	const relay, limit = true, 1000 // the first members of a large group stand for all of them
+	type destination struct{ recipient, database, nextHop string }
+
+	destinations := map[destination]bool{}
+	old, _ := Resolve(before, []string{address}, relay, limit)
+	for _, r := range old {
+		if r.Kind != Failed {
+			destinations[destination{recipient: r.Key(), database: r.Database, nextHop: r.NextHop}] = true
+		}
+	}
+
+	next, _ := Resolve(after, []string{address}, relay, limit)
+	stays := func(r Resolved) bool {
+		return destinations[destination{recipient: r.Key(), database: r.Database, nextHop: r.NextHop}]
+	}
+	return len(destinations) > 0 && !slices.ContainsFunc(next, stays)
+}
+
 // groupCache reads each group only once, because groups are large, and a client can invent any number of addresses
 // that lead to the same group.
 type groupCache struct {
