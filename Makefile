@@ -33,12 +33,13 @@ packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
 packages:
 	cmd/mailraft/packaging/build.sh
 
-# Keeps a data directory and the description of the API, with which all later versions must stay compatible.
+# Keeps a data directory, the encoded fields and the description of the API, with which all later versions must stay compatible.
 # It never replaces those of a release.
 freeze:
 	@[ ! -e $(FROZEN) ] || { echo "$(FROZEN) exists; delete it only if $(RELEASE) was never published"; exit 1; }
 	go test -count=1 ./admin -run 'TestOpenAPIDocument|TestAPIKeeps'
 	go test -count=1 ./member -run TestOldDataDirectories -freeze $(CURDIR)/$(FROZEN)/data.tar.gz
+	go test -count=1 ./fsm -run TestNewEncodedFields -freeze $(CURDIR)/$(FROZEN)/fields.txt
 	cp docs/openapi.json $(FROZEN)
 
 # Writes the files of a release and their checksums to bin/release. Flags in the environment must not change them.

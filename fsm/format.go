@@ -20,6 +20,7 @@ const Format = 1
 
 // later has the first format of each kind that was added after format 1. New fields of an
 // old kind, and new behaviour that depends on them, must ask Boundary.Uses instead.
+// Such a field names its format in the tag "format"; see CONTRIBUTING.md.
 var later = map[command.Kind]uint64{}
 
 // setFormat applies UseFormat. The format never becomes older.
