@@ -161,7 +161,8 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		answers[i] = f.encodeAnswer(a)
 		if kind == command.KindMark {
 			f.commit(t)
-			f.hashes.compute(f.View(), l.Index)
+			_, at, _, _ := command.Header(l.Data) // KindOf has checked the header
+			f.startHash(l.Index, at)
 			t = f.begin()
 		}
 	}
@@ -245,9 +246,10 @@ func (f *FSM) SetOwn(name string, value []byte) {
 	b.Commit()
 }
 
-// Close waits until no hash is being computed, and no snapshot is being sent. After
+// Close ends the computation of hashes, and waits until no snapshot is being sent. After
 // that the state can be closed.
 func (f *FSM) Close() {
+	f.StopHashing()
 	f.hashes.wg.Wait()
 	f.streams.Wait()
 }

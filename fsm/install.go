@@ -17,6 +17,7 @@ import (
 // lease) may rely on this member having applied an entry, such as one that gave its messages to another member.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
+	f.forgetHashes()
 	f.SetOwn(rowInstalling, nil)
 	f.db.Sync()
 	s := &streamReader{r: r, position: f.checkNotOlder}

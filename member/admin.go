@@ -15,6 +15,7 @@ import (
 	"mailraft/member/proposal"
 	"mailraft/member/recovery"
 	"mailraft/member/report"
+	"mailraft/member/statehash"
 	"mailraft/smtpd/ingress"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -124,6 +125,12 @@ func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 		return nil, err
 	}
 	return m.hashes.Collect(ctx, mark.Index), nil
+}
+
+// scheduleComparisons has the states of the members compared regularly, until ctx ends.
+func (m *Member) scheduleComparisons(ctx context.Context) {
+	s := statehash.Scheduler{State: m.fsm, Version: Version, CatchUp: m.catchUp, Propose: m.ProposeAndApply, Logger: m.log}
+	s.Run(ctx)
 }
 
 // Unstored lists the messages that would be lost if the given member were removed, because no other has their content.

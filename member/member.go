@@ -260,6 +260,7 @@ func (m *Member) startServices() {
 	m.run(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)
 	m.run(m.stores.CountDeliveries)
+	m.run(m.scheduleComparisons)
 	m.work.Go(m.awaitReady)
 	m.startRates()
 	m.run(m.alerter.Run)

@@ -13,6 +13,7 @@ import (
 	"mailraft/deliver"
 	"mailraft/internal/mail"
 	"mailraft/member/report"
+	"mailraft/member/statehash"
 )
 
 // "mailraft status" can ask any member. That member collects a report from each of the others, and package
@@ -89,6 +90,7 @@ func (m *Member) report() api.MemberReport {
 		Shortages:      report.Shortages(m.smtp, m.port, m.deliverer),
 		VerifyWarnings: m.verifier.Problems(),
 		Unreachable:    m.awayPeers(),
+		Hashes:         statehash.Report(m.fsm),
 	}
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
 	why, _ := m.greeter.Limits()

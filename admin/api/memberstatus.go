@@ -102,8 +102,23 @@ type MemberReport struct {
 	Connected []mail.MemberID `json:"connected,omitempty"`
 	// it does not vote, because its data is outdated
 	SetBack bool `json:"set_back,omitempty"`
+	// the latest hashes of its replicated state
+	Hashes []MarkHash `json:"hashes,omitempty"`
 	// how long other members have not answered its requests for their reports; set only in the asked member's own report
 	Unanswered map[mail.MemberID]mail.Duration `json:"-"`
+}
+
+// Mark is a log entry at which every member hashes its state. The index alone does not identify it, because a boundary
+// that continues from older disks uses indexes again.
+type Mark struct {
+	Index uint64    `json:"index"`
+	At    mail.Time `json:"at"`
+}
+
+// MarkHash is the hash of one member's state at a mark.
+type MarkHash struct {
+	Mark Mark   `json:"mark"`
+	Hash string `json:"hash"`
 }
 
 // AcceptsMail reports whether the member has a leader and a lease, and nothing keeps it from accepting mail.

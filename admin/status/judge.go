@@ -101,6 +101,7 @@ func judge(st *api.Status, f facts) {
 	j.judgeMembers()
 	j.judgeReports()
 	j.judgeSettings()
+	j.judgeStates()
 	if st.Member.Leader != 0 { // otherwise the rest of the state may be old, and cannot be changed
 		j.judgeContacts()
 		j.judgeClocks()

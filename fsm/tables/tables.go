@@ -138,16 +138,29 @@ func (t Tables) Applied() Applied {
 }
 
 // Hash returns the SHA-256 of all replicated rows in key order. It is the same on
-// all members whose state is at the same index.
+// all members whose state is at the same index. Members of different releases compare it, so its definition must not change.
 func (t Tables) Hash() [sha256.Size]byte {
+	sum, _ := t.HashUntil(func() bool { return false })
+	return sum
+}
+
+// HashUntil is like Hash, but gives up as soon as isStopped returns true, because a large state takes minutes.
+func (t Tables) HashUntil(isStopped func() bool) (sum [sha256.Size]byte, isComplete bool) {
+	if isStopped() {
+		return sum, false
+	}
+
 	s := sha256.New()
 	var n [8]byte
 	for k, v := range t.Scan(ReplicatedLow, ReplicatedHigh) {
+		if isStopped() {
+			return sum, false
+		}
 		binary.BigEndian.PutUint32(n[:4], uint32(len(k)))
 		binary.BigEndian.PutUint32(n[4:], uint32(len(v)))
 		s.Write(n[:])
 		s.Write(k)
 		s.Write(v)
 	}
-	return [sha256.Size]byte(s.Sum(nil))
+	return [sha256.Size]byte(s.Sum(nil)), true
 }

@@ -47,6 +47,12 @@ var (
 		{"member/config/config.go", "c.Log.EraseEvery, 6*time.Hour", "c.Log.EraseEvery, time.Minute"},
 	}
 
+	// WithoutDelimiters is a mailraft of another version that does not know one field of a domain, and so drops it.
+	WithoutDelimiters = []Edit{
+		{"internal/directory/object.go", `cbor:"8,keyasint,omitempty" json:"delimiters`, `cbor:"-" json:"delimiters`},
+		{"member/version.go", `nextRelease+"-dev"`, `nextRelease+"-alpha"`},
+	}
+
 	// NextRelease is a mailraft that supports one more format of log entries. It tries
 	// to use it from the start, and logs when the boundary accepts it.
 	NextRelease = []Edit{

@@ -105,6 +105,45 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
+// An old member drops a field that it does not know. After its upgrade, the members must find the difference by
+// themselves while mail flows, and the remedy of "status" must end it.
+func TestMemberWithAnotherStateIsFoundAndReplaced(t *testing.T) {
+	t.Parallel()
+	old := filepath.Join(t.TempDir(), "mailraft")
+	if err := build.Mailraft(old, build.WithoutDelimiters...); err != nil {
+		t.Fatal(err)
+	}
+	b := startBoundary(t, nil)
+	s := b.newSender(0, 2, 100*time.Millisecond)
+	stop := b.sendInBackground(s)
+
+	m2 := b.Members[1]
+	b.restartWith(m2, old)
+	b.cli("directory", "domain", "add", "new.test", "--database", "DB1", "--delimiters", "+-")
+	b.eventually("the old member has applied the change", func() error {
+		_, err := b.Ask(b.ctx, m2, "directory", "domain", "list", "new.test")
+		return err
+	})
+	b.restartWith(m2, exe)
+	b.awaitAdvice(b.Members[0], "The state of m2 differs from that of m1, m3", "systemctl stop mailraft")
+	if out, err := b.CLI(b.ctx, "check"); err == nil {
+		t.Errorf("check does not fail: %s", out)
+	}
+
+	m2.Stop()
+	if err := b.Replace(b.ctx, m2); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitVoters("m1", "m2", "m3")
+	b.checkSameState()
+	b.eventually("check is OK", func() error {
+		_, err := b.CLI(b.ctx, "check")
+		return err
+	})
+	stop()
+	b.audit(s.Ledger)
+}
+
 // restartWith restarts a member with another binary, and waits until all members accept mail.
 func (b *boundary) restartWith(m *loopback.Member, exe string) {
 	b.t.Helper()

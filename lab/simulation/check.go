@@ -106,6 +106,9 @@ func (w *world) compareAt(index uint64) (n int) {
 			return // restarted since then, or still behind
 		}
 		<-hash.Done
+		if !hash.IsComplete {
+			return // the process is ending
+		}
 		if n++; n == 1 {
 			first = hash.Sum
 		} else if hash.Sum != first {

@@ -1,5 +1,5 @@
-// Package statehash collects the hashes of the replicated state from all members, so that an
-// administrator can see whether the states are equal. The state changes all the time, so the hashes must be taken at
+// Package statehash has the members hash their replicated state, regularly and at an administrator's request, to
+// show whether the states are equal. The state changes all the time, so the hashes must be taken at
 // the same point of the log. For that, the log gets a special entry (a mark), and each member hashes its state there.
 package statehash
 
@@ -74,6 +74,9 @@ func (c *Collector) ownHash(ctx context.Context, index uint64) (string, error) {
 	}
 	select {
 	case <-hash.Done:
+		if !hash.IsComplete {
+			return "", mail.Replyf(450, "4.3.0", "this member computes no hash, because it is stopping or has a damaged state")
+		}
 		return hex.EncodeToString(hash.Sum[:]), nil
 	case <-ctx.Done():
 		return "", ctx.Err()

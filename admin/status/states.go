@@ -1,0 +1,93 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"mailraft/admin/api"
+)
+
+// Members with different states treat the same mail differently, for example by accepting a recipient that another
+// member refuses. Each member reports the hashes of its state at the latest marks in the log (see member/statehash).
+// Only hashes at the same mark are compared, so a member that is slow or behind causes no alarm.
+
+const statesDiffer = "the members have different states"
+
+// judgeStates reports members whose state differs from that of the others.
+func (j *judgement) judgeStates() {
+	mark, groups := j.groupByState()
+	if len(groups) < 2 {
+		return
+	}
+
+	var parts []string
+	compared := 0
+	for _, group := range groups {
+		parts = append(parts, joinNames(group))
+		compared += len(group)
+	}
+	p := problem{
+		key:      statesDiffer,
+		text:     fmt.Sprintf("%s at log entry %d: %s", statesDiffer, mark.Index, strings.Join(parts, " against ")),
+		headline: "The members have different states, so they may treat the same mail differently.",
+	}
+
+	// Without a majority, the members that are still missing decide which state is kept.
+	kept, differing := groups[0], slices.Concat(groups[1:]...)
+	hasMajority := len(kept) > len(j.Members)/2
+	if !hasMajority && compared < len(j.Members) {
+		p.remedies = []remedy{advise("When all members run, compare again to see which one differs", "mailraft state hash")}
+		j.add(p)
+		return
+	}
+
+	p.text = fmt.Sprintf("the state of %s differs from that of %s at log entry %d", joinNames(differing), joinNames(kept), mark.Index)
+	p.headline = fmt.Sprintf("The state of %s differs from that of %s, so they may treat the same mail differently.",
+		joinNames(differing), joinNames(kept))
+
+	// The remedy is for one member at a time, so that the others keep their quorum.
+	first := differing[0]
+	p.remedies = []remedy{
+		advise("When all members run the same version, stop "+first.Name, "systemctl stop mailraft").on(hostOf(first)),
+		replaceMember("Then let it join again with an empty data directory, and keep the old one", first.Name),
+	}
+	j.add(p)
+}
+
+// groupByState returns the mark at which most members have a hash, and these members in groups with equal hashes, the
+// largest group first. It prefers the newest mark, so a difference ends when all members agree again.
+func (j *judgement) groupByState() (chosen api.Mark, groups [][]*api.MemberInfo) {
+	counts := map[api.Mark]int{}
+	for _, m := range j.Members {
+		for _, h := range j.reports[m.ID].Hashes {
+			counts[h.Mark]++
+		}
+	}
+	for mark, count := range counts {
+		if cmp.Or(cmp.Compare(count, counts[chosen]), cmp.Compare(mark.Index, chosen.Index)) > 0 {
+			chosen = mark
+		}
+	}
+
+	byHash := map[string][]*api.MemberInfo{}
+	for i, m := range j.Members {
+		hashes := j.reports[m.ID].Hashes
+		if k := slices.IndexFunc(hashes, func(h api.MarkHash) bool { return h.Mark == chosen }); k >= 0 {
+			byHash[hashes[k].Hash] = append(byHash[hashes[k].Hash], &j.Members[i])
+		}
+	}
+	return chosen, slices.SortedFunc(maps.Values(byHash), func(a, b []*api.MemberInfo) int {
+		return cmp.Or(len(b)-len(a), cmp.Compare(a[0].Name, b[0].Name))
+	})
+}
+
+func joinNames(members []*api.MemberInfo) string {
+	var names []string
+	for _, m := range members {
+		names = append(names, m.Name)
+	}
+	return strings.Join(names, ", ")
+}

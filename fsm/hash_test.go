@@ -1,0 +1,61 @@
+package fsm
+
+import (
+	"testing"
+
+	"mailraft/fsm/command"
+)
+
+// awaitMark applies a Mark, and returns when the computation of its hash has ended.
+func (m *machine) awaitMark() *StateHash {
+	hash := m.f.HashAt(m.must(command.KindMark, command.Mark{}).Index)
+	<-hash.Done
+	return hash
+}
+
+func TestLatestHashesOutlastARestart(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	var last *StateHash
+	for range hashesStored + 1 {
+		last = m.awaitMark()
+	}
+
+	m.f.Sync()
+	m.close()
+	m.open(m.fs)
+
+	stored := m.f.StoredHashes()
+	if len(stored) != hashesStored {
+		t.Fatalf("%d hashes are stored, want %d", len(stored), hashesStored)
+	}
+	if stored[0] != last.MarkHash {
+		t.Errorf("the first hash is %v, want the newest, %v", stored[0], last.MarkHash)
+	}
+}
+
+func TestSnapshotEndsTheHashesOfTheOldState(t *testing.T) {
+	from, to := newMachine(t), newMachine(t)
+	from.boundary()
+	old := to.awaitMark()
+
+	from.install(to)
+	to.f.storeHash(old.MarkHash) // as a computation does that ends after the installation
+
+	if stored := to.f.StoredHashes(); len(stored) > 0 {
+		t.Errorf("the hashes of the old state are still reported: %v", stored)
+	}
+}
+
+func TestStoppedHashIsNotStored(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	m.f.StopHashing()
+
+	if m.awaitMark().IsComplete {
+		t.Error("the hash counts as complete")
+	}
+	if stored := m.f.StoredHashes(); len(stored) > 0 {
+		t.Errorf("a hash is stored: %v", stored)
+	}
+}

@@ -1,0 +1,24 @@
+package member
+
+import (
+	"testing"
+
+	"mailraft/store/state"
+)
+
+// A hash reads all rows, so it would stop a member that must run with its damage.
+func TestMemberWithKnownDamageComputesNoHash(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	h.members[0].id.RecordDamage(state.ErrDamaged)
+	h.stop(0)
+	h.start(0)
+	h.until("it leads", func() bool { return h.members[0].node.Lease().Valid() })
+
+	hashes, err := h.members[0].StateHash(h.ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if hashes[0].Hash != "" {
+		t.Errorf("the member has computed the hash %s", hashes[0].Hash)
+	}
+}
