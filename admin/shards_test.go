@@ -99,6 +99,8 @@ func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 	complete := api.MemberReport{MemberStatus: api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}}
 	fetching, counting, refusing := complete, complete, complete
 	fetching.Refill.Missing, counting.Refill.Counting, refusing.Refusal = 1, true, &api.Check{Name: api.CheckDisk}
+	checking := complete
+	checking.Scrub.Urgent = true
 	restart := func(b *admintest.Boundary) {
 		b.Fail(2)
 		b.Now = b.Now.Add(time.Minute)
@@ -114,6 +116,7 @@ func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 		"m2 applies the log":     {isRefused: true},
 		"m2 counts":              {second: counting, isRefused: true},
 		"m2 fetches":             {second: fetching, isRefused: true},
+		"m2 checks after damage": {second: checking, isRefused: true},
 		"m2 has not looked yet":  {second: complete, do: restart, isRefused: true},
 	} {
 		// The second copy is on the third member, or on all three until the disk of m2 loses it.

@@ -125,8 +125,10 @@ type MarkHash struct {
 func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == nil }
 
 // HasAllMail reports whether the member is known to lack no content of its shard. Refill covers only the log entries that
-// the member has applied, and it has no lease until it has applied the others.
-func (r MemberReport) HasAllMail() bool { return r.HasLease() && !r.Refill.IsPending() }
+// the member has applied, and it has no lease until it has applied the others. After damage, only a check can tell.
+func (r MemberReport) HasAllMail() bool {
+	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.Urgent
+}
 
 // HasLease reports whether the member knows a leader, and has a lease that has not ended.
 func (r MemberReport) HasLease() bool { return r.Leader != 0 && r.LeaseLeft > 0 }
@@ -180,6 +182,7 @@ type Scrub struct {
 	Damaged        int64     `json:"damaged"`                   // damaged contents found since the start of the member
 	LastDamage     string    `json:"last_damage,omitempty"`     // the last damage that was found
 	LastDamageTime mail.Time `json:"last_damage_time,omitzero"` // when it was found
+	Urgent         bool      `json:"urgent,omitempty"`          // damage was found, and not all content was checked since
 }
 
 // Milter is a mail filter that checks messages before they are accepted. The counts begin

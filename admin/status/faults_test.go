@@ -73,6 +73,8 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.SetHealth("DB2", "a", false)
 			b.SetHealth("DB2", "b", false)
 		}, api.ValueWarn, "DB2 gets no mail, because none of its copies answers: a on mbx1.test and b on mbx2.test.", "mbx1.test", "systemctl restart dovecot"},
+		{"a disk is checked after damage", func(b *admintest.Boundary) { b.Member.Scrub.Urgent = true },
+			api.ValueWarn, "m1 has found damage on its disk, and is checking all its messages.", "mx1.test", "journalctl --dmesg --priority=err"},
 		{"a disk has damaged content", func(b *admintest.Boundary) {
 			b.Member.Refill = api.Refill{Damaged: 2, Repaired: 2}
 			b.Member.Scrub = api.Scrub{Damaged: 2, LastDamage: "content 12: wrong checksum", LastDamageTime: b.Now.Add(-time.Hour)}
@@ -191,5 +193,15 @@ func TestAnswerSaysSinceWhenItHolds(t *testing.T) {
 			t.Errorf("mail is refused since %s, want %s", at, changed)
 		}
 		b.Pass(time.Minute)
+	}
+}
+
+func TestMailIsNotCalledProtectedWhileADamagedDiskIsChecked(t *testing.T) {
+	b := admintest.New(t)
+	b.Member.Refill = api.Refill{Damaged: 1, Repaired: 1}
+	b.Member.Scrub = api.Scrub{Urgent: true, LastDamage: "content 12: wrong checksum", LastDamageTime: b.Now}
+
+	if got := currentStatus(t, b).Answers.Protected; got.Short != "Yes, but" {
+		t.Errorf("protected: %+v", got)
 	}
 }

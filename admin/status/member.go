@@ -78,6 +78,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 		j.judgePressure(m, host)
 		j.judgeSpace(m, host)
 	}
+	j.judgeUrgentCheck(m, host)
 	j.judgeDamage(m, host)
 }
 
@@ -156,6 +157,24 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	j.add(p)
 }
 
+// judgeUrgentCheck reports that a member checks all its content after damage. Until the check ends, its disk does
+// not count as a copy of any message.
+func (j *judgement) judgeUrgentCheck(m *api.MemberStatus, host string) {
+	if !m.Scrub.Urgent {
+		return
+	}
+
+	j.add(problem{
+		text:     m.Name + ": it checks all its messages, because it has found damage; erase no other disk until that ends",
+		headline: m.Name + " has found damage on its disk, and is checking all its messages.",
+		protected: yesBut("", m.Scrub.LastDamageTime,
+			"More messages may be damaged on "+m.Name+". Do not erase the disk of another member until the check ends."),
+		remedies: []remedy{findDiskErrors.on(host)},
+	})
+}
+
+var findDiskErrors = advise("Look for errors of the disk", "journalctl --dmesg --priority=err")
+
 // judgeDamage reports that the disk of a member has damaged stored content. The member replaces the
 // content from other members, but the disk may damage more. So the warning stays for damageTime.
 // Scrub is the member's regular check of its stored content, and Refill is the fetching of replacements.
@@ -179,7 +198,7 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 		headline:  fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
 		protected: protected,
 		remedies: []remedy{
-			advise("Look for errors of the disk", "journalctl --dmesg --priority=err").on(host),
+			findDiskErrors.on(host),
 			replaceMember("If there are any, replace the disk and the member", m.Name),
 		},
 	})

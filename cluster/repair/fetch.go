@@ -53,10 +53,11 @@ func (r *Repairer) fetchDamaged(id mail.ContentID) {
 	v := r.State.View()
 	c, ok := v.HasContent(id)
 	v.Close()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.counts.Damaged++
 	if ok && r.missing[id] == nil {
+		r.counts.Damaged++
 		r.enqueue(&missingContent{content: c, active: true, damaged: true})
 	}
 }
@@ -150,11 +151,10 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		r.counts.Fetched++
 		r.counts.FetchedBytes += item.content.Size
 		r.survey.fetched(item.message, item.content.Size)
-		if item.damaged {
-			r.counts.Repaired++
-			r.Logger.Info("fetched damaged content again from another member",
-				"content", id.String(), "bytes", item.content.Size)
-		}
+	}
+	if err == nil && item.damaged { // also if a delivery has fetched it first
+		r.counts.Repaired++
+		r.Logger.Info("damaged content is intact again", "content", id.String(), "bytes", item.content.Size)
 	}
 	// A lost content is not tried again until a member has found it; see fetchLost.
 	if err == nil || !wanted || item.lost {

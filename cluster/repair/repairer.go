@@ -42,7 +42,7 @@ type Config struct {
 	Caller  link.Caller // sends requests to other members
 
 	FetchRate  int64         // bytes per second; does not apply to messages that are still to be delivered
-	ScrubRate  int64         // bytes per second; 0 disables the check for damage
+	ScrubRate  int64         // bytes per second; 0 disables the regular check for damage
 	ScrubEvery time.Duration // from the end of one check for damage to the next
 	SpaceShort int64         // bytes; if less disk space is free, unneeded content is deleted as soon as possible
 	Logger     hclog.Logger
@@ -164,10 +164,12 @@ func (r *Repairer) Refetch(err error) {
 		return
 	}
 	r.Logger.Error("stored content is damaged and will be fetched from another member", "error", err)
-	r.scrub.recordDamage(err)
-	r.scrub.updateRow(func(row *savedScrub) { row.FoundDamage = true })
 	r.fetchDamaged(d.ID)
+	r.scrub.recordDamage(err)
 }
+
+// CheckContent has all content checked at once, because the disk has damaged something else.
+func (r *Repairer) CheckContent() { r.scrub.requestUrgentPass() }
 
 // isInState reports whether the state has a row for this member. After a member has
 // joined, it applies the log from the beginning. Until it reaches its own joining, its

@@ -8,7 +8,6 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/fsm/tables"
-	"mailraft/internal/await"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
@@ -21,14 +20,23 @@ import (
 //
 // A pass reads the content (in numbered files called segments), then the Raft log, then the rows of the replicated state. Then it
 // has the scan look for content that is missing. Only the position in the segments is saved for a restart.
+//
+// A disk that has damaged one place has often damaged its neighbours too. So any damage makes the scrub urgent: it
+// reads as fast as a refill, even if it is switched off, until it has read all content without finding new damage.
 type scrub struct {
-	r       *Repairer
-	limiter rateLimiter
-	unpaid  int64 // bytes read since the last pause; owned by run
+	r             *Repairer
+	limiter       rateLimiter
+	urgentLimiter rateLimiter
+	unpaid        int64         // bytes read since the last pause; owned by run
+	wake          chan struct{} // ends the pause between two passes
+	saving        sync.Mutex    // keeps an older row from replacing a newer one; unlike mu, it may wait for the disk
 
-	mu  sync.Mutex
-	at  savedScrub    // how far the pass is; guarded by mu
-	out ScrubProgress // the damage that was found; guarded by mu
+	mu sync.Mutex
+	// All below are guarded by mu.
+	at           savedScrub    // how far the pass is
+	out          ScrubProgress // the damage that was found
+	hasNewDamage bool          // damage was found since the last pass began, so another pass must follow
+	isFollowUp   bool          // the pass began because of damage, and has not read all content yet
 }
 
 // ScrubProgress is the progress of a member's check of its stored content.
@@ -40,6 +48,7 @@ type ScrubProgress struct {
 	Damaged        int64     // damaged contents since the member was started
 	LastDamage     string    // error of the last damage, also if it was not found by a check
 	LastDamageTime mail.Time
+	Urgent         bool // damage was found, and not all content was checked since
 }
 
 // ScrubProgress returns the progress of the check for damage.
@@ -52,7 +61,8 @@ type savedScrub struct {
 	Last    uint32    `json:"last"`    // newest segment when the pass began; newer ones belong to the next pass
 	Bytes   int64     `json:"bytes"`
 	Done    mail.Time `json:"done"` // end of the last pass by the wall clock; zero while a pass is running
-	// FoundDamage makes the next process begin a new pass, because the content store forgets damaged contents.
+	// FoundDamage makes the next process begin an urgent pass. It stays set until the damaged contents are
+	// replaced, because the content store forgets them at a restart.
 	FoundDamage bool `json:"found_damage,omitempty"`
 }
 
@@ -66,29 +76,75 @@ const (
 )
 
 func newScrub(r *Repairer) *scrub {
-	s := &scrub{r: r, limiter: rateLimiter{rate: r.ScrubRate}}
+	s := &scrub{
+		r:             r,
+		limiter:       rateLimiter{rate: r.ScrubRate},
+		urgentLimiter: rateLimiter{rate: max(r.ScrubRate, r.FetchRate)},
+		wake:          make(chan struct{}, 1),
+	}
+
 	if b, ok := r.Rows.Own(keyScrub); ok {
 		_ = json.Unmarshal(b, &s.at) // if this fails, the first pass begins
 	}
 	if s.at.FoundDamage {
-		s.at = savedScrub{Pass: s.at.Pass}
+		s.requestUrgentPass()
 	}
 	return s
 }
 
 // run starts a pass when one is due, until the member stops.
 func (s *scrub) run() {
-	if s.r.ScrubRate == 0 {
-		return
-	}
-	for await.Sleep(s.r.ctx, min(scrubCheck, s.r.ScrubEvery)) {
-		if s.endedRecently() {
+	for {
+		select {
+		case <-s.wake:
+		case <-time.After(min(scrubCheck, s.r.ScrubEvery)):
+		case <-s.r.ctx.Done():
+			return
+		}
+
+		s.forgetRepairedDamage()
+		isDue := s.r.ScrubRate > 0 && !s.endedRecently()
+		if !isDue && !s.isUrgent() {
 			continue
 		}
+
 		if err := s.readAll(); err != nil && s.r.ctx.Err() == nil {
 			s.r.Logger.Error("cannot check stored content for damage, will retry", "error", err)
 		}
 	}
+}
+
+// requestUrgentPass has all content checked at once, also by the next process if this one ends first. A running pass
+// speeds up and continues, because a pass that began again after each damage might never reach the last segment.
+func (s *scrub) requestUrgentPass() {
+	isSaved := false
+	s.updateRow(func(row *savedScrub) {
+		isSaved = row.FoundDamage
+		row.FoundDamage, s.hasNewDamage = true, true
+	})
+	if !isSaved {
+		s.r.Rows.Sync()
+	}
+
+	select {
+	case s.wake <- struct{}{}:
+	default: // run will wake up already
+	}
+}
+
+// isUrgent reports whether damage was found, and not all content was checked since.
+func (s *scrub) isUrgent() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.hasNewDamage || s.isFollowUp
+}
+
+// forgetRepairedDamage spares the next process the urgent pass, when this one has checked and replaced everything.
+func (s *scrub) forgetRepairedDamage() {
+	if !s.row().FoundDamage || s.isUrgent() || s.r.Progress().Missing > 0 {
+		return
+	}
+	s.updateRow(func(row *savedScrub) { row.FoundDamage = s.hasNewDamage }) // more may have been found just now
 }
 
 // endedRecently reports whether no new pass is due yet. It ignores an end in the
@@ -110,10 +166,14 @@ func (s *scrub) row() savedScrub {
 func (s *scrub) readAll() error {
 	s.r.Content.Seal() // only sealed segments are read
 	s.updateRow(func(r *savedScrub) {
-		if r.Done != 0 || r.Last == 0 { // the last pass has ended, or none has begun
-			*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.Newest()}
+		isUnfinished := r.Done == 0 && r.Last != 0
+		if isUnfinished && !s.hasNewDamage {
+			return
 		}
+		*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.Newest(), FoundDamage: r.FoundDamage}
+		s.isFollowUp, s.hasNewDamage = s.isFollowUp || s.hasNewDamage, false
 	})
+
 	for at := s.row(); at.Segment <= at.Last; at = s.row() {
 		next, err := s.r.Content.ReadThrough(at.Segment, s.limitRead, s.reportDamage)
 		if err != nil {
@@ -124,9 +184,14 @@ func (s *scrub) readAll() error {
 		}
 		s.updateRow(func(r *savedScrub) { r.Segment = next })
 	}
-	if !s.readLog() || !s.readState() {
+	s.mu.Lock()
+	s.isFollowUp = false
+	s.mu.Unlock()
+
+	if s.r.ScrubRate > 0 && (!s.readLog() || !s.readState()) {
 		return nil // the member is stopping
 	}
+
 	s.r.Rescan()
 	s.updateRow(func(r *savedScrub) { r.Done = cluster.WallNow() })
 	s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
@@ -144,6 +209,9 @@ func (s *scrub) limitRead(size int64) bool {
 		return s.r.ctx.Err() == nil
 	}
 	size, s.unpaid = s.unpaid, 0
+	if s.isUrgent() {
+		return s.urgentLimiter.wait(s.r.ctx, size)
+	}
 	return s.limiter.wait(s.r.ctx, size)
 }
 
@@ -155,8 +223,11 @@ func (s *scrub) reportDamage(c mail.Content, err error) {
 	s.r.Refetch(err)
 }
 
-// recordDamage records the last damage that was found, by a check or when the content was needed.
+// recordDamage records the last damage that was found, by a check or when the content was needed. It has all
+// other content checked.
 func (s *scrub) recordDamage(err error) {
+	s.requestUrgentPass()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.out.LastDamage, s.out.LastDamageTime = err.Error(), cluster.WallNow()
@@ -211,12 +282,16 @@ func (s *scrub) readState() bool {
 	return true
 }
 
-// updateRow changes the progress and saves it.
+// updateRow changes the progress and saves it. It holds mu while it calls f.
 func (s *scrub) updateRow(f func(*savedScrub)) {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+
 	s.mu.Lock()
 	f(&s.at)
 	b, _ := json.Marshal(s.at) // cannot fail for this type
 	s.mu.Unlock()
+
 	s.r.Rows.SetOwn(keyScrub, b)
 }
 
@@ -226,6 +301,7 @@ func (s *scrub) progress() ScrubProgress {
 	defer s.mu.Unlock()
 	out := s.out
 	out.Pass, out.Bytes, out.Finished = s.at.Pass, s.at.Bytes, s.at.Done
+	out.Urgent = s.hasNewDamage || s.isFollowUp
 	if s.at.Done == 0 {
 		out.TotalBytes = s.r.Content.Stats().Bytes
 	}

@@ -3,6 +3,9 @@ package repair
 import (
 	"testing"
 	"testing/synctest"
+	"time"
+
+	"mailraft/internal/mail"
 )
 
 // A pass ends with the segment that was the newest when it began. Otherwise it might
@@ -25,6 +28,133 @@ func TestScrubPassEnds(t *testing.T) {
 			if at := r.scrub.row(); at.Segment != next || at.Done == 0 {
 				t.Errorf("a pass up to segment %d ended at %+v", last, at)
 			}
+		}
+	})
+}
+
+const neighbours = 5
+
+// openDamaged returns a running Repairer whose regular check has ended, and whose contents were all damaged afterwards.
+// The other member lacks the contents in except.
+func openDamaged(t *testing.T, scrubRate int64, except ...mail.ContentID) (d disk, r *Repairer, stop func()) {
+	d = newDisk(t, neighbours)
+	r, stop = d.open()
+	r.ScrubRate = scrubRate
+	for n := range neighbours {
+		store(t, r.Content, contentID(n))
+	}
+	r.Content.Seal()
+	r.Start(&peers{t: t, to: r.Content, except: except}, make(proposals, 1), spawn)
+	time.Sleep(time.Minute)
+
+	for n := range neighbours {
+		d.flip(body(contentID(n)))
+	}
+	return d, r, stop
+}
+
+func checkIntact(t *testing.T, r *Repairer) {
+	t.Helper()
+	for n := range neighbours {
+		if err := r.Content.Verify(contentID(n)); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestDamageStartsCheckOfAllContent(t *testing.T) {
+	readOne := func(r *Repairer) { r.Refetch(r.Content.Verify(contentID(2))) }
+	for name, tt := range map[string]struct {
+		scrubRate int64
+		find      func(*Repairer)
+	}{
+		"a reader finds it":        {scrubRate: 1 << 30, find: readOne},
+		"the regular check is off": {scrubRate: 0, find: readOne},
+		"the log is damaged":       {scrubRate: 1 << 30, find: (*Repairer).CheckContent},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, r, stop := openDamaged(t, tt.scrubRate)
+				defer stop()
+
+				tt.find(r)
+				time.Sleep(time.Second)
+
+				checkIntact(t, r)
+				if r.ScrubProgress().Urgent {
+					t.Error("the check has not ended")
+				}
+			})
+		})
+	}
+}
+
+func TestUrgentCheckOutlastsRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _, stop := openDamaged(t, 1<<30)
+		stop()
+		r, stop := d.open()
+		r.Refetch(r.Content.Verify(contentID(2)))
+		stop()
+
+		r, stop = d.open()
+		defer stop()
+		if !r.ScrubProgress().Urgent {
+			t.Error("the check is not reported after the restart")
+		}
+
+		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+		time.Sleep(time.Second)
+		checkIntact(t, r)
+	})
+}
+
+func TestUrgentCheckEndsAlthoughContentCannotBeReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r, stop := openDamaged(t, 1<<30, contentID(2))
+		defer stop()
+
+		r.CheckContent()
+		time.Sleep(time.Minute)
+
+		if p := r.ScrubProgress(); p.Urgent {
+			t.Errorf("the check has not ended: %+v", p)
+		}
+	})
+}
+
+func TestRepairedDamageStartsNoCheckAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, r, stop := openDamaged(t, 1<<30)
+		r.CheckContent()
+		time.Sleep(time.Minute)
+		stop()
+
+		r, stop = d.open()
+		defer stop()
+		if r.ScrubProgress().Urgent {
+			t.Error("the check begins again")
+		}
+	})
+}
+
+// The status would otherwise say until the next restart that the content still has to be replaced.
+func TestContentThatADeliveryHasReplacedCountsAsRepaired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDisk(t, 1)
+		r, stop := d.open()
+		defer stop()
+		store(t, r.Content, contentID(0))
+		r.Content.Seal()
+		d.flip(body(contentID(0)))
+
+		r.Refetch(r.Content.Verify(contentID(0)))
+		store(t, r.Content, contentID(0))
+		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+		time.Sleep(time.Minute)
+
+		if p := r.Progress(); p.Repaired != p.Damaged {
+			t.Errorf("%d of %d are repaired", p.Repaired, p.Damaged)
 		}
 	})
 }

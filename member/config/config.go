@@ -108,7 +108,7 @@ type Log struct {
 // bytes per second.
 type Content struct {
 	RefillRate string `toml:"refill-rate"` // default 200MiB; does not apply to messages that are still to be delivered
-	ScrubRate  string `toml:"scrub-rate"`  // default 8MiB; 0 disables the check for damage
+	ScrubRate  string `toml:"scrub-rate"`  // default 8MiB; 0 disables the regular check for damage
 	ScrubEvery string `toml:"scrub-every"` // time from the end of one check to the next; default 1d
 
 	// Complete sets these from the texts above.
