@@ -324,3 +324,31 @@ func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
 		t.Errorf("notices: %+v", notices)
 	}
 }
+
+// A member that the others need keeps running with its damage. It heals when they no longer need it.
+func TestMemberHealsWhenItsPartnerReturns(t *testing.T) {
+	h := newTestBoundary(t, 3)
+	h.stop(1)
+	h.members[0].id.RecordDamage(raftlog.ErrDamaged)
+	h.stop(0)
+	h.start(0)
+	h.until("the content is checked", func() bool { return h.members[0].repair.ScrubProgress().Finished != 0 })
+	if !h.members[0].repair.HasKnownDamage {
+		t.Fatal("the scrub does not know of the damage")
+	}
+
+	h.start(1)
+	select {
+	case <-h.members[0].Restart():
+	case <-h.ctx.Done():
+		t.Fatal("the member does not restart")
+	}
+	h.stop(0)
+	h.start(0)
+
+	if damage := h.members[0].id.KnownDamage(); damage != nil {
+		t.Errorf("the member has not healed: %v", damage)
+	}
+	h.ready()
+	h.sameState()
+}

@@ -173,6 +173,14 @@ func (m *Member) heal(damage error) error {
 	return peering.Heal(&m.cfg, m.id, vfs.Default, dialer.Dial, damage, m.log)
 }
 
+// restartToHeal requests a restart as soon as the next start can heal the damage that this one has left.
+func (m *Member) restartToHeal(ctx context.Context) {
+	damage := m.id.KnownDamage()
+	if damage != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.port.Dial, m.log) {
+		m.requestRestart(fmt.Errorf("the other members can do without this one now, so it repairs its damage: %w", damage))
+	}
+}
+
 // openCluster opens the port for connections between members, and starts Raft and the
 // replication of content.
 func (m *Member) openCluster() (err error) {
@@ -259,6 +267,7 @@ func (m *Member) startServices() {
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
 	m.run(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)
+	m.run(m.restartToHeal)
 	m.run(m.stores.CountDeliveries)
 	m.run(m.scheduleComparisons)
 	m.work.Go(m.awaitReady)

@@ -46,6 +46,8 @@ type Config struct {
 	ScrubEvery time.Duration // from the end of one check for damage to the next
 	SpaceShort int64         // bytes; if less disk space is free, unneeded content is deleted as soon as possible
 	Logger     hclog.Logger
+
+	HasKnownDamage bool // the log or the state is damaged, and the member could not heal itself at its start
 }
 
 // State is the replicated state as this member has applied it.

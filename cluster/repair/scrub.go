@@ -188,8 +188,11 @@ func (s *scrub) readAll() error {
 	s.isFollowUp = false
 	s.mu.Unlock()
 
-	if s.r.ScrubRate > 0 && (!s.readLog() || !s.readState()) {
-		return nil // the member is stopping
+	// Reading known damage again would only stop a member that the others still need.
+	if s.r.ScrubRate > 0 && !s.r.HasKnownDamage {
+		if !s.readLog() || !s.readState() {
+			return nil // the member is stopping
+		}
 	}
 
 	s.r.Rescan()

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/raft"
 )
 
 // A pass ends with the segment that was the newest when it began. Otherwise it might
@@ -157,4 +159,38 @@ func TestContentThatADeliveryHasReplacedCountsAsRepaired(t *testing.T) {
 			t.Errorf("%d of %d are repaired", p.Repaired, p.Damaged)
 		}
 	})
+}
+
+// countingLog is a log that counts how many entries were read.
+type countingLog struct {
+	*raft.InmemStore
+	reads int
+}
+
+func (l *countingLog) GetLog(index uint64, entry *raft.Log) error {
+	l.reads++
+	return l.InmemStore.GetLog(index, entry)
+}
+
+// Reading a damaged entry stops the process, and the member may be the last server.
+func TestScrubReadsTheLogOnlyWithoutKnownDamage(t *testing.T) {
+	for hasKnownDamage, want := range map[bool]int{false: 1, true: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			r, stop := newDisk(t, 0).open()
+			defer stop()
+			log := &countingLog{InmemStore: raft.NewInmemStore()}
+			if err := log.StoreLog(&raft.Log{Index: 1}); err != nil {
+				t.Fatal(err)
+			}
+			r.Log, r.HasKnownDamage = log, hasKnownDamage
+
+			if err := r.scrub.readAll(); err != nil {
+				t.Fatal(err)
+			}
+
+			if log.reads != want {
+				t.Errorf("known damage: %v; %d entries were read, want %d", hasKnownDamage, log.reads, want)
+			}
+		})
+	}
 }

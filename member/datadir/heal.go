@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"time"
 
 	"mailraft/cluster"
@@ -35,11 +36,13 @@ const (
 	dirMoving  = "damaged.new"     // becomes DirDamaged when it has all three
 	dirLinking = "damaged.content" // gets the links before anything is moved
 
-	markDamaged = "damaged" // a running member has found damage, which the next start may not read
-	markHealing = "healing" // has a Healing whose files have not moved yet, so that a failed attempt does not count
-	markHealed  = "healed"  // has the last Healing
+	markDamaged = "damaged"         // a running member has found damage, which the next start may not read
+	markHealing = "healing"         // has a Healing whose files have not moved yet, so that a failed attempt does not count
+	markHealed  = "healed"          // has the last Healing
+	markRestart = "restart-to-heal" // has the time at which the member has last restarted in order to heal
 
-	healPause = 7 * 24 * time.Hour // a disk that damages more within this time must be replaced
+	healPause    = 7 * 24 * time.Hour // a disk that damages more within this time must be replaced
+	restartPause = time.Hour          // between two restarts in order to heal, because each one that fails may interrupt mail
 )
 
 // IsDamage reports whether an error is due to damage in the log or the state.
@@ -87,6 +90,18 @@ func (id *Identity) MayHeal() error {
 		return fmt.Errorf("it has repaired other damage at %s, so its disk is unreliable", h.At)
 	}
 	return err
+}
+
+// RecordRestartToHeal records that the member restarts now in order to heal.
+func (id *Identity) RecordRestartToHeal() error {
+	return id.SetMark(markRestart, strconv.FormatInt(int64(cluster.WallNow()), 10))
+}
+
+// HasJustRestartedToHeal reports whether such a restart is too recent for another one.
+func (id *Identity) HasJustRestartedToHeal() bool {
+	text, _ := id.Mark(markRestart)
+	at, err := strconv.ParseInt(text, 10, 64)
+	return err == nil && cluster.WallNow().Sub(mail.Time(at)).Abs() < restartPause
 }
 
 // Heal puts the log and the state aside. The stores must be closed. If the process ends meanwhile, either nothing
@@ -149,7 +164,8 @@ func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 			return fmt.Errorf("put the damaged files aside: %w", err)
 		}
 	}
-	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir), id.ClearMark(markHealing), id.ClearMark(markDamaged))
+	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir),
+		id.ClearMark(markHealing), id.ClearMark(markDamaged), id.ClearMark(markRestart))
 	if err == nil {
 		err = errors.Join(fs.Rename(c.Path(dirMoving), c.Path(DirDamaged)), syncDir(fs, c.Dir))
 	}
@@ -186,9 +202,17 @@ func (id *Identity) DescribeDamage() (notices []string) {
 		notices = append(notices, fmt.Sprintf("has repaired its damaged log or state at %s (%s); "+
 			`if "journalctl --dmesg --priority=err" shows errors of its disk, replace the disk and the member: %s`, h.At, h.Damage, replace))
 	}
-	if damage := id.KnownDamage(); damage != nil {
-		notices = append(notices, fmt.Sprintf("could not repair its damaged log or state (%v); "+
-			"it tries again at each start; if all members are up and this stays, replace it, and salvage its mail: %s", damage, replace))
+
+	damage := id.KnownDamage()
+	if damage == nil {
+		return notices
 	}
-	return notices
+
+	remedy := "it repairs both by itself as soon as the other members have a quorum without it; start those that are down"
+	if reason := id.MayHeal(); reason != nil {
+		remedy = fmt.Sprintf("%v; replace it, and salvage its mail: %s", reason, replace)
+	} else if id.HasJustRestartedToHeal() {
+		remedy = "it tries again within an hour, and its log has the reason; if this stays, replace it, and salvage its mail: " + replace
+	}
+	return append(notices, fmt.Sprintf("could not repair its damaged log or state (%v); %s", damage, remedy))
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
 
 	"mailraft/cluster/port"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -26,8 +28,7 @@ func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, dama
 	if err := id.MayHeal(); err != nil {
 		return err
 	}
-	addrs := slices.AppendSeq(slices.Clone(c.Cluster.Peers), maps.Values(readAddresses(id, log)))
-	h, err := awaitQuorum(id, dial, addrs)
+	h, err := awaitQuorum(id, dial, listAddresses(c, id, log))
 	if err != nil {
 		return err
 	}
@@ -49,29 +50,80 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 	for began := time.Now(); time.Since(began) < 2*candidacyMax; time.Sleep(surveyInterval) {
 		isSettled := time.Since(began) >= stepDownTime // the leader no longer counts on this member
 		hasWaited := time.Since(began) > candidacyMax  // no vote that this member has given counts any more
-		answers := askAll(id, dial, addrs)
-		newest := findLatestTerm(maps.Values(answers)) // of the leader, if there is one
-		voters := append(slices.Clone(newest.OtherVoters), newest.Address)
-		isNew := func(addr string) bool { return addr != "" && addr != id.Addr && !slices.Contains(addrs, addr) }
-		if slices.ContainsFunc(voters, isNew) {
-			addrs = append(addrs, voters...)
-			continue
-		}
-		remembering := 0
-		for _, a := range answers {
-			if slices.Contains(voters, a.Address) && !a.SetBack {
-				remembering++
-			}
-		}
-		if remembering <= len(voters)/2 {
+
+		p := pollVoters(id, dial, addrs)
+		if !p.isMajority(p.remembering) {
 			break
 		}
-		hasLeader := newest.Leads && newest.Serving && isSettled
-		if hasLeader && (hasWaited || remembering >= len(voters)-1) {
-			return datadir.Healing{Term: newest.Term, Index: newest.Last}, nil
+
+		hasLeader := p.newest.Leads && p.newest.Serving && isSettled
+		if hasLeader && (hasWaited || p.remembering >= len(p.voters)-1) {
+			return datadir.Healing{Term: p.newest.Term, Index: p.newest.Last}, nil
 		}
 	}
 	return datadir.Healing{}, errNoQuorum
+}
+
+// pollInterval is the least time between two polls of a member that runs with damage.
+const pollInterval = 5 * time.Second
+
+// AwaitRestart returns true when a member that runs with damage should restart, because Heal is then likely to
+// succeed and mail can flow without the member. It returns false if ctx ends first.
+func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, dial DialFunc, log hclog.Logger) bool {
+	// The pause is random, because two damaged members that restart together both fail to heal.
+	for await.Sleep(ctx, pollInterval+rand.N(pollInterval)) {
+		if id.MayHeal() != nil || id.HasJustRestartedToHeal() {
+			continue
+		}
+		if p := pollVoters(id, dial, listAddresses(c, id, log)); !p.isMajority(p.serving) {
+			continue
+		}
+
+		err := id.RecordRestartToHeal()
+		if err == nil {
+			return true
+		}
+		log.Warn("cannot prepare the repair of the log and the state, will retry", "error", err)
+	}
+	return false
+}
+
+// listAddresses returns the addresses at which a member can look for the others without reading its state.
+func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []string {
+	return slices.AppendSeq(slices.Clone(c.Cluster.Peers), maps.Values(readAddresses(id, log)))
+}
+
+// poll is what the other members answer to a damaged one.
+type poll struct {
+	newest      greeting // of the leader, if another member leads
+	voters      []string // addresses of all voters, including the damaged one
+	remembering int      // voters that have answered, and are not set back
+	serving     int      // remembering voters that have a lease, and so have caught up
+}
+
+func (p poll) isMajority(n int) bool { return n > len(p.voters)/2 }
+
+// pollVoters asks the members at the addresses, and the voters that their answers name.
+func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
+	answers := askAll(id, dial, addrs)
+	p := poll{newest: findLatestTerm(maps.Values(answers))}
+	p.voters = append(slices.Clone(p.newest.OtherVoters), p.newest.Address)
+
+	isNew := func(addr string) bool { return addr != "" && addr != id.Addr && !slices.Contains(addrs, addr) }
+	if slices.ContainsFunc(p.voters, isNew) {
+		return pollVoters(id, dial, slices.Concat(addrs, p.voters))
+	}
+
+	for _, a := range answers {
+		if !slices.Contains(p.voters, a.Address) || a.SetBack {
+			continue
+		}
+		p.remembering++
+		if a.Serving {
+			p.serving++
+		}
+	}
+	return p
 }
 
 // askAll returns the greetings of the other members that answer at the addresses, and that accept this member.
