@@ -162,6 +162,7 @@ type Refill struct {
 	Missing       int64         `json:"missing"` // contents that messages need and the member lacks
 	MissingBytes  int64         `json:"missing_bytes"`
 	Unavailable   int64         `json:"unavailable,omitempty"`    // missing contents that could not be fetched yet
+	Undelivered   int64         `json:"undelivered,omitempty"`    // unavailable contents that may belong to queued messages
 	Counting      bool          `json:"counting,omitempty"`       // more content may be missing than was found so far
 	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated remaining time
 	Fetched       int64         `json:"fetched"`

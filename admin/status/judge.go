@@ -106,6 +106,7 @@ func judge(st *api.Status, f facts) {
 		j.judgeContacts()
 		j.judgeClocks()
 		j.judgeBoundary()
+		j.judgeStranded()
 		j.judgeShards()
 		j.judgeMail()
 	}

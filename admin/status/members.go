@@ -328,7 +328,12 @@ func (j *judgement) reportVotersDown() {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
 	for _, m := range silent {
-		p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+m.Name+" is lost, replace it", m.Name))
+		if j.hasStrandedMail() {
+			p.lastResort = append(p.lastResort, replaceMember("Only if the disk of "+m.Name+" is destroyed, replace it", m.Name).
+				withEffect("Asks for consent, because mail that only this disk has is then lost."))
+		} else {
+			p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+m.Name+" is lost, replace it", m.Name))
+		}
 	}
 	j.add(p)
 }
@@ -361,7 +366,8 @@ func (j *judgement) judgeMembers() {
 			j.warnOf(m.Name, text)
 		}
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
-		if isDeadVoter && j.Boundary.VotersUp >= j.MinVoters && j.isSurplus(m) {
+		isNeeded := j.Boundary.VotersUp < j.MinVoters || !j.isSurplus(m) || j.hasStrandedMail()
+		if isDeadVoter && !isNeeded {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				advise("If "+m.Name+" will not return, remove it", "mailraft boundary remove", m.Name))
 		}

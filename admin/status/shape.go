@@ -69,6 +69,69 @@ func addToShard(label string, number int) remedy {
 	return a
 }
 
+// findStranded returns the running member of a shard that has failed to fetch the most content, unless another
+// running member has all mail of the shard. Such content is called stranded, because only a member that is down can still have it.
+func (j *judgement) findStranded(s api.Shard) (lacking api.MemberReport, isStranded bool) {
+	for _, m := range s.Running {
+		report := j.reports[m.ID]
+		if report.HasAllMail() {
+			return api.MemberReport{}, false
+		}
+		if report.Refill.Unavailable > lacking.Refill.Unavailable {
+			lacking = report
+		}
+	}
+	return lacking, lacking.Refill.Unavailable > 0
+}
+
+// hasStrandedMail reports whether some mail may be only on members that are down.
+func (j *judgement) hasStrandedMail() bool {
+	return slices.ContainsFunc(j.shards, func(s api.Shard) bool {
+		_, isStranded := j.findStranded(s)
+		return isStranded
+	})
+}
+
+// judgeStranded reports mail that may be only on members that are down. It names all of them, because even a member
+// of another shard may have stood in.
+func (j *judgement) judgeStranded() {
+	var down []string
+	var restarts []remedy
+	for i := range j.Members {
+		if m := &j.Members[i]; m.State == api.MemberDown {
+			down = append(down, m.Name)
+			restarts = append(restarts, j.restartMember(m))
+		}
+	}
+	if len(down) == 0 {
+		return
+	}
+
+	anyDown := english.WordSeries(down, "or")
+	warning := "Do not erase the disk of " + anyDown
+	for _, s := range j.shards {
+		lacking, isStranded := j.findStranded(s)
+		if !isStranded {
+			continue
+		}
+
+		messages := english.Plural(int(lacking.Refill.Unavailable), "message", "")
+		cause := fmt.Sprintf("%s lacks %s, and has found no copy on a running member.", lacking.Name, messages)
+		p := problem{
+			critical:  true,
+			key:       "mail may be only on a member that is down",
+			text:      fmt.Sprintf("%s may be only on %s; do not erase that disk", messages, anyDown),
+			headline:  warning + ", which is down. " + cause,
+			protected: yesBut("", unknownSince, warning+". It may have the only copy of "+messages+"."),
+			remedies:  restarts,
+		}
+		if queued := min(int(lacking.Refill.Undelivered), j.Queue.Messages); queued > 0 {
+			p.delivered = yesBut("", unknownSince, countMessages(queued, "waits", "wait")+" for content from "+anyDown+".")
+		}
+		j.add(p)
+	}
+}
+
 // describeStandIns returns sentences about the shards of which a single member is running, each after a space.
 func (j *judgement) describeStandIns() (text string) {
 	standIn := "a member of another shard"
@@ -76,7 +139,8 @@ func (j *judgement) describeStandIns() (text string) {
 		standIn = "the witness"
 	}
 	for _, s := range j.shards {
-		if len(s.Running) == 1 && len(s.Members) > 1 {
+		_, isStranded := j.findStranded(s)
+		if len(s.Running) == 1 && len(s.Members) > 1 && !isStranded {
 			text += fmt.Sprintf(" Some older mail is only on %s. New mail is also stored on %s.", s.Running[0].Name, standIn)
 		}
 	}

@@ -66,6 +66,41 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			"Some older mail is only on m1. New mail is also stored on the witness.",
 		has: []string{"If another one fails, mail stops", "boundary token --replace m2"},
 	}, {
+		name: "one of the pair is down, and the other lacks queued mail", shape: pair, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.AcceptOn(1, 1, 2)
+			b.Fail(2)
+			b.Member.Refill = api.Refill{Missing: 3, Unavailable: 3, Undelivered: 1}
+		},
+		headline: "Do not erase the disk of m2, which is down. m1 lacks 3 messages, and has found no copy on a running member.",
+		has:      []string{"1 message waits for content from m2.", "Only if the disk of m2 is destroyed"},
+		lacks:    "only on m1",
+	}, {
+		name: "one of the pair is down, and the other lacks delivered mail", shape: pair, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.AcceptOn(1, 1, 2)
+			b.Fail(2)
+			b.Member.Refill = api.Refill{Missing: 3, Unavailable: 3}
+		},
+		has:   []string{"It may have the only copy of 3 messages."},
+		lacks: "for content",
+	}, {
+		name: "one of three is down, and both others lack mail", shape: []int{1, 1, 1}, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.Fail(2)
+			lacking := working(1)
+			lacking.Refill = api.Refill{Missing: 1, Unavailable: 1}
+			b.Member.Refill, b.Reported = lacking.Refill, byMember{3: lacking}
+		},
+		has: []string{"Do not erase the disk of m2"},
+	}, {
+		name: "one of three is down, and another one has all mail", shape: []int{1, 1, 1}, health: "degraded",
+		do: func(b *admintest.Boundary) {
+			b.Fail(2)
+			b.Member.Refill, b.Reported = api.Refill{Missing: 1, Unavailable: 1}, byMember{3: working(1)}
+		},
+		lacks: "Do not erase",
+	}, {
 		name: "the witness is down", shape: pair, health: "degraded",
 		do:       func(b *admintest.Boundary) { b.Fail(pairWitness) },
 		headline: "Member w1 is down. Mail still flows, but no other member may fail.",

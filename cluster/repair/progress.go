@@ -84,6 +84,7 @@ type Progress struct {
 	Missing       int64 // it counts contents
 	MissingBytes  int64
 	Unavailable   int64         // those of Missing whose fetch has failed, because of the peers or of the own disk
+	Undelivered   int64         // those of Unavailable that may belong to queued messages
 	Counting      bool          // more may be missing than was counted yet
 	RemainingTime mail.Duration // estimated time until nothing is missing
 	Fetched       int64         // contents fetched from other members
@@ -103,6 +104,9 @@ func (r *Repairer) Progress() Progress {
 	s.Unavailable = int64(r.unavailable)
 	for _, item := range r.missing {
 		s.MissingBytes += item.content.Size
+		if item.active && item.tries > 0 {
+			s.Undelivered++
+		}
 	}
 	if r.survey.exact {
 		return s

@@ -76,3 +76,17 @@ func TestPausedScanDoesNotKnowAllThatIsMissing(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyUnavailableContentOfQueuedMailCountsAsUndelivered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stop := newDisk(t, 0).open()
+		defer stop()
+		r.enqueue(&missingContent{content: mail.Content{ID: contentID(0)}, active: true, tries: 1})
+		r.enqueue(&missingContent{content: mail.Content{ID: contentID(1)}, active: true})
+		r.enqueue(&missingContent{content: mail.Content{ID: contentID(2)}, tries: 1})
+
+		if got := r.Progress().Undelivered; got != 1 {
+			t.Errorf("%d contents count as undelivered, want 1", got)
+		}
+	})
+}
