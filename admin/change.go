@@ -51,8 +51,8 @@ func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
 }
 
 // hasConsent reports whether the administrator has accepted a loss by typing a name. A dry run needs no consent.
-func (p *plan) hasConsent(consent, name string) bool {
-	return p.order.DryRun || strings.EqualFold(consent, name)
+func (c *call) hasConsent(consent, name string) bool {
+	return c.order.DryRun || strings.EqualFold(consent, name)
 }
 
 // extend appends another plan.

@@ -305,7 +305,7 @@ func createToken(c *call, order api.TokenOrder) (t api.Token, err error) {
 	if err := c.checkShard(order, t.Role); err != nil {
 		return t, err
 	}
-	if err := c.checkReplacement(order.Replace); err != nil || order.DryRun {
+	if err := c.checkReplacement(order, &t); err != nil || order.DryRun {
 		return t, err
 	}
 	self, _ := c.v.Member(c.Self)

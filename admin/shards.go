@@ -1,11 +1,14 @@
 package admin
 
 import (
+	"fmt"
 	"slices"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // A quorum does not protect mail, because only the members of one shard store a message, and a shard may have only two
@@ -38,19 +41,48 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 	return nil
 }
 
-// checkReplacement refuses a token that would shut out a working member whose disk is still needed.
-func (c *call) checkReplacement(name string) error {
-	m, isMember := c.v.MemberNamed(name)
+// checkReplacement refuses a token that would shut out a member whose disk is still needed. If the member is down, its
+// disk may be gone, so the administrator can consent. The reply t then says what is at risk.
+func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
+	m, isMember := c.v.MemberNamed(order.Replace)
 	if !isMember {
 		return nil
 	}
+
 	const atOnce = true // the member is shut out as soon as its successor joins
-	if _, isRunning := c.Host.Reports(c.ctx).ByMember[m.ID]; !isRunning || c.countDisksLeft(m, atOnce) == enoughDisks {
+	disks := c.countDisksLeft(m, atOnce)
+	reports := c.Host.Reports(c.ctx)
+	if _, isRunning := reports.ByMember[m.ID]; isRunning && disks < enoughDisks {
+		return api.Conflictf(
+			"%s is running, and without it some mail is no longer on two disks. If another member still fetches mail, wait for it. "+
+				"Otherwise add the new member under another name, and then remove %s. To give up its disk now, stop it first", m.Name, m.Name)
+	}
+	if disks > 0 {
 		return nil
 	}
-	return api.Conflictf(
-		"%s is running, and without it some mail is no longer on two disks. If another member still fetches mail, wait for it. "+
-			"Otherwise add the new member under another name, and then remove %s. To give up its disk now, stop it first", m.Name, m.Name)
+
+	// No other member is known to have all mail, so ask the members for each message.
+	var err error
+	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
+	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.Urgent }
+	switch {
+	case len(t.Unstored) > 0:
+		t.Warning = fmt.Sprintf("no other member has the content of %s, such as %s",
+			english.Plural(len(t.Unstored), "message", ""), t.Unstored[0].ID)
+	case err != nil:
+		t.Warning = fmt.Sprintf("it is unknown whether other members have all mail of %s (%v)", m.Name, err)
+	case slices.ContainsFunc(c.v.Settings().Members, isChecking):
+		t.Warning = "another member has found damage on its disk, and has not checked all its messages yet"
+	default:
+		return nil
+	}
+
+	t.Warning += fmt.Sprintf(". Do not erase the disk of %s. Start that member, or salvage the mail in its data directory", m.Name)
+	if c.hasConsent(order.Consent, m.Name) {
+		return nil
+	}
+	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To get the token nevertheless, use %s",
+		t.Warning, mail.ShellCommand("--consent", m.Name))
 }
 
 const enoughDisks = 2

@@ -95,6 +95,43 @@ func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
 	}
 }
 
+func TestReplacingTheOnlyDiskWithSomeMailNeedsConsent(t *testing.T) {
+	lackMessage := func(b *admintest.Boundary, id mail.ID) {
+		b.Member.Refill.Missing = 1
+		b.LastContents = []api.Unstored{{ID: id}}
+	}
+	for name, tt := range map[string]struct {
+		do                  func(*admintest.Boundary, mail.ID)
+		order               api.TokenOrder
+		isRefused, isWarned bool
+	}{
+		"m1 has all mail":              {do: func(*admintest.Boundary, mail.ID) {}},
+		"m1 fetches from another disk": {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Refill.Missing = 1 }},
+		"m1 checks after damage":       {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Scrub.Urgent = true }, isRefused: true},
+		"m1 lacks a message":           {do: lackMessage, isRefused: true},
+		"consent for another member":   {do: lackMessage, order: api.TokenOrder{Consent: "m1"}, isRefused: true},
+		"consent":                      {do: lackMessage, order: api.TokenOrder{Consent: "m2"}, isWarned: true},
+		"dry run":                      {do: lackMessage, order: api.TokenOrder{Order: api.Order{DryRun: true}}, isWarned: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := admintest.NewShape(t, pair...)
+			tt.do(b, b.AcceptOn(1, 1, 2))
+			b.Fail(2)
+
+			var token api.Token
+			tt.order.Replace = "m2"
+			err := newClient(t, b).Post(t.Context(), "/v1/tokens", nil, tt.order, &token)
+
+			if isRefused := err != nil; isRefused != tt.isRefused {
+				t.Errorf("the error is %v", err)
+			}
+			if isWarned := token.Warning != ""; isWarned != tt.isWarned {
+				t.Errorf("the warning is %q", token.Warning)
+			}
+		})
+	}
+}
+
 func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 	complete := api.MemberReport{MemberStatus: api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}}
 	fetching, counting, refusing := complete, complete, complete

@@ -129,6 +129,7 @@ type TokenOrder struct {
 	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
 	Shard    int           `json:"shard,omitempty"`    // shard of the new member, from 1; required if the boundary has several
 	Witness  bool          `json:"witness,omitempty"`  // the new member is a witness, which has no shard
+	Consent  string        `json:"consent,omitempty"`  // name of the replaced member; required if some mail may be only on its disk
 }
 
 // Token is the reply with a new token. The token is not stored, so it cannot be shown
@@ -139,7 +140,9 @@ type Token struct {
 	Uses     int           `json:"uses"`
 	Lifetime mail.Duration `json:"lifetime"`
 	// cluster address of the member that replies, where the new host can join
-	Address string `json:"address,omitempty"`
+	Address  string     `json:"address,omitempty"`
+	Warning  string     `json:"warning,omitempty"`  // why the disk of the replaced member is still needed
+	Unstored []Unstored `json:"unstored,omitempty"` // messages whose content no other member has
 }
 
 // TokenInfo describes a token that can still be used. It does not contain the token.

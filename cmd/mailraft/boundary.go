@@ -60,6 +60,7 @@ func boundaryTokenCommand() *cli.Command {
 		noArguments, createToken,
 		stringFlag("replace",
 			"`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
+		consentFlag("replaced member", "mail is lost that only its disk has"),
 		presetFlag("role", "member", "`ROLE` of the new host: member, client (command line), "+
 			"reader (command line without changes), helpdesk (search, retry, send a user's mail again), "+
 			"monitor (only status, check and metrics) or mailbox (only database report)"),
@@ -77,6 +78,7 @@ func createToken(s *session) error {
 	token, err := post[api.Token](s, "/v1/tokens", nil, &api.TokenOrder{
 		Role:     api.TokenRole(s.String("role")),
 		Replace:  s.String("replace"),
+		Consent:  s.String("consent"),
 		Shard:    s.Int("shard"),
 		Witness:  s.Bool("witness"),
 		Uses:     s.Int("uses"),
@@ -84,6 +86,10 @@ func createToken(s *session) error {
 	})
 	if err != nil {
 		return err
+	}
+
+	if token.Warning != "" {
+		s.printWarnings(token.Warning)
 	}
 	return printDocument(s, token, token.Token, func(w screen) { printToken(w, token, s.String("replace")) })
 }
@@ -93,6 +99,7 @@ func createToken(s *session) error {
 func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
 		w.println("dry run: no token was created")
+		printMissingContent(w, token.Unstored)
 		return
 	}
 	life := mail.FormatDuration(token.Lifetime.Std())

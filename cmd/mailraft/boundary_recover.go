@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
@@ -109,20 +110,20 @@ func printRecovery(w screen, r recovery.Recovery) {
 		t.addRow(lost.Name, voter, lost.Address, messages, lastReport, lost.ID, note)
 	}
 	t.Flush()
-	printMissingContent(w, r)
+	printMissingContent(w, r.Unstored)
 	w.println()
 	for _, text := range r.Warnings() {
 		w.println("- " + localizeSentence(text))
 	}
 }
 
-func printMissingContent(w screen, r recovery.Recovery) {
-	if len(r.Unstored) == 0 {
+func printMissingContent(w screen, messages []api.Unstored) {
+	if len(messages) == 0 {
 		return
 	}
 	w.println("\nThe content of these messages may be lost permanently (-o json lists all of them):")
 	t := newTable(w, "queue id\tsize\tsender\tstate")
-	for _, u := range r.Unstored[:min(len(r.Unstored), missingShown)] {
+	for _, u := range messages[:min(len(messages), missingShown)] {
 		state := "Safety Net"
 		if u.Active {
 			state = "undelivered"

@@ -41,6 +41,7 @@ type testBoundary struct {
 	odd      atomic.Bool // the states of the members differ
 	squeezed atomic.Bool // the disk is nearly full
 	faulty   atomic.Bool // a certificate has the wrong key
+	damaged  atomic.Bool // m1 lacks a content
 }
 
 const m1, m2, m3 = mail.MemberID(0x11), mail.MemberID(0x22), mail.MemberID(0x33)
@@ -248,6 +249,9 @@ func (b *testBoundary) Reports(context.Context) api.Reports {
 		Progress: []api.MemberProgress{{ID: m1, AppliedIndex: index}, {ID: m2, AppliedIndex: index}, {ID: m3, AppliedIndex: index - 2}}}
 	if b.lost.Load() {
 		s.Role, s.Leader = "follower", 0
+	}
+	if b.damaged.Load() {
+		s.Refill = api.Refill{Missing: 1, Unavailable: 1}
 	}
 	if b.faulty.Load() {
 		s.Faults = []string{"SMTP listener 192.0.2.11:25 will offer no TLS after a restart: private key does not match public key"}

@@ -43,6 +43,7 @@ func TestMain(m *testing.M) {
 //	                     lost, found: the quorum is lost, or is there again
 //	                     full, squeezed, eased: the disk is full, nearly full, or free again
 //	                     faulty, correct: m1 has a certificate with a wrong key, or a correct one
+//	                     damaged: m1 lacks a content that only m3 has
 //	                     odd: the states of the members differ
 //	                     down, gone: m3 is down, or m1 is down
 //	                     later: an hour passes
@@ -152,6 +153,8 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 			b.full.Store(true)
 		case "squeezed", "eased":
 			b.squeezed.Store(what == "squeezed")
+		case "damaged":
+			b.damaged.Store(true)
 		case "faulty", "correct":
 			b.faulty.Store(what == "faulty")
 		case "odd":
