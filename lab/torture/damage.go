@@ -141,7 +141,7 @@ func (r *run) checkMember(i int, m *loopback.Member, upTo uint64) error {
 		return fmt.Errorf("applied %d of %d", s.Member.AppliedIndex, upTo)
 	case s.Member.Refill.IsPending():
 		return fmt.Errorf("the content of %d messages is missing", s.Member.Refill.Missing)
-	case damaged && !s.Member.Scrub.Finished.Std().After(at):
+	case s.Member.Scrub.Urgent, damaged && !s.Member.Scrub.Finished.Std().After(at):
 		return errors.New("the disk was not checked since it was damaged")
 	}
 	for _, x := range s.Members {
