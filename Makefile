@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover pair pair-ci scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -103,6 +103,17 @@ lint:
 e2e:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
+# The scenarios that guard mail best: members die or lose their disks, and mailbox servers fail over or are damaged.
+GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack
+GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
+GUARDS := $(GUARDS)|TestDovecotSyncPutsTwinsAway|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator
+# The scenarios with the settings of real sites, which differ between the versions of Dovecot.
+SITE_SETTINGS = TestDovecotTakesNoSharedMessage|TestDovecotRunsOurScript|TestDovecotLeavesTheRules|TestDovecotGivesRules
+SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair
+
+scenarios:
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 15m -run '$(GUARDS)|$(SITE_SETTINGS)' ./e2e
+
 damage:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -run TestDamagedFiles ./e2e -all-files
 
@@ -121,6 +132,9 @@ $(DOVECOT24):
 	printf '%s\n' root:x:0: nogroup:x:65534: >$@.new/etc/group
 	mv $@.new $@
 
+dovecot24: | $(DOVECOT24)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 15m -run '$(SITE_SETTINGS)' ./e2e -dovecot24 $(DOVECOT24)
+
 # Damages, kills and fails over two Dovecots at random while users work. Each kind of fault happens once, with Maildir and
 # mdbox, and with Dovecot 2.3 and 2.4. Requires root.
 PAIRSEED ?= $(shell date +%s)
@@ -130,9 +144,9 @@ pair: | $(DOVECOT24)
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14
 	$(PAIR) -run 'TestPairUnder|TestDovecotSync' -pair-seed $(PAIRSEED) -pair-episodes 14 -dovecot24 $(DOVECOT24)
 
-# Shares the kinds of faults between the two formats, with a fixed seed.
+# Shares the kinds of faults between the two formats.
 pair-ci:
-	$(PAIR) -run TestPairUnder
+	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED)
 
 # Prints the figures for "How many mailboxes" in docs/dovecot.md. It needs 4 GB of memory for the mailboxes. Requires root.
 scale:
