@@ -3,7 +3,7 @@ package main
 import "github.com/urfave/cli/v2"
 
 // dovecotCommand groups the commands that run on a mailbox server with Dovecot, and not on a member. They configure Dovecot
-// and keep a pair of servers synchronized, so that either server can take over. Package dovecot does the work.
+// and keep a pair of servers synchronized, so that either server can take over. The folder mailhost does the work.
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "prepare the Dovecot of this host for failovers",
 		dovecotSetupCommand(), dovecotRecoverCommand(), dovecotSyncCommand(), dovecotAgentCommand())

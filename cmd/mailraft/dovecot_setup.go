@@ -14,11 +14,12 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
-	"mailraft/internal/postfix"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
-	"mailraft/resubmit/dovecot"
 
 	"github.com/urfave/cli/v2"
+	"mailraft/mailhost/doveadm"
 )
 
 // The unit of the package runs "dovecot sync" with the flags in syncOptionsFile.
@@ -76,7 +77,7 @@ func setUpDovecot(c *cli.Context) error {
 	if err := cmp.Or(noArguments.check(c), err); err != nil {
 		return err
 	}
-	setup, err := localDovecot(c).NewSetup(c.Context)
+	setup, err := dovecot.NewSetup(c.Context, localDovecot(c))
 	if err != nil {
 		return err
 	}
@@ -165,19 +166,19 @@ func chooseSecret(c *cli.Context, setup *dovecot.Setup) error {
 		}
 		return nil
 	}
-	err := dovecot.ErrSecret
+	err := doveadm.ErrSecret
 	if setup.Secret != "" {
-		err = dovecot.CheckSecret(c.Context, peer, setup.Secret)
+		err = doveadm.CheckSecret(c.Context, peer, setup.Secret)
 	}
-	if errors.Is(err, dovecot.ErrSecret) && !setup.HasOwnSecret {
+	if errors.Is(err, doveadm.ErrSecret) && !setup.HasOwnSecret {
 		if setup.Secret, err = readSecret(c, "Secret of "+peer+": "); err != nil {
 			return fmt.Errorf("read the secret: %w", err)
 		}
 		setup.Secret = strings.TrimSpace(setup.Secret)
-		err = dovecot.CheckSecret(c.Context, peer, setup.Secret)
+		err = doveadm.CheckSecret(c.Context, peer, setup.Secret)
 	}
 	switch {
-	case errors.Is(err, dovecot.ErrSecret) && setup.HasOwnSecret:
+	case errors.Is(err, doveadm.ErrSecret) && setup.HasOwnSecret:
 		return fmt.Errorf("%s refuses the doveadm_password in your settings; set the same one on both servers", peer)
 	case err != nil:
 		return fmt.Errorf("log in to %s: %w; this command opens the port there, and prints the secret: "+

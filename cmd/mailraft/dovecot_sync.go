@@ -13,9 +13,11 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
-	"mailraft/resubmit/dovecot"
+	"mailraft/mailhost/dovecot"
 
 	"github.com/urfave/cli/v2"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/pair"
 )
 
 // dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
@@ -45,12 +47,12 @@ func dovecotAgentCommand() *cli.Command {
 				return usageError("only Dovecot starts this command: %w", err)
 			}
 			_ = os.Setenv("PATH", "/usr/local/bin:/usr/bin:/bin") // Dovecot passes no environment
-			return localDovecot(c).ServeAgent(c.Context, conn)
+			return localDovecot(c).ServeAgent(c.Context, conn, dovecot.ReadPort(localDovecot(c)))
 		}, dovecotConfigFlag))
 }
 
-func localDovecot(c *cli.Context) dovecot.Server {
-	return dovecot.Server{Config: c.String("dovecot-config")}
+func localDovecot(c *cli.Context) doveadm.Server {
+	return doveadm.Server{Config: c.String("dovecot-config")}
 }
 
 // dovecotRecoverCommand ends the wait of a mailbox that the service leaves alone, because only its passive side has some mail.
@@ -64,12 +66,12 @@ Run it on the host of the service, for the mailboxes that "mailraft status" name
 				return usageError("name a user")
 			}
 			fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", syncService)
-			return localDovecot(c).Recover(c.Context, c.Args().Slice(), c.App.Writer)
+			return pair.Recover(c.Context, localDovecot(c), c.Args().Slice(), c.App.Writer)
 		}, dovecotConfigFlag)
 }
 
 // printRound prints the number of mailboxes, or returns an error that names those that have failed.
-func printRound(c *cli.Context, r dovecot.Result) error {
+func printRound(c *cli.Context, r pair.Result) error {
 	err := r.Err
 	for _, f := range r.Failed {
 		err = errors.Join(err, fmt.Errorf("mailbox %s: %s", f.Mailbox, f.Err))
@@ -99,9 +101,9 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--every must be more than 0")
 	}
 
-	pair := &dovecot.Pair{Local: localDovecot(c), Peer: peer, Boundary: &syncBoundary{cli: c}, Logger: newLogger("dovecot", "info", false)}
+	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: &syncBoundary{cli: c}, Logger: newLogger("dovecot", "info", false)}
 	if c.Bool("once") {
-		r, err := pair.SynchronizeOnce(c.Context)
+		r, err := service.SynchronizeOnce(c.Context)
 		if err != nil && r.Mailboxes == 0 {
 			return err
 		}
@@ -109,10 +111,10 @@ func syncDovecot(c *cli.Context) error {
 	}
 
 	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
-	return pair.Run(c.Context, c.Duration("every"))
+	return service.Run(c.Context, c.Duration("every"))
 }
 
-// syncBoundary implements dovecot.Boundary with the flags of "dovecot sync". Without --database, this server is always
+// syncBoundary implements pair.Boundary with the flags of "dovecot sync". Without --database, this server is always
 // the active one. It is safe for concurrent use.
 type syncBoundary struct {
 	cli *cli.Context
@@ -122,25 +124,25 @@ type syncBoundary struct {
 	createdAt time.Time
 }
 
-// Roles implements dovecot.Boundary.
-func (b *syncBoundary) Roles(ctx context.Context) (dovecot.Roles, error) {
+// Roles implements pair.Boundary.
+func (b *syncBoundary) Roles(ctx context.Context) (pair.Roles, error) {
 	if b.cli.String("database") == "" {
-		return dovecot.Roles{Activation: 1, Active: dovecot.LocalActive}, nil
+		return pair.Roles{Activation: 1, Active: pair.LocalActive}, nil
 	}
 	var reply api.Roles
 	err := b.ask(ctx, "roles", nil, &reply)
-	roles := dovecot.Roles{Activation: reply.Activation, Active: dovecot.ThirdActive, Switchover: reply.Switchover}
+	roles := pair.Roles{Activation: reply.Activation, Active: pair.ThirdActive, Switchover: reply.Switchover}
 	switch reply.Active {
 	case b.cli.String("copy"):
-		roles.Active = dovecot.LocalActive
+		roles.Active = pair.LocalActive
 	case b.cli.String("peer-copy"):
-		roles.Active = dovecot.PeerActive
+		roles.Active = pair.PeerActive
 	}
 	return roles, err
 }
 
-// Report implements dovecot.Boundary.
-func (b *syncBoundary) Report(ctx context.Context, r dovecot.Result) error {
+// Report implements pair.Boundary.
+func (b *syncBoundary) Report(ctx context.Context, r pair.Result) error {
 	if b.cli.String("database") == "" {
 		return nil
 	}
@@ -149,7 +151,7 @@ func (b *syncBoundary) Report(ctx context.Context, r dovecot.Result) error {
 		report.Copy, report.From = report.From, report.Copy
 	}
 	report.RunState = api.RunState{
-		Damage:     map[dovecot.Damage]api.Damage{dovecot.SetBack: api.SetBack, dovecot.Emptied: api.Emptied}[r.Damage],
+		Damage:     map[pair.Damage]api.Damage{pair.SetBack: api.SetBack, pair.Emptied: api.Emptied}[r.Damage],
 		Filled:     r.IsFilled,
 		Prepares:   !b.cli.Bool("once"),
 		Switchover: r.Switchover,
@@ -157,11 +159,11 @@ func (b *syncBoundary) Report(ctx context.Context, r dovecot.Result) error {
 	if report.Prepares { // a single round leaves no mailbox waiting
 		report.Waiting = r.Waiting
 	}
-	if !r.Through.IsZero() && r.Damage == dovecot.Undamaged {
+	if !r.Through.IsZero() && r.Damage == pair.Undamaged {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 	}
 	if r.Err != nil {
-		r.Failed = []dovecot.Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
+		r.Failed = []pair.Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
 	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limits the size of the request
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})

@@ -18,11 +18,12 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/files"
-	"mailraft/internal/postfix"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/postfix"
 	"mailraft/member/config"
-	"mailraft/resubmit/dovecot"
 
 	"github.com/urfave/cli/v2"
+	"mailraft/mailhost/doveadm"
 )
 
 // Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" connect these programs on
@@ -112,7 +113,7 @@ func onHost(run func(*host) error) cli.ActionFunc {
 		if h.member, err = config.LoadDraft(defaultConfig); err != nil {
 			return configurationError(err)
 		}
-		if h.setup, err = (dovecot.Server{}).NewSetup(s.ctx); err != nil {
+		if h.setup, err = dovecot.NewSetup(s.ctx, doveadm.Server{}); err != nil {
 			return err
 		}
 		if h.Ports, err = h.setup.ListUserPorts(s.ctx); err != nil {

@@ -13,8 +13,9 @@ import (
 	"slices"
 	"strconv"
 
-	"mailraft/internal/postfix"
-	"mailraft/resubmit/dovecot"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/postfix"
 )
 
 // connect leads mail and mail programs to the active Dovecot. It first checks all that could fail. Postfix is changed last,
@@ -52,7 +53,7 @@ func (h *host) checkIMAPAddresses() error {
 // findTransports adds the settings by which Postfix stores mail to those that an earlier run has changed.
 func (h *host) findTransports() error {
 	if postfix.IsRunning(h.ctx) {
-		users, err := dovecot.Server{}.ListUsers(h.ctx)
+		users, err := doveadm.Server{}.ListUsers(h.ctx)
 		if err != nil {
 			return err
 		}

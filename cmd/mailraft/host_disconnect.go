@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/postfix"
+	"mailraft/mailhost/postfix"
 )
 
 // disconnect takes mailraft off this host. Invariant: when it has run on both servers, only the active one accepts mail,

@@ -50,9 +50,12 @@ var importTable = []struct {
 	{pkg: "internal/limit", only: []string{"internal/mail"}, why: "does not interpret what it limits"},
 	{pkg: "deliver", only: []string{"deliver", "internal/await", "internal/directory", "internal/limit", "internal/files", "internal/mail"}, why: "needs only a queue with due messages that accepts results"},
 	{pkg: "deliver/callout", not: []string{goSMTP}, only: []string{"deliver", "internal/directory", "internal/mail"}, why: "interprets the replies of mailbox servers, and uses a transport to get them"},
-	{pkg: "resubmit", but: []string{"resubmit/dovecot"}, only: []string{"resubmit", "internal/await", "internal/mail"}, why: "needs only requests and a way to propose changes"},
+	{pkg: "resubmit", only: []string{"resubmit", "internal/await", "internal/mail"}, why: "needs only requests and a way to propose changes"},
 	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},
-	{pkg: "resubmit/dovecot", not: []string{raft, "net/http"}, only: []string{"internal/await", "internal/files", "internal/mail"}, why: "runs on a mailbox server, and needs only the programs of Dovecot"},
+	{pkg: "mailhost/postfix", only: []string{"internal"}, why: "needs only the programs of Postfix"},
+	{pkg: "mailhost/doveadm", not: []string{"net/http"}, only: []string{"internal"}, why: "runs commands without interpreting them"},
+	{pkg: "mailhost/dovecot", not: []string{"net/http"}, only: []string{"mailhost/doveadm", "internal"}, why: "changes settings, but no mail"},
+	{pkg: "mailhost/pair", only: []string{"mailhost/doveadm", "mailhost/dovecot", "internal"}, why: "runs on a mailbox server, and needs only the programs of Dovecot"},
 	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},
 	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
 	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail"}, why: "reports the status without changing it"},
@@ -72,7 +75,7 @@ var importTable = []struct {
 	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit", "internal/await", "internal/mail"}, why: "reports about copies, and changes nothing"},
 	{pkg: "member/statehash", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm", "internal/await", "internal/mail"}, why: "compares states, and changes no replicated row"},
 	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},
-	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/mailbox", "resubmit/dovecot", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
+	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/mailbox", "mailhost", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
 }
 
 // restrictedModules lists the packages that may import a module outside of tests.

@@ -1,0 +1,176 @@
+package doveadm
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/rpc"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// The service runs on one server of a pair, but needs the files of both. So the other server has an agent, which runs
+// commands for it. Dovecot starts the agent for each connection to the port after its doveadm port, so it needs no
+// service of its own, and ends with Dovecot. The service must prove that it has the doveadm password, which allows as
+// much as the agent does. Then they speak net/rpc, in the first channel of a tunnel.
+
+const (
+	peerTimeout   = 20 * time.Second
+	lookTimeout   = 5 * time.Minute // after a start of the host, each file must be read from the disk
+	secretTimeout = 3 * time.Second // short, because Dovecot starts only ten agents at a time
+)
+
+// ServeAgent runs the commands that arrive on a connection. It ends them when the connection ends.
+// own is the doveadm port of this host.
+func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
+	secret, err := s.ReadSetting(ctx, "doveadm_password")
+	if err != nil {
+		return err
+	}
+	key, err := deriveKey(secret)
+	if err != nil {
+		return err
+	}
+	t, channels, err := acceptTunnel(conn, key)
+	if err != nil {
+		return nil // a check of the port, or a client with another secret, which reports that itself
+	}
+	if s, err = s.KeepConnections(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { conn.Close() }) // otherwise Dovecot could not stop while the service is connected
+	first, isOpen := <-channels
+	if !isOpen {
+		return nil
+	}
+	commands, _, err := first.Accept()
+	if err != nil {
+		return err
+	}
+	go func() {
+		t.serve(channels, own)
+		cancel() // ServeConn waits for the running commands
+	}()
+	server := rpc.NewServer()
+	_ = server.RegisterName("Agent", &agent{ctx: ctx, server: s, tunnel: t}) // fails only for a type without methods
+	server.ServeConn(commands)
+	return nil
+}
+
+// agent has the methods that net/rpc calls.
+type agent struct {
+	ctx       context.Context
+	server    Server
+	tunnel    tunnel
+	locations []Location // of the last call of Look
+}
+
+// Look takes the fingerprints of mailboxes. Without locations it uses the last ones, so that they rarely cross the network.
+func (a *agent) Look(locations []Location, found *[]Fingerprint) error {
+	if locations != nil {
+		a.locations = locations
+	}
+	*found = TakeFingerprints(a.locations)
+	return nil
+}
+
+// Execute runs a command. The zero command only shows that the agent works.
+func (a *agent) Execute(c Command, o *Outcome) error {
+	if c.UsesTunnel {
+		*o = *a.tunnel.runSync(a.ctx, a.server, c)
+	} else if c.Name != "" || len(c.Args) > 0 {
+		*o = *a.server.execute(a.ctx, c)
+	}
+	return nil
+}
+
+// Peer is the service's connection to the agent. It is safe for concurrent use.
+type Peer struct {
+	tunnel
+	client    *rpc.Client
+	locations []Location // that the agent knows; only one goroutine looks
+}
+
+// Dial connects to the agent of the server with this doveadm port. It returns ErrSecret if the agent has another secret.
+// The agent can then reach the doveadm port that own names.
+func Dial(ctx context.Context, peer, secret string, own Port) (*Peer, error) {
+	key, err := deriveKey(secret)
+	if err != nil {
+		return nil, err
+	}
+	host, port, _ := net.SplitHostPort(peer)
+	number, _ := strconv.Atoi(port)
+	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(number+1)))
+	if err != nil {
+		return nil, err
+	}
+	_ = conn.SetDeadline(time.Now().Add(peerTimeout))
+	defer conn.SetDeadline(time.Time{})
+	t, channels, err := openTunnel(conn, key)
+	if err != nil {
+		return nil, err // the handshake has closed conn
+	}
+	commands, _, err := t.OpenChannel("commands", nil)
+	if err != nil {
+		t.Close()
+		return nil, err
+	}
+	go t.serve(channels, own)
+	return &Peer{tunnel: t, client: rpc.NewClient(commands)}, nil
+}
+
+// CheckSecret logs in to the agent of the server with this doveadm port.
+func CheckSecret(ctx context.Context, peer, secret string) error {
+	c, err := Dial(ctx, peer, secret, Port{})
+	if err == nil {
+		c.Close()
+	}
+	return err
+}
+
+// call calls a method of the agent. If ctx ends first, it closes the connection, because only that ends a command.
+func (p *Peer) call(ctx context.Context, method string, request, reply any) error {
+	defer context.AfterFunc(ctx, func() { p.Close() })()
+	if err := p.client.Call("Agent."+method, request, reply); err != nil {
+		return fmt.Errorf("the connection to the peer has failed: %w", err)
+	}
+	return nil
+}
+
+// Execute runs a command on the other server.
+func (p *Peer) Execute(ctx context.Context, command Command) ([]byte, error) {
+	var o Outcome
+	if err := p.call(ctx, "Execute", command, &o); err != nil {
+		return nil, err
+	}
+	return o.unpack()
+}
+
+// SyncFrom runs "doveadm sync" on the server of this host, with the other server as its destination.
+func (p *Peer) SyncFrom(ctx context.Context, local Server, command Command) ([]byte, error) {
+	return p.runSync(ctx, local, command).unpack()
+}
+
+// TakeFingerprints looks at mailboxes of the other server.
+func (p *Peer) TakeFingerprints(ctx context.Context, locations []Location) (found []Fingerprint, err error) {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	changed := locations
+	if slices.Equal(locations, p.locations) {
+		changed = nil
+	}
+	p.locations = locations
+	err = p.call(ctx, "Look", changed, &found)
+	return found[:min(len(found), len(locations))], err
+}
+
+// Check returns an error unless the agent answers. An open connection proves nothing, because the other host may be dead.
+func (p *Peer) Check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	_, err := p.Execute(ctx, Command{})
+	return err
+}

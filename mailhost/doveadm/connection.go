@@ -1,0 +1,192 @@
+package doveadm
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Starting doveadm costs ten times as much as most of its commands. So the frequent commands go to Dovecot's doveadm server,
+// over connections that stay open. This file speaks version 1.1 of its protocol, in which log lines come with the reply.
+// They are needed, because doveadm can leave out mail with no other sign than a logged error.
+
+// connectionLife is short, because a connection keeps a process of Dovecot alive, with the settings that it had at its start.
+const connectionLife = 10 * time.Second
+
+// idleMax limits the idle connections. The service runs no more jobs at a time.
+const idleMax = 9
+
+// pool has the idle connections to the doveadm server of this host. It is safe for concurrent use.
+type pool struct {
+	socket string
+	idle   chan *connection
+}
+
+type connection struct {
+	net.Conn
+	input    *bufio.Reader
+	openedAt time.Time
+	expiry   *time.Timer // closes the connection while it is idle
+}
+
+// KeepConnections returns a server that sends frequent commands over connections.
+func (s Server) KeepConnections(ctx context.Context) (Server, error) {
+	dir, err := s.ReadSetting(ctx, "base_dir")
+	s.pool = &pool{socket: dir + "/doveadm-server", idle: make(chan *connection, idleMax)}
+	return s, err
+}
+
+// execute runs a command. It returns nil if the server cannot be reached, so that the caller starts doveadm instead.
+func (p *pool) execute(ctx context.Context, command Command) *Outcome {
+	c := p.takeIdle()
+	isNew := c == nil
+	if isNew {
+		if c = p.dial(); c == nil {
+			return nil
+		}
+	}
+	stop := context.AfterFunc(ctx, func() { c.Close() })
+	o, err := c.run(command)
+	if stop() && err == nil && o.Failure == "" {
+		p.keep(c)
+		return o
+	}
+	c.Close()
+	switch {
+	case err == nil:
+		return o
+	case isNew || ctx.Err() != nil:
+		return &Outcome{Failure: fmt.Sprintf("doveadm %s failed: %v; see Dovecot's log", command.Name, err)}
+	}
+	return p.execute(ctx, command) // Dovecot may have been restarted; each frequent command can be repeated
+}
+
+func (p *pool) takeIdle() *connection {
+	for {
+		select {
+		case c := <-p.idle:
+			if c.expiry.Stop() {
+				return c
+			}
+		default:
+			return nil
+		}
+	}
+}
+
+func (p *pool) keep(c *connection) {
+	c.expiry = time.AfterFunc(connectionLife-time.Since(c.openedAt), func() { c.Close() })
+	select {
+	case p.idle <- c:
+	default:
+	}
+}
+
+// dial returns a new connection, or nil if Dovecot does not run, or wants a password.
+func (p *pool) dial() *connection {
+	conn, err := net.DialTimeout("unix", p.socket, peerTimeout)
+	if err != nil {
+		return nil
+	}
+	c := &connection{Conn: conn, input: bufio.NewReader(conn), openedAt: time.Now()}
+	_ = c.SetDeadline(c.openedAt.Add(peerTimeout))
+	_, _ = io.WriteString(c, "VERSION\tdoveadm-server\t1\t1\n") // the verdict shows a failure
+	_, _ = c.input.ReadString('\n')                             // the version of the server
+	if verdict, _ := c.input.ReadString('\n'); verdict != "+\n" {
+		c.Close()
+		return nil
+	}
+	_ = c.SetDeadline(time.Time{})
+	return c
+}
+
+var (
+	tabEscaper   = strings.NewReplacer("\x01", "\x011", "\t", "\x01t", "\r", "\x01r", "\n", "\x01n")
+	tabUnescaper = strings.NewReplacer("\x011", "\x01", "\x01t", "\t", "\x01r", "\r", "\x01n", "\n")
+)
+
+// run sends a command, and reads its reply: a line with values, and a line with the verdict. Both come in frames, between
+// those of the log.
+func (c *connection) run(command Command) (*Outcome, error) {
+	var request strings.Builder
+	for _, word := range append([]string{command.User, command.Name}, command.Args...) {
+		request.WriteString("\t" + tabEscaper.Replace(word))
+	}
+	_, err := io.WriteString(c, request.String()+"\n")
+	var reply, log bytes.Buffer
+	for err == nil && !isReplyComplete(reply.Bytes()) {
+		var frame struct {
+			Channel byte
+			Size    uint32
+		}
+		err = binary.Read(c.input, binary.BigEndian, &frame)
+		target := &reply
+		if frame.Channel == 'L' {
+			target = &log
+		}
+		_, failure := io.CopyN(target, c.input, int64(frame.Size))
+		err = errors.Join(err, failure)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return parseReply(command, reply.String(), log.String()), nil
+}
+
+func isReplyComplete(reply []byte) bool {
+	return bytes.HasSuffix(reply, []byte("\n")) && bytes.Count(reply, []byte("\n")) >= 2
+}
+
+// parseReply returns the outcome that the program doveadm would have had.
+func parseReply(command Command, reply, log string) *Outcome {
+	const errorLevel = 4 // each log line begins with its level as a byte
+	line, verdict, _ := strings.Cut(strings.TrimSuffix(reply, "\n"), "\n")
+	o := &Outcome{Output: formatValues(line, strings.Fields(command.Columns))}
+	var messages []string
+	for line := range strings.Lines(log) {
+		if line[0] >= errorLevel {
+			messages = append(messages, strings.TrimSpace(line[1:]))
+		}
+	}
+	switch {
+	case verdict == "+" && messages == nil:
+		return o
+	case verdict == "-NOUSER":
+		o.ExitCode = ExitUnknownUser
+	case messages == nil: // the protocol has no name for this code
+		o.ExitCode = ExitIncomplete
+	}
+	o.Failure = fmt.Sprintf("doveadm %s failed (%s): %s", command.Name, verdict, strings.Join(messages, "; "))
+	return o
+}
+
+// formatValues returns the values of a reply as a table in JSON. Without columns, it returns one value in each line.
+func formatValues(line string, columns []string) []byte {
+	values := strings.Split(line, "\t")
+	values = values[:len(values)-1] // a tab follows each value
+	for i, value := range values {
+		values[i] = tabUnescaper.Replace(value)
+	}
+	if len(columns) == 0 {
+		return []byte(strings.Join(values, "\n"))
+	}
+	var rows []map[string]string
+	for some := range slices.Chunk(values, len(columns)) {
+		row := map[string]string{}
+		for i, value := range some {
+			row[columns[i]] = value
+		}
+		rows = append(rows, row)
+	}
+	table, _ := json.Marshal(rows) // strings cannot fail
+	return table
+}

@@ -1,0 +1,149 @@
+package doveadm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Server is the Dovecot of this host. The zero value has its usual settings.
+type Server struct {
+	Config string // main configuration file; empty: Dovecot's default
+	pool   *pool  // nil: each command starts a program
+}
+
+// MailboxScript does what doveadm cannot do: it reads and removes the marker of a used mailbox, and moves a damaged
+// mailbox aside. Dovecot also runs it before each login and delivery. Package dovecot has its source.
+const MailboxScript = "mailraft-mailbox"
+
+// Command is a call of doveadm or of our script, on either server.
+type Command struct {
+	IsScript    bool
+	Name, User  string // of a mail command, such as "mailbox status"; both are empty for other commands
+	Args        []string
+	DropsOutput bool
+	UsesTunnel  bool // it is "doveadm sync", and gets the other server as its last argument
+	// IsFrequent lets the command use a connection. It must be short and harmless to repeat, because it cannot be interrupted there.
+	IsFrequent bool
+	Columns    string // of the table that it prints, in their order; the output is JSON then
+}
+
+// Exit codes of doveadm.
+const (
+	ExitIncomplete  = 2 // a synchronization may have left something over
+	ExitUnknownUser = 67
+)
+
+// Outcome is the result of a Command.
+type Outcome struct {
+	Output   []byte
+	Failure  string // the program's messages; empty if it has succeeded
+	ExitCode int
+}
+
+// Error returns the program's messages.
+func (o *Outcome) Error() string { return o.Failure }
+
+// unpack returns the output, and o itself as the error if the program has failed.
+func (o *Outcome) unpack() ([]byte, error) {
+	if o.Failure != "" {
+		return o.Output, o
+	}
+	return o.Output, nil
+}
+
+// HasExitCode reports whether an error is that of a program that has ended with this code.
+func HasExitCode(err error, code int) bool {
+	var o *Outcome
+	return errors.As(err, &o) && o.ExitCode == code
+}
+
+// Doveadm runs doveadm from PATH, and returns its standard output. An error contains doveadm's messages.
+func (s Server) Doveadm(ctx context.Context, args ...string) ([]byte, error) {
+	return s.Execute(ctx, Command{Args: args})
+}
+
+// Execute runs a command on this host, and returns its standard output. An error is an *Outcome.
+func (s Server) Execute(ctx context.Context, c Command) ([]byte, error) {
+	return s.execute(ctx, c).unpack()
+}
+
+// execute runs a command on this host. The script needs s.Config.
+func (s Server) execute(ctx context.Context, c Command) *Outcome {
+	if c.IsFrequent && s.pool != nil {
+		if o := s.pool.execute(ctx, c); o != nil {
+			return o
+		}
+	}
+	name, args := "doveadm", c.Args
+	if c.Name != "" {
+		args = slices.Concat(strings.Fields(c.Name), []string{"-u", c.User}, args)
+	}
+	if c.Columns != "" {
+		args = append([]string{"-f", "json"}, args...)
+	}
+	if c.IsScript {
+		name = filepath.Join(s.OwnDir(), MailboxScript)
+	} else if s.Config != "" {
+		args = append([]string{"-c", s.Config}, args...)
+	}
+	var output, messages bytes.Buffer
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Stderr = &messages
+	if !c.DropsOutput {
+		cmd.Stdout = &output
+	}
+	// SIGTERM lets doveadm remove its lock files. It is killed if it does not end then.
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	cmd.WaitDelay = 5 * time.Second
+	err := cmd.Run()
+	o := &Outcome{Output: output.Bytes(), ExitCode: cmd.ProcessState.ExitCode()}
+	if err != nil || strings.Contains(messages.String(), "Error: ") { // doveadm can leave out users or mail without failing
+		cause := cmp.Or(err, errors.New("exit status 0"))
+		o.Failure = fmt.Sprintf("%s failed (%v): %s", filepath.Base(name), cause, strings.TrimSpace(messages.String()))
+	}
+	return o
+}
+
+// OwnDir returns the directory of our files, beside the main configuration file.
+func (s Server) OwnDir() string { return filepath.Join(filepath.Dir(s.Config), "mailraft") }
+
+// ListUsers returns the names of all users. It returns an error if there are none.
+func (s Server) ListUsers(ctx context.Context) ([]string, error) {
+	out, err := s.Doveadm(ctx, "user", "*")
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the users: %w", err)
+	}
+
+	users := strings.FieldsFunc(string(out), func(r rune) bool { return r == '\n' })
+	if len(users) == 0 {
+		return nil, errors.New(`"doveadm user '*'" lists no users; let the user database of Dovecot list them`)
+	}
+	return users, nil
+}
+
+// ReadSetting returns one setting, such as base_dir. Dovecot 2.4 prints its default only on request.
+func (s Server) ReadSetting(ctx context.Context, name string) (string, error) {
+	out, err := RunProgram(ctx, "doveconf", "-c", s.Config, "-hPx", name)
+	return strings.TrimSpace(out), err
+}
+
+// RunProgram runs a program from PATH, and returns its standard output. An error contains the program's messages.
+func RunProgram(ctx context.Context, name string, args ...string) (string, error) {
+	var messages bytes.Buffer
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Stderr = &messages
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s failed (%w): %s", name, err, strings.TrimSpace(messages.String()))
+	}
+	return string(out), nil
+}

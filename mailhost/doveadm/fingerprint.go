@@ -1,0 +1,75 @@
+package doveadm
+
+import (
+	"fmt"
+	"hash/fnv"
+	"os"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// Asking Dovecot about each mailbox would cost too much, so a round only looks at files. Dovecot records each change of
+// INBOX in the index log of that folder, and each change of another folder in the log of the folder list. It does so before
+// it confirms a delivery, and its own IMAP NOTIFY watches the same two files. Unlike events, files cannot be missed
+// while the service is down.
+//
+// There is one exception: a delivery to a Maildir folder that another process has locked is not recorded until the folder is
+// read. So our script touches the marker of the mailbox before each delivery, and the fingerprint keeps changing while that
+// delivery may still be storing its message.
+
+// A delivery takes less than usualDelivery, unless the disk hangs. The members give up after longestDelivery.
+const usualDelivery, longestDelivery = 10 * time.Second, 10 * time.Minute
+
+// Location says where a server keeps a mailbox.
+type Location struct {
+	Index string // the directory with the index of INBOX; empty if it is unknown
+	Mail  string // the directory with the messages of INBOX, which may be on another disk
+	Home  string // the directory with the marker
+}
+
+// Fingerprint changes whenever Dovecot changes a mailbox, and sometimes when it only reads. Zero means that the index files
+// are missing, so the service must ask Dovecot.
+type Fingerprint uint64
+
+// inboxSuffix is what follows the directory of the folder list in the path of INBOX, for each format.
+var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX.*|\.?INBOX)$`)
+
+// findListDir returns the directory with the index of the folder list.
+func (l Location) findListDir() string {
+	for _, part := range []string{"/mailboxes/", "/"} {
+		if i := strings.LastIndex(l.Index, part); i >= 0 && inboxSuffix.MatchString(l.Index[i:]) {
+			return l.Index[:i]
+		}
+	}
+	return l.Index
+}
+
+func (l Location) takeFingerprint() Fingerprint {
+	list, err := os.Stat(l.findListDir() + "/dovecot.list.index.log")
+	if err == nil && l.Mail != l.Index {
+		_, err = os.Stat(l.Mail)
+	}
+	if err != nil || l.Index == "" {
+		return 0
+	}
+	hash := fnv.New64a()
+	fmt.Fprintln(hash, list.Size(), list.ModTime().UnixNano())
+	if inbox, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
+		fmt.Fprintln(hash, inbox.Size(), inbox.ModTime().UnixNano())
+	}
+	if marker, err := os.Lstat(l.Home + "/mailraft-used"); err == nil {
+		age := time.Since(marker.ModTime()).Abs()
+		fmt.Fprintln(hash, marker.ModTime().UnixNano(), min(age, usualDelivery), age > longestDelivery)
+	}
+	return Fingerprint(hash.Sum64())
+}
+
+// TakeFingerprints looks at mailboxes of this host.
+func TakeFingerprints(locations []Location) []Fingerprint {
+	all := make([]Fingerprint, len(locations))
+	for i, l := range locations {
+		all[i] = l.takeFingerprint()
+	}
+	return all
+}

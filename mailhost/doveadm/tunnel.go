@@ -1,0 +1,121 @@
+package doveadm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"time"
+
+	"golang.org/x/crypto/argon2"
+	"golang.org/x/crypto/ssh"
+)
+
+// All that the service sends between the servers passes through one encrypted connection, which speaks SSH (RFC 4251) with a
+// key that both servers derive from the secret. Its first channel has the commands for the agent. Each later channel, which
+// either server can open, leads to the doveadm port of the other server, and carries one run of "doveadm sync".
+//
+// Dovecot's own TLS cannot replace this. It is off for all ports if a site has "ssl = no", its certificates must name the
+// addresses of the hosts, and doveadm has only one list of CAs for the peer and for all other servers.
+
+// ErrSecret means that the other server has another doveadm password.
+var ErrSecret = errors.New("the secret is wrong")
+
+// Port is the doveadm port of a server.
+type Port struct {
+	Listen string // its address; empty: all addresses
+	Number int
+}
+
+// tunnel is one end of the connection between the servers. It is safe for concurrent use.
+type tunnel struct{ ssh.Conn }
+
+// deriveKey returns the key of both servers. Each client can see its public half, so Argon2 slows down guesses of a weak secret.
+func deriveKey(secret string) (ssh.Signer, error) {
+	if secret == "" {
+		return nil, ErrSecret
+	}
+	const passes, kibibytes, threads = 2, 19 * 1024, 1
+	seed := argon2.IDKey([]byte(secret), []byte("mailraft dovecot agent"), passes, kibibytes, threads, ed25519.SeedSize)
+	return ssh.NewSignerFromKey(ed25519.NewKeyFromSeed(seed))
+}
+
+// checkKey returns ErrSecret unless the other server has the same key as this one.
+func checkKey(given ssh.PublicKey, own ssh.Signer) error {
+	if !bytes.Equal(given.Marshal(), own.PublicKey().Marshal()) {
+		return ErrSecret
+	}
+	return nil
+}
+
+// acceptTunnel is the agent's half of the handshake. It also returns the channels that the service opens.
+func acceptTunnel(conn net.Conn, key ssh.Signer) (tunnel, <-chan ssh.NewChannel, error) {
+	config := &ssh.ServerConfig{PublicKeyCallback: func(_ ssh.ConnMetadata, given ssh.PublicKey) (*ssh.Permissions, error) {
+		return nil, checkKey(given, key)
+	}}
+	config.AddHostKey(key)
+	_ = conn.SetDeadline(time.Now().Add(secretTimeout)) // fails only if conn is closed
+	defer conn.SetDeadline(time.Time{})
+	secured, channels, _, err := ssh.NewServerConn(conn, config)
+	return tunnel{secured}, channels, err
+}
+
+// openTunnel is the service's half of the handshake. It also returns the channels that the agent opens.
+func openTunnel(conn net.Conn, key ssh.Signer) (tunnel, <-chan ssh.NewChannel, error) {
+	secured, channels, _, err := ssh.NewClientConn(conn, "", &ssh.ClientConfig{
+		Auth:            []ssh.AuthMethod{ssh.PublicKeys(key)},
+		HostKeyCallback: func(_ string, _ net.Addr, given ssh.PublicKey) error { return checkKey(given, key) },
+	})
+	return tunnel{secured}, channels, err
+}
+
+// serve connects each channel to the doveadm port of this host. It returns when the tunnel has ended.
+func (t tunnel) serve(channels <-chan ssh.NewChannel, own Port) {
+	ownHost, _, _ := net.SplitHostPort(t.LocalAddr().String())
+	for request := range channels {
+		conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(own.Listen, ownHost), strconv.Itoa(own.Number)), peerTimeout)
+		if err != nil {
+			_ = request.Reject(ssh.ConnectionFailed, err.Error())
+			continue
+		}
+		channel, _, err := request.Accept()
+		go relay(conn, channel, err)
+	}
+}
+
+// runSync runs "doveadm sync" on this host. Its destination is a port on loopback that leads to the other server, and that is
+// open only meanwhile. A local user gains nothing by that port, because the other Dovecot asks for the secret.
+func (t tunnel) runSync(ctx context.Context, s Server, c Command) *Outcome {
+	entrance, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return &Outcome{Failure: err.Error()}
+	}
+	defer entrance.Close()
+	go func() {
+		for conn, err := entrance.Accept(); err == nil; conn, err = entrance.Accept() {
+			channel, _, err := t.OpenChannel("doveadm", nil)
+			go relay(conn, channel, err)
+		}
+	}()
+	c.Args = append(c.Args, "tcp:"+entrance.Addr().String())
+	return s.execute(ctx, c)
+}
+
+// relay copies in both directions until one of them ends. If the channel could not be opened, it tells doveadm why.
+func relay(conn net.Conn, channel ssh.Channel, openErr error) {
+	defer conn.Close()
+	if openErr != nil {
+		fmt.Fprintln(conn, openErr)
+		return
+	}
+	go func() {
+		_, _ = io.Copy(channel, conn) // doveadm reports a broken connection
+		channel.Close()
+	}()
+	_, _ = io.Copy(conn, channel)
+}

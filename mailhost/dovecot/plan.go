@@ -1,0 +1,163 @@
+package dovecot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// Plan lists the files of Dovecot's configuration that "mailraft dovecot setup" is going to change, so
+// that the administrator can see the changes first. Apply makes them, and undoes them if Dovecot does
+// not accept the result, because a broken configuration would stop the mail server.
+type Plan struct {
+	Files []File
+	Notes []string // for the administrator, about settings that are kept
+
+	setup           *Setup
+	folder          string // full name of the folder for deleted mail
+	startsExpunging bool   // with this plan, Dovecot begins to remove old mail from that folder
+}
+
+// File is the change of a file.
+type File struct {
+	Path     string
+	Old, New string
+	Mode     fs.FileMode // of a new file
+	exists   bool
+}
+
+func (p *Plan) addFile(path, text string, mode fs.FileMode) {
+	old, err := os.ReadFile(path)
+	if string(old) != text {
+		p.Files = append(p.Files, File{
+			Path:   path,
+			Old:    string(old),
+			New:    text,
+			Mode:   mode,
+			exists: !errors.Is(err, fs.ErrNotExist),
+		})
+	}
+}
+
+// CheckExpungedUnused returns an error if a user keeps mail in a folder that happens to have the name of
+// mail.ExpungedFolder, because Dovecot would begin to delete it. It adds a note if it cannot read all mailboxes.
+func (p *Plan) CheckExpungedUnused(ctx context.Context) error {
+	if !p.startsExpunging {
+		return nil
+	}
+	out, err := p.setup.Server().Doveadm(ctx, "-f", "flow", "fetch", "-A", "uid", "mailbox", p.folder)
+	if user, _, found := strings.Cut(string(out), " "); found {
+		return fmt.Errorf("%s has mail in a folder %s, which Dovecot would delete after %d days", user, p.folder, p.setup.KeepDeletedDays)
+	}
+	if err != nil {
+		reason, _, _ := strings.Cut(err.Error(), "\n")
+		p.Notes = append(p.Notes, fmt.Sprintf("Check that no user keeps mail in a folder %s, because Dovecot deletes old mail there. "+
+			"Not all mailboxes could be read: %s", p.folder, reason))
+	}
+	return nil
+}
+
+// Apply writes the files. If Dovecot does not accept them, it restores the old ones.
+func (p *Plan) Apply(ctx context.Context) error {
+	if err := p.writeAndCheck(ctx); err != nil {
+		return p.Undo(err)
+	}
+	return nil
+}
+
+// Undo restores the old files, because of an error. It returns that error with the result.
+func (p *Plan) Undo(err error) error {
+	var failed error
+	for _, f := range slices.Backward(p.Files) {
+		if f.exists {
+			failed = errors.Join(failed, f.write(f.Old))
+		} else if err := os.Remove(f.Path); !errors.Is(err, fs.ErrNotExist) {
+			failed = errors.Join(failed, err)
+		}
+	}
+	if failed != nil {
+		return fmt.Errorf("%w; the old files could not be restored: %w", err, failed)
+	}
+	return fmt.Errorf("%w; nothing was changed", err)
+}
+
+func (p *Plan) writeAndCheck(ctx context.Context) error {
+	for _, f := range p.Files {
+		if err := f.write(f.New); err != nil {
+			return err
+		}
+	}
+	if _, err := doveadm.RunProgram(ctx, "doveconf", "-c", p.setup.Config, "-n"); err != nil {
+		return err
+	}
+	// Mail users cannot save the compiled script. A script with an error would also disable their own rules.
+	_, err := doveadm.RunProgram(ctx, "sievec", "-c", p.setup.Config, "-P", "sieve_extprograms", "-x", "+vnd.dovecot.execute",
+		filepath.Join(p.setup.Dir, "mailraft.sieve"))
+	return err
+}
+
+// write replaces the file in one step. An existing file keeps its owner and its mode.
+func (f File) write(text string) error {
+	defer syscall.Umask(syscall.Umask(0o022)) // mail users must be able to read the files
+	path, mode := f.Path, f.Mode
+	uid, gid := os.Getuid(), os.Getgid()
+	if info, err := os.Stat(path); err == nil {
+		owner := info.Sys().(*syscall.Stat_t)
+		mode = info.Mode()
+		uid, gid = int(owner.Uid), int(owner.Gid)
+		if path, err = filepath.EvalSymlinks(path); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	temporary, err := os.CreateTemp(filepath.Dir(path), ".mailraft")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(temporary.Name())
+	_, err = temporary.WriteString(text)
+	err = errors.Join(err, temporary.Chown(uid, gid), temporary.Chmod(mode), temporary.Sync(), temporary.Close())
+	if err != nil {
+		return err
+	}
+	return os.Rename(temporary.Name(), path)
+}
+
+// Reload lets Dovecot use the new settings. It returns false if Dovecot is not running.
+func (s *Setup) Reload(ctx context.Context) (isRunning bool, err error) {
+	if isRunning, err = s.isRunning(ctx); err != nil || !isRunning {
+		return false, err
+	}
+	_, err = s.Server().Doveadm(ctx, "reload")
+	return true, err
+}
+
+// isRunning reports whether Dovecot has been started, and not stopped.
+func (s *Setup) isRunning(ctx context.Context) (bool, error) {
+	dir, err := s.Server().ReadSetting(ctx, "base_dir")
+	if err != nil {
+		return false, err
+	}
+	_, err = os.Stat(filepath.Join(dir, "master.pid"))
+	return !errors.Is(err, fs.ErrNotExist), nil
+}
+
+// checkPortFree returns an error if another program uses a port. Dovecot would only log this when it reloads.
+func checkPortFree(address, port string) error {
+	l, err := net.Listen("tcp", net.JoinHostPort(address, port))
+	if err != nil {
+		return err
+	}
+	return l.Close()
+}

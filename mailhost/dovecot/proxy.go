@@ -1,0 +1,81 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// Mail programs must reach the active server only. So HAProxy takes over their ports on both servers, and this file moves
+// Dovecot to other ones. There a PROXY header gives Dovecot the user's own address, for its limits and its rules about TLS.
+
+// The distances from a port for mail programs to the ports that replace it.
+const (
+	MovedBy  = 10000 // for HAProxy
+	DirectBy = 20000 // only for IMAP, and without a PROXY header; members ask one certain server there
+)
+
+// UserPort is a listener for mail programs, as the administrator has set it.
+type UserPort struct {
+	Service   string // such as "imap-login"
+	Name      string // such as "imaps"
+	Port      int
+	Addresses []string // "*" and "::" stand for all addresses of IPv4 and IPv6
+	HasTLS    bool     // TLS begins at once (RFC 8314)
+}
+
+// Moved returns the port to which HAProxy connects.
+func (p UserPort) Moved() int { return p.Port + MovedBy }
+
+// Direct returns the port for members, or 0 if the protocol is not IMAP.
+func (p UserPort) Direct() int {
+	if p.Service != "imap-login" {
+		return 0
+	}
+	return p.Port + DirectBy
+}
+
+// ListUserPorts returns the listeners for IMAP, POP3 and ManageSieve that the administrator's settings open.
+func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error) {
+	listen, err := s.Server().ReadSetting(ctx, "listen")
+	for _, p := range []struct{ protocol, service string }{{"imap", "imap-login"}, {"pop3", "pop3-login"}, {"sieve", "managesieve-login"}} {
+		for _, found := range s.ownServices.find("service " + p.service + "/inet_listener*/port") {
+			get := func(name string) string { return s.ownServices.get("", strings.Join(found.sections, "/")+"/"+name) }
+			addresses := strings.NewReplacer(",", " ", "[", "", "]", "").Replace(cmp.Or(get("address"), get("listen"), listen))
+			port := UserPort{Service: p.service, Addresses: strings.Fields(addresses), HasTLS: get("ssl") == "yes"}
+			port.Name = strings.TrimPrefix(found.sections[1], "inet_listener ")
+			port.Port, _ = strconv.Atoi(found.value) // doveconf has checked it
+			lacksTLS := port.HasTLS && s.own.get("", "ssl") == "no"
+			if port.Port == 0 || lacksTLS || !s.own.serves(p.protocol) {
+				continue
+			}
+			if get("haproxy") == "yes" {
+				return nil, fmt.Errorf("port %d of Dovecot is behind a proxy already; let that one follow the active copy", port.Port)
+			}
+			ports = append(ports, port)
+		}
+	}
+	if len(ports) == 0 {
+		return nil, errors.New(`"doveconf service" shows no port for IMAP or POP3`)
+	}
+	return ports, err
+}
+
+// addProxy moves the ports for mail programs if the options name proxies.
+func (a *additions) addProxy() {
+	if len(a.Proxies) == 0 {
+		return
+	}
+	a.ProxyNetworks = strings.Join(a.Proxies, " ")
+	a.ProxyListen = "*"
+	if strings.Contains(a.Proxies[len(a.Proxies)-1], ":") {
+		a.ProxyListen = "::"
+	}
+	// Dovecot 2.3 no longer sees that webmail is on the same host, and would demand TLS from it.
+	a.TrustedNetworks = strings.TrimSpace(a.own.get("", "login_trusted_networks") + " " + a.ProxyNetworks)
+	// Dovecot 2.4 takes each connection from a proxy for secure, unless TLS is required.
+	a.RequiresTLS = a.own.get("", "ssl") != "no" && a.own.get("", "auth_allow_cleartext") != "yes"
+}

@@ -1,0 +1,172 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// This file reads the configuration of Dovecot, so that the setup adds only what is missing and keeps
+// the administrator's choices. It parses the output of doveconf instead of the files, because doveconf
+// has already resolved includes and defaults.
+
+// settings is the output of doveconf, in its order.
+type settings []setting
+
+type setting struct {
+	sections []string // such as "service lmtp" and "inet_listener lmtp"
+	name     string
+	value    string
+}
+
+// nameSection returns the name of the innermost section, such as "lmtp" for "inet_listener lmtp".
+func (s setting) nameSection() string {
+	_, name, _ := strings.Cut(s.sections[len(s.sections)-1], " ")
+	return name
+}
+
+// readSettings returns the settings of a configuration file, including passwords and most defaults.
+func readSettings(ctx context.Context, config string) (settings, error) {
+	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-aP")
+	return parseSettings(out), err
+}
+
+func parseSettings(text string) (all settings) {
+	var sections []string
+	for line := range strings.Lines(text) {
+		line = strings.TrimSpace(line)
+		name, value, isSetting := strings.Cut(line, " =")
+		switch {
+		case strings.HasPrefix(line, "#"):
+		case isSetting:
+			all = append(all, setting{sections: slices.Clone(sections), name: name, value: unquote(value)})
+		case strings.HasSuffix(line, "{"):
+			kind, name, _ := strings.Cut(strings.TrimSuffix(line, "{"), " ")
+			sections = append(sections, kind+" "+unquote(name))
+		case line == "}" && len(sections) > 0:
+			sections = sections[:len(sections)-1]
+		}
+	}
+	return all
+}
+
+func unquote(text string) string {
+	text = strings.TrimSpace(text)
+	if plain, err := strconv.Unquote(text); err == nil {
+		return plain
+	}
+	return text
+}
+
+// find returns the settings that match a pattern such as "service lmtp/inet_listener */port".
+func (all settings) find(pattern string) (found settings) {
+	for _, s := range all {
+		full := strings.ReplaceAll(strings.Join(append(slices.Clone(s.sections), s.name), "/"), " /", "/")
+		if matches, _ := path.Match(pattern, full); matches {
+			found = append(found, s)
+		}
+	}
+	return found
+}
+
+// get returns the value that a setting has for a protocol, or "" if it has none.
+func (all settings) get(protocol, pattern string) string {
+	found := slices.Concat(all.find("protocol "+protocol+"/"+pattern), all.find(pattern))
+	if len(found) == 0 {
+		return ""
+	}
+	return found[0].value
+}
+
+// getOfPlugin is like get for a setting of a plugin, which Dovecot 2.3 keeps in a section.
+func (all settings) getOfPlugin(protocol, name string) string {
+	return cmp.Or(all.get(protocol, "plugin/"+name), all.get(protocol, name))
+}
+
+// lists reports whether a list, such as mail_plugins, has an item for a protocol. In Dovecot 2.4, a list is a section.
+func (all settings) lists(protocol, list, item string) bool {
+	words := all.getOfPlugin(protocol, list)
+	return hasWord(words, item) || hasWord(words, "+"+item) || all.get(protocol, list+"/"+item) == "yes"
+}
+
+// listDrivers returns the drivers of the sections of a kind, "userdb" or "passdb". In Dovecot 2.4, the name of a section
+// is its driver unless it names another one.
+func (all settings) listDrivers(kind string) (drivers []string) {
+	for _, s := range all {
+		if len(s.sections) == 0 || !strings.HasPrefix(s.sections[0], kind+" ") {
+			continue
+		}
+		name := strings.TrimPrefix(s.sections[0], kind+" ")
+		switch {
+		case s.name == "driver" && len(s.sections) == 1:
+			drivers = append(drivers, s.value)
+		case name != "" && all.get("", s.sections[0]+"/driver") == "":
+			drivers = append(drivers, name)
+		}
+	}
+	return drivers
+}
+
+// serves reports whether Dovecot serves a protocol.
+func (all settings) serves(protocol string) bool {
+	return all.lists("", "protocols", protocol)
+}
+
+// findWith returns the first setting that matches a pattern and has a value.
+func (all settings) findWith(pattern, value string) (setting, bool) {
+	for _, s := range all.find(pattern) {
+		if s.value == value {
+			return s, true
+		}
+	}
+	return setting{}, false
+}
+
+// findUnused returns the first unused names in a series such as "quota_rule2", "quota_rule3".
+// Dovecot reads such a series only up to its first gap.
+func (all settings) findUnused(series string, count int) (names []string) {
+	for n := 2; len(names) < count; n++ {
+		if name := series + strconv.Itoa(n); all.get("lmtp", "plugin/"+name) == "" {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }
+
+func addWord(list, word string) string {
+	if hasWord(list, word) {
+		return list
+	}
+	return strings.TrimSpace(list + " " + word)
+}
+
+var doveconfHeading = regexp.MustCompile(`(?m)^# (\d+\.\d+)\S* .*?: (.+)$`)
+
+// findInstallation returns the version of Dovecot, such as "2.3", and the path of its main configuration file.
+func findInstallation(ctx context.Context, s doveadm.Server) (version, config string, err error) {
+	args := []string{"-n"}
+	if s.Config != "" {
+		args = append(args, "-c", s.Config)
+	}
+	out, err := doveadm.RunProgram(ctx, "doveconf", args...)
+	if err != nil {
+		return "", "", fmt.Errorf("read the settings of Dovecot: %w", err)
+	}
+	heading, _, _ := strings.Cut(out, "\n")
+	if m := doveconfHeading.FindStringSubmatch(out); m != nil {
+		version, config = m[1], m[2]
+	}
+	if version != "2.3" && version != "2.4" {
+		return "", "", fmt.Errorf("mailraft has settings only for Dovecot 2.3 and 2.4, but doveconf prints %q", heading)
+	}
+	return version, config, nil
+}

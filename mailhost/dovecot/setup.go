@@ -1,0 +1,430 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+)
+
+// This file works out what "mailraft dovecot setup" must add to the configuration of Dovecot: ports for
+// delivery and synchronization, a folder that keeps deleted mail for some days, and a Sieve script that
+// drops a message which the mailbox already has. The last two keep mail that is sent again after a
+// failover from appearing twice, or from coming back after the user has deleted it.
+//
+// The additions go into files of our own, and the administrator's settings are kept.
+
+//go:embed files
+var templates embed.FS
+
+// includeLine is all that Setup adds to a file of the administrator. It must be the last line, because
+// our settings extend lists such as mail_plugins.
+const includeLine = "!include_try mailraft/mailraft.conf # keep this line last; after other changes, run: mailraft dovecot setup\n"
+
+// Options are the choices of the administrator. Setup remembers them for its next run.
+type Options struct {
+	LMTPPort        int    `json:"lmtp_port"`
+	DoveadmPort     int    `json:"doveadm_port,omitempty"` // of a server of a pair; 0 opens no port
+	Listen          string `json:"listen,omitempty"`       // address of all ports; empty: Dovecot's setting "listen"
+	KeepDeletedDays int    `json:"keep_deleted_days"`
+	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
+	SieveKey        string `json:"sieve_key"`              // shows sieveProgram that its caller is our script
+	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
+	// The last one has the family that they use between the hosts.
+	Proxies []string   `json:"proxies,omitempty"`
+	Moved   []UserPort `json:"moved,omitempty"` // these ports; only the command that also writes the firewall changes them
+}
+
+const optionsFile = "options.json"
+
+// ReadPort returns the doveadm port that the setup has opened on a server. Its number is 0 if there is none.
+func ReadPort(s doveadm.Server) doveadm.Port {
+	var o Options
+	text, _ := os.ReadFile(filepath.Join(s.OwnDir(), optionsFile))
+	if json.Unmarshal(text, &o) != nil {
+		return doveadm.Port{}
+	}
+	return doveadm.Port{Listen: o.Listen, Number: o.DoveadmPort}
+}
+
+// Setup adds the settings that a failover needs to the Dovecot of this host.
+type Setup struct {
+	Options
+	Layout
+	Dir string // directory of our files
+	// Secret is the doveadm password that both servers of a pair share, or "". It is the administrator's
+	// doveadm_password if HasOwnSecret is set, and cannot be changed then.
+	Secret       string
+	HasOwnSecret bool
+
+	isFirstRun bool
+	ownText    string   // the administrator's text of Config, without includeLine
+	own        settings // the administrator's settings, as they are without our files
+	current    settings // with the files of an earlier setup
+	// ownServices has the services of own with their defaults, which Dovecot 2.4 prints only on request.
+	ownServices settings
+}
+
+// NewSetup reads the settings of Dovecot, and the options of an earlier setup.
+func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
+	l, current, err := readLayout(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	setup := &Setup{Layout: l, Dir: l.Server().OwnDir(), current: current}
+	setup.Options = Options{LMTPPort: 24, KeepDeletedDays: 7}
+	options, err := os.ReadFile(filepath.Join(setup.Dir, optionsFile))
+	setup.isFirstRun = errors.Is(err, fs.ErrNotExist)
+	if !setup.isFirstRun {
+		if err := cmp.Or(err, json.Unmarshal(options, &setup.Options)); err != nil {
+			return nil, fmt.Errorf("read the options of the last setup in %s: %w", setup.Dir, err)
+		}
+	}
+	if err := setup.readOwnSettings(ctx); err != nil {
+		return nil, fmt.Errorf("read your settings of Dovecot: %w", err)
+	}
+	secret, _ := os.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
+	setup.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
+	if own := setup.own.get("doveadm", "doveadm_password"); own != "" {
+		setup.HasOwnSecret = true
+		setup.Secret, err = l.Server().ReadSetting(ctx, "doveadm_password") // own may be the name of a file
+		return setup, err
+	}
+	return setup, nil
+}
+
+// ListLMTPPorts returns the ports on which Dovecot serves LMTP now.
+func (s *Setup) ListLMTPPorts() (ports []string) {
+	for _, port := range s.current.find("service lmtp/inet_listener*/port") {
+		ports = append(ports, port.value)
+	}
+	return ports
+}
+
+// readOwnSettings reads the settings without includeLine. The temporary file is beside the main one,
+// because includes are relative.
+func (s *Setup) readOwnSettings(ctx context.Context) error {
+	text, err := os.ReadFile(s.Config)
+	if err != nil {
+		return err
+	}
+	s.ownText = strings.TrimSuffix(strings.ReplaceAll(string(text), includeLine, ""), "\n") + "\n"
+	f, err := os.CreateTemp(filepath.Dir(s.Config), ".mailraft")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = f.WriteString(s.ownText)
+	if err := errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	services, _ := doveadm.RunProgram(ctx, "doveconf", "-c", f.Name(), "-a", "service") // ListUserPorts notices a failure
+	s.ownServices = parseSettings(services)
+	s.own, err = readSettings(ctx, f.Name())
+	return err
+}
+
+// additions are the values for the templates: what the administrator's settings lack.
+type additions struct {
+	*Setup
+	sieveAdditions
+	Doveadm                    string
+	Namespace                  string // the namespace with INBOX
+	EnableLMTP, SetAutoexpunge bool
+	Listeners                  []listener
+	Readers                    []reader
+	// MailUser is the setting mail_uid. Dovecot lets a system user look only at mailboxes for which the user database names
+	// its uid, so this user needs a socket of its own. Lookup has the option of doveadm for that socket.
+	MailUser, Lookup string
+	notes            []string
+
+	// Only the servers of a pair need these.
+	Agent         string // this program, unless the host runs the service
+	AgentPort     int
+	Logins        []login
+	RemovedPrefix string
+
+	// Only a server behind HAProxy needs these.
+	ProxyNetworks, TrustedNetworks string
+	ProxyListen                    string // all addresses of the family that the proxies use
+	RequiresTLS                    bool
+
+	QuotaRules []quotaRule // only Dovecot 2.3 needs them
+}
+
+type listener struct {
+	Service string
+	Port    int
+}
+
+// reader is a protocol that deletes mail, and keeps it in a folder.
+type reader struct {
+	Protocol   string
+	LoadPlugin bool
+	Folder     string // empty: the administrator has chosen one
+}
+
+// login is a service that runs our script after each login.
+type login struct{ Service, Executable, User string }
+
+// quotaRule exempts a folder from the quota.
+type quotaRule struct{ Name, Folder string }
+
+// Plan returns the changes that the options need. It changes nothing.
+func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
+	a := &additions{Setup: s, RemovedPrefix: RemovedPrefix}
+	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx))
+	if err != nil {
+		return nil, err
+	}
+	a.addSieve()
+	a.addProxy()
+
+	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
+	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
+	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
+	p.addFile(filepath.Join(s.Dir, optionsFile), string(options)+"\n", 0o644)
+	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
+	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
+	p.addFile(filepath.Join(a.ProgramDir, sieveProgram), a.render(sieveProgram), 0o755)
+	p.addFile(filepath.Join(s.Dir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
+	if s.DoveadmPort != 0 {
+		p.addFile(filepath.Join(s.Dir, doveadm.MailboxScript), a.render(doveadm.MailboxScript), 0o755)
+	}
+
+	secret := ""
+	if s.Secret != "" && !s.HasOwnSecret {
+		secret = "doveadm_password = " + strconv.Quote(s.Secret) + "\n"
+	}
+	p.addFile(filepath.Join(s.Dir, "secret.conf"), secret, 0o600)
+	p.addFile(s.Config, s.ownText+includeLine, 0o644) // last, so that Dovecot never includes half of the files
+	return p, nil
+}
+
+// Remove takes our settings out of Dovecot's configuration, and deletes our scripts. The caller must restart Dovecot.
+func (s *Setup) Remove() error {
+	if err := (File{Path: s.Config}).write(s.ownText); err != nil {
+		return err
+	}
+	return errors.Join(os.RemoveAll(filepath.Join(s.findProgramDir(), sieveProgram)), os.RemoveAll(s.Dir))
+}
+
+// Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
+func (s *Setup) Sendmail(ctx context.Context) string {
+	if s.own.get("lmtp", "submission_host") != "" {
+		return ""
+	}
+	usual, _ := s.Server().ReadSetting(ctx, "sendmail_path") // NewSetup has shown that doveconf works
+	program, _, _ := strings.Cut(cmp.Or(s.own.get("lmtp", "sendmail_path"), usual), " ")
+	return program
+}
+
+func (a *additions) render(name string) string {
+	var text strings.Builder
+	quoteForShell := func(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
+	functions := template.FuncMap{"quote": strconv.Quote, "shell": quoteForShell}
+	t := template.Must(template.New(name).Funcs(functions).ParseFS(templates, "files/"+name))
+	if err := t.Execute(&text, a); err != nil {
+		panic(err) // the embedded template is wrong
+	}
+	return text.String()
+}
+
+func (a *additions) findPrograms(ctx context.Context) error {
+	dir, err := a.Server().ReadSetting(ctx, "libexec_dir")
+	if err != nil {
+		return err
+	}
+	_, noLMTP := os.Stat(filepath.Join(dir, "lmtp"))
+	_, noSieve := exec.LookPath("sievec")
+	if err := cmp.Or(noLMTP, noSieve); err != nil {
+		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
+	}
+	a.Doveadm, err = exec.LookPath("doveadm")
+	return err
+}
+
+// addLookup adds a socket on which the system user in mail_uid can look up mailboxes. Dovecot needs its name for that.
+func (a *additions) addLookup(ctx context.Context) error {
+	a.MailUser = a.own.get("imap", "mail_uid")
+	if _, err := strconv.Atoi(a.MailUser); err == nil {
+		owner, err := user.LookupId(a.MailUser)
+		if err != nil {
+			a.addNote("mail_uid has no name, so the scripts of mailraft may be unable to look up users. "+
+				"Run \"useradd --system --uid %s vmail\", and this command again.", a.MailUser)
+			owner = &user.User{}
+		}
+		a.MailUser = owner.Username
+	}
+	dir, err := a.Server().ReadSetting(ctx, "base_dir")
+	if a.MailUser != "" {
+		a.Lookup = "-o auth_socket_path=" + filepath.Join(dir, "mailraft-userdb") + " "
+	}
+	return err
+}
+
+func (a *additions) addListeners() error {
+	a.EnableLMTP = !hasWord(a.own.get("", "protocols"), "lmtp")
+	for _, l := range []listener{{Service: "lmtp", Port: a.LMTPPort}, {Service: "doveadm", Port: a.DoveadmPort}} {
+		if l.Port == 0 {
+			continue
+		}
+		ports := "service " + l.Service + "/inet_listener*/port"
+		port := strconv.Itoa(l.Port)
+		if _, exists := a.own.findWith(ports, port); exists {
+			a.addNote("Your %s listener on port %d is kept. Check that it does not listen on loopback only.", l.Service, l.Port)
+			continue
+		}
+		if err := a.checkPort(ports, l.Port); err != nil {
+			return fmt.Errorf("%w; choose another port with --%s-port", err, l.Service)
+		}
+		a.Listeners = append(a.Listeners, l)
+	}
+	return nil
+}
+
+// checkPort returns an error if a port is in use, unless by a listener of Dovecot that matches a pattern.
+func (a *additions) checkPort(pattern string, port int) error {
+	if _, isOpen := a.current.findWith(pattern, strconv.Itoa(port)); isOpen {
+		return nil
+	}
+	return checkPortFree(a.Listen, strconv.Itoa(port))
+}
+
+// addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge
+// removes it after some days, and it does not count for the quota.
+func (a *additions) addExpunged() error {
+	a.Namespace = strings.TrimPrefix(a.inbox, "namespace ")
+	if a.Namespace == "" {
+		return errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
+			`change its first line to "namespace inbox {"`)
+	}
+	autoexpunge := a.own.get("imap", a.inbox+"/mailbox "+mail.ExpungedFolder+"/autoexpunge")
+	a.SetAutoexpunge = autoexpunge == "" || autoexpunge == "0"
+	if !a.SetAutoexpunge {
+		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Expunged)
+	}
+	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
+	protocols, exempt := []string{"imap", "pop3"}, []string{a.Expunged}
+	if a.DoveadmPort != 0 {
+		protocols, exempt = append(protocols, "lmtp", "lda", "doveadm"), append(exempt, RemovedFolder)
+	}
+	for _, protocol := range protocols {
+		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}
+		get := func(name string) string { return a.own.getOfPlugin(protocol, name) }
+		own := cmp.Or(get("lazy_expunge"), get("lazy_expunge_mailbox"), a.Expunged)
+		switch {
+		case a.DoveadmPort != 0 && (own != a.Expunged || get("lazy_expunge_only_last_instance") == "yes"):
+			return fmt.Errorf("a pair needs a copy of each deleted message in %s, to tell deletions from lost files; "+
+				"remove your settings of lazy_expunge for %s", a.Expunged, protocol)
+		case protocol == "doveadm":
+			r.Folder = RemovedFolder
+		case own != a.Expunged:
+			a.addNote("Your lazy_expunge folder %s is kept for %s. Deleted mail stays deleted only if it is in the namespace with INBOX.",
+				own, protocol)
+			r.Folder = ""
+		}
+		a.Readers = append(a.Readers, r)
+	}
+	for _, root := range append(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]")...) {
+		// The first rule is the limit, often from the userdb, so ours need further names.
+		for i, name := range a.own.findUnused(root.name+"_rule", len(exempt)) {
+			a.QuotaRules = append(a.QuotaRules, quotaRule{Name: name, Folder: exempt[i]})
+		}
+	}
+	return nil
+}
+
+// addPair adds the agent and the script for logins to a server of a pair. It refuses a server on which a pair cannot work.
+func (a *additions) addPair(ctx context.Context) (err error) {
+	if a.DoveadmPort == 0 {
+		return nil
+	}
+	if err := errors.Join(a.checkStorage(), a.checkReplicator(), a.checkUserList(ctx)); err != nil {
+		return err
+	}
+
+	script := filepath.Join(a.Dir, doveadm.MailboxScript)
+	for _, service := range []string{"imap", "pop3"} {
+		executable := cmp.Or(a.own.get("", "service "+service+"/executable"), service)
+		_, ownHook, hasHook := strings.Cut(programOptions.ReplaceAllString(executable, ""), " ")
+		hookScripts := a.own.get("", "service "+ownHook+"/executable")
+		switch {
+		case !a.own.serves(service):
+		case !hasHook:
+			a.Logins = append(a.Logins, login{Service: service, Executable: executable, User: a.own.get("", "service "+service+"/user")})
+		case !hasWord(hookScripts, script) || !hasWord(hookScripts, "-d"):
+			return fmt.Errorf("%s has the post-login service %s, and can have only one; "+
+				"let that service begin with: executable = script-login -d %s", service, ownHook, script)
+		}
+	}
+
+	if a.RunsService {
+		return nil
+	}
+	a.AgentPort = a.DoveadmPort + 1
+	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
+		return fmt.Errorf("a pair also needs the port after --doveadm-port: %w", err)
+	}
+	a.Agent, err = os.Executable()
+	return err
+}
+
+// checkStorage returns an error if a pair cannot copy and merge all personal folders.
+func (a *additions) checkStorage() error {
+	switch {
+	case a.Format == "mbox":
+		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
+			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
+			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
+	case len(a.separate) > 0:
+		return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", a.separate[0], a.inbox)
+	}
+	return nil
+}
+
+// checkReplicator returns an error if the replicator of Dovecot 2.3 may run. It would merge two mailboxes while the service
+// puts their twins away, and so undo the user's deletions. The user database can name the replica, so each part counts.
+func (a *additions) checkReplicator() error {
+	var parts []string
+	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
+		if a.own.get(protocol, "plugin/mail_replica") != "" {
+			parts = append(parts, "mail_replica")
+		}
+		if a.own.lists(protocol, "mail_plugins", "replication") {
+			parts = append(parts, "replication in mail_plugins")
+		}
+	}
+	if cmp.Or(a.own.get("", "service replicator/process_min_avail"), "0") != "0" {
+		parts = append(parts, "service replicator")
+	}
+
+	if len(parts) == 0 {
+		return nil
+	}
+	slices.Sort(parts)
+	return fmt.Errorf("the replicator of Dovecot would bring deleted mail back after a failover; on both servers, remove these settings: %s; "+
+		`see "Move from the replicator" in docs/dovecot.md`, strings.Join(slices.Compact(parts), ", "))
+}
+
+// programOptions matches the options in the executable of a service. A word that remains names a post-login service.
+var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
+
+func (a *additions) addNote(format string, args ...any) {
+	a.notes = append(a.notes, fmt.Sprintf(format, args...))
+}

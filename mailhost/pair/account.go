@@ -1,0 +1,349 @@
+package pair
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// Two Dovecot servers, a pair, have the same mailboxes, so that one can replace the other. This file
+// has the doveadm commands that read and change one user's mail on either server. The code that
+// synchronizes the pair (sync.go) and removes duplicates (twins.go) is built on them.
+
+// side is one of the two servers of a pair.
+type side int
+
+const (
+	local side = iota // the host of the service
+	peer
+)
+
+var bothSides = []side{local, peer}
+
+func (s side) other() side { return local + peer - s }
+
+// account is the mail of one user on both servers. Only one goroutine uses it at a time.
+type account struct {
+	record
+	round      // in which the present work has begun
+	pair       *Pair
+	user       string
+	checkedAt  time.Time // when Dovecot was last asked for the locations
+	subscribed string    // the active server's subscriptions before the present attempt
+}
+
+// folders has the status of both sides.
+type folders [2]status
+
+// mapUIDNext returns the higher UIDNext of both sides for the GUID of each folder.
+func (f folders) mapUIDNext() map[string]number {
+	next := map[string]number{}
+	for _, ofSide := range f {
+		for _, one := range ofSide {
+			next[one.GUID] = max(next[one.GUID], one.UIDNext)
+		}
+	}
+	return next
+}
+
+// status has the folders of one mailbox by their names.
+type status map[string]folder
+
+type folder struct {
+	Name          string `json:"mailbox"`
+	GUID          string
+	UIDValidity   number
+	UIDNext       number
+	Messages      number
+	HighestModSeq number // rises with each change of the folder (RFC 7162)
+	IsExpunged    bool   // it is the folder for deleted mail, mail.ExpungedFolder
+}
+
+func (now status) byGUID() map[string]folder {
+	found := map[string]folder{}
+	for _, f := range now {
+		found[f.GUID] = f
+	}
+	return found
+}
+
+// findExpunged returns the folder for deleted mail, or the zero folder.
+func (now status) findExpunged() folder {
+	for _, f := range now {
+		if f.IsExpunged {
+			return f
+		}
+	}
+	return folder{}
+}
+
+func (now status) countMessages() (count number) {
+	for _, f := range now {
+		count += f.Messages
+	}
+	return count
+}
+
+// countGone returns a number that rises whenever a message leaves a folder. Each message has taken a UID.
+func (now status) countGone() (count number) {
+	for _, f := range now {
+		count += f.UIDNext - 1 - f.Messages
+	}
+	return count
+}
+
+// message is a message in one folder of one server.
+type message struct {
+	Folder     string `json:"mailbox"`
+	FolderGUID string `json:"mailbox-guid"`
+	UID        number
+	GUID       string
+	Flags      string
+	Received   number `json:"date.received.unixtime"` // when it was delivered
+	Saved      number `json:"date.saved.unixtime"`    // when it came into this folder, or later
+	Stamps     string `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line
+
+	side       side
+	stamp      mail.Stamp // the topmost of Stamps, which our delivery has added; zero if there is none
+	isExpunged bool       // it is in the folder for deleted mail, mail.ExpungedFolder
+	isRemoved  bool       // it is in RemovedFolder
+}
+
+// The fields for "doveadm fetch". The index has all of placeFields.
+const (
+	placeFields   = "mailbox mailbox-guid uid guid flags"
+	messageFields = placeFields + " date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
+)
+
+// place is equal for the copies of a message on both servers.
+type place struct {
+	folderGUID string
+	uid        number
+	guid       string
+}
+
+func (m message) place() place { return place{folderGUID: m.FolderGUID, uid: m.UID, guid: m.GUID} }
+
+// slot returns the folder and the UID alone, which a damaged server may have given to another message.
+func (m message) slot() place { return place{folderGUID: m.FolderGUID, uid: m.UID} }
+
+// isInFolder reports whether the message is in one of the user's folders, and not in one that keeps deleted mail.
+func (m message) isInFolder() bool { return !m.isExpunged && !m.isRemoved }
+
+// hasFlagsOf reports whether two copies have the same flags and keywords. \Recent belongs to a session (RFC 3501 §2.3.2).
+func (m message) hasFlagsOf(o message) bool {
+	sortFlags := func(flags string) []string {
+		return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(strings.ToLower(flags), `\recent`, "")))
+	}
+	return slices.Equal(sortFlags(m.Flags), sortFlags(o.Flags))
+}
+
+// number is a counter, or a time in seconds, which doveadm prints with or without quotes.
+type number int64
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *number) UnmarshalJSON(text []byte) error {
+	_, err := fmt.Sscan(strings.Trim(string(text), `"`), (*int64)(n))
+	return err
+}
+
+// run runs a mail command of doveadm for the user on one side, and ignores its output.
+func (a *account) run(ctx context.Context, s side, name string, args ...string) error {
+	_, err := a.execute(ctx, s, doveadm.Command{Name: name, Args: args})
+	return err
+}
+
+func (a *account) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+	c.User = a.user
+	return a.pair.execute(ctx, s, c)
+}
+
+// runScript runs an operation of our script for the user on one side.
+func (a *account) runScript(ctx context.Context, s side, operation string) ([]byte, error) {
+	return a.pair.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{operation, a.user}})
+}
+
+// readRows runs a mail command of doveadm, and parses the table that it prints.
+func readRows[T any](ctx context.Context, a *account, s side, name string, args ...string) ([]T, error) {
+	return readTable[T](ctx, a, s, doveadm.Command{Name: "-f json " + name, Args: args})
+}
+
+// readTable runs a command that prints JSON, and parses its rows.
+func readTable[T any](ctx context.Context, a *account, s side, c doveadm.Command) (rows []T, err error) {
+	out, err := a.execute(ctx, s, c)
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(out, &rows); err != nil {
+		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", c.Name, err)
+	}
+	return rows, nil
+}
+
+func (a *account) readFolders(ctx context.Context) (all folders, err error) {
+	for _, s := range bothSides {
+		if all[s], err = a.readStatus(ctx, s, a.pair.Patterns...); err != nil {
+			return all, err
+		}
+	}
+	return all, nil
+}
+
+// readStatus returns the folders that match some patterns.
+func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
+	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
+	args := append([]string{fields}, patterns...)
+	command := doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox " + fields, IsFrequent: true}
+	rows, err := readTable[folder](ctx, a, s, command)
+	found := status{}
+	for _, f := range rows {
+		f.IsExpunged = f.Name == a.pair.Expunged
+		found[f.Name] = f
+	}
+	return found, err
+}
+
+// How far back twins are looked for. mergeLookBack limits how long a server can have been away.
+const (
+	lookBack      = 7 * 24 * time.Hour
+	mergeLookBack = 60 * 24 * time.Hour
+)
+
+// fetchRecent returns the messages of the user's own folders that were received within the given time.
+func (a *account) fetchRecent(ctx context.Context, sides []side, age time.Duration) (copies, error) {
+	return a.fetchOwn(ctx, sides, messageFields, "since", time.Now().Add(-age).Format(time.DateOnly))
+}
+
+// fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
+// ones, and some before them. If mail was sent again, it returns all recent messages, because a twin may be anywhere.
+func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
+	const oldUIDs = 100
+	for name, now := range f[a.active] {
+		old := a.Folders[a.active][name]
+		if now == old {
+			continue
+		}
+		sides := []side{a.active}
+		if _, exists := f[a.passive][name]; exists { // otherwise Dovecot might create it there, with another GUID
+			sides = bothSides
+		}
+		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
+		some, err := a.fetchFolders(ctx, sides, messageFields, name, "uid", uids)
+		if err != nil {
+			return nil, err
+		}
+		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
+			return a.fetchRecent(ctx, bothSides, lookBack)
+		}
+		latest = append(latest, some...)
+	}
+	return latest, nil
+}
+
+// fetchOwn returns the messages of the user's own folders that match a query of "doveadm fetch". No other message may be
+// evidence. A shared folder can have a message with the same stamp, because it was sent to both the user and a colleague.
+func (a *account) fetchOwn(ctx context.Context, sides []side, fields string, terms ...string) (own copies, err error) {
+	for _, pattern := range a.pair.Patterns {
+		some, err := a.fetchFolders(ctx, sides, fields, pattern, terms...)
+		if err != nil {
+			return nil, err
+		}
+		own = append(own, some...)
+	}
+	return own, nil
+}
+
+// fetchFolders returns the messages that match a query of "doveadm fetch", from the folders that match a pattern.
+func (a *account) fetchFolders(ctx context.Context, sides []side, fields, pattern string, terms ...string) (messages copies, err error) {
+	q := query{terms: append([]string{"mailbox", pattern}, terms...)}
+	command := doveadm.Command{Name: "fetch", Args: q.after(fields), Columns: fields, IsFrequent: true}
+
+	for _, s := range sides {
+		rows, err := readTable[message](ctx, a, s, command)
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range rows {
+			topmost, _, _ := strings.Cut(m.Stamps, "\n")
+			m.stamp, _ = mail.ParseStamp(topmost)
+			m.side = s
+			m.isExpunged, m.isRemoved = m.Folder == a.pair.Expunged, m.Folder == dovecot.RemovedFolder
+			messages = append(messages, m)
+		}
+	}
+	return messages, nil
+}
+
+// fetchEverything lists all messages of some servers, with those in RemovedFolder first.
+func (a *account) fetchEverything(ctx context.Context, sides []side, fields string) (copies, error) {
+	all, err := a.fetchOwn(ctx, sides, fields)
+	removed, failure := a.fetchFolders(ctx, sides, fields, dovecot.RemovedPrefix+"*")
+	return append(removed, all...), errors.Join(err, failure)
+}
+
+// query selects messages on one server.
+type query struct {
+	side  side
+	terms []string
+}
+
+// uidsMax limits the messages in one query, and so the length of a command.
+const uidsMax = 1000
+
+// buildQueries returns queries that select the messages. Each is about one folder.
+func buildQueries(messages []message) (queries []query) {
+	type key struct {
+		side      side
+		kind, box string
+	}
+	uids := map[key][]string{}
+	for _, m := range messages {
+		k := key{side: m.side, kind: "mailbox-guid", box: m.FolderGUID}
+		if m.isRemoved { // doveadm does not find a hidden folder by its GUID
+			k.kind, k.box = "mailbox", dovecot.RemovedFolder
+		}
+		uids[k] = append(uids[k], fmt.Sprint(m.UID))
+	}
+	for k, all := range uids {
+		for some := range slices.Chunk(all, uidsMax) {
+			queries = append(queries, query{side: k.side, terms: []string{k.kind, k.box, "uid", strings.Join(some, ",")}})
+		}
+	}
+	return queries
+}
+
+// after returns the query as arguments of doveadm, after another argument. That argument is never
+// read as an option, because users choose the names of folders and keywords.
+func (q query) after(argument string) []string { return append([]string{"--", argument}, q.terms...) }
+
+// addFlags adds flags and keywords, which are separated by spaces.
+func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {
+	for _, q := range buildQueries(messages) {
+		if err := a.run(ctx, q.side, "flags add", q.after(flags)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// transfer runs the command "move" or "copy" for each query, and creates the folder on that side if necessary.
+func (a *account) transfer(ctx context.Context, command, folder string, queries ...query) error {
+	for _, q := range queries {
+		if a.run(ctx, q.side, command, q.after(folder)...) == nil {
+			continue
+		}
+		_ = a.run(ctx, q.side, "mailbox create", "--", folder) // if this fails, the command reports why
+		if err := a.run(ctx, q.side, command, q.after(folder)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}

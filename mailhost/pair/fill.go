@@ -1,0 +1,58 @@
+package pair
+
+import (
+	"path/filepath"
+
+	"context"
+	"errors"
+	"fmt"
+	"mailraft/mailhost/doveadm"
+)
+
+// The boundary must not fail over to a server that lacks the old mail, because the Safety Net cannot make up for that. A round
+// that fails as a whole, for example without a list of users, knows nothing about the passive server. So a server counts as
+// empty until a round has shown the opposite, and a file keeps this knowledge over a restart of the service.
+
+// filledServers says of each server whether it has the old mail of the users.
+type filledServers [2]bool
+
+// recordFilling updates the knowledge about both servers from the result of a round. It returns the result for the boundary,
+// which calls the passive server Emptied until a round has filled it.
+func (p *Pair) recordFilling(roles Roles, r Result) Result {
+	active, passive := roles.Source, roles.Source.other()
+
+	filled := p.filled
+	filled[active] = true // users work there, so it has all that a passive server can get
+	filled[passive] = r.IsFilled || filled[passive] && r.Damage != Emptied
+
+	if filled != p.filled {
+		p.filled = filled
+		if err := store(p.filledPath(), filled); err != nil {
+			p.Logger.Warn("cannot record which server is filled", "error", err)
+		}
+	}
+
+	if !filled[passive] {
+		r.Damage = Emptied
+	}
+	return r
+}
+
+func (p *Pair) filledPath() string { return filepath.Join(p.recordsDir(), "filled") }
+
+// errDenied marks the failure of a mailbox whose user is listed, but is unknown to both servers, such as a disabled account.
+var errDenied = errors.New("both servers deny the user")
+
+// markDenied adds errDenied to the error of a job if that is its cause.
+func (a *account) markDenied(ctx context.Context, err error) error {
+	if !doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
+		return err
+	}
+	for _, s := range bothSides {
+		_, answer := a.pair.execute(ctx, s, doveadm.Command{Args: []string{"user", "--", a.user}})
+		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", errDenied, err)
+}

@@ -1,0 +1,91 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// The passive server lacks the last messages of the active one, so after a failover it would give out their UIDs again.
+// Mail programs would then take new mail for the mail in their cache (RFC 9051 §2.3.1.1). Therefore Dovecot runs our script
+// before each login and delivery. At the first use of a mailbox in an activation, the script claims it: it raises UIDNext and
+// HighestModSeq of all folders above anything that the other server can have used, and leaves a marker in the user's home.
+//
+// The script needs no contact with the other server or the boundary, and a failover has no work to do for each mailbox.
+// The service only tells each server in advance which block of UIDs is its next one. The marker also shows the service that
+// a mailbox has been used.
+
+// firstBlock returns the first block of UIDs that a server may use in an activation. The blocks of the two servers
+// alternate, so that they never meet, and later activations have higher ones.
+func firstBlock(activation uint64, s side) uint64 { return 2*activation + uint64(s) }
+
+// announceRole tells the script on a server its next block, and for how long it must keep users out.
+func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
+	activation, closed := roles.Activation, time.Until(p.closedUntil[s])
+	if roles.Active != s.role() {
+		activation++
+	}
+	args := []string{"announce", fmt.Sprint(firstBlock(activation, s)), fmt.Sprint(int(max(closed.Seconds(), 0)))}
+	_, err := p.execute(ctx, s, doveadm.Command{IsScript: true, Args: args})
+	return err
+}
+
+// marker is the content of the marker of a mailbox.
+type marker struct {
+	exists     bool
+	block      uint64 // the first block of the activation in which the mailbox was last used
+	isComplete bool   // all folders were raised
+}
+
+func (a *account) readMarker(ctx context.Context, s side) (m marker, err error) {
+	out, err := a.runScript(ctx, s, "marker")
+	var state string
+	_, _ = fmt.Sscan(string(out), &m.block, &state) // a damaged marker counts as incomplete
+	m.exists, m.isComplete = len(out) > 0, state == "done" || state == "empty"
+	return m, err
+}
+
+// releasePassive ends the user's sessions on the passive server, and removes its marker. A further use leaves a new one.
+func (a *account) releasePassive(ctx context.Context) error {
+	if err := errors.Join(a.confirmRoles(ctx), a.save()); err != nil {
+		return err
+	}
+	_, err := a.runScript(ctx, a.passive, "release")
+	return err
+}
+
+// strayUsesMax limits the merges in a row. Each follows a raise on the passive server, and passes it on to the active one.
+// A monitoring program that logs in each minute would use up all UIDs within a week.
+const strayUsesMax = 10
+
+// countStrayUse records that the passive mailbox was used, and returns the number of such uses in a row.
+func (a *account) countStrayUse() int {
+	if time.Since(a.StrayUsedAt) > time.Hour || a.Activation != a.round.activation {
+		a.StrayUses = 0
+	}
+	a.StrayUses, a.StrayUsedAt = a.StrayUses+1, time.Now()
+	return a.StrayUses
+}
+
+// readClaim records whether the active server has claimed the mailbox. isUsed says that it should have, even without a marker.
+func (a *account) readClaim(ctx context.Context, isUsed bool) error {
+	m, err := a.readMarker(ctx, a.active)
+	isCurrent := m.block >= firstBlock(a.Activation, a.active)
+	if isCurrent && m.isComplete {
+		a.Claimed = a.Activation
+	}
+	a.IsUnclaimed = a.Claimed != a.Activation && (isUsed || isCurrent)
+	return err
+}
+
+// checkClaim returns an error for "mailraft status" until the active server has claimed the mailbox.
+func (a *account) checkClaim(ctx context.Context) error {
+	if err := a.readClaim(ctx, true); err != nil || !a.IsUnclaimed {
+		return err
+	}
+	return errors.New(`its mail is copied, but the active server has not raised its UIDs, so mail programs may miss new mail; ` +
+		`look for "` + doveadm.MailboxScript + `" in Dovecot's log, and run "mailraft dovecot setup" there`)
+}

@@ -1,0 +1,174 @@
+package pair
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// After a failover, both mailboxes of a user have changes that the other lacks: the old server has the last changes before
+// it failed. A merge brings them together with "doveadm sync" in both directions. It is the only step that carries
+// changes from the passive server to the active one, and it runs only if neither mailbox is damaged.
+
+// merge merges the two mailboxes, whose status is f.
+func (a *account) merge(ctx context.Context, f folders) error {
+	a.pair.Logger.Info("merging a mailbox that was used on both servers", "mailbox", a.user)
+	// A synchronization hides which server had which twin, so the twins go first.
+	before, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
+	if err != nil {
+		return err
+	}
+	all, err := a.fetchOwn(ctx, bothSides, placeFields)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, f, all)); err != nil {
+		return err
+	}
+	_, syncErr := a.runSync(ctx, a.active, false, "-f")
+	f, err = a.keepSlipped(ctx, all)
+	syncErr = errors.Join(syncErr, err)
+	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
+	// given the raised UIDs to the active server too, and the merge may have missed its changes.
+	if m, err := a.readMarker(ctx, a.passive); err != nil || m.exists {
+		return errors.Join(errors.New("the passive mailbox was used during the merge"), err, a.releasePassive(ctx))
+	}
+	if conflicts := f.findConflicts(); len(conflicts) > 0 || syncErr != nil {
+		return errors.Join(errors.New("the folders could not be merged"), syncErr, a.uniteFolders(ctx, conflicts))
+	}
+	after, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
+	if err != nil {
+		return err
+	}
+	return a.checkCopied(before, after) // the following push brings all else that the passive server lacks
+}
+
+// keepSlipped returns an error if mail that both servers had before the synchronization is only in RemovedFolder now. One of them
+// has then lost its file meanwhile. If that was the passive server, keepSlipped copies the message from the active server's
+// RemovedFolder to INBOX. If it was the active server, it stops the mailbox. If the user has also deleted and emptied mail there,
+// that may be the same message, so the next attempt decides. keepSlipped also returns the present status of the folders.
+func (a *account) keepSlipped(ctx context.Context, before copies) (folders, error) {
+	after, err := a.fetchEverything(ctx, bothSides, placeFields)
+	f, failure := a.readFolders(ctx)
+	if err := errors.Join(err, failure); err != nil {
+		return f, err
+	}
+	servers, isMissing := map[place]int{}, map[string]bool{}
+	for _, m := range before {
+		if servers[m.place()]++; servers[m.place()] == 2 && m.isInFolder() {
+			isMissing[m.GUID] = true
+		}
+	}
+	for _, m := range after {
+		if m.isInFolder() || m.isExpunged && servers[m.place()] == 0 { // the user may have deleted it meanwhile
+			delete(isMissing, m.GUID)
+		}
+	}
+	if len(isMissing) == 0 {
+		return f, nil
+	}
+	slipped := after.with(func(m message) bool {
+		return isMissing[m.GUID] && m.side == a.active && m.isRemoved && !m.isBefore(a.Removed[a.active])
+	})
+	if emptied, _ := a.countEmptied(a.active, f[a.active], after); len(slipped)+emptied == 0 {
+		return f, a.stop("the active server has lost mail during a merge")
+	}
+	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
+}
+
+// checkCopied returns an error if the passive server has a message in one of the user's folders before and after the
+// synchronization, and the active one has it nowhere.
+func (a *account) checkCopied(before, after copies) error {
+	isShown := [2]map[string]bool{{}, {}} // by GUID
+	for _, m := range after {
+		if m.side == a.active || m.isInFolder() {
+			isShown[m.side][m.GUID] = true
+		}
+	}
+	for _, m := range before {
+		if m.side == a.passive && m.isInFolder() && isShown[a.passive][m.GUID] && !isShown[a.active][m.GUID] {
+			return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
+		}
+	}
+	return nil
+}
+
+// leaveDeletedFolders moves new mail to INBOX if the user has deleted its folder on the other server. The merge would
+// delete it with the folder, although the user has not seen it there.
+func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies) error {
+	isOld := a.findOld(all)
+	synced := a.Folders[local].byGUID()
+	present := [2]map[string]folder{f[local].byGUID(), f[peer].byGUID()}
+	stranded := all.with(func(m message) bool {
+		_, wasOnBoth := synced[m.FolderGUID]
+		_, isOnBoth := present[m.side.other()][m.FolderGUID]
+		return wasOnBoth && !isOnBoth && m.isInFolder() && !isOld(m)
+	})
+	return a.transfer(ctx, "move", "INBOX", buildQueries(stranded)...)
+}
+
+// putDoubleMovesAway works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
+// both servers, it has a different UID on each. doveadm must renumber such a message, and sometimes leaves it twice or
+// not at all. So one copy is put away, and the merge simply copies the other one.
+func (a *account) putDoubleMovesAway(ctx context.Context, f folders, all copies) error {
+	synced, conflicts := a.Folders[local].byGUID(), f.findConflicts()
+	byName := map[[2]string]copies{} // by folder and GUID
+	for _, m := range all.with(message.isVisible) {
+		where := m.FolderGUID                     // another folder may have taken its name
+		if slices.Contains(conflicts, m.Folder) { // two new folders of one name will be united
+			where = cmp.Or(synced[where].GUID, m.Folder)
+		}
+		n := [2]string{where, m.GUID}
+		byName[n] = append(byName[n], m)
+	}
+	var steps []step
+	for _, pair := range byName {
+		if len(pair) != 2 || pair[0].side == pair[1].side || pair[0].UID == pair[1].UID {
+			continue
+		}
+		// The lower UID goes. It may be the old place of a message that the user has moved away and back.
+		if pair[0].UID > pair[1].UID {
+			slices.Reverse(pair)
+		}
+		steps = append(steps, step{loser: pair[:1], keeper: pair[1:]})
+	}
+	return a.takeSteps(ctx, steps)
+}
+
+// uniteFolders gives one GUID to each pair of folders that both servers have created under the same name. The next
+// "doveadm sync" then merges their mail. Dovecot does this by itself from version 2.3.20 on.
+//
+// The GUID is a new one, because Dovecot remembers those of deleted folders, and would delete the folder again.
+func (a *account) uniteFolders(ctx context.Context, names []string) (err error) {
+	for _, name := range names {
+		guid := newGUID()
+		a.pair.Logger.Info("merging a folder that both servers have created", "mailbox", a.user, "folder", name)
+		for _, s := range bothSides {
+			err = errors.Join(err, a.run(ctx, s, "mailbox update", "-g", guid, "--", name))
+		}
+	}
+	return err
+}
+
+// newGUID returns 16 bytes in hexadecimal, with 80 random bits.
+func newGUID() string { return fmt.Sprintf("%.16x", rand.Text()) }
+
+// findConflicts returns the names under which the servers have unrelated folders. A folder that the
+// other server knows by another name was renamed, which Dovecot can synchronize.
+func (f folders) findConflicts() (names []string) {
+	uses := map[string]int{}
+	for _, ofSide := range f {
+		for _, one := range ofSide {
+			uses[one.GUID]++
+		}
+	}
+	for name, ours := range f[local] {
+		if uses[ours.GUID] == 1 && uses[f[peer][name].GUID] == 1 {
+			names = append(names, name)
+		}
+	}
+	return names
+}

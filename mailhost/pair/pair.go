@@ -1,0 +1,351 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// This file works on the mailboxes of two Dovecot servers, in rounds. It tells up to which time the passive server
+// has all mail, because after a failover only later mail is missing. A round looks at all mailboxes, and starts a job for each
+// that has changed. It does not wait for long jobs, so that a mailbox that is huge or hangs does not hold up the others.
+
+const (
+	// jobTimeout ends the work on a mailbox that hangs. A large first synchronization continues where it was ended.
+	jobTimeout = 15 * time.Minute
+	// patience is how long a mailbox may wait or work before a report mentions it.
+	patience = time.Minute
+	// pauseMax limits the growing pause between the jobs of a mailbox that fails, or has no fingerprints.
+	pauseMax = time.Minute
+)
+
+// priority divides the jobs, so that neither kind waits for the other.
+type priority int
+
+const (
+	urgent     priority = iota // a user's change, or an administrator's request
+	background                 // a first copy, a check, or a mailbox that keeps failing
+)
+
+// jobsMax limits the jobs that run at a time.
+var jobsMax = [2]int{urgent: 6, background: 3}
+
+// ending is the end of a job.
+type ending struct {
+	priority priority
+	err      error
+}
+
+// Pair is the Dovecot of this host and its peer. Call only one of its methods, once.
+type Pair struct {
+	Local    doveadm.Server
+	Peer     string // HOST:PORT of the peer's doveadm
+	Boundary Boundary
+	Logger   hclog.Logger
+
+	dovecot.Layout
+	port         doveadm.Port
+	secret       string
+	looksAtFiles bool // otherwise no mailbox has fingerprints
+	agent        atomic.Pointer[doveadm.Peer]
+	closedUntil  [2]time.Time // until when each server keeps users out
+	filled       filledServers
+	running      sync.WaitGroup
+	pending      [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
+	ended        chan ending
+	reportedAt   time.Time // the boundary knows the results of all jobs that have ended before
+
+	mu   sync.Mutex
+	jobs map[string]*job // by user
+}
+
+// round has what the work on a mailbox knows of its round.
+type round struct {
+	activation      uint64 // of the boundary
+	active, passive side
+	began           time.Time
+	// length is the time after which the round starts no more jobs, and leaves the running ones to the next round. If it is
+	// zero, the round ends with the last job.
+	length time.Duration
+
+	seen      fingerprints // of this mailbox, taken after began
+	mayRefill bool         // the boundary has got a report about the damage of this mailbox
+}
+
+// job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
+type job struct {
+	account   account
+	seen      fingerprints // in the present round
+	isRunning bool
+	startedAt time.Time
+	endedAt   time.Time
+	pause     time.Duration // before the next job that no change of the fingerprints has caused
+	last      record        // that of the account when its last work ended
+	err       error
+}
+
+// Result is the state of the mailboxes after a round.
+type Result struct {
+	IsPeerActive bool // the other fields describe the local server, and not the peer
+	Mailboxes    int
+	Waiting      int // number of mailboxes that have not failed, but were never copied, or are behind by more than a minute
+	// Through is the time before which the passive server has all mail. It is zero unless that is known for each mailbox.
+	Through time.Time
+	Damage  Damage
+	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
+	// knows, although single mailboxes may have failed.
+	IsFilled   bool
+	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
+	Failed     []Failure
+	Err        error // why the round could not be completed; Failed is empty then
+
+	madeAt time.Time
+}
+
+// Failure is a mailbox that has failed.
+type Failure struct {
+	Mailbox string
+	Err     error
+}
+
+// task is the work that a round does on each mailbox.
+type task func(*account, context.Context) error
+
+// listJobs returns the jobs of all users, in the order of their names.
+func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
+	users, err := p.Local.ListUsers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// A list can be incomplete without an error, so a user is forgotten only if Dovecot also denies knowing the name.
+	jobs := map[string]*job{}
+	for user, j := range p.jobs {
+		if !doveadm.HasExitCode(j.err, doveadm.ExitUnknownUser) {
+			jobs[user] = j
+		} else if !slices.Contains(users, user) {
+			_ = os.Remove(p.pathOf(user, ".json")) // a later user of this name is another one
+		}
+	}
+	for _, user := range users {
+		if jobs[user] = p.jobs[user]; jobs[user] == nil {
+			r := load[record](p.pathOf(user, ".json"))
+			checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
+			jobs[user] = &job{account: account{record: r, pair: p, user: user, checkedAt: checkedAt}, last: r}
+		}
+	}
+	p.jobs = jobs
+	for _, user := range slices.Sorted(maps.Keys(jobs)) {
+		all = append(all, jobs[user])
+	}
+	return all, nil
+}
+
+// queues has the jobs that a round must start, by priority.
+type queues [2][]*job
+
+// chooseJobs returns the jobs of a round, with those first that have waited longest. It records that the unchanged
+// mailboxes are complete.
+func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, j := range all {
+		isWatched := j.err == nil && j.seen.isKnown()
+		isFirstRetry := j.err != nil && j.pause < current.length && !j.last.NeedsRefill
+		switch {
+		case j.isRunning || j.endedAt.After(current.began): // its fingerprints may be from the middle of that work
+		case isWatched && j.seen == j.last.Fingerprints:
+			j.last.Through, j.account.Through = current.began, current.began
+			if j.account.isCheckDue(current.began) && current.length > 0 {
+				q[background] = append(q[background], j)
+			}
+		case (isWatched || isFirstRetry) && j.last.Activation != 0, j.account.isRecoveryRequested():
+			q[urgent] = append(q[urgent], j)
+		case current.length == 0 || time.Since(j.endedAt) >= j.pause:
+			q[background] = append(q[background], j)
+		}
+	}
+	for _, jobs := range q {
+		slices.SortStableFunc(jobs, func(a, b *job) int { return a.startedAt.Compare(b.startedAt) })
+	}
+	return q
+}
+
+// runJobs runs several jobs at a time. The failure of one mailbox is kept in its job. runJobs starts no more
+// jobs, and returns an error, only if the peer does not answer.
+func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) (err error) {
+	var roundEnd <-chan time.Time
+	if current.length > 0 {
+		roundEnd = time.After(current.length)
+	}
+	for {
+		for kind := range q {
+			for ; err == nil && len(q[kind]) > 0 && p.pending[kind] < jobsMax[kind]; q[kind] = q[kind][1:] {
+				p.startJob(ctx, q[kind][0], priority(kind), current, work)
+			}
+		}
+		if p.pending == [2]int{} {
+			return err
+		}
+		select {
+		case <-roundEnd:
+			return err
+		case e := <-p.ended:
+			p.pending[e.priority]--
+			if e.err != nil && err == nil { // if the peer is down, all further mailboxes would fail too
+				err = p.checkPeer(ctx)
+			}
+		}
+	}
+}
+
+// startJob starts the work on a mailbox.
+func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current round, work task) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.pending[kind]++
+	j.isRunning, j.startedAt = true, time.Now()
+	current.seen = j.seen
+	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
+	j.account.round = current
+	p.running.Go(func() {
+		limited, cancel := context.WithTimeout(ctx, jobTimeout)
+		defer cancel()
+		err := work(&j.account, limited)
+		if err != nil && current.length > 0 && ctx.Err() == nil {
+			p.Logger.Warn("synchronization failed, will retry", "mailbox", j.account.user, "error", err)
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		j.isRunning, j.endedAt = false, time.Now()
+		j.last, j.err = j.account.record, err
+		j.pause = min(2*j.pause+current.length/4, pauseMax)
+		if err == nil && current.seen.isKnown() {
+			j.pause = 0
+		}
+		p.ended <- ending{priority: kind, err: err}
+	})
+}
+
+// resetPauses lets the next round try all failed mailboxes again.
+func (p *Pair) resetPauses() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, j := range p.jobs {
+		j.pause = 0
+	}
+}
+
+var errSlow = errors.New("it takes long or hangs")
+
+// summarize returns the result of a round. If the round has failed, it leaves out the failures of single mailboxes.
+func (p *Pair) summarize(roles Roles, roundErr error) Result {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	active, passive := roles.Source, roles.Source.other()
+	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
+	var known, emptied, withMail, neverCopied int
+	isFilling := false
+	for i, user := range slices.Sorted(maps.Keys(p.jobs)) {
+		j := p.jobs[user]
+		if i == 0 || j.last.Through.Before(r.Through) {
+			r.Through = j.last.Through
+		}
+		switch {
+		case j.isRunning && time.Since(j.startedAt) > patience:
+			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: errSlow})
+		case j.err != nil:
+			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: j.err})
+		case time.Since(j.last.Through) > patience+j.pause:
+			r.Waiting++
+		}
+
+		if errors.Is(j.err, errDenied) { // it cannot be copied, and no user misses it in a failover
+			continue
+		}
+		known++
+
+		damage := Undamaged
+		if j.last.Passive == passive {
+			damage = j.last.Damage
+		}
+		hasVanished := j.last.Fingerprints.isKnown() && j.seen[active] != 0 && j.seen[passive] == 0
+		if hasVanished && j.last.Folders[local].countMessages() > 0 { // the jobs of a large server need minutes to confirm this
+			damage = Emptied
+		}
+		r.Damage = max(r.Damage, min(damage, SetBack))
+		switch {
+		case damage == Emptied:
+			emptied++
+		case j.last.Activation == 0:
+			neverCopied++
+		case j.last.Folders[local].countMessages() > 0:
+			withMail++
+		}
+		hasFailed := !j.isRunning && j.err != nil && j.err != errRefillPending
+		isFilling = isFilling || !hasFailed && (damage == Emptied || j.last.Activation == 0)
+	}
+
+	isNew := known > 0 && neverCopied == known
+	hasNewSecret := errors.Is(roundErr, doveadm.ErrSecret) && !r.IsPeerActive // it was set up anew
+	if emptied > withMail || isNew || hasNewSecret {
+		r.Damage = Emptied
+	}
+
+	hasTriedAll := roundErr == nil && known > 0 && !isFilling
+	lacksFew := emptied+neverCopied <= max(1, known/100)
+	r.IsFilled = hasTriedAll && lacksFew && r.Damage != Emptied
+
+	if roundErr != nil {
+		r.Failed, r.Waiting, r.Err = nil, 0, roundErr
+	}
+	return r
+}
+
+// execute runs a command on one side.
+func (p *Pair) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+	if s == local && c.UsesTunnel {
+		return p.agent.Load().SyncFrom(ctx, p.Local, c)
+	}
+	if s == local {
+		return p.Local.Execute(ctx, c)
+	}
+	return p.agent.Load().Execute(ctx, c)
+}
+
+// checkPeer returns an error unless the peer's agent answers. It connects again if necessary.
+func (p *Pair) checkPeer(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if c := p.agent.Load(); c != nil && c.Check(ctx) == nil {
+		return nil
+	}
+	p.disconnect()
+	c, err := doveadm.Dial(ctx, p.Peer, p.secret, p.port)
+	if err != nil {
+		return fmt.Errorf("the peer does not answer on the port after %s: %w", p.Peer, err)
+	}
+	p.agent.Store(c)
+	return nil
+}
+
+func (p *Pair) disconnect() {
+	if c := p.agent.Load(); c != nil {
+		c.Close()
+	}
+}

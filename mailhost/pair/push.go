@@ -1,0 +1,228 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
+// one. "doveadm sync" can report success without having copied everything, so the mailboxes are compared afterwards.
+
+// errDiffers means that a push has not made the passive mailbox equal to the active one.
+var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
+
+// errVanished means that a server may have lost files while doveadm was running.
+var errVanished = errors.New("messages have vanished during the synchronization")
+
+// shortPushMax limits the new messages, with those just before them, of a push that counts as short.
+const shortPushMax = 500
+
+// push runs a push, and records it. before is a status of the folders that is known to hide no damage. recent has at least the
+// new messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
+func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
+	active, passive := a.active, a.passive
+	recent = recent.with(func(m message) bool { return m.side == active })
+	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
+		if _, err := a.putTwinsAway(ctx, []side{active}, lookBack); err != nil {
+			return err
+		}
+	}
+	if before[active].countGone() != a.Folders[active].countGone() {
+		a.RemovingAt, a.RemovingOn = time.Now(), passive
+		if err := a.save(); err != nil {
+			return err
+		}
+	}
+	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
+	flags := []string{"-1", "-s", a.State}
+	isFull := isThorough || a.State == ""
+	if isFull {
+		// Without -f or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
+		flags = []string{"-1", "-f", "-s", ""}
+		if err := a.deleteStaleFolders(ctx, before); err != nil {
+			return err
+		}
+	}
+	state, err := a.runSync(ctx, active, !isFull && len(recent) < shortPushMax, flags...)
+	if err != nil {
+		return err
+	}
+	after, err := a.readFolders(ctx)
+	if err != nil {
+		return err
+	}
+	if err := a.renewReplaced(ctx, before[active], after[active]); err != nil {
+		return err
+	}
+	if after[active].countUnexplained(before[active]) > 0 || after[active].isBehind(before[active]) {
+		return errVanished
+	}
+	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
+	if isThorough || !hasSameShape || state == "" {
+		if err := a.compareMessages(ctx, before[active], after); err != nil {
+			return err
+		}
+	}
+	if a.alignModSeqs(ctx, after) {
+		state = ""
+	}
+	hasDeletions := after[passive].findExpunged() != before[passive].findExpunged() // a deleted folder lowers countGone
+	mayHaveRemoved := isThorough || hasDeletions || after[passive].countGone() != before[passive].countGone()
+	if mayHaveRemoved {
+		if err := a.limitRemovedMail(ctx); err != nil {
+			return err
+		}
+	}
+	isActiveChanged := !maps.Equal(before[active], a.Folders[active])
+	after[active] = before[active]
+	a.recordPush(after, state)
+	if a.Claimed != a.Activation && isActiveChanged {
+		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
+		return a.readClaim(ctx, recent.has(isDelivered))
+	}
+	return nil
+}
+
+// alignModSeqs raises HighestModSeq of the active folders that are far behind the passive ones, as after a copy of many
+// messages. The state of doveadm has one such number for both servers. If the passive server no longer has it in its log,
+// each later push would compare all messages. Mail programs see no change, and a failure only costs time.
+func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) {
+	const distanceMax = 100
+	for name, behind := range f[a.active] {
+		if ahead := f[a.passive][name]; ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
+			_ = a.run(ctx, a.active, "mailbox update", "--min-highest-modseq", fmt.Sprint(ahead.HighestModSeq), "--", name)
+			hasRaised = true
+		}
+	}
+	return hasRaised
+}
+
+func (a *account) recordPush(f folders, state string) {
+	for _, s := range bothSides {
+		// Dovecot makes the copy in Expunged first, so a surplus may belong to a deletion that the next run will see.
+		// A first copy has nothing to compare with, and all old copies would pass for such a surplus.
+		if s == a.passive || a.Folders[s] == nil || f[s].countUnexplained(a.Folders[s]) >= 0 {
+			a.Deleted[s] = f[s].findExpunged()
+		}
+	}
+	a.rememberFormer(f)
+	a.Folders, a.State, a.Activation = f, state, a.round.activation
+	a.Through, a.Subscribed = a.began, a.subscribed
+	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}
+}
+
+// deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A
+// push fails to replace these. Their mail goes to RemovedFolder.
+func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
+	current := f[a.active].byGUID()
+	for name, old := range f[a.passive] {
+		_, isCurrent := current[old.GUID]
+		_, isNameUsed := f[a.active][name]
+		if isCurrent || name == "INBOX" || isNameUsed && old.UIDNext == 1 { // a push replaces a folder that was never used
+			continue
+		}
+		if err := a.confirmRoles(ctx); err != nil {
+			return err
+		}
+		if err := a.run(ctx, a.passive, "mailbox delete", "--", name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findReplaced returns the folders that have another GUID than those of the same name in an older status.
+func (now status) findReplaced(was status) (replaced []folder) {
+	for name, f := range now {
+		if old, existed := was[name]; existed && old.GUID != f.GUID {
+			replaced = append(replaced, f)
+		}
+	}
+	return replaced
+}
+
+// renewReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
+// direction then gives the old UIDVALIDITY to the new folder, whose UIDs begin at 1. So that folder gets a new identity.
+func (a *account) renewReplaced(ctx context.Context, before, after status) (err error) {
+	for _, f := range after.findReplaced(before) {
+		if f.UIDValidity == before[f.Name].UIDValidity {
+			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
+			failure := a.run(ctx, a.active, "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
+			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
+		}
+	}
+	return err
+}
+
+// hasShapeOf reports whether two servers have the same folders, with the same numbers of messages and of used UIDs.
+func (now status) hasShapeOf(other status) bool {
+	return maps.EqualFunc(now, other, func(a, b folder) bool {
+		a.HighestModSeq = b.HighestModSeq
+		return a == b
+	})
+}
+
+// compareMessages lists all messages, and returns errDiffers unless the passive server has the state that the
+// active one had at the time of the status before. after is the status after the push.
+func (a *account) compareMessages(ctx context.Context, before status, after folders) error {
+	all, err := a.fetchOwn(ctx, bothSides, placeFields)
+	if err != nil {
+		return err
+	}
+
+	// The first message of each personal folder shows whether the user has a further namespace. Errors are ignored, because this query
+	// also opens virtual folders and shared inboxes, whose trouble must not stop the copying.
+	command := doveadm.Command{Name: "fetch", Args: []string{"mailbox", "1"}, Columns: "mailbox", IsFrequent: true}
+	samples, _ := readTable[message](ctx, a, a.active, command)
+
+	now, err := a.readStatus(ctx, a.active, a.pair.Patterns...)
+	if err != nil {
+		return err
+	}
+
+	for _, m := range samples {
+		isOwn := now[m.Folder].GUID != "" || before[m.Folder].GUID != ""
+		if !isOwn && !a.pair.IsForeign(m.Folder) { // no round would copy such a folder
+			return fmt.Errorf("the folder %s is outside of the namespace with INBOX", m.Folder)
+		}
+	}
+
+	if difference := findDifference(before, now, after[a.passive], all, a.active); difference != "" {
+		return fmt.Errorf("%w: %s", errDiffers, difference)
+	}
+	return nil
+}
+
+// findDifference describes something that a push should have copied, or returns "". before and now are the status of the
+// active server before the push and after the listing. Changes between these two times need not have arrived.
+func findDifference(before, now, passive status, all copies, active side) string {
+	was, is, copied := before.byGUID(), now.byGUID(), passive.byGUID()
+	for guid, f := range was {
+		c, isLeft := copied[guid], is[guid].Name == f.Name
+		isEqual := c.Name == f.Name && c.UIDValidity == f.UIDValidity && c.UIDNext >= f.UIDNext && c.UIDNext <= is[guid].UIDNext
+		if isLeft && !isEqual {
+			return fmt.Sprintf("%s has UIDVALIDITY %d and UIDNEXT %d instead of %d and %d",
+				f.Name, c.UIDValidity, c.UIDNext, f.UIDValidity, f.UIDNext)
+		}
+	}
+	stored := [2]map[place]message{{}, {}}
+	for _, m := range all {
+		stored[m.side][m.place()] = m
+	}
+	for _, m := range all {
+		other, isOnBoth := stored[m.side.other()][m.place()]
+		old, isKnown := was[m.FolderGUID]
+		isUnchanged := isKnown && old == is[m.FolderGUID]
+		isMissing := m.side == active && !isOnBoth && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
+		isStale := isUnchanged && (!isOnBoth || !m.hasFlagsOf(other))
+		if isMissing || isStale {
+			return fmt.Sprintf("UID %d of the folder %s differs", m.UID, m.Folder)
+		}
+	}
+	return ""
+}

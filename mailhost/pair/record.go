@@ -1,0 +1,110 @@
+package pair
+
+import (
+	"encoding/json"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"mailraft/internal/files"
+	"mailraft/mailhost/doveadm"
+)
+
+// record is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
+// its record can the service tell lost mail from new or deleted mail.
+//
+// Invariant: a record is never later than the truth. It is written after a run was verified, and before a marker or a
+// mailbox is removed. So the service can be killed at any time, and a missing record only makes it more careful.
+type record struct {
+	// These fields describe the last run that has succeeded.
+	Activation uint64    // of the boundary
+	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
+	State      string    // what "doveadm sync -s" has returned; empty: the next run compares everything
+	// Folders has the status of the active server before the run, and that of the passive one after it. It is nil if there
+	// was no run, or if the passive mailbox was put aside since.
+	Folders folders
+	// Deleted and Removed have the status of each server's Expunged and RemovedFolder. Only copies that came there
+	// later prove a deletion, because moving a message leaves a copy too.
+	Deleted, Removed [2]folder
+	Subscribed       string // the folders to which the user had subscribed before the run
+	// Former has the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
+	Former []folder
+
+	// Fingerprints were taken before the last work on the mailbox. They are zero unless that has found nothing to do, because a
+	// restored backup could bring back the fingerprints from before a push.
+	//
+	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active.
+	Fingerprints fingerprints
+	Locations    [2]doveadm.Location
+
+	// RemovingAt is the start of a push that removes mail from the server RemovingOn. It is zero after a push has succeeded.
+	RemovingAt time.Time
+	RemovingOn side
+
+	FirstActivation uint64 // in which the service has met the mailbox; users may have worked before it could raise UIDs
+	Claimed         uint64 // the last activation in which the active server has raised the UIDs
+	IsUnclaimed     bool   // the active server has used the mailbox, but has not raised its UIDs
+
+	StrayUses   int       // merges in a row, each less than an hour after the one before
+	StrayUsedAt time.Time // of the last one
+
+	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
+	IsStopped  bool // the mailbox waits for "mailraft dovecot recover"
+
+	Passive     side   // the server that the next two fields describe
+	Damage      Damage // stays until a run succeeds
+	NeedsRefill bool
+	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
+	Mismatches  int       // how many of these had no known damage, but stayed different
+	RefilledAt  time.Time // of the last refill
+	ReadAt      time.Time // when all messages were last opened
+	ExpiredAt   time.Time // when old removed mail was last deleted
+}
+
+// formerMax limits record.Former. A backup that has a folder beyond that needs an administrator.
+const formerMax = 100
+
+// rememberFormer updates Former from the present folders, before these replace Folders.
+func (r *record) rememberFormer(now folders) {
+	present := now.mapUIDNext()
+	for guid, next := range r.Folders.mapUIDNext() {
+		r.Former = append(r.Former, folder{GUID: guid, UIDNext: next})
+	}
+	former := slices.DeleteFunc(r.Former, func(f folder) bool { return present[f.GUID] > 0 })
+	r.Former = former[max(len(former)-formerMax, 0):]
+}
+
+// Damage says how much of its old mail a mailbox or a server lacks.
+type Damage int
+
+// The degrees of damage.
+const (
+	Undamaged Damage = iota
+	SetBack          // it lacks some
+	Emptied          // it lacks all, or it is new
+)
+
+// recordsDir returns the directory with the records, and with the requests to recover a mailbox.
+func (p *Pair) recordsDir() string { return filepath.Join(p.StateDir, "mailboxes") }
+
+func (p *Pair) pathOf(user, suffix string) string {
+	return filepath.Join(p.recordsDir(), url.PathEscape(user)+suffix)
+}
+
+// load reads a record or the roles. It returns the zero value if the file is missing or damaged.
+func load[T any](path string) (value T) {
+	text, _ := os.ReadFile(path)
+	if json.Unmarshal(text, &value) != nil {
+		return *new(T)
+	}
+	return value
+}
+
+func store(path string, value any) error {
+	text, _ := json.Marshal(value) // numbers, strings and times cannot fail
+	return files.WriteFile(path, text)
+}
+
+func (a *account) save() error { return store(a.pair.pathOf(a.user, ".json"), a.record) }

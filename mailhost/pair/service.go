@@ -1,0 +1,255 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"mailraft/internal/await"
+	"mailraft/internal/files"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// The service follows the boundary: it copies from the server that is active to the other one, and reports how far that
+// one is complete. It asks for the roles each second, and begins a new round as soon as they change.
+
+// Boundary is the cluster of members, as the service sees it.
+type Boundary interface {
+	// Roles returns the present roles. It fails without a quorum.
+	Roles(context.Context) (Roles, error)
+	// Report tells the boundary about the passive server.
+	Report(context.Context, Result) error
+}
+
+// Roles says which server gets the mail.
+type Roles struct {
+	Activation uint64 // rises each time a copy is activated; zero: the roles are unknown
+	Active     Role
+	// Switchover is the deadline of a planned activation that waits for the service, or zero.
+	Switchover mail.Time `json:"-"`
+	// Source is the active server. If neither is active, it is the one that was active last. The service sets this.
+	Source side
+}
+
+// Role names the active server.
+type Role int
+
+// The servers that can be active.
+const (
+	LocalActive Role = iota
+	PeerActive
+	ThirdActive // a copy outside of the pair
+)
+
+func (s side) role() Role { return Role(s) }
+
+const (
+	rolesInterval = time.Second
+	// warningInterval limits the log lines about rounds that fail as a whole.
+	warningInterval = time.Minute
+	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
+	closedTime = 2 * time.Minute
+	// followTime is how long the old server stays closed after a switchover, until load balancers have followed.
+	followTime = 10 * time.Second
+)
+
+// Run synchronizes the pair until ctx ends. every is the time from the start of one round to the next.
+func (p *Pair) Run(ctx context.Context, every time.Duration) error {
+	release, err := p.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if p.Local, err = p.Local.KeepConnections(ctx); err != nil {
+		return err
+	}
+	p.looksAtFiles = p.HasListIndex
+	for ctx.Err() == nil {
+		roles, err := p.readRoles(ctx)
+		if err != nil {
+			p.Logger.Warn("cannot ask the boundary which copy is active, will retry", "error", err)
+		}
+		if roles.Activation == 0 {
+			await.Sleep(ctx, 5*rolesInterval)
+			continue
+		}
+		p.keepRoles(ctx, roles, every)
+	}
+	return nil
+}
+
+// keepRoles runs rounds until the boundary has other roles, and then ends all work.
+func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer p.running.Wait()
+	p.running.Go(func() {
+		defer cancel()
+		for await.Sleep(ctx, rolesInterval) {
+			if now, err := p.Boundary.Roles(ctx); err == nil && !now.equal(roles) {
+				return
+			}
+		}
+	})
+	p.resetPauses()
+	length := every
+	if roles.Switchover != 0 {
+		length = 0
+	}
+	var warnedAt time.Time
+	for {
+		began := time.Now()
+		r, reportErr := p.synchronize(ctx, roles, length)
+		if ctx.Err() != nil {
+			return
+		}
+		if err := errors.Join(r.Err, reportErr); err != nil && time.Since(warnedAt) > warningInterval {
+			p.Logger.Warn("round failed, will retry", "error", err)
+			warnedAt = time.Now()
+		}
+		if r.Err != nil {
+			p.resetPauses()
+		}
+		await.Sleep(ctx, every-time.Since(began))
+	}
+}
+
+// SynchronizeOnce asks Dovecot about each mailbox, synchronizes it, and reports the result. The error is about the service or the boundary.
+func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
+	release, err := p.open(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	defer release()
+	roles, err := p.readRoles(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	roles.Switchover = 0 // the next round would end it
+	r, err := p.synchronize(ctx, roles, 0)
+	if err == nil && r.needsRefill() {
+		return p.synchronize(ctx, roles, 0)
+	}
+	return r, err
+}
+
+// open reads the settings, and locks the records for this process.
+func (p *Pair) open(ctx context.Context) (release func(), err error) {
+	if p.Layout, err = dovecot.ReadLayout(ctx, p.Local); err != nil {
+		return nil, err
+	}
+	p.Local.Config = p.Config
+	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
+
+	if p.secret, err = p.Local.ReadSetting(ctx, "doveadm_password"); err != nil {
+		return nil, err
+	}
+	if p.port = dovecot.ReadPort(p.Local); p.port.Number == 0 {
+		return nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
+	}
+
+	unlock, err := files.LockDir(p.recordsDir())
+	p.filled = load[filledServers](p.filledPath())
+	return func() { p.disconnect(); unlock() }, err
+}
+
+// readRoles asks the boundary for the roles. After an error, it returns the last known ones, which may be zero. With these the
+// service can go on, because it confirms the roles before each step that would harm an active server.
+func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
+	path := filepath.Join(p.recordsDir(), "roles")
+	known := load[Roles](path)
+	roles, err := p.Boundary.Roles(ctx)
+	if err != nil {
+		return known, err
+	}
+	roles.Source = side(roles.Active)
+	if roles.Active == ThirdActive {
+		roles.Source = known.Source
+	}
+	wasClosed := time.Now().Before(p.closedUntil[known.Source])
+	p.closedUntil = [2]time.Time{}
+	if wasClosed && roles.Source != known.Source {
+		p.closedUntil[known.Source] = time.Now().Add(followTime)
+	}
+	if roles.Switchover != 0 {
+		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
+	}
+	return roles, store(path, roles)
+}
+
+func (r Roles) equal(o Roles) bool {
+	return r.Activation == o.Activation && r.Switchover == o.Switchover
+}
+
+// confirmRoles returns an error unless the boundary still has the roles with which the work has begun.
+func (a *account) confirmRoles(ctx context.Context) error {
+	now, err := a.pair.Boundary.Roles(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot ask the boundary which copy is active: %w", err)
+	}
+	if now.Activation != a.round.activation {
+		return errors.New("another copy was activated")
+	}
+	return nil
+}
+
+// synchronize runs a round, and reports it. A damaged mailbox is filled again in a later round. So the boundary knows of the
+// damage before a mailbox is put aside, and learns of an empty server before its long filling.
+// See round for the meaning of length.
+func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
+	roundErr := p.runRound(ctx, roles, length)
+	r = p.recordFilling(roles, p.summarize(roles, roundErr))
+	if !r.needsRefill() { // otherwise the next round answers
+		r.Switchover = roles.Switchover
+	}
+	if reportErr = p.Boundary.Report(ctx, r); reportErr == nil {
+		p.reportedAt = r.madeAt
+	}
+	return r, reportErr
+}
+
+func (r Result) needsRefill() bool {
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errRefillPending })
+}
+
+// runRound returns an error only if the cause is not a single mailbox.
+func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
+	err := p.prepareServers(ctx, roles)
+	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.other(), length: length}
+	current.began = time.Now() // before the list of users, which lacks those that are created later
+	isFirst := p.jobs == nil
+	jobs, listErr := p.listJobs(ctx)
+	if err = errors.Join(err, listErr); err != nil {
+		return err
+	}
+	if isFirst && !p.filled[current.passive] { // the end of the round repeats this report
+		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
+	}
+	if p.looksAtFiles {
+		if err := p.look(ctx, jobs); err != nil {
+			return err
+		}
+	}
+	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
+		return a.markDenied(ctx, a.synchronize(ctx))
+	})
+}
+
+// prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.
+func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
+	if err := p.announceRole(ctx, local, roles); err != nil {
+		return err
+	}
+	if err := p.checkPeer(ctx); err != nil {
+		return err
+	}
+	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
+		return err
+	}
+	_, err := p.execute(ctx, roles.Source, doveadm.Command{IsScript: true, Args: []string{"end-sessions"}})
+	return err
+}

@@ -1,0 +1,300 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+)
+
+// This file makes the passive mailbox of one user equal to the active one. The first of these rules that applies decides:
+//
+//  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one.
+//  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
+//  3. The passive mailbox is damaged: put it aside, and fill it again (refill.go).
+//  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
+//  5. Copy the changes of the active mailbox, in one direction (push.go).
+//
+// Rules 1 to 4 need a list of all messages (damage.go). That is costly, so it is made only if the counters of the folders
+// show something unusual.
+
+const (
+	// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
+	syncAttempts = 4
+
+	// refillsMax limits the refills of a mailbox that stays different, because each keeps the whole mailbox for a week.
+	refillsMax = 3
+)
+
+// stoppedError means that the service leaves a mailbox alone until an administrator recovers it.
+type stoppedError struct{ user, reason string }
+
+// Error returns the reason and the remedy.
+func (e stoppedError) Error() string {
+	remedy := mail.ShellCommand("mailraft dovecot recover", e.user)
+	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + remedy
+}
+
+// synchronize sets Through if the passive server has all that the active one had when the round began. It may return
+// an error nevertheless.
+func (a *account) synchronize(ctx context.Context) (err error) {
+	a.Fingerprints = fingerprints{}
+	if a.Passive != a.round.passive {
+		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
+	}
+	if a.FirstActivation == 0 {
+		a.FirstActivation = a.round.activation
+	}
+	if a.isRecoveryRequested() {
+		if err := a.recoverMail(ctx); err != nil {
+			return err
+		}
+	}
+	if a.NeedsRefill && !a.mayRefill {
+		return errRefillPending
+	}
+	if a.pair.looksAtFiles && (!a.seen.isKnown() || a.isCheckDue(a.began)) {
+		if err := a.locate(ctx); err != nil {
+			return err
+		}
+	}
+	differences := 0
+	for attempt := 1; attempt <= syncAttempts; attempt++ {
+		if err = a.attempt(ctx, attempt > 1); errors.Is(err, errDiffers) {
+			differences++
+		}
+		if err == nil || err == errRefillPending || errors.As(err, new(stoppedError)) || ctx.Err() != nil {
+			break
+		}
+		a.State = ""
+	}
+	if errors.Is(err, errDiffers) && differences > 1 { // a single one may come from a user's changes during the comparison
+		if a.Mismatches >= refillsMax {
+			return a.stop(err.Error())
+		}
+		a.Mismatches++
+		a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
+		return a.scheduleRefill(SetBack)
+	}
+	if err != nil {
+		return err
+	}
+	if a.IsUnclaimed {
+		err = a.checkClaim(ctx)
+	}
+	if err != nil {
+		a.Fingerprints = fingerprints{}
+	}
+	return errors.Join(err, a.save())
+}
+
+// attempt applies the rules once.
+func (a *account) attempt(ctx context.Context, isRetry bool) error {
+	f, err := a.readFolders(ctx)
+	if err != nil {
+		return err
+	}
+	active, passive := a.active, a.passive
+	isNewActivation := a.Activation != a.round.activation
+	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
+	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
+	if err := a.deleteExpired(ctx); err != nil {
+		return err
+	}
+	subscribed, err := a.execute(ctx, active, doveadm.Command{Name: "mailbox list", Args: []string{"-s"}, IsFrequent: true})
+	if err != nil {
+		return err
+	}
+	a.subscribed = strings.TrimSpace(string(subscribed))
+	if !isUnusual && maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed {
+		a.Through, a.Fingerprints = a.began, a.seen
+		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all copies in Expunged are old
+		return nil
+	}
+	if f, err = a.limitDeletedMail(ctx, f); err != nil {
+		return err
+	}
+	isUnusual = isUnusual || f[active].countUnexplained(a.Folders[active]) != 0 || f[active].isBehind(a.Folders[active])
+	if !isUnusual { // the counters hide a restored backup if it has got as much new mail as it lacks
+		latest, err := a.fetchLatest(ctx, f)
+		if err != nil {
+			return err
+		}
+		if !hasConflict(latest) {
+			return a.push(ctx, f, latest, false)
+		}
+	}
+	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countMessages() > 0 && f[active].countMessages() > 0
+	if isEmptied && !a.NeedsRefill {
+		return a.scheduleRefill(Emptied) // without a listing, so that the boundary soon learns of an empty server
+	}
+	found, err := a.examine(ctx, f, isRetry || isPassiveChanged || a.NeedsRefill || a.isReadingDue())
+	if err != nil {
+		return err
+	}
+	if f, err = a.resolve(ctx, f, found, isPassiveChanged); err != nil {
+		return err
+	}
+	recent, err := a.fetchRecent(ctx, []side{active}, lookBack)
+	if err != nil {
+		return err
+	}
+	return a.push(ctx, f, recent, true)
+}
+
+// resolve applies rules 1 to 4, and returns the status of the folders afterwards.
+func (a *account) resolve(ctx context.Context, f folders, found findings, isPassiveChanged bool) (folders, error) {
+	active, passive := a.active, a.passive
+	marker, err := a.readMarker(ctx, passive)
+	if err != nil {
+		return f, err
+	}
+	isUsed := a.NeedsMerge || marker.exists && isPassiveChanged
+	isPassiveDamaged := found.isDamaged(passive) || a.NeedsRefill
+	if isPassiveDamaged {
+		a.markDamage(SetBack)
+	}
+	switch {
+	case len(found.lost[active]) > 0:
+		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(found.lost[active])))
+	case found.isSetBack[active] && f[passive].countMessages() > 0:
+		return f, a.stop("the active server has an older state than before, or has lost an index")
+	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
+		return f, a.stop(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
+	case isUsed && marker.block > 0 && a.countStrayUse() > strayUsesMax:
+		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
+	case isPassiveDamaged && !a.NeedsRefill:
+		return f, a.scheduleRefill(SetBack)
+	}
+	if a.IsStopped { // Recover reads this from the disk, and the following push can take long
+		a.IsStopped = false
+		if err := a.save(); err != nil {
+			return f, err
+		}
+	}
+	a.NeedsMerge = isUsed && !isPassiveDamaged
+	if (marker.exists || isUsed) && !isPassiveDamaged {
+		if err := a.releasePassive(ctx); err != nil {
+			return f, err
+		}
+	}
+	switch {
+	case isPassiveDamaged:
+		err = a.putAside(ctx, f[active])
+	case isUsed:
+		err = a.merge(ctx, f)
+	default:
+		return f, nil
+	}
+	if err != nil {
+		return f, err
+	}
+	return a.readFolders(ctx)
+}
+
+// stop records that the mailbox must be left alone, and returns the error that says why.
+func (a *account) stop(reason string) error {
+	a.IsStopped, a.NeedsRefill = true, false
+	if err := a.save(); err != nil {
+		return err
+	}
+	return stoppedError{user: a.user, reason: reason}
+}
+
+// examine lists all messages of both servers, and judges them. With opensAll, it first opens each message.
+func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
+	if f[a.passive].countMessages() == 0 && a.Folders[a.passive] == nil { // the first copy can destroy nothing
+		a.ReadAt = a.began
+		return found, nil
+	}
+	if opensAll {
+		if err := a.openAllMessages(ctx); err != nil {
+			return found, err
+		}
+	}
+	all, err := a.fetchEverything(ctx, bothSides, messageFields)
+	if err != nil {
+		return found, err
+	}
+	if f, err = a.readFolders(ctx); err != nil {
+		return found, err
+	}
+	found = a.judge(f, all, a.active)
+	found.lost[a.active] = a.leaveOutShared(ctx, f, found.lost[a.active])
+	return found, nil
+}
+
+// leaveOutShared leaves out the lost messages of folders that the user shares with others. Dovecot keeps no copy if
+// another user deletes mail there, so such a deletion looks like damage.
+func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) copies {
+	if !a.pair.HasShared {
+		return lost
+	}
+	for name, one := range f[a.active] {
+		isInFolder := func(m message) bool { return m.FolderGUID == one.GUID }
+		if !lost.has(isInFolder) {
+			continue
+		}
+		type right struct{ Global string }
+		rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
+		isSharedByUser := slices.Contains(rights, right{Global: ""})
+		if isSharedByUser {
+			lost = lost.without(isInFolder)
+		}
+	}
+	return lost
+}
+
+// isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
+func (a *account) isReadingDue() bool {
+	return a.began.Sub(a.ReadAt) > 24*time.Hour-checkInterval
+}
+
+// openAllMessages makes Dovecot notice lost files. It then repairs its index, so that the counters show the loss.
+func (a *account) openAllMessages(ctx context.Context) (err error) {
+	var commands []doveadm.Command
+	if a.pair.Format == "maildir" { // it is enough that Dovecot reads the directories
+		commands = append(commands, doveadm.Command{IsScript: true, Args: []string{"rescan", a.user}})
+	} else {
+		for _, pattern := range a.pair.Patterns {
+			args := []string{"hdr", "mailbox", pattern}
+			commands = append(commands, doveadm.Command{Name: "fetch", User: a.user, Args: args, DropsOutput: true})
+		}
+	}
+
+	for _, s := range bothSides {
+		for _, command := range commands {
+			_, failure := a.pair.execute(ctx, s, command)
+			err = errors.Join(err, failure)
+		}
+	}
+
+	if err == nil {
+		a.ReadAt = a.began
+	}
+	return err
+}
+
+// runSync runs "doveadm sync" on one server, towards the other, and returns its state. Exit code 2 only says that
+// something may be left over, which Dovecot 2.3.19 says for ever about a folder with "%" in its name. The caller
+// compares the mailboxes in any case, because exit code 0 is no proof either.
+//
+// Only a short run may use a connection, because it would go on there after a failover.
+func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ...string) (state string, err error) {
+	lockSeconds := "30" // how long doveadm waits for another synchronization of this user
+	if isShort {
+		lockSeconds = "1"
+	}
+	command := doveadm.Command{Name: "sync", Args: append(flags, "-l", lockSeconds), IsFrequent: isShort, UsesTunnel: true}
+	out, err := a.execute(ctx, from, command)
+	if doveadm.HasExitCode(err, doveadm.ExitIncomplete) {
+		return "", nil
+	}
+	return strings.TrimSpace(string(out)), err
+}
