@@ -118,7 +118,14 @@ func (s Server) OwnDir() string { return filepath.Join(filepath.Dir(s.Config), "
 
 // ListUsers returns the names of all users. It returns an error if there are none.
 func (s Server) ListUsers(ctx context.Context) ([]string, error) {
-	out, err := s.Doveadm(ctx, "user", "*")
+	return ParseUsers(s.Execute(ctx, UserList))
+}
+
+// UserList is the command that lists all users.
+var UserList = Command{Args: []string{"user", "*"}}
+
+// ParseUsers returns the names from the result of UserList. It returns an error if there are none.
+func ParseUsers(out []byte, err error) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the users: %w", err)
 	}

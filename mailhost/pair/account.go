@@ -163,12 +163,12 @@ func (a *account) run(ctx context.Context, s side, name string, args ...string) 
 
 func (a *account) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
 	c.User = a.user
-	return a.pair.execute(ctx, s, c)
+	return a.pair.servers.execute(ctx, s, c)
 }
 
 // runScript runs an operation of our script for the user on one side.
 func (a *account) runScript(ctx context.Context, s side, operation string) ([]byte, error) {
-	return a.pair.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{operation, a.user}})
+	return a.pair.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{operation, a.user}})
 }
 
 // readRows runs a mail command of doveadm, and parses the table that it prints.

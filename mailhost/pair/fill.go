@@ -1,8 +1,6 @@
 package pair
 
 import (
-	"path/filepath"
-
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +10,8 @@ import (
 // The boundary must not fail over to a server that lacks the old mail, because the Safety Net cannot make up for that. A round
 // that fails as a whole, for example without a list of users, knows nothing about the passive server. So a server counts as
 // empty until a round has shown the opposite, and a file keeps this knowledge over a restart of the service.
+
+const filledFile = "filled"
 
 // filledServers says of each server whether it has the old mail of the users.
 type filledServers [2]bool
@@ -27,7 +27,7 @@ func (p *Pair) recordFilling(roles Roles, r Result) Result {
 
 	if filled != p.filled {
 		p.filled = filled
-		if err := store(p.filledPath(), filled); err != nil {
+		if err := store(p.records, filledFile, filled); err != nil {
 			p.Logger.Warn("cannot record which server is filled", "error", err)
 		}
 	}
@@ -38,8 +38,6 @@ func (p *Pair) recordFilling(roles Roles, r Result) Result {
 	return r
 }
 
-func (p *Pair) filledPath() string { return filepath.Join(p.recordsDir(), "filled") }
-
 // errDenied marks the failure of a mailbox whose user is listed, but is unknown to both servers, such as a disabled account.
 var errDenied = errors.New("both servers deny the user")
 
@@ -49,7 +47,7 @@ func (a *account) markDenied(ctx context.Context, err error) error {
 		return err
 	}
 	for _, s := range bothSides {
-		_, answer := a.pair.execute(ctx, s, doveadm.Command{Args: []string{"user", "--", a.user}})
+		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "--", a.user}})
 		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
 			return err
 		}

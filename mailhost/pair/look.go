@@ -25,12 +25,19 @@ func (p *Pair) look(ctx context.Context, jobs []*job) error {
 		}
 	}
 	p.mu.Unlock()
-	ours := doveadm.TakeFingerprints(locations[local])
-	theirs, err := p.agent.Load().TakeFingerprints(ctx, locations[peer])
-	for i := range theirs {
-		jobs[i].seen = fingerprints{local: ours[i], peer: theirs[i]}
+
+	var seen [2][]doveadm.Fingerprint
+	for _, s := range bothSides {
+		var err error
+		if seen[s], err = p.servers.takeFingerprints(ctx, s, locations[s]); err != nil {
+			return err
+		}
 	}
-	return err
+
+	for i := range seen[peer] {
+		jobs[i].seen = fingerprints{local: seen[local][i], peer: seen[peer][i]}
+	}
+	return nil
 }
 
 // checkInterval limits how long a mailbox is judged by its fingerprints alone. They do not show lost files, or that the user
@@ -48,7 +55,7 @@ func (a *account) locate(ctx context.Context) error {
 		}
 		found := doveadm.Location{Index: findPath("index"), Mail: findPath("mailbox"), Home: a.Locations[s].Home}
 		if found != a.Locations[s] {
-			home, err := a.pair.execute(ctx, s, doveadm.Command{Args: []string{"user", "-f", "home", "--", a.user}})
+			home, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-f", "home", "--", a.user}})
 			if err != nil {
 				return err
 			}

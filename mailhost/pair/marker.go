@@ -29,7 +29,7 @@ func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 		activation++
 	}
 	args := []string{"announce", fmt.Sprint(firstBlock(activation, s)), fmt.Sprint(int(max(closed.Seconds(), 0)))}
-	_, err := p.execute(ctx, s, doveadm.Command{IsScript: true, Args: args})
+	_, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args})
 	return err
 }
 

@@ -3,13 +3,10 @@ package pair
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -57,10 +54,9 @@ type Pair struct {
 	Logger   hclog.Logger
 
 	dovecot.Layout
-	port         doveadm.Port
-	secret       string
-	looksAtFiles bool // otherwise no mailbox has fingerprints
-	agent        atomic.Pointer[doveadm.Peer]
+	servers      servers
+	records      recordStore
+	looksAtFiles bool         // otherwise no mailbox has fingerprints
 	closedUntil  [2]time.Time // until when each server keeps users out
 	filled       filledServers
 	running      sync.WaitGroup
@@ -126,7 +122,7 @@ type task func(*account, context.Context) error
 
 // listJobs returns the jobs of all users, in the order of their names.
 func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
-	users, err := p.Local.ListUsers(ctx)
+	users, err := doveadm.ParseUsers(p.servers.execute(ctx, local, doveadm.UserList))
 	if err != nil {
 		return nil, err
 	}
@@ -138,12 +134,12 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 		if !doveadm.HasExitCode(j.err, doveadm.ExitUnknownUser) {
 			jobs[user] = j
 		} else if !slices.Contains(users, user) {
-			_ = os.Remove(p.pathOf(user, ".json")) // a later user of this name is another one
+			_ = p.records.remove(nameFile(user, recordSuffix)) // a later user of this name is another one
 		}
 	}
 	for _, user := range users {
 		if jobs[user] = p.jobs[user]; jobs[user] == nil {
-			r := load[record](p.pathOf(user, ".json"))
+			r := load[record](p.records, nameFile(user, recordSuffix))
 			checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
 			jobs[user] = &job{account: account{record: r, pair: p, user: user, checkedAt: checkedAt}, last: r}
 		}
@@ -207,7 +203,7 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) 
 		case e := <-p.ended:
 			p.pending[e.priority]--
 			if e.err != nil && err == nil { // if the peer is down, all further mailboxes would fail too
-				err = p.checkPeer(ctx)
+				err = p.servers.checkPeer(ctx)
 			}
 		}
 	}
@@ -314,38 +310,4 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		r.Failed, r.Waiting, r.Err = nil, 0, roundErr
 	}
 	return r
-}
-
-// execute runs a command on one side.
-func (p *Pair) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
-	if s == local && c.UsesTunnel {
-		return p.agent.Load().SyncFrom(ctx, p.Local, c)
-	}
-	if s == local {
-		return p.Local.Execute(ctx, c)
-	}
-	return p.agent.Load().Execute(ctx, c)
-}
-
-// checkPeer returns an error unless the peer's agent answers. It connects again if necessary.
-func (p *Pair) checkPeer(ctx context.Context) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if c := p.agent.Load(); c != nil && c.Check(ctx) == nil {
-		return nil
-	}
-	p.disconnect()
-	c, err := doveadm.Dial(ctx, p.Peer, p.secret, p.port)
-	if err != nil {
-		return fmt.Errorf("the peer does not answer on the port after %s: %w", p.Peer, err)
-	}
-	p.agent.Store(c)
-	return nil
-}
-
-func (p *Pair) disconnect() {
-	if c := p.agent.Load(); c != nil {
-		c.Close()
-	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -14,13 +13,18 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/dovecot"
 )
 
 const testRound = 3 * time.Second
 
+// answeringPeer is enough for rounds whose jobs run no command.
+type answeringPeer struct{ servers }
+
+func (answeringPeer) checkPeer(context.Context) error { return nil }
+
 func newPairWithUsers(count int) (*Pair, []*job) {
 	p := &Pair{jobs: map[string]*job{}, ended: make(chan ending, 99), Logger: hclog.NewNullLogger()}
+	p.servers = answeringPeer{}
 	var jobs []*job
 	for n := range count {
 		j := &job{account: account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now()}, seen: fingerprints{1, 1}}
@@ -214,7 +218,7 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnfilled(t *testing.T) {
 }
 
 func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
-	dir := t.TempDir()
+	records := recordDir(t.TempDir())
 	noList := Result{Err: errors.New("cannot list the users")}
 
 	for _, step := range []struct {
@@ -233,11 +237,8 @@ func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
 		{name: "filled, and then without a list", round: noList},
 	} {
 		// The service is restarted before each round.
-		p := &Pair{Layout: dovecot.Layout{StateDir: dir}, Logger: hclog.NewNullLogger()}
-		if err := os.MkdirAll(p.recordsDir(), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		p.filled = load[filledServers](p.filledPath())
+		p := &Pair{Logger: hclog.NewNullLogger()}
+		p.attach(nil, records)
 
 		if got := p.recordFilling(Roles{Source: step.active}, step.round).Damage; got != step.want {
 			t.Errorf("%s: the damage is %d, want %d", step.name, got, step.want)

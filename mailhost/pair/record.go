@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/files"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 )
 
 // record is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
@@ -86,25 +87,52 @@ const (
 	Emptied          // it lacks all, or it is new
 )
 
-// recordsDir returns the directory with the records, and with the requests to recover a mailbox.
-func (p *Pair) recordsDir() string { return filepath.Join(p.StateDir, "mailboxes") }
+// recordSuffix ends the name of the file with a record.
+const recordSuffix = ".json"
 
-func (p *Pair) pathOf(user, suffix string) string {
-	return filepath.Join(p.recordsDir(), url.PathEscape(user)+suffix)
+// nameFile returns the name of a file about a mailbox.
+func nameFile(user, suffix string) string { return url.PathEscape(user) + suffix }
+
+// recordStore keeps the files of the service: the records, the last roles, and the requests to recover a mailbox.
+type recordStore interface {
+	read(name string) ([]byte, error)
+	// write replaces a file in one step that survives a crash.
+	write(name string, text []byte) error
+	// remove succeeds also if the file is missing.
+	remove(name string) error
 }
 
-// load reads a record or the roles. It returns the zero value if the file is missing or damaged.
-func load[T any](path string) (value T) {
-	text, _ := os.ReadFile(path)
+// recordDir implements recordStore with a directory.
+type recordDir string
+
+func findRecordDir(l dovecot.Layout) recordDir {
+	return recordDir(filepath.Join(l.StateDir, "mailboxes"))
+}
+
+func (d recordDir) pathOf(name string) string { return filepath.Join(string(d), name) }
+
+func (d recordDir) read(name string) ([]byte, error) { return os.ReadFile(d.pathOf(name)) }
+
+func (d recordDir) write(name string, text []byte) error {
+	return files.WriteFile(d.pathOf(name), text)
+}
+
+func (d recordDir) remove(name string) error { return os.RemoveAll(d.pathOf(name)) }
+
+// load reads a file. It returns the zero value if the file is missing or damaged.
+func load[T any](records recordStore, name string) (value T) {
+	text, _ := records.read(name)
 	if json.Unmarshal(text, &value) != nil {
 		return *new(T)
 	}
 	return value
 }
 
-func store(path string, value any) error {
+func store(records recordStore, name string, value any) error {
 	text, _ := json.Marshal(value) // numbers, strings and times cannot fail
-	return files.WriteFile(path, text)
+	return records.write(name, text)
 }
 
-func (a *account) save() error { return store(a.pair.pathOf(a.user, ".json"), a.record) }
+func (a *account) save() error {
+	return store(a.pair.records, nameFile(a.user, recordSuffix), a.record)
+}

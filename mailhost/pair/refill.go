@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"strings"
 	"time"
 
@@ -103,29 +102,30 @@ func Recover(ctx context.Context, s doveadm.Server, users []string, w io.Writer)
 	if err != nil {
 		return err
 	}
-	p := &Pair{Layout: layout}
+	records := findRecordDir(layout)
+	isStopped := func(user string) bool { return load[record](records, nameFile(user, recordSuffix)).IsStopped }
 
 	for _, user := range users {
-		if !load[record](p.pathOf(user, ".json")).IsStopped {
+		if !isStopped(user) {
 			return fmt.Errorf("no service on this host waits at a mailbox %s; use the name that \"mailraft status\" shows", user)
 		}
 	}
 	for _, user := range users {
-		_ = os.Remove(p.pathOf(user, answerSuffix)) // of an interrupted command
-		if err := os.WriteFile(p.pathOf(user, requestSuffix), nil, 0o600); err != nil {
+		_ = records.remove(nameFile(user, answerSuffix)) // of an interrupted command
+		if err := records.write(nameFile(user, requestSuffix), nil); err != nil {
 			return err
 		}
 	}
 	for _, user := range users {
-		path := p.pathOf(user, answerSuffix)
-		for load[record](p.pathOf(user, ".json")).IsStopped && load[*recovery](path) == nil {
+		answerFile := nameFile(user, answerSuffix)
+		for isStopped(user) && load[*recovery](records, answerFile) == nil {
 			if !await.Sleep(ctx, time.Second/2) {
 				return errors.New("interrupted; the service will recover the mailboxes nevertheless")
 			}
 		}
-		answer := load[recovery](path)
-		_ = os.Remove(path)
-		_ = os.Remove(p.pathOf(user, requestSuffix)) // if the stop has ended by itself, this must not recover the next one
+		answer := load[recovery](records, answerFile)
+		_ = records.remove(answerFile)
+		_ = records.remove(nameFile(user, requestSuffix)) // if the stop has ended by itself, this must not recover the next one
 		fmt.Fprintf(w, "%s: messages copied to the active server: %d\n", user, answer.Copied)
 		if answer.Failure != "" {
 			err = errors.Join(err, fmt.Errorf("mailbox %s: %s", user, answer.Failure))
@@ -144,7 +144,7 @@ func (a *account) isRecoveryRequested() bool {
 	if !a.IsStopped {
 		return false
 	}
-	_, err := os.Stat(a.pair.pathOf(a.user, requestSuffix))
+	_, err := a.pair.records.read(nameFile(a.user, requestSuffix))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
@@ -166,7 +166,8 @@ func (a *account) recoverMail(ctx context.Context) error {
 	if err != nil {
 		answer.Failure = err.Error()
 	}
-	return errors.Join(err, store(a.pair.pathOf(a.user, answerSuffix), answer), os.RemoveAll(a.pair.pathOf(a.user, requestSuffix)))
+	records := a.pair.records
+	return errors.Join(err, store(records, nameFile(a.user, answerSuffix), answer), records.remove(nameFile(a.user, requestSuffix)))
 }
 
 // copyMissing copies the mail that only the passive server has to the active one. It returns the number of messages, and

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -60,12 +59,12 @@ const (
 
 // Run synchronizes the pair until ctx ends. every is the time from the start of one round to the next.
 func (p *Pair) Run(ctx context.Context, every time.Duration) error {
-	release, err := p.open(ctx)
+	reached, release, err := p.open(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if p.Local, err = p.Local.KeepConnections(ctx); err != nil {
+	if reached.local, err = reached.local.KeepConnections(ctx); err != nil {
 		return err
 	}
 	p.looksAtFiles = p.HasListIndex
@@ -120,7 +119,7 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 
 // SynchronizeOnce asks Dovecot about each mailbox, synchronizes it, and reports the result. The error is about the service or the boundary.
 func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
-	release, err := p.open(ctx)
+	_, release, err := p.open(ctx)
 	if err != nil {
 		return Result{}, err
 	}
@@ -138,30 +137,43 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 }
 
 // open reads the settings, and locks the records for this process.
-func (p *Pair) open(ctx context.Context) (release func(), err error) {
+func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err error) {
 	if p.Layout, err = dovecot.ReadLayout(ctx, p.Local); err != nil {
-		return nil, err
-	}
-	p.Local.Config = p.Config
-	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
-
-	if p.secret, err = p.Local.ReadSetting(ctx, "doveadm_password"); err != nil {
-		return nil, err
-	}
-	if p.port = dovecot.ReadPort(p.Local); p.port.Number == 0 {
-		return nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
+		return nil, nil, err
 	}
 
-	unlock, err := files.LockDir(p.recordsDir())
-	p.filled = load[filledServers](p.filledPath())
-	return func() { p.disconnect(); unlock() }, err
+	reached = &dovecots{local: p.Server(), port: dovecot.ReadPort(p.Server()), peerAddr: p.Peer}
+	if reached.port.Number == 0 {
+		return nil, nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
+	}
+	if reached.secret, err = reached.local.ReadSetting(ctx, "doveadm_password"); err != nil {
+		return nil, nil, err
+	}
+
+	dir := findRecordDir(p.Layout)
+	unlock, err := files.LockDir(string(dir))
+	if err != nil {
+		return nil, nil, err
+	}
+
+	p.attach(reached, dir)
+	return reached, func() { reached.disconnect(); unlock() }, nil
 }
+
+// attach prepares the first round.
+func (p *Pair) attach(reached servers, records recordStore) {
+	p.servers, p.records = reached, records
+	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
+	p.filled = load[filledServers](records, filledFile)
+}
+
+// rolesFile has the last known roles.
+const rolesFile = "roles"
 
 // readRoles asks the boundary for the roles. After an error, it returns the last known ones, which may be zero. With these the
 // service can go on, because it confirms the roles before each step that would harm an active server.
 func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
-	path := filepath.Join(p.recordsDir(), "roles")
-	known := load[Roles](path)
+	known := load[Roles](p.records, rolesFile)
 	roles, err := p.Boundary.Roles(ctx)
 	if err != nil {
 		return known, err
@@ -178,7 +190,7 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	if roles.Switchover != 0 {
 		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
 	}
-	return roles, store(path, roles)
+	return roles, store(p.records, rolesFile, roles)
 }
 
 func (r Roles) equal(o Roles) bool {
@@ -244,12 +256,12 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
 	if err := p.announceRole(ctx, local, roles); err != nil {
 		return err
 	}
-	if err := p.checkPeer(ctx); err != nil {
+	if err := p.servers.checkPeer(ctx); err != nil {
 		return err
 	}
 	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
 		return err
 	}
-	_, err := p.execute(ctx, roles.Source, doveadm.Command{IsScript: true, Args: []string{"end-sessions"}})
+	_, err := p.servers.execute(ctx, roles.Source, doveadm.Command{IsScript: true, Args: []string{"end-sessions"}})
 	return err
 }

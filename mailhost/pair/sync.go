@@ -270,7 +270,7 @@ func (a *account) openAllMessages(ctx context.Context) (err error) {
 
 	for _, s := range bothSides {
 		for _, command := range commands {
-			_, failure := a.pair.execute(ctx, s, command)
+			_, failure := a.pair.servers.execute(ctx, s, command)
 			err = errors.Join(err, failure)
 		}
 	}

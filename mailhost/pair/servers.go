@@ -1,0 +1,70 @@
+package pair
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// servers is the only way in which the rules reach the two servers. So tests can put a model in their place.
+// It is safe for concurrent use.
+type servers interface {
+	// execute runs a command on one side, and returns its output. A command that has failed returns a *doveadm.Outcome.
+	execute(context.Context, side, doveadm.Command) ([]byte, error)
+	// takeFingerprints looks at mailboxes of one side.
+	takeFingerprints(context.Context, side, []doveadm.Location) ([]doveadm.Fingerprint, error)
+	// checkPeer returns an error unless the peer answers. It must succeed once before the peer is used.
+	checkPeer(context.Context) error
+}
+
+// dovecots implements servers with the Dovecot of this host, and the agent of the other one.
+type dovecots struct {
+	local    doveadm.Server
+	port     doveadm.Port // of local
+	peerAddr string
+	secret   string
+	peer     atomic.Pointer[doveadm.Peer]
+}
+
+func (d *dovecots) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+	switch {
+	case s == peer:
+		return d.peer.Load().Execute(ctx, c)
+	case c.UsesTunnel:
+		return d.peer.Load().SyncFrom(ctx, d.local, c)
+	}
+	return d.local.Execute(ctx, c)
+}
+
+func (d *dovecots) takeFingerprints(ctx context.Context, s side, locations []doveadm.Location) ([]doveadm.Fingerprint, error) {
+	if s == peer {
+		return d.peer.Load().TakeFingerprints(ctx, locations)
+	}
+	return doveadm.TakeFingerprints(locations), nil
+}
+
+// checkPeer connects again if necessary.
+func (d *dovecots) checkPeer(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if agent := d.peer.Load(); agent != nil && agent.Check(ctx) == nil {
+		return nil
+	}
+
+	d.disconnect()
+	agent, err := doveadm.Dial(ctx, d.peerAddr, d.secret, d.port)
+	if err != nil {
+		return fmt.Errorf("the peer does not answer on the port after %s: %w", d.peerAddr, err)
+	}
+	d.peer.Store(agent)
+	return nil
+}
+
+func (d *dovecots) disconnect() {
+	if agent := d.peer.Load(); agent != nil {
+		agent.Close()
+	}
+}
