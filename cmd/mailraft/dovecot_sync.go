@@ -7,17 +7,15 @@ import (
 	"net"
 	"os"
 	"strings"
-	"sync"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/internal/logbuffer"
-	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/pair"
 
 	"github.com/urfave/cli/v2"
-	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/pair"
 )
 
 // dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
@@ -101,7 +99,7 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--every must be more than 0")
 	}
 
-	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: &syncBoundary{cli: c}, Logger: newLogger("dovecot", "info", false)}
+	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
 	if c.Bool("once") {
 		r, err := service.SynchronizeOnce(c.Context)
 		if err != nil && r.Mailboxes == 0 {
@@ -114,87 +112,16 @@ func syncDovecot(c *cli.Context) error {
 	return service.Run(c.Context, c.Duration("every"))
 }
 
-// syncBoundary implements pair.Boundary with the flags of "dovecot sync". Without --database, this server is always
-// the active one. It is safe for concurrent use.
-type syncBoundary struct {
-	cli *cli.Context
-
-	mu        sync.Mutex
-	client    *api.Client // nil after an error, so that the next request tries all members
-	createdAt time.Time
-}
-
-// Roles implements pair.Boundary.
-func (b *syncBoundary) Roles(ctx context.Context) (pair.Roles, error) {
-	if b.cli.String("database") == "" {
-		return pair.Roles{Activation: 1, Active: pair.LocalActive}, nil
+func remoteBoundary(c *cli.Context) *pair.RemoteBoundary {
+	return &pair.RemoteBoundary{
+		Database:      c.String("database"),
+		Copy:          c.String("copy"),
+		PeerCopy:      c.String("peer-copy"),
+		IsSingleRound: c.Bool("once"),
+		NewClient: func(ctx context.Context) (*api.Client, error) {
+			limited := *c
+			limited.Context = ctx
+			return newClient(&limited)
+		},
 	}
-	var reply api.Roles
-	err := b.ask(ctx, "roles", nil, &reply)
-	roles := pair.Roles{Activation: reply.Activation, Active: pair.ThirdActive, Switchover: reply.Switchover}
-	switch reply.Active {
-	case b.cli.String("copy"):
-		roles.Active = pair.LocalActive
-	case b.cli.String("peer-copy"):
-		roles.Active = pair.PeerActive
-	}
-	return roles, err
-}
-
-// Report implements pair.Boundary.
-func (b *syncBoundary) Report(ctx context.Context, r pair.Result) error {
-	if b.cli.String("database") == "" {
-		return nil
-	}
-	report := api.CopyReport{Copy: b.cli.String("peer-copy"), From: b.cli.String("copy")}
-	if r.IsPeerActive {
-		report.Copy, report.From = report.From, report.Copy
-	}
-	report.RunState = api.RunState{
-		Damage:     map[pair.Damage]api.Damage{pair.SetBack: api.SetBack, pair.Emptied: api.Emptied}[r.Damage],
-		Filled:     r.IsFilled,
-		Prepares:   !b.cli.Bool("once"),
-		Switchover: r.Switchover,
-	}
-	if report.Prepares { // a single round leaves no mailbox waiting
-		report.Waiting = r.Waiting
-	}
-	if !r.Through.IsZero() && r.Damage == pair.Undamaged {
-		report.DataThrough = api.MomentAt(mail.At(r.Through))
-	}
-	if r.Err != nil {
-		r.Failed = []pair.Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
-	}
-	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limits the size of the request
-		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
-	}
-	return b.ask(ctx, "report", report, new(api.Change))
-}
-
-// ask sends a request about the database, as a POST if it has a body. It creates a new client each hour, because newClient
-// renews the certificate.
-func (b *syncBoundary) ask(ctx context.Context, route string, body, reply any) (err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-	if b.client == nil {
-		limited := *b.cli
-		limited.Context = ctx
-		if b.client, err = newClient(&limited); err != nil {
-			return err
-		}
-		b.createdAt = time.Now()
-	}
-	path := apiPath("databases", b.cli.String("database"), route)
-	if body == nil {
-		err = b.client.Get(ctx, path, nil, reply)
-	} else {
-		err = b.client.Post(ctx, path, nil, body, reply)
-	}
-	if err != nil || time.Since(b.createdAt) > time.Hour {
-		b.client.Close()
-		b.client = nil
-	}
-	return err
 }

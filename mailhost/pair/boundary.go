@@ -1,0 +1,101 @@
+package pair
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"sync"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+)
+
+// The service runs on a mailbox server, which need not be a member. So it asks for the roles and sends its reports through
+// the API. This file translates between the two servers of the pair and the copies of a database.
+
+// RemoteBoundary implements Boundary with requests to the members. It is safe for concurrent use.
+type RemoteBoundary struct {
+	Database       string // empty: this server is always the active one, and nothing is reported
+	Copy, PeerCopy string // the names of this server and of the other one in the database
+	IsSingleRound  bool   // the service ends after one round, so it cannot prepare a switchover
+	// NewClient returns a client of the API, and renews its certificate if that is due.
+	NewClient func(context.Context) (*api.Client, error)
+
+	mu        sync.Mutex
+	client    *api.Client // nil after an error, so that the next request tries all members
+	createdAt time.Time
+}
+
+// Roles implements Boundary.
+func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
+	if b.Database == "" {
+		return Roles{Activation: 1, Active: LocalActive}, nil
+	}
+	var reply api.Roles
+	err := b.ask(ctx, "roles", nil, &reply)
+	roles := Roles{Activation: reply.Activation, Active: ThirdActive, Switchover: reply.Switchover}
+	switch reply.Active {
+	case b.Copy:
+		roles.Active = LocalActive
+	case b.PeerCopy:
+		roles.Active = PeerActive
+	}
+	return roles, err
+}
+
+// Report implements Boundary.
+func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
+	if b.Database == "" {
+		return nil
+	}
+	report := api.CopyReport{Copy: b.PeerCopy, From: b.Copy}
+	if r.IsPeerActive {
+		report.Copy, report.From = report.From, report.Copy
+	}
+	report.RunState = api.RunState{
+		Damage:     map[Damage]api.Damage{SetBack: api.SetBack, Emptied: api.Emptied}[r.Damage],
+		Filled:     r.IsFilled,
+		Prepares:   !b.IsSingleRound,
+		Switchover: r.Switchover,
+	}
+	if report.Prepares { // a single round leaves no mailbox waiting
+		report.Waiting = r.Waiting
+	}
+	if !r.Through.IsZero() && r.Damage == Undamaged {
+		report.DataThrough = api.MomentAt(mail.At(r.Through))
+	}
+	if r.Err != nil {
+		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
+	}
+	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limits the size of the request
+		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
+	}
+	return b.ask(ctx, "report", report, new(api.Change))
+}
+
+// ask sends a request about the database, as a POST if it has a body. It creates a new client each hour, because NewClient
+// renews the certificate.
+func (b *RemoteBoundary) ask(ctx context.Context, route string, body, reply any) (err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	if b.client == nil {
+		if b.client, err = b.NewClient(ctx); err != nil {
+			return err
+		}
+		b.createdAt = time.Now()
+	}
+	path := "/v1/databases/" + url.PathEscape(b.Database) + "/" + route
+	if body == nil {
+		err = b.client.Get(ctx, path, nil, reply)
+	} else {
+		err = b.client.Post(ctx, path, nil, body, reply)
+	}
+	if err != nil || time.Since(b.createdAt) > time.Hour {
+		b.client.Close()
+		b.client = nil
+	}
+	return err
+}
