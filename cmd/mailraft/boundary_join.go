@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/member/boundary"
+	"mailraft/member/config"
 
 	"github.com/urfave/cli/v2"
 )
@@ -67,7 +68,7 @@ func (s *setup) checkJoined(st api.Status, peer string) error {
 		return nil
 	}
 	return fmt.Errorf("this host has not joined the boundary of %s, because it is the only member of another one, which \"mailraft boundary init\" has created. To join, run these commands, and repeat this one:\n\n  systemctl stop %s\n  %s",
-		peer, serviceName, mail.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
+		peer, config.ServiceName, mail.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
 }
 
 // tokenFlag accepts only "-", for standard input. It exists so that a user who passes a token learns why that is unsafe.

@@ -15,6 +15,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -131,7 +132,7 @@ func (s *setup) explainMailServer(addr string) error {
 	name, isUnit := findListener(addr)
 	stop := "stop it"
 	if name == "postfix" { // a stopped Postfix would keep the mail of cron and of Dovecot's rules for ever
-		stop = keepPostfixCommand
+		stop = postfix.FreePortsCommand
 	} else if isUnit {
 		stop = mail.ShellCommand("systemctl disable --now", name) + ", and give cron and Dovecot another sendmail"
 	}
@@ -183,9 +184,9 @@ const startTime = time.Minute
 
 // startService starts the service now and after each boot, connects to it, and waits until the member is a voter.
 func (s *setup) startService() (st api.Status, err error) {
-	err = s.runProgram("systemctl", "enable", "--quiet", serviceName)
+	err = s.runProgram("systemctl", "enable", "--quiet", config.ServiceName)
 	if err == nil {
-		err = s.runProgram("systemctl", "start", "--no-block", serviceName)
+		err = s.runProgram("systemctl", "start", "--no-block", config.ServiceName)
 	}
 	if s.ctx.Err() != nil {
 		return st, errInterrupted
@@ -206,7 +207,7 @@ func (s *setup) startService() (st api.Status, err error) {
 			return st, errInterrupted
 		}
 	}
-	return st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, serviceName)
+	return st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, config.ServiceName)
 }
 
 // findCheck returns a check of the status. If the status lacks the check, the result is not OK.

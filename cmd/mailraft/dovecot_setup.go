@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/program"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
@@ -29,11 +30,8 @@ const (
 	syncIdentityDir = "/var/lib/mailraft-dovecot"
 )
 
-// keepPostfixCommand frees the ports of Postfix, which still sends the mail of local programs.
-const keepPostfixCommand = "postconf -e master_service_disable=inet && systemctl restart postfix"
-
 var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
-	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + keepPostfixCommand)
+	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + postfix.FreePortsCommand)
 
 // dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
 // failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
@@ -270,7 +268,7 @@ func enrollSyncService(c *cli.Context) error {
 
 // startSyncService starts "dovecot sync" as a service of systemd. If it cannot use the unit of the package, it prints the command.
 func startSyncService(c *cli.Context, flags []string) error {
-	if c.IsSet("dovecot-config") || !hasUnit(syncService) {
+	if c.IsSet("dovecot-config") || !program.HasUnit(syncService) {
 		fmt.Fprintf(c.App.Writer, "Keep this command running as root:\n\n  %s\n", mail.ShellCommand("mailraft dovecot sync", flags...))
 		return nil
 	}

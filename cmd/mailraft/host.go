@@ -18,6 +18,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/files"
+	"mailraft/internal/program"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/config"
@@ -99,7 +100,7 @@ type mailboxServer struct{ Copy, Addr string }
 func onHost(run func(*host) error) cli.ActionFunc {
 	return askMember(noArguments, func(s *session) (err error) {
 		h := &host{session: s, MovedBy: dovecot.MovedBy}
-		if os.Geteuid() != 0 || !hasUnit(firewallService) {
+		if os.Geteuid() != 0 || !program.HasUnit(firewallService) {
 			return errors.New("this command needs root, systemd and the package of mailraft")
 		}
 		if text, err := os.ReadFile(hostFile); !errors.Is(err, fs.ErrNotExist) {
@@ -110,7 +111,7 @@ func onHost(run func(*host) error) cli.ActionFunc {
 		if h.status, err = s.getStatus(); err != nil && !s.IsSet("consent") {
 			return err
 		}
-		if h.member, err = config.LoadDraft(defaultConfig); err != nil {
+		if h.member, err = config.LoadDraft(config.DefaultPath); err != nil {
 			return configurationError(err)
 		}
 		if h.setup, err = dovecot.NewSetup(s.ctx, doveadm.Server{}); err != nil {
@@ -122,7 +123,7 @@ func onHost(run func(*host) error) cli.ActionFunc {
 		_, h.SMTPPort, _ = net.SplitHostPort(h.member.Values.SMTP.Listen)
 		_, h.HTTPPort, _ = net.SplitHostPort(h.member.Values.HTTP.Listen)
 		if h.SMTPPort == "" || h.HTTPPort == "" {
-			return configurationError(fmt.Errorf("%s must set listen in [smtp] and in [http]", defaultConfig))
+			return configurationError(fmt.Errorf("%s must set listen in [smtp] and in [http]", config.DefaultPath))
 		}
 		if err := run(h); err != nil || !s.isDryRun {
 			return err

@@ -16,6 +16,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
+	"mailraft/member/config"
 )
 
 // connect leads mail and mail programs to the active Dovecot. It first checks all that could fail. Postfix is changed last,
@@ -114,13 +115,13 @@ func (h *host) connectMember() error {
 	if _, invalid := h.member.Complete(); err != nil || invalid != nil {
 		return configurationError(cmp.Or(err, invalid))
 	}
-	h.showChange(defaultConfig, old, h.member.Text())
+	h.showChange(config.DefaultPath, old, h.member.Text())
 	if !h.isDryRun {
 		if err := h.member.Save(); err != nil {
 			return err
 		}
 	}
-	return h.runSystemctl("restart", serviceName)
+	return h.runSystemctl("restart", config.ServiceName)
 }
 
 // connectUsers gives the ports for mail programs to HAProxy. If that fails, both programs get their old settings back.

@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/mailhost/postfix"
+	"mailraft/member/config"
 )
 
 // disconnect takes mailraft off this host. Invariant: when it has run on both servers, only the active one accepts mail,
@@ -44,7 +45,7 @@ func (h *host) disconnect() error {
 	}
 	err := runSteps(h.setup.Remove,
 		func() error { return h.runSystemctl(restart...) },
-		func() error { return h.runSystemctl("disable", "--now", serviceName, firewallService) },
+		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
 		func() error { return h.runProgram("nft", "table inet mailraft; delete table inet mailraft") })
 	if err != nil {
 		return err

@@ -25,18 +25,12 @@ import (
 // Administrators run commands as root, but systemd runs the member as a user of its own. This file lets commands work with
 // that service: they ask systemd about it, and write to the data directory only as its owner.
 
-// The packages install the configuration file and the systemd unit with these names.
-const (
-	defaultConfig = "/etc/mailraft/mailraft.toml"
-	serviceName   = "mailraft"
-)
-
 // configFlag returns a new flag, because a command changes the default value of its flag if
 // $MAILRAFT_CONFIG is set.
 func configFlag() *cli.StringFlag {
 	return &cli.StringFlag{
 		Name:      "config",
-		Value:     defaultConfig,
+		Value:     config.DefaultPath,
 		Category:  flagsMember,
 		TakesFile: true,
 		EnvVars:   []string{"MAILRAFT_CONFIG"},
@@ -108,29 +102,21 @@ func findOwner(dir string) (*syscall.Credential, error) {
 
 // hasService reports whether systemd runs the member with the configuration of --config.
 func (s *session) hasService() bool {
-	return s.String("config") == defaultConfig && hasUnit(serviceName)
-}
-
-// hasUnit reports whether systemd runs on this host and has a unit.
-func hasUnit(name string) bool {
-	if _, err := os.Stat("/run/systemd/system"); err != nil { // see sd_booted(3)
-		return false
-	}
-	return exec.Command("systemctl", "cat", name).Run() == nil
+	return s.String("config") == config.DefaultPath && program.HasUnit(config.ServiceName)
 }
 
 // startCommand returns the command that starts the member with the configuration of --config.
 func (s *session) startCommand() string {
 	if s.hasService() {
-		return "systemctl enable --now " + serviceName
+		return "systemctl enable --now " + config.ServiceName
 	}
 	return mail.ShellCommand("mailraft serve --config", s.String("config"))
 }
 
 // isServiceRunning reports whether systemd has started the service, or tries to.
 func isServiceRunning() bool {
-	state, _ := exec.Command("systemctl", "is-active", serviceName).Output() // fails in other states
-	return strings.HasPrefix(string(state), "activ")                         // active or activating
+	state, _ := exec.Command("systemctl", "is-active", config.ServiceName).Output() // fails in other states
+	return strings.HasPrefix(string(state), "activ")                                // active or activating
 }
 
 // prepareDataDir creates the data directory of the service if it is missing, and gives it to the
@@ -140,7 +126,7 @@ func (s *session) prepareDataDir(dir string) error {
 	if !setsUpService || datadir.CheckUnused(dir) != nil {
 		return nil
 	}
-	name, err := program.Run(s.ctx, "", "systemctl", "show", "--property=User", "--value", serviceName)
+	name, err := program.Run(s.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
 	if err != nil {
 		return fmt.Errorf("find the user of the service: %w", err)
 	}

@@ -43,6 +43,9 @@ func IsRunning(ctx context.Context) bool {
 	return err == nil
 }
 
+// FreePortsCommand frees the ports of Postfix, which still sends the mail of local programs.
+const FreePortsCommand = "postconf -e master_service_disable=inet && systemctl restart postfix"
+
 // SwallowsMail reports whether a sendmail program belongs to a Postfix that is stopped. It then takes mail, and sends none.
 func SwallowsMail(ctx context.Context, sendmail string) bool {
 	own, err := program.Run(ctx, "", "postconf", "-dh", "sendmail_path")

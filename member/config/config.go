@@ -23,6 +23,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// The packages install the configuration file and the systemd unit of a member with these names.
+const (
+	DefaultPath = "/etc/mailraft/mailraft.toml"
+	ServiceName = "mailraft"
+)
+
 // Config is the configuration file of a member. It contains only settings that may
 // differ between members. The others are replicated; see "mailraft config show".
 type Config struct {
