@@ -261,7 +261,7 @@ func TestIndexLinksToEveryPage(t *testing.T) {
 	}
 }
 
-var goPath = regexp.MustCompile("`((?:cmd|member|smtpd|deliver|resubmit|admin|cluster|fsm|store|frontend|lab|internal)(?:/[a-z0-9]+)*)`")
+var goPath = regexp.MustCompile("`((?:cmd|mailhost|member|smtpd|deliver|resubmit|admin|cluster|fsm|store|frontend|lab|internal)(?:/[a-z0-9]+)*)`")
 
 // Packages that the documents name must exist.
 func TestNamedPackagesExist(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/logbuffer"
+	"mailraft/mailhost"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/pair"
@@ -63,7 +64,7 @@ Run it on the host of the service, for the mailboxes that "mailraft status" name
 			if c.NArg() == 0 {
 				return usageError("name a user")
 			}
-			fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", syncService)
+			fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", mailhost.SyncService)
 			return pair.Recover(c.Context, localDovecot(c), c.Args().Slice(), c.App.Writer)
 		}, dovecotConfigFlag)
 }

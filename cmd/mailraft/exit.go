@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost"
 
 	"github.com/urfave/cli/v2"
 )
@@ -70,6 +71,10 @@ func exitCode(err error) int {
 		return 0
 	case errors.As(err, &coder):
 		return coder.ExitCode()
+	case errors.As(err, new(mailhost.ConfigError)):
+		return exitConfig
+	case errors.As(err, new(mailhost.UsageError)):
+		return exitUsage
 	case strings.HasPrefix(err.Error(), "Required flag"): // package cli exports no type for this error
 		return exitUsage
 	case errors.As(err, &problem):

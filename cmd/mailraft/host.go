@@ -1,49 +1,14 @@
 package main
 
 import (
-	"cmp"
-	"embed"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
-	"net"
-	"net/url"
-	"os"
-	"os/exec"
-	"slices"
-	"strconv"
-	"strings"
-	"text/template"
+	"context"
 
-	"mailraft/admin/api"
-	"mailraft/internal/files"
-	"mailraft/internal/program"
-	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/postfix"
-	"mailraft/member/config"
+	"mailraft/mailhost"
 
 	"github.com/urfave/cli/v2"
-	"mailraft/mailhost/doveadm"
 )
 
-// Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" connect these programs on
-// one server, and disconnect them. They show each change, and can be repeated. This file has their common code, and the firewall.
-
-const (
-	hostFile     = "/etc/mailraft/host.json"
-	firewallFile = "/etc/mailraft/firewall.nft"
-	haproxyFile  = "/etc/mailraft/haproxy.cfg"
-
-	firewallService = "mailraft-firewall"
-	haproxyService  = "mailraft-haproxy"
-
-	usualDoveadmPort = 12345
-)
-
-//go:embed files
-var hostTemplates embed.FS
-
+// hostCommand groups the commands for a server that has Postfix, Dovecot and a member. Package mailhost does the work.
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "show the changes without making them")
 	return newGroup("host", "join the Postfix, the Dovecot and the member of this host",
@@ -52,209 +17,35 @@ func hostCommand() *cli.Command {
 				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. "+
 				"Your own rules stay. Run it again after a member has got another address.\n\n"+
 				example("mailraft host protect --allow 192.0.2.50"),
-			onHost((*host).protect),
+			onHost(mailhost.Protect),
 			listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun),
 		newCommand("connect",
 			"let mail and mail programs reach the active Dovecot\n"+
 				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+
 				"and ManageSieve. It restarts the member, Postfix and Dovecot.\n\n"+
 				example("mailraft host connect --dry-run"),
-			onHost((*host).connect), dryRun),
+			onHost(mailhost.Connect), dryRun),
 		newCommand("disconnect",
 			"go back to one server without mailraft\n"+
 				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
 				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n"+
 				example("mailraft host disconnect"),
-			onHost((*host).disconnect),
+			onHost(mailhost.Disconnect),
 			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere")),
 	)
 }
 
-// host is this server. The templates read the exported fields.
-type host struct {
-	*session
-	status api.Status
-	member *config.Draft
-	setup  *dovecot.Setup
-	saved  struct {
-		Allow   []string         `json:"allow,omitempty"`
-		Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
-	}
-
-	SMTPPort, HTTPPort string
-	Ports              []dovecot.UserPort
-	Allowed, Closed    []string // addresses and ports of the firewall
-
-	// findDatabase sets these.
-	Database   api.Database
-	Servers    []mailboxServer // this host comes first
-	hasOwnCopy bool
-
-	MovedBy int
-}
-
-// mailboxServer is a host with a member, and with a copy of the database.
-type mailboxServer struct{ Copy, Addr string }
-
-// onHost returns an action that reads the settings of this host, and calls run.
-func onHost(run func(*host) error) cli.ActionFunc {
-	return askMember(noArguments, func(s *session) (err error) {
-		h := &host{session: s, MovedBy: dovecot.MovedBy}
-		if os.Geteuid() != 0 || !program.HasUnit(firewallService) {
-			return errors.New("this command needs root, systemd and the package of mailraft")
-		}
-		if text, err := os.ReadFile(hostFile); !errors.Is(err, fs.ErrNotExist) {
-			if err := cmp.Or(err, json.Unmarshal(text, &h.saved)); err != nil {
-				return fmt.Errorf("read %s: %w", hostFile, err)
-			}
-		}
-		if h.status, err = s.getStatus(); err != nil && !s.IsSet("consent") {
-			return err
-		}
-		if h.member, err = config.LoadDraft(config.DefaultPath); err != nil {
-			return configurationError(err)
-		}
-		if h.setup, err = dovecot.NewSetup(s.ctx, doveadm.Server{}); err != nil {
-			return err
-		}
-		if h.Ports, err = h.setup.ListUserPorts(s.ctx); err != nil {
-			return configurationError(err)
-		}
-		_, h.SMTPPort, _ = net.SplitHostPort(h.member.Values.SMTP.Listen)
-		_, h.HTTPPort, _ = net.SplitHostPort(h.member.Values.HTTP.Listen)
-		if h.SMTPPort == "" || h.HTTPPort == "" {
-			return configurationError(fmt.Errorf("%s must set listen in [smtp] and in [http]", config.DefaultPath))
-		}
-		if err := run(h); err != nil || !s.isDryRun {
-			return err
-		}
-		s.println("dry run: nothing was changed")
-		return nil
+// onHost returns an action that calls run with the flags, and with a way to ask the member.
+func onHost(run func(context.Context, mailhost.Options) error) cli.ActionFunc {
+	return askMember(noArguments, func(s *session) error {
+		return run(s.ctx, mailhost.Options{
+			Allow:      s.StringSlice("allow"),
+			Consent:    s.String("consent"),
+			HasConsent: s.IsSet("consent"),
+			IsDryRun:   s.isDryRun,
+			Screen:     s.screen,
+			Out:        s.out,
+			ReadStatus: s.getStatus,
+		})
 	})
-}
-
-// isBehindPostfix reports whether another program receives the mail from the Internet.
-func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
-
-// protect closes the ports that ask for no password, or that believe a PROXY header, to all hosts but the members.
-func (h *host) protect() error {
-	if _, err := exec.LookPath("nft"); err != nil {
-		return fmt.Errorf("%w; on Debian, run: apt install nftables", err)
-	}
-	if len(h.status.Members) < 3 {
-		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
-	}
-	if h.IsSet("allow") {
-		h.saved.Allow = h.StringSlice("allow")
-	}
-	h.Allowed = slices.Clone(h.saved.Allow)
-	for _, m := range h.status.Members {
-		name, _, _ := net.SplitHostPort(m.Address)
-		addrs, err := net.DefaultResolver.LookupHost(h.ctx, name)
-		if err != nil {
-			return fmt.Errorf("find the address of %s: %w", m.Name, err)
-		}
-		h.Allowed = append(h.Allowed, addrs...)
-	}
-	doveadm := cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)
-	closed := []int{h.setup.LMTPPort, doveadm, doveadm + 1}
-	for _, p := range h.Ports {
-		closed = append(closed, p.Moved(), cmp.Or(p.Direct(), p.Moved()))
-	}
-	h.Closed = []string{h.HTTPPort}
-	if h.isBehindPostfix() {
-		h.Closed = append(h.Closed, h.SMTPPort)
-	}
-	for _, port := range slices.Compact(closed) {
-		h.Closed = append(h.Closed, strconv.Itoa(port))
-	}
-	if err := h.writeTemplate(firewallFile, "nft", "--check", "-f"); err != nil {
-		return err
-	}
-	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
-}
-
-// findDatabase finds the first database with a copy on this host, or else the last one, and its copies on the hosts of members.
-func (h *host) findDatabase() {
-	for _, db := range h.status.Databases {
-		h.Database, h.Servers, h.hasOwnCopy = db, nil, false
-		for _, c := range db.Copies {
-			u, err := url.Parse(c.Addr)
-			if err != nil {
-				continue // the path of a Maildir
-			}
-			addrs, _ := net.DefaultResolver.LookupHost(h.ctx, u.Hostname()) // without an address, the copy is on no member's host
-			for _, m := range h.status.Members {
-				switch addr, _, _ := net.SplitHostPort(m.Address); {
-				case !slices.Contains(addrs, addr):
-				case m.Name == h.member.Values.Name:
-					h.Servers, h.hasOwnCopy = slices.Insert(h.Servers, 0, mailboxServer{Copy: c.Name, Addr: addr}), true
-				default:
-					h.Servers = append(h.Servers, mailboxServer{Copy: c.Name, Addr: addr})
-				}
-			}
-		}
-		if h.hasOwnCopy {
-			return
-		}
-	}
-}
-
-// writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.
-func (h *host) writeTemplate(path string, checker ...string) error {
-	var text strings.Builder
-	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
-	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
-	all := template.Must(template.New("").Funcs(template.FuncMap{"isIPv6": isIPv6, "bracket": bracket}).ParseFS(hostTemplates, "files/*"))
-	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
-		return err
-	}
-	old, _ := os.ReadFile(path) // it may not exist yet
-	h.showChange(path, string(old), text.String())
-	if h.isDryRun {
-		return nil
-	}
-	defer os.Remove(path + ".new")
-	if err := files.WriteFile(path+".new", []byte(text.String())); err != nil {
-		return err
-	}
-	if err := h.runProgram(append(checker, path+".new")...); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
-}
-
-func (h *host) showChange(name, old, text string) {
-	if old != text {
-		h.printf("\n%s\n", name)
-		printMissingLines(h.out, "- ", old, text)
-		printMissingLines(h.out, "+ ", text, old)
-	}
-}
-
-func (h *host) save() error {
-	if h.isDryRun {
-		return nil
-	}
-	text, _ := json.Marshal(h.saved) // strings cannot fail
-	return files.WriteFile(hostFile, text)
-}
-
-// runSystemctl shows a command of systemd, and runs it.
-func (h *host) runSystemctl(args ...string) error {
-	h.println("systemctl", strings.Join(args, " "))
-	if h.isDryRun {
-		return nil
-	}
-	return h.runProgram(append([]string{"systemctl"}, args...)...)
-}
-
-// runSteps runs steps until one fails.
-func runSteps(steps ...func() error) error {
-	for _, step := range steps {
-		if err := step(); err != nil {
-			return err
-		}
-	}
-	return nil
 }

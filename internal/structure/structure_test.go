@@ -52,6 +52,7 @@ var importTable = []struct {
 	{pkg: "deliver/callout", not: []string{goSMTP}, only: []string{"deliver", "internal/directory", "internal/mail"}, why: "interprets the replies of mailbox servers, and uses a transport to get them"},
 	{pkg: "resubmit", only: []string{"resubmit", "internal/await", "internal/mail"}, why: "needs only requests and a way to propose changes"},
 	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},
+	{pkg: "mailhost", not: []string{"github.com/urfave/cli"}, only: []string{"mailhost", "member/boundary", "member/config", "admin/api", "internal"}, why: "gets options instead of flags, and reaches a running member only as a client"},
 	{pkg: "mailhost/postfix", only: []string{"internal"}, why: "needs only the programs of Postfix"},
 	{pkg: "mailhost/doveadm", not: []string{"net/http"}, only: []string{"internal"}, why: "runs commands without interpreting them"},
 	{pkg: "mailhost/dovecot", not: []string{"net/http"}, only: []string{"mailhost/doveadm", "internal"}, why: "changes settings, but no mail"},

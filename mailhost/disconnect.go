@@ -1,4 +1,4 @@
-package main
+package mailhost
 
 import (
 	"cmp"
@@ -20,10 +20,10 @@ func (h *host) disconnect() error {
 	isActive := h.hasOwnCopy && h.Database.Active == h.Servers[0].Copy
 	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	case h.String("consent") == h.member.Values.Name:
+	case h.Consent == h.member.Values.Name:
 		isActive, steps = true, []func() error{h.disconnectPostfix}
-	case h.IsSet("consent"):
-		return usageError("--consent must be %s", h.member.Values.Name)
+	case h.HasConsent:
+		return UsageError{fmt.Errorf("--consent must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
 		return errors.New(`no database has a copy on the host of a member; to restore the settings nevertheless, add --consent NAME`)
 	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
@@ -35,7 +35,7 @@ func (h *host) disconnect() error {
 	if err := runSteps(steps...); err != nil {
 		return err
 	}
-	if err := h.runSystemctl("disable", "--now", haproxyService, syncService); err != nil {
+	if err := h.runSystemctl("disable", "--now", haproxyService, SyncService); err != nil {
 		return err
 	}
 	h.printf("removing %s, and the last line of %s\n", h.setup.Dir, h.setup.Config)
@@ -125,7 +125,7 @@ func (h *host) awaitDelivery() error {
 
 func (h *host) awaitStatus(goal string, isReached func() bool) error {
 	return h.await(goal, func() (_ bool, err error) {
-		h.status, err = h.getStatus()
+		h.status, err = h.ReadStatus()
 		return isReached(), err
 	})
 }

@@ -1,4 +1,4 @@
-package main
+package mailhost
 
 import (
 	"cmp"
@@ -63,7 +63,7 @@ func (h *host) findTransports() error {
 			err = h.checkRecipients(ways.Samples)
 		}
 		if err != nil {
-			return configurationError(err)
+			return ConfigError{err}
 		}
 		maps.Copy(ways.Settings, h.saved.Postfix)
 		h.saved.Postfix = ways.Settings
@@ -113,10 +113,10 @@ func (h *host) connectMember() error {
 			h.member.SetList("smtp.limits.exempt-networks", addOwn(smtp.Limits.ExemptNetworks)))
 	}
 	if _, invalid := h.member.Complete(); err != nil || invalid != nil {
-		return configurationError(cmp.Or(err, invalid))
+		return ConfigError{cmp.Or(err, invalid)}
 	}
 	h.showChange(config.DefaultPath, old, h.member.Text())
-	if !h.isDryRun {
+	if !h.IsDryRun {
 		if err := h.member.Save(); err != nil {
 			return err
 		}
@@ -130,15 +130,15 @@ func (h *host) connectUsers() error {
 	h.setup.Proxies, h.setup.Moved = h.listOwnAddresses(), h.Ports
 	plan, err := h.setup.Plan(h.ctx)
 	if err != nil {
-		return configurationError(err)
+		return ConfigError{err}
 	}
 	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
-	printFileChanges(h.out, h.setup, plan)
-	if !h.isDryRun {
+	printFileChanges(h.Out, h.setup, plan)
+	if !h.IsDryRun {
 		if err := plan.Apply(h.ctx); err != nil {
-			return configurationError(err)
+			return ConfigError{err}
 		}
 	}
 	if err := h.runSystemctl("enable", haproxyService); err != nil {
@@ -167,7 +167,7 @@ func (h *host) connectPostfix() error {
 	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
 		h.printf("- %s = %s\n+ %[1]s = %[3]s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"), transport)
 	}
-	if !h.isDryRun {
+	if !h.IsDryRun {
 		if err := postfix.Connect(h.ctx, h.saved.Postfix, transport); err != nil {
 			return err
 		}

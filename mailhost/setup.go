@@ -1,0 +1,227 @@
+package mailhost
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+
+	"mailraft/internal/mail"
+	"mailraft/internal/program"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/postfix"
+	"mailraft/member/boundary"
+)
+
+// An administrator should not have to edit Dovecot's settings by hand, or to know in which order the two servers of a pair
+// get their secret, their ports and their service. This file has the steps of "mailraft dovecot setup".
+
+// SyncService is the unit of the package that runs "dovecot sync", with the flags in syncOptionsFile.
+const (
+	SyncService     = "mailraft-dovecot"
+	syncOptionsFile = "/etc/mailraft/dovecot-sync.env"
+)
+
+var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
+	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + postfix.FreePortsCommand)
+
+// SetupOptions are what SetUpDovecot needs from the command line.
+type SetupOptions struct {
+	Dovecot         doveadm.Server
+	IsOtherInstance bool         // this Dovecot is not the usual one of the host, so the unit of the package does not fit
+	Sync            *SyncOptions // nil if this server does not run the service of a pair
+	Consent         string       // the folder in which Dovecot may delete old mail, although users have it already
+	IsDryRun        bool
+	Out             io.Writer
+
+	// Edit applies the administrator's choices to the options of the last setup.
+	Edit func(*dovecot.Options)
+	// ReadSecret asks the administrator for a line that must not be shown.
+	ReadSecret func(prompt string) (string, error)
+}
+
+// SyncOptions describe the service that synchronizes a pair.
+type SyncOptions struct {
+	Peer        string   // HOST:PORT of the other server's doveadm port
+	Member      string   // HOST:PORT of the member that issues the certificate of the service
+	IdentityDir string   // has that certificate
+	Flags       []string // of "mailraft dovecot sync"
+}
+
+// SetUpDovecot adds the settings that a failover needs to a Dovecot, and reloads it. If this server runs the service of a pair,
+// it also gets a certificate for the service, and starts the service. If the reload or the start fails, it restores the settings.
+func SetUpDovecot(ctx context.Context, o SetupOptions) error {
+	setup, err := dovecot.NewSetup(ctx, o.Dovecot)
+	if err != nil {
+		return err
+	}
+
+	o.Edit(&setup.Options)
+	if o.Sync != nil {
+		_, port, _ := net.SplitHostPort(o.Sync.Peer)
+		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
+		setup.DoveadmPort, setup.RunsService = cmp.Or(setup.DoveadmPort, peerPort), true
+	}
+	if setup.KeepDeletedDays < 1 {
+		return UsageError{errors.New("--keep-deleted-days must be at least 1")}
+	}
+
+	if postfix.SwallowsMail(ctx, setup.Sendmail(ctx)) {
+		if !o.IsOtherInstance {
+			return ConfigError{errStoppedPostfix}
+		}
+		fmt.Fprintln(o.Out, "Warning:", errStoppedPostfix) // another instance of Dovecot may have its own Postfix
+	}
+	if err := o.chooseSecret(ctx, setup); err != nil {
+		return err
+	}
+
+	plan, err := setup.Plan(ctx)
+	if err != nil {
+		return ConfigError{err}
+	}
+	if o.Consent != "Expunged" {
+		if err := plan.CheckExpungedUnused(ctx); err != nil {
+			return ConfigError{fmt.Errorf("%w; rename the folder, or add --consent Expunged if it has only deleted mail", err)}
+		}
+	}
+
+	printFileChanges(o.Out, setup, plan)
+	if o.IsDryRun {
+		fmt.Fprintln(o.Out, "dry run: nothing was changed")
+		return nil
+	}
+
+	if o.Sync != nil { // before a port is open, because the boundary would take an empty server for a healthy one
+		if err := o.enrollSyncService(ctx); err != nil {
+			return err
+		}
+	}
+	if err := plan.Apply(ctx); err != nil {
+		return ConfigError{err}
+	}
+
+	err = reloadDovecot(ctx, o.Out, setup)
+	if err == nil && o.Sync != nil {
+		err = o.startSyncService(ctx)
+	}
+	if err != nil {
+		err = plan.Undo(err)
+		_, _ = setup.Reload(ctx) // closes the ports; if it fails, they were never open
+		return err
+	}
+
+	printPorts(o.Out, setup)
+	return nil
+}
+
+// chooseSecret sets the password with which the two servers log in to each other's doveadm port. The server that is set
+// up first, without --peer, creates the secret. With --peer, the user is asked for it, unless the peer accepts the present one.
+func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) error {
+	if o.Sync == nil || o.IsDryRun {
+		needsSecret := setup.DoveadmPort != 0 || o.Sync != nil
+		if needsSecret && setup.Secret == "" {
+			setup.Secret = rand.Text()
+		}
+		return nil
+	}
+
+	peer := o.Sync.Peer
+	err := doveadm.ErrSecret
+	if setup.Secret != "" {
+		err = doveadm.CheckSecret(ctx, peer, setup.Secret)
+	}
+	if errors.Is(err, doveadm.ErrSecret) && !setup.HasOwnSecret {
+		if setup.Secret, err = o.ReadSecret("Secret of " + peer + ": "); err != nil {
+			return fmt.Errorf("read the secret: %w", err)
+		}
+		setup.Secret = strings.TrimSpace(setup.Secret)
+		err = doveadm.CheckSecret(ctx, peer, setup.Secret)
+	}
+	switch {
+	case errors.Is(err, doveadm.ErrSecret) && setup.HasOwnSecret:
+		return fmt.Errorf("%s refuses the doveadm_password in your settings; set the same one on both servers", peer)
+	case err != nil:
+		return fmt.Errorf("log in to %s: %w; this command opens the port there, and prints the secret: "+
+			"mailraft dovecot setup --doveadm-port PORT", peer, err)
+	}
+	return nil
+}
+
+func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
+	isRunning, err := setup.Reload(ctx)
+	switch {
+	case err != nil:
+		return fmt.Errorf("reload Dovecot: %w", err)
+	case isRunning:
+		fmt.Fprintln(w, "Dovecot was reloaded.")
+	default:
+		fmt.Fprintln(w, "Dovecot is not running. It uses the settings when it starts.")
+	}
+	return nil
+}
+
+// printPorts says which hosts may reach the new ports. The secret comes last, so that a script can take it.
+func printPorts(w io.Writer, setup *dovecot.Setup) {
+	fmt.Fprintf(w, "Let only the members reach port %d, because LMTP asks for no password.\n", setup.LMTPPort)
+	if setup.DoveadmPort == 0 {
+		return
+	}
+	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, because the secret gives full access to this host. "+
+		"The synchronization is encrypted, but LMTP is not.\n",
+		setup.DoveadmPort, setup.DoveadmPort+1)
+	if setup.HasOwnSecret {
+		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")
+	} else if !setup.RunsService {
+		fmt.Fprintf(w, "Paste this secret when \"mailraft dovecot setup --peer\" asks for it on the other server:\n\n%s\n", setup.Secret)
+	}
+}
+
+// enrollSyncService gets a certificate unless the service has one. The service renews it.
+func (o SetupOptions) enrollSyncService(ctx context.Context) error {
+	dir := o.Sync.IdentityDir
+	if _, err := boundary.DialAPI(dir); err == nil {
+		fmt.Fprintf(o.Out, "The certificate in %s is kept. "+
+			"To get a new one, delete this directory, and run this command again.\n", dir)
+		return nil
+	}
+	host, _ := os.Hostname()
+	name := "dovecot@" + host
+	token, err := o.ReadSecret("Token: ")
+	if err == nil {
+		err = boundary.Enroll(ctx, dir, name, o.Sync.Member, token)
+	}
+	if err != nil {
+		return fmt.Errorf("get a certificate: %w; nothing was changed; run \"mailraft boundary token --role mailbox\" on a member, "+
+			"and this command again; if this host was set up before, first run: mailraft boundary client remove %s", err, name)
+	}
+	fmt.Fprintf(o.Out, "The certificate of the service is in %s.\n", dir)
+	return nil
+}
+
+// startSyncService starts "dovecot sync" as a service of systemd. If it cannot use the unit of the package, it prints the command.
+func (o SetupOptions) startSyncService(ctx context.Context) error {
+	if o.IsOtherInstance || !program.HasUnit(SyncService) {
+		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n", mail.ShellCommand("mailraft dovecot sync", o.Sync.Flags...))
+		return nil
+	}
+	if err := os.WriteFile(syncOptionsFile, []byte("OPTIONS="+strings.Join(o.Sync.Flags, " ")+"\n"), 0o644); err != nil {
+		return err
+	}
+	for _, verb := range []string{"enable", "restart"} {
+		if out, err := exec.CommandContext(ctx, "systemctl", verb, SyncService).CombinedOutput(); err != nil {
+			return fmt.Errorf("systemctl %s %s: %w: %s", verb, SyncService, err, out)
+		}
+	}
+	fmt.Fprintf(o.Out, "The service %s synchronizes the servers, with the flags in %s. To watch it: journalctl -fu %[1]s\n",
+		SyncService, syncOptionsFile)
+	return nil
+}
