@@ -1,219 +1,163 @@
 package pair
 
-import (
-	"slices"
+import "slices"
 
-	"mailraft/internal/mail"
-)
-
-// "doveadm sync" cannot tell a lost message file from a deletion, and repeats both on the other server. This file tells
-// them apart. Whoever deletes or moves a message leaves a new copy of it: in Expunged, in RemovedFolder or in the target.
+// "doveadm sync" cannot tell a lost message file from a deletion, and repeats both on the other server. The rules of this file
+// tell them apart. Each deletion or move leaves a new copy of the message: in Expunged, in RemovedFolder or in the target.
 // So a server has lost a message if both had it at the last run, and it is gone without a new copy.
-//
-// A message has the same GUID on both servers. Its UID is its number within a folder, and a folder gives out UIDs in
-// ascending order. So the record's UIDNext of a folder separates the old messages from the new ones.
-
-// uidBlock is the unit in which the script mailraft-mailbox raises UIDNext. A raise skips at least half a block.
-const uidBlock = 1 << 18
 
 // findings is the result of comparing a mailbox with its record.
 type findings struct {
 	lost      [2]copies // by the server that has lost them: the copies that the other server still has
 	isSetBack [2]bool   // by server: a counter has fallen, so a backup was restored, or an index was lost
 	own       copies    // new mail of the passive server that the active one has never had
+
+	slipped copies // a run has removed them from the passive server, and nothing shows why
+	excused [2]int // by server: the number of messages that count as deleted, because the user has emptied Expunged
 }
 
 func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isSetBack[s] }
 
 // judge compares all messages of both servers with the record. now must have been read after the messages, so that
 // it accounts for a message that a user has moved or deleted during the listing.
-func (r *record) judge(now folders, all copies, active side) (f findings) {
-	passive := active.other()
-	isOld := r.findOld(all)
-	stored := [2]map[place]bool{{}, {}}
-	hasNewCopy := [2]map[string]bool{{}, {}} // by GUID
-	hasOldCopy := map[string]bool{}          // by GUID: in one of the user's folders on the active server
-	repeated := map[mail.ID]uint64{}         // the latest activation in which the active server got it again
-	for _, m := range all {
-		stored[m.side][m.place()] = true
-		if !isOld(m) {
-			hasNewCopy[m.side][m.GUID] = true
-		} else if m.side == active && m.isInFolder() {
-			hasOldCopy[m.GUID] = true
-		}
-		if m.side == active && m.stamp.Repeated && !m.isPutAway() {
-			repeated[m.stamp.ID] = max(repeated[m.stamp.ID], m.stamp.Activation)
-		}
-	}
-	isRecovered := map[[2]string]bool{} // by folder and GUID; a server that was set back gives old UIDs to recovered mail
-	isKept := map[string]bool{}         // by GUID; not if both servers have it only in Expunged, where an old move leaves it
-	for _, m := range all {
-		isKept[m.GUID] = isKept[m.GUID] || m.isInFolder() || m.isExpunged && !stored[m.side.other()][m.place()]
-		if r.IsStopped && m.side == active && m.isInFolder() && !stored[passive][m.place()] {
-			isRecovered[[2]string{m.Folder, m.GUID}] = true
-		}
-	}
-	isGap := r.findGaps(now[passive], all, passive)
-	var slipped copies // removed by a run, because the active server lost them while it was running
-	for _, m := range all {
-		other := m.side.other()
-		switch {
-		case hasNewCopy[other][m.GUID] || m.isExpunged || m.side == passive && isRecovered[[2]string{m.Folder, m.GUID}]:
-		case m.isRemoved:
-			if m.side == passive && !isOld(m) && !isKept[m.GUID] {
-				slipped = append(slipped, m)
-			}
-		case m.side == passive && !stored[active][m.place()] && slices.ContainsFunc(r.Former, m.isBefore):
-			f.isSetBack[passive] = true // only a backup brings a deleted folder back
-			f.lost[active] = append(f.lost[active], m)
-		case isOld(m) || isGap(m): // the run that has copied it may have left no record
-			if !stored[other][m.place()] {
-				f.lost[other] = append(f.lost[other], m)
-			}
-		case m.side == passive:
-			hasTwin := repeated[m.stamp.ID] > m.stamp.Activation
-			if !hasOldCopy[m.GUID] && !hasTwin {
-				f.own = append(f.own, m)
-			}
+func (r *record) judge(now folders, all copies, active side) findings {
+	return r.gatherEvidence(now, all, active).apply(messageRules, serverRules)
+}
+
+// messageRules judge each copy on either server. The first rule that applies decides. If none does, the copy is new mail
+// of the active server.
+var messageRules = []messageRule{
+	{name: "both servers have it", applies: (*evidence).isOnBoth},
+	{name: "the other server has moved or deleted it", applies: (*evidence).hasNewCopyOnOther},
+	{name: "it is deleted", applies: (*evidence).isDeleted},
+	{name: "a recovery has copied it", applies: (*evidence).isRecovered},
+	{name: "a run has removed it without a cause", applies: (*evidence).hasSlipped, record: (*findings).addSlipped},
+	{name: "doveadm has removed it", applies: (*evidence).isRemoved},
+	{name: "a backup has brought its folder back", applies: (*evidence).isInFormerFolder, record: (*findings).addRestored},
+	{name: "the other server had it at the last run", applies: (*evidence).wasOnBoth, record: (*findings).addLost},
+	{name: "an unrecorded run has copied it", applies: (*evidence).wasCopiedSince, record: (*findings).addLost},
+	{name: "the user has moved it on the passive server", applies: (*evidence).isShownOnActive},
+	{name: "it was sent again to the active server", applies: (*evidence).hasTwinOnActive},
+	{name: "only the passive server has got it", applies: (*evidence).isOnPassive, record: (*findings).addOwn},
+}
+
+// serverRules all apply afterwards, in this order. They look at the counters.
+var serverRules = []serverRule{
+	{name: "counters never fall", apply: (*evidence).noteFallenCounters},
+	{name: "emptying Expunged explains a missing copy", apply: (*evidence).excuseEmptied},
+	{name: "mail that has slipped is lost", apply: (*evidence).countSlippedAsLost},
+	{name: "a backup has mail that was deleted since", apply: (*evidence).excuseRestored},
+}
+
+type messageRule struct {
+	name    string
+	applies func(*evidence, message) bool
+	record  func(*findings, message) // nil: the copy shows no damage
+}
+
+type serverRule struct {
+	name  string
+	apply func(*evidence, *findings)
+}
+
+func (e *evidence) apply(forMessages []messageRule, forServers []serverRule) (f findings) {
+	for _, m := range e.all {
+		i := slices.IndexFunc(forMessages, func(rule messageRule) bool { return rule.applies(e, m) })
+		if i >= 0 && forMessages[i].record != nil {
+			forMessages[i].record(&f, m)
 		}
 	}
-	// Users can empty Expunged, and then only its counters show their deletions. The counters excuse nothing once the
-	// mailbox is stopped, because they keep growing while it waits.
-	for _, s := range bothSides {
-		f.isSetBack[s] = f.isSetBack[s] || now[s].isBehind(r.Folders[s])
-		goneNew, goneAll := r.countEmptied(s, now[s], all)
-		// The deletion of new mail must not hide a loss. After a loss, more messages have left the folders than copies were kept.
-		// A twin that was put away has left two copies, and the one in Expunged is counted already.
-		removed := all.with(func(m message) bool { return m.side == s && m.isRemoved && !isOld(m) && !m.hasFlag(mail.TwinKeyword) })
-		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
-		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
-		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {
-			goneAll -= len(f.lost[s]) // each emptied message excuses only one
-			f.lost[s] = nil
-		}
-		hasSlipped := s == active && r.Folders[s] != nil && (len(slipped) > goneAll || r.IsStopped || hasVanished)
-		if hasSlipped {
-			f.lost[s] = append(f.lost[s], slipped...)
-		}
-	}
-	// A passive server that was set back has mail again that was deleted before the last run.
-	if f.isSetBack[passive] && !f.isSetBack[active] && now[active].countUnexplained(r.Folders[active]) <= 0 {
-		f.lost[active] = nil
+
+	for _, rule := range forServers {
+		rule.apply(e, &f)
 	}
 	return f
 }
 
-// findOld returns a function that reports whether a copy was in its folder at the last run. If there is no record of a
-// run, a copy is old if both servers have it, or a later message of its folder.
-func (r *record) findOld(all copies) func(message) bool {
-	next := r.Folders.mapUIDNext()
-	if len(next) == 0 {
-		isSeen := map[place]bool{}
-		for _, m := range all {
-			if isSeen[m.place()] {
-				next[m.FolderGUID] = max(next[m.FolderGUID], m.UID+1)
-			}
-			isSeen[m.place()] = true
-		}
-	}
-	return func(m message) bool {
-		switch {
-		case m.isExpunged:
-			return m.isBefore(r.Deleted[m.side])
-		case m.isRemoved:
-			return m.isBefore(r.Removed[m.side])
-		}
-		return m.UID < next[m.FolderGUID]
+func (e *evidence) hasNewCopyOnOther(m message) bool { return e.hasNewCopy[m.side.other()][m.GUID] }
+func (e *evidence) isDeleted(m message) bool         { return m.isExpunged }
+func (e *evidence) isRemoved(m message) bool         { return m.isRemoved }
+func (e *evidence) wasOnBoth(m message) bool         { return e.isOld(m) }
+func (e *evidence) wasCopiedSince(m message) bool    { return e.isGap(m) }
+func (e *evidence) isOnPassive(m message) bool       { return m.side == e.passive }
+func (e *evidence) isShownOnActive(m message) bool   { return e.isShown[e.active][m.GUID] }
+
+// hasTwinOnActive reports whether the active server has got a later delivery of the message.
+func (e *evidence) hasTwinOnActive(m message) bool {
+	return e.repeatedIn[m.stamp.ID] > m.stamp.Activation
+}
+
+// isRecovered reports whether a recovery has copied a message of the passive server into the same folder of the active one.
+// That copy can pass for an old one, because a server that was set back gives out old UIDs.
+func (e *evidence) isRecovered(m message) bool {
+	return e.IsStopped && m.side == e.passive && m.isInFolder() && e.onlyOnActive[m.filing()]
+}
+
+// hasSlipped reports whether a run has removed the last copy of a message from the passive server. That happens if the active
+// server loses the file while doveadm runs.
+func (e *evidence) hasSlipped(m message) bool {
+	isJustRemoved := m.side == e.passive && m.isRemoved && !e.isOld(m)
+	isKept := e.isShown[local][m.GUID] || e.isShown[peer][m.GUID] || e.isJustDeleted[m.GUID]
+	return isJustRemoved && !isKept
+}
+
+// isInFormerFolder reports whether the passive server has a message again whose folder the user has deleted.
+func (e *evidence) isInFormerFolder(m message) bool {
+	return m.side == e.passive && slices.ContainsFunc(e.Former, m.isBefore)
+}
+
+func (f *findings) addSlipped(m message) { f.slipped = append(f.slipped, m) }
+func (f *findings) addOwn(m message)     { f.own = append(f.own, m) }
+func (f *findings) addLost(m message)    { f.lost[m.side.other()] = append(f.lost[m.side.other()], m) }
+
+// addRestored counts the message as lost too, because the user may have moved it before deleting its folder. excuseRestored
+// takes that back unless the other server is damaged.
+func (f *findings) addRestored(m message) {
+	f.isSetBack[m.side] = true
+	f.addLost(m)
+}
+
+func (e *evidence) noteFallenCounters(f *findings) {
+	for _, s := range bothSides {
+		f.isSetBack[s] = f.isSetBack[s] || e.now[s].isBehind(e.Folders[s])
 	}
 }
 
-// findGaps returns a function that reports whether the other server has given out the UID of a message: both have a later
-// message, or the passive folder has just passed that UID. UIDs from before a raise do not count, because they may have been skipped.
-func (r *record) findGaps(now status, all copies, passive side) func(message) bool {
-	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
-	byGUID, recorded := now.byGUID(), r.Folders[passive].byGUID()
-	isUsed, isSeen, lastCommon := map[place]bool{}, map[place]bool{}, map[place]number{}
-	for _, m := range all {
-		if m.side == passive {
-			isUsed[m.slot()] = true
+// excuseEmptied takes missing messages for deleted ones if as many new copies have left Expunged. Users can empty that
+// folder, and then only its counters show their deletions.
+func (e *evidence) excuseEmptied(f *findings) {
+	for _, s := range bothSides {
+		emptied, _ := e.countEmptied(s, e.now[s], e.all)
+		if len(f.lost[s]) <= emptied && e.mayExcuse(s) {
+			f.excused[s], f.lost[s] = len(f.lost[s]), nil
 		}
-		if isSeen[m.place()] {
-			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
-		}
-		isSeen[m.place()] = true
-	}
-	return func(m message) bool {
-		next := byGUID[m.FolderGUID].UIDNext
-		_, isRecorded := recorded[m.FolderGUID] // the folders of uniteFolders have given out their UIDs independently
-		isPassed := isRecorded && m.UID < next && next-m.UID < uidBlock/2
-		return m.UID < lastCommon[blockOf(m)] || isPassed && !isUsed[m.slot()]
 	}
 }
 
-func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
+// mayExcuse reports whether the counters of Expunged can explain anything. They keep growing while a mailbox is stopped,
+// and the deletion of new mail must not hide a loss.
+func (e *evidence) mayExcuse(s side) bool { return !e.IsStopped && !e.hasVanishedMail(s) }
 
-// countEmptied returns how many messages have left a server's Expunged since the last run: of those that came
-// there since, and of all.
-func (r *record) countEmptied(s side, present status, all copies) (ofNew, ofAll int) {
-	was, now := r.Deleted[s], present.findExpunged()
-	if r.Folders[s] == nil {
-		return 0, 0
+// countSlippedAsLost blames the active server for mail that has slipped, unless as many messages have left its Expunged.
+// A run removes those from the passive server too. Each of them explains only one message.
+func (e *evidence) countSlippedAsLost(f *findings) {
+	if e.Folders[e.active] == nil {
+		return // without a record, all mail that doveadm has ever removed looks new
 	}
-	// If the user has deleted the folder itself, the number is unknown. A lost disk takes the other mail along.
-	if _, exists := present.byGUID()[was.GUID]; !exists && was.GUID != "" {
-		return int(present.countMessages()), int(present.countMessages() + was.Messages)
+
+	_, emptied := e.countEmptied(e.active, e.now[e.active], e.all)
+	isExplained := len(f.slipped)+f.excused[e.active] <= emptied && e.mayExcuse(e.active)
+	if !isExplained {
+		f.lost[e.active] = append(f.lost[e.active], f.slipped...)
 	}
-	if was.GUID != now.GUID {
-		was = folder{}
-	}
-	left := all.with(func(m message) bool { return m.side == s && m.isExpunged })
-	gained := int(now.countGainedSince(was))
-	leftNew := left.without(func(m message) bool { return m.isBefore(was) })
-	return max(gained-len(leftNew), 0), int(was.Messages) + gained - len(left)
 }
 
-// countGainedSince returns how many messages have come into a folder since an earlier status, which is zero for a new
-// folder. After a raise, it counts only those that came later.
-func (f folder) countGainedSince(was folder) number {
-	gained := max(f.UIDNext, 1) - max(was.UIDNext, 1)
-	if gained >= uidBlock/2 {
-		return f.UIDNext % uidBlock
+// excuseRestored clears a sound active server of the blame for mail that only a restored passive one has.
+func (e *evidence) excuseRestored(f *findings) {
+	isActiveSound := !f.isSetBack[e.active] && e.now[e.active].countUnexplained(e.Folders[e.active]) <= 0
+	if f.isSetBack[e.passive] && isActiveSound {
+		f.lost[e.active] = nil
 	}
-	return gained
-}
-
-// countUnexplained returns how many more messages have left the user's folders since an earlier status than have come
-// into Expunged. These counters cost little, so they decide whether all messages are compared.
-func (now status) countUnexplained(was status) number {
-	count := -now.findExpunged().countGainedSince(was.findExpunged())
-	earlier := was.byGUID()
-	for _, f := range now {
-		if old := earlier[f.GUID]; !f.IsExpunged {
-			count += max(old.Messages+f.countGainedSince(old)-f.Messages, 0)
-		}
-		delete(earlier, f.GUID)
-	}
-	for _, deleted := range earlier {
-		if !deleted.IsExpunged {
-			count += deleted.Messages
-		}
-	}
-	return count
-}
-
-// isBehind reports whether a folder has gone back behind an earlier status, or has lost its identity. No user can do that.
-func (now status) isBehind(was status) bool {
-	present := now.byGUID()
-	for _, old := range was {
-		f, exists := present[old.GUID]
-		if !exists && old.Name == "INBOX" && old.UIDNext > 1 {
-			return true
-		}
-		if exists && (f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq) {
-			return true
-		}
-	}
-	return false
 }
 
 // hasConflict reports whether a UID of a folder names different messages on the two servers.

@@ -1,0 +1,50 @@
+package pair
+
+// Listing all messages is costly, so most rounds read only the counters of the folders. This file tells what they show.
+
+// uidBlock is the unit in which the script mailraft-mailbox raises UIDNext. A raise skips at least half a block.
+const uidBlock = 1 << 18
+
+// countGainedSince returns how many messages have come into a folder since an earlier status, which is zero for a new
+// folder. After a raise, it counts only those that came later.
+func (f folder) countGainedSince(was folder) number {
+	gained := max(f.UIDNext, 1) - max(was.UIDNext, 1)
+	if gained >= uidBlock/2 {
+		return f.UIDNext % uidBlock
+	}
+	return gained
+}
+
+// countUnexplained returns how many more messages have left the user's folders since an earlier status than have come
+// into Expunged. These counters cost little, so they decide whether all messages are compared.
+func (now status) countUnexplained(was status) number {
+	count := -now.findExpunged().countGainedSince(was.findExpunged())
+	earlier := was.byGUID()
+	for _, f := range now {
+		if old := earlier[f.GUID]; !f.IsExpunged {
+			count += max(old.Messages+f.countGainedSince(old)-f.Messages, 0)
+		}
+		delete(earlier, f.GUID)
+	}
+	for _, deleted := range earlier {
+		if !deleted.IsExpunged {
+			count += deleted.Messages
+		}
+	}
+	return count
+}
+
+// isBehind reports whether a folder has gone back behind an earlier status, or has lost its identity. No user can do that.
+func (now status) isBehind(was status) bool {
+	present := now.byGUID()
+	for _, old := range was {
+		f, exists := present[old.GUID]
+		if !exists && old.Name == "INBOX" && old.UIDNext > 1 {
+			return true
+		}
+		if exists && (f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq) {
+			return true
+		}
+	}
+	return false
+}

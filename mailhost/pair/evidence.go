@@ -1,0 +1,147 @@
+package pair
+
+import "mailraft/internal/mail"
+
+// This file gathers the facts about a mailbox from which the rules of damage.go draw their conclusions.
+//
+// A message has the same GUID on both servers. Its UID is its number within a folder, and a folder gives out UIDs in
+// ascending order. So the record's UIDNext of a folder separates the old messages from the new ones.
+
+// evidence has the record of the last run, the present state of both servers, and indexes of their messages.
+type evidence struct {
+	*record
+	now             folders
+	all             copies
+	active, passive side
+
+	isOld, isGap func(message) bool
+	stored       [2]map[place]bool
+	hasNewCopy   [2]map[string]bool // by GUID
+	isShown      [2]map[string]bool // by GUID: it is in one of the user's folders
+	// isJustDeleted has the GUIDs that only one server has in Expunged. An old move has left its copy on both.
+	isJustDeleted map[string]bool
+	// onlyOnActive has the messages of the active server that the passive server lacks at their place.
+	onlyOnActive map[filing]bool
+	// repeatedIn has the latest activation in which the active server has got a message again.
+	repeatedIn map[mail.ID]uint64
+}
+
+// filing is a message in a folder, whatever its UID.
+type filing struct{ folder, guid string }
+
+func (m message) filing() filing { return filing{folder: m.Folder, guid: m.GUID} }
+
+func (r *record) gatherEvidence(now folders, all copies, active side) *evidence {
+	e := &evidence{record: r, now: now, all: all, active: active, passive: active.other()}
+	e.isOld, e.isGap = r.findOld(all), r.findGaps(now[e.passive], all, e.passive)
+	e.stored = [2]map[place]bool{{}, {}}
+	e.hasNewCopy, e.isShown = [2]map[string]bool{{}, {}}, [2]map[string]bool{{}, {}}
+	e.isJustDeleted, e.onlyOnActive, e.repeatedIn = map[string]bool{}, map[filing]bool{}, map[mail.ID]uint64{}
+
+	for _, m := range all {
+		e.stored[m.side][m.place()] = true
+		if !e.isOld(m) {
+			e.hasNewCopy[m.side][m.GUID] = true
+		}
+		if m.isInFolder() {
+			e.isShown[m.side][m.GUID] = true
+		}
+		if m.side == active && m.stamp.Repeated && !m.isPutAway() {
+			e.repeatedIn[m.stamp.ID] = max(e.repeatedIn[m.stamp.ID], m.stamp.Activation)
+		}
+	}
+
+	// These facts need the places of all messages.
+	for _, m := range all.without(e.isOnBoth) {
+		if m.isExpunged {
+			e.isJustDeleted[m.GUID] = true
+		}
+		if m.side == active {
+			e.onlyOnActive[m.filing()] = true
+		}
+	}
+	return e
+}
+
+func (e *evidence) isOnBoth(m message) bool { return e.stored[m.side.other()][m.place()] }
+
+// hasVanishedMail reports whether more messages have left the folders of a server than it has kept copies of.
+func (e *evidence) hasVanishedMail(s side) bool {
+	if e.now[s].findExpunged().GUID != e.Folders[s].findExpunged().GUID {
+		return false // the counters of another folder say nothing
+	}
+
+	// A twin that was put away has left two copies, and the one in Expunged is counted already.
+	removed := e.all.with(func(m message) bool { return m.side == s && m.isRemoved && !e.isOld(m) })
+	removed = removed.without(func(m message) bool { return m.hasFlag(mail.TwinKeyword) })
+	return int(e.now[s].countUnexplained(e.Folders[s])) > len(removed)
+}
+
+// findOld returns a function that reports whether a copy was in its folder at the last run. If there is no record of a
+// run, a copy is old if both servers have it, or a later message of its folder.
+func (r *record) findOld(all copies) func(message) bool {
+	next := r.Folders.mapUIDNext()
+	if len(next) == 0 {
+		isSeen := map[place]bool{}
+		for _, m := range all {
+			if isSeen[m.place()] {
+				next[m.FolderGUID] = max(next[m.FolderGUID], m.UID+1)
+			}
+			isSeen[m.place()] = true
+		}
+	}
+	return func(m message) bool {
+		switch {
+		case m.isExpunged:
+			return m.isBefore(r.Deleted[m.side])
+		case m.isRemoved:
+			return m.isBefore(r.Removed[m.side])
+		}
+		return m.UID < next[m.FolderGUID]
+	}
+}
+
+// findGaps returns a function that reports whether the other server has given out the UID of a message: both have a later
+// message, or the passive folder has just passed that UID. UIDs from before a raise do not count, because they may have been skipped.
+func (r *record) findGaps(now status, all copies, passive side) func(message) bool {
+	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
+	byGUID, recorded := now.byGUID(), r.Folders[passive].byGUID()
+	isUsed, isSeen, lastCommon := map[place]bool{}, map[place]bool{}, map[place]number{}
+	for _, m := range all {
+		if m.side == passive {
+			isUsed[m.slot()] = true
+		}
+		if isSeen[m.place()] {
+			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
+		}
+		isSeen[m.place()] = true
+	}
+	return func(m message) bool {
+		next := byGUID[m.FolderGUID].UIDNext
+		_, isRecorded := recorded[m.FolderGUID] // the folders of uniteFolders have given out their UIDs independently
+		isPassed := isRecorded && m.UID < next && next-m.UID < uidBlock/2
+		return m.UID < lastCommon[blockOf(m)] || isPassed && !isUsed[m.slot()]
+	}
+}
+
+func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
+
+// countEmptied returns how many messages have left a server's Expunged since the last run: of those that came
+// there since, and of all.
+func (r *record) countEmptied(s side, present status, all copies) (ofNew, ofAll int) {
+	was, now := r.Deleted[s], present.findExpunged()
+	if r.Folders[s] == nil {
+		return 0, 0
+	}
+	// If the user has deleted the folder itself, the number is unknown. A lost disk takes the other mail along.
+	if _, exists := present.byGUID()[was.GUID]; !exists && was.GUID != "" {
+		return int(present.countMessages()), int(present.countMessages() + was.Messages)
+	}
+	if was.GUID != now.GUID {
+		was = folder{}
+	}
+	left := all.with(func(m message) bool { return m.side == s && m.isExpunged })
+	gained := int(now.countGainedSince(was))
+	leftNew := left.without(func(m message) bool { return m.isBefore(was) })
+	return max(gained-len(leftNew), 0), int(was.Messages) + gained - len(left)
+}
