@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -66,6 +67,9 @@ type folder struct {
 	HighestModSeq number // rises with each change of the folder (RFC 7162)
 	IsExpunged    bool   // it is the folder for deleted mail, mail.ExpungedFolder
 }
+
+// listNames returns the names of the folders in a fixed order, so that a test can repeat a history command by command.
+func (now status) listNames() []string { return slices.Sorted(maps.Keys(now)) }
 
 func (now status) byGUID() map[string]folder {
 	found := map[string]folder{}
@@ -226,8 +230,8 @@ func (a *account) fetchRecent(ctx context.Context, sides []side, age time.Durati
 // ones, and some before them. If mail was sent again, it returns all recent messages, because a twin may be anywhere.
 func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
 	const oldUIDs = 100
-	for name, now := range f[a.active] {
-		old := a.Folders[a.active][name]
+	for _, name := range f[a.active].listNames() {
+		now, old := f[a.active][name], a.Folders[a.active][name]
 		if now == old {
 			continue
 		}
@@ -304,16 +308,21 @@ func buildQueries(messages []message) (queries []query) {
 		side      side
 		kind, box string
 	}
+	var keys []key
 	uids := map[key][]string{}
 	for _, m := range messages {
 		k := key{side: m.side, kind: "mailbox-guid", box: m.FolderGUID}
 		if m.isRemoved { // doveadm does not find a hidden folder by its GUID
 			k.kind, k.box = "mailbox", dovecot.RemovedFolder
 		}
+		if uids[k] == nil {
+			keys = append(keys, k)
+		}
 		uids[k] = append(uids[k], fmt.Sprint(m.UID))
 	}
-	for k, all := range uids {
-		for some := range slices.Chunk(all, uidsMax) {
+
+	for _, k := range keys {
+		for some := range slices.Chunk(uids[k], uidsMax) {
 			queries = append(queries, query{side: k.side, terms: []string{k.kind, k.box, "uid", strings.Join(some, ",")}})
 		}
 	}

@@ -135,6 +135,10 @@ func (a *account) putDoubleMovesAway(ctx context.Context, f folders, all copies)
 		}
 		steps = append(steps, step{loser: pair[:1], keeper: pair[1:]})
 	}
+
+	slices.SortFunc(steps, func(a, b step) int {
+		return cmp.Or(cmp.Compare(a.loser[0].Folder, b.loser[0].Folder), cmp.Compare(a.loser[0].GUID, b.loser[0].GUID))
+	})
 	return a.takeSteps(ctx, steps)
 }
 
@@ -165,8 +169,8 @@ func (f folders) findConflicts() (names []string) {
 			uses[one.GUID]++
 		}
 	}
-	for name, ours := range f[local] {
-		if uses[ours.GUID] == 1 && uses[f[peer][name].GUID] == 1 {
+	for _, name := range f[local].listNames() {
+		if uses[f[local][name].GUID] == 1 && uses[f[peer][name].GUID] == 1 {
 			names = append(names, name)
 		}
 	}

@@ -93,8 +93,9 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 // each later push would compare all messages. Mail programs see no change, and a failure only costs time.
 func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) {
 	const distanceMax = 100
-	for name, behind := range f[a.active] {
-		if ahead := f[a.passive][name]; ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
+	for _, name := range f[a.active].listNames() {
+		behind, ahead := f[a.active][name], f[a.passive][name]
+		if ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
 			_ = a.run(ctx, a.active, "mailbox update", "--min-highest-modseq", fmt.Sprint(ahead.HighestModSeq), "--", name)
 			hasRaised = true
 		}
@@ -120,7 +121,8 @@ func (a *account) recordPush(f folders, state string) {
 // push fails to replace these. Their mail goes to RemovedFolder.
 func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 	current := f[a.active].byGUID()
-	for name, old := range f[a.passive] {
+	for _, name := range f[a.passive].listNames() {
+		old := f[a.passive][name]
 		_, isCurrent := current[old.GUID]
 		_, isNameUsed := f[a.active][name]
 		if isCurrent || name == "INBOX" || isNameUsed && old.UIDNext == 1 { // a push replaces a folder that was never used

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -189,7 +191,8 @@ func (a *account) copyMissing(ctx context.Context) (count int, f folders, err er
 		for _, m := range missing {
 			byFolder[m.Folder] = append(byFolder[m.Folder], m)
 		}
-		for _, messages := range byFolder {
+		for _, name := range slices.Sorted(maps.Keys(byFolder)) {
+			messages := byFolder[name]
 			if err := a.carryOver(ctx, messages); err != nil {
 				return count, f, err
 			}

@@ -246,7 +246,10 @@ func findTwins(all []message) []copies {
 			byID[m.stamp.ID] = append(byID[m.stamp.ID], m)
 		}
 	}
-	return slices.DeleteFunc(slices.Collect(maps.Values(byID)), func(c copies) bool { return len(chooseStep(c).loser) == 0 })
+
+	twins := slices.DeleteFunc(slices.Collect(maps.Values(byID)), func(c copies) bool { return len(chooseStep(c).loser) == 0 })
+	slices.SortFunc(twins, func(a, b copies) int { return strings.Compare(a[0].stamp.ID.String(), b[0].stamp.ID.String()) })
+	return twins
 }
 
 // confirmSteps returns the steps for the messages whose copies all have the same sender, subject and body.
@@ -306,13 +309,14 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 			}
 		}
 	}
-	for flags, keepers := range byFlags {
-		if err := a.addFlags(ctx, keepers, flags); err != nil {
+
+	for _, flags := range slices.Sorted(maps.Keys(byFlags)) {
+		if err := a.addFlags(ctx, byFlags[flags], flags); err != nil {
 			return err
 		}
 	}
-	for folder, keepers := range byFolder {
-		if err := a.transfer(ctx, "move", folder, buildQueries(keepers)...); err != nil {
+	for _, folder := range slices.Sorted(maps.Keys(byFolder)) {
+		if err := a.transfer(ctx, "move", folder, buildQueries(byFolder[folder])...); err != nil {
 			return err
 		}
 	}
