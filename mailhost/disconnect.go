@@ -20,7 +20,7 @@ func (h *host) disconnect() error {
 	isActive := h.hasOwnCopy && h.Database.Active == h.Servers[0].Copy
 	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	case h.Consent == h.member.Values.Name:
+	case h.HasConsent && h.Consent == h.member.Values.Name:
 		isActive, steps = true, []func() error{h.disconnectPostfix}
 	case h.HasConsent:
 		return UsageError{fmt.Errorf("--consent must be %s", h.member.Values.Name)}
