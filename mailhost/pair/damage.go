@@ -74,13 +74,22 @@ func (e *evidence) apply(forMessages []messageRule, forServers []serverRule) (f 
 	return f
 }
 
-func (e *evidence) hasNewCopyOnOther(m message) bool { return e.hasNewCopy[m.side.other()][m.GUID] }
-func (e *evidence) isDeleted(m message) bool         { return m.isExpunged }
-func (e *evidence) isRemoved(m message) bool         { return m.isRemoved }
-func (e *evidence) wasOnBoth(m message) bool         { return e.isOld(m) }
-func (e *evidence) wasCopiedSince(m message) bool    { return e.isGap(m) }
-func (e *evidence) isOnPassive(m message) bool       { return m.side == e.passive }
-func (e *evidence) isShownOnActive(m message) bool   { return e.isShown[e.active][m.GUID] }
+func (e *evidence) isDeleted(m message) bool       { return m.isExpunged }
+func (e *evidence) isRemoved(m message) bool       { return m.isRemoved }
+func (e *evidence) wasOnBoth(m message) bool       { return e.isOld(m) }
+func (e *evidence) wasCopiedSince(m message) bool  { return e.isGap(m) }
+func (e *evidence) isOnPassive(m message) bool     { return m.side == e.passive }
+func (e *evidence) isShownOnActive(m message) bool { return e.isShown[e.active][m.GUID] }
+
+// hasNewCopyOnOther reports whether a copy of the message has come into any folder of the other server since the last run.
+func (e *evidence) hasNewCopyOnOther(m message) bool {
+	// The user has moved the message on the passive server. An unfinished merge has copied the trace of that move in
+	// Expunged, but not the message.
+	isNewOnPassive := m.side == e.passive && m.isInFolder() && !e.isOld(m)
+	isOnlyTrace := e.NeedsMerge && isNewOnPassive && e.isExpungedOnBoth[m.GUID] && !e.isJustDeleted[m.GUID]
+
+	return e.hasNewCopy[m.side.other()][m.GUID] && !isOnlyTrace
+}
 
 // hasTwinOnActive reports whether the active server has got a later delivery of the message.
 func (e *evidence) hasTwinOnActive(m message) bool {

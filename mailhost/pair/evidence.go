@@ -18,8 +18,8 @@ type evidence struct {
 	stored       [2]map[place]bool
 	hasNewCopy   [2]map[string]bool // by GUID
 	isShown      [2]map[string]bool // by GUID: it is in one of the user's folders
-	// isJustDeleted has the GUIDs that only one server has in Expunged. An old move has left its copy on both.
-	isJustDeleted map[string]bool
+	// These have the GUIDs with a copy in Expunged that only one server has, or that both have. An old move has left its copy on both.
+	isJustDeleted, isExpungedOnBoth map[string]bool
 	// onlyOnActive has the messages of the active server that the passive server lacks at their place.
 	onlyOnActive map[filing]bool
 	// repeatedIn has the latest activation in which the active server has got a message again.
@@ -36,7 +36,8 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 	e.isOld, e.isGap = r.findOld(all), r.findGaps(now[e.passive], all, e.passive)
 	e.stored = [2]map[place]bool{{}, {}}
 	e.hasNewCopy, e.isShown = [2]map[string]bool{{}, {}}, [2]map[string]bool{{}, {}}
-	e.isJustDeleted, e.onlyOnActive, e.repeatedIn = map[string]bool{}, map[filing]bool{}, map[mail.ID]uint64{}
+	e.isJustDeleted, e.isExpungedOnBoth = map[string]bool{}, map[string]bool{}
+	e.onlyOnActive, e.repeatedIn = map[filing]bool{}, map[mail.ID]uint64{}
 
 	for _, m := range all {
 		e.stored[m.side][m.place()] = true
@@ -52,11 +53,13 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 	}
 
 	// These facts need the places of all messages.
-	for _, m := range all.without(e.isOnBoth) {
-		if m.isExpunged {
+	for _, m := range all {
+		switch isOnBoth := e.isOnBoth(m); {
+		case m.isExpunged && isOnBoth:
+			e.isExpungedOnBoth[m.GUID] = true
+		case m.isExpunged:
 			e.isJustDeleted[m.GUID] = true
-		}
-		if m.side == active {
+		case m.side == active && !isOnBoth:
 			e.onlyOnActive[m.filing()] = true
 		}
 	}
