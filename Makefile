@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -147,6 +147,12 @@ pair: | $(DOVECOT24)
 # Shares the kinds of faults between the two formats.
 pair-ci:
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED)
+
+# Plays random histories with the model of a pair and with real Dovecots, and compares the results. Requires root.
+REPLAYS ?= 4
+
+replay:
+	go test -tags e2e -vet=off -v -count=1 -timeout 30m ./mailhost/pair -run TestRealDovecots -replays $(REPLAYS)
 
 # Prints the figures for "How many mailboxes" in docs/dovecot.md. It needs 4 GB of memory for the mailboxes. Requires root.
 scale:

@@ -45,6 +45,18 @@ var controls = []control{
 	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.Active >= index"},
 		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
+	// The rules of a pair of Dovecots.
+	{build.Edit{File: "mailhost/pair/damage.go", Old: "(m message) bool         { return e.isOld(m) }", New: "(m message) bool { return false }"},
+		[]string{"TestJudgeTellsLossFromDeletion"}, "a lost file passes for a deletion"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.lost[active]) > 0:", New: "case false:"},
+		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
+		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is put aside"},
+	{build.Edit{File: "mailhost/pair/push.go", Old: "return errVanished", New: "_ = errVanished"},
+		[]string{"TestRandomHistoriesKeepThePromises"}, "a file that is lost during a push is lost on both servers"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: "err = a.merge(ctx, f)", New: "err = nil"},
+		[]string{"TestRandomHistoriesKeepThePromises"}, "the last changes of a failed server are lost"},
+
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
 		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},

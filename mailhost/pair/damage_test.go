@@ -3,6 +3,8 @@ package pair
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,68 +12,221 @@ import (
 )
 
 // parseMailbox reads the messages of a server, such as "INBOX/1=x Expunged/4=y". A message with the letter of
-// another one and a star is its twin from a later activation.
+// another one and "*" is its twin from a later activation. With "+" instead, that delivery is not marked as repeated.
+// "$" at the end marks a twin that was put away.
 func parseMailbox(s side, text string) (all copies) {
 	for word := range strings.FieldsSeq(text) {
+		if strings.Contains(word, ">") { // a counter, for parseStatus
+			continue
+		}
 		m := message{side: s}
 		_, _ = fmt.Sscan(strings.NewReplacer("/", " ", "=", " ").Replace(word), &m.Folder, &m.UID, &m.GUID)
+		if guid, isPutAway := strings.CutSuffix(m.GUID, "$"); isPutAway {
+			m.GUID, m.Flags = guid, mail.TwinKeyword
+		}
 		m.FolderGUID, m.isExpunged, m.isRemoved = m.Folder, m.Folder == "Expunged", m.Folder == "Removed"
-		m.stamp = mail.Stamp{ID: mail.NewID(1e12, uint64(m.GUID[0]), 0), Activation: uint64(len(m.GUID)), Repeated: len(m.GUID) > 1}
+		m.stamp = mail.Stamp{ID: mail.NewID(1e12, uint64(m.GUID[0]), 0), Activation: uint64(len(m.GUID)), Repeated: strings.HasSuffix(m.GUID, "*")}
 		all = append(all, m)
 	}
 	return all
 }
 
+// judgeCase is a mailbox at the last run and now, in the notation of parseMailbox. "INBOX>5" sets the UIDNext of a folder.
+type judgeCase struct {
+	was             string // on both servers; empty: synced
+	active, passive string // empty: as it was
+	edit            func(*record)
+	want            string // what the active server has lost, what the passive one has lost, its own mail; "!" marks a server that is set back
+}
+
+// At the last run, both servers had y in INBOX, and x in Old. The move of x had left a copy in Expunged.
+const synced = "INBOX/2=y Old/1=x Expunged/1=x"
+
+func isStopped(r *record)  { r.IsStopped = true }
+func needsMerge(r *record) { r.NeedsMerge = true }
+func hasNoRun(r *record)   { *r = record{} }
+func hadGone(r *record)    { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
+
+var judgeCases = map[string]judgeCase{
+	"new mail":            {active: synced + " INBOX/3=z", want: "||"},
+	"deleted":             {active: "Old/1=x Expunged/1=x Expunged/2=y", want: "||"},
+	"moved":               {active: "Old/1=x Old/2=y Expunged/1=x", want: "||"},
+	"expunged by doveadm": {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
+	"an old copy expires": {active: "INBOX/2=y Old/1=x", want: "||"},
+
+	"lost":                                    {active: "Old/1=x Expunged/1=x", want: "y||"},
+	"an old copy is no deletion":              {active: "INBOX/2=y Expunged/1=x", want: "x||"},
+	"a raise is no deletion":                  {active: fmt.Sprint("Old/1=x Expunged/1=x Expunged>", 5*uidBlock), want: "y||"},
+	"deleted and emptied":                     {active: "Old/1=x Expunged>3", want: "||"},
+	"emptied while stopped":                   {active: "Old/1=x Expunged>3", edit: isStopped, want: "y||"},
+	"emptied new mail hides no loss":          {active: "Old/1=x INBOX>4 Expunged>3", want: "y||"},
+	"doveadm has expunged other mail too":     {active: "Old/1=x INBOX>4 Expunged>3 Removed/1=z", want: "||"},
+	"new mail in a folder is no removed copy": {active: "Old/1=x INBOX/4=v Expunged>3", want: "y||"},
+	"it has done so before the last run":      {active: "Old/1=x INBOX>4 Expunged>3 Removed/0=z", want: "y||"},
+	"the passive one has removed mail": {
+		active: "Old/1=x INBOX>4 Expunged>3", passive: synced + " Removed/1=x", want: "y||"},
+	"deleted with Expunged itself": {active: "Old/1=x Expunged>0", want: "||"},
+
+	"recovered with an old UID":        {active: "INBOX/1=y Old/1=x Expunged/1=x", edit: isStopped, want: "|y|"},
+	"the same without a recovery":      {active: "INBOX/1=y Old/1=x Expunged/1=x", want: "y|y|"},
+	"a second copy is no recovery":     {was: "INBOX/1=y INBOX/2=y", active: "INBOX/1=y", edit: isStopped, want: "y||"},
+	"set back to before a move":        {active: "INBOX/1=x INBOX/2=y Old>1 Expunged>1", edit: isStopped, want: "!x|x|"},
+	"a backup has got other mail":      {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
+	"the active server has lost INBOX": {active: "INBOX>0 Old/1=x Expunged/1=x", want: "!y||"},
+
+	"lost during a run":             {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
+	"moved, and lost during a run":  {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
+	"merged, and lost during a run": {active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
+	"lost during a run while stopped": {
+		was: "Old/1=x Expunged/1=z", active: "Old/1=x", passive: "Old/1=x Removed/1=z", edit: isStopped, want: "z||"},
+	"one emptied copy excuses one message": {
+		active: "Old/1=x Expunged/1=x Expunged>3", passive: synced + " Removed/1=z", want: "z||"},
+	"a removed copy is no recovery": {
+		active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", edit: isStopped, want: "y||"},
+	"doveadm has expunged it on the passive server": {passive: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
+	"removed before the last run":                   {passive: synced + " Removed/0=z", want: "||"},
+	"removed before the first run":                  {passive: synced + " Removed/1=z", edit: hasNoRun, want: "||"},
+	"the active server has removed it":              {active: synced + " INBOX>4 Removed/1=z", want: "||"},
+	"a run has copied a move":                       {was: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x", want: "||"},
+	"passive has put a twin away":                   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
+	"expired during a run":                          {was: "INBOX/2=y Expunged/1=z", active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=z", want: "||"},
+
+	"passive has lost":                           {passive: "Old/1=x Expunged/1=x", want: "|y|"},
+	"passive has lost an unrecorded copy":        {active: synced + " INBOX/3=z", passive: synced + " INBOX>4", want: "|z|"},
+	"passive has own mail":                       {passive: synced + " INBOX/3=z", want: "||z"},
+	"own mail was sent again":                    {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
+	"passive has moved a message":                {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
+	"passive is set back":                        {passive: "INBOX/1=x INBOX>2 Old>1 Expunged>1", want: "|!yx|"},
+	"both are damaged":                           {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/1=z INBOX>2 Old/1=x", want: "zx|!y|"},
+	"both are set back":                          {was: "INBOX/1=x INBOX>4", active: "INBOX/1=x INBOX>2", passive: "INBOX/1=x INBOX/2=y INBOX>3", want: "!y|!|"},
+	"a backup has a deleted folder":              {passive: synced + " Gone/1=v Gone/2=z", edit: hadGone, want: "|!|z"},
+	"a folder returns to the active one":         {active: synced + " Gone/1=v", edit: hadGone, want: "||"},
+	"own mail has a twin that was put away":      {active: synced + " Expunged/2=z*$", passive: synced + " INBOX/3=z", want: "||z"},
+	"own mail has a twin on its own server":      {passive: synced + " INBOX/3=z INBOX/4=z*", want: "||zz*"},
+	"own mail has a later first delivery":        {active: synced + " INBOX/900=z+", passive: synced + " INBOX/3=z", want: "||z"},
+	"both have a message after a gap":            {active: synced + " New/1=v New/2=z", passive: synced + " New/2=z", want: "|v|"},
+	"two new folders were united":                {active: synced + " New/1=v", passive: synced + " New>3", want: "||"},
+	"a new folder has the UIDs of a deleted one": {passive: synced + " New/1=v", edit: hadGone, want: "||v"},
+	"a removed copy beside a lost file":          {passive: "Old/1=x Expunged/1=x Removed/0=y", want: "|y|"},
+	"a removed copy beside a kept one":           {active: "Old/1=x Expunged/1=x", passive: synced + " Removed/1=y", want: "y||"},
+	"a removed copy of new mail":                 {active: synced + " New/1=z", passive: synced + " Removed/0=z Removed/1=z", want: "||"},
+	"each server has its own Expunged": {
+		active: "Old/1=x Expunged/1=x Expunged>3", passive: synced + " Expunged/2=z", want: "||"},
+
+	"a merge has copied only the trace of a move": {
+		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z New/1=z", edit: needsMerge, want: "||z"},
+	"the user has deleted it after that merge": {
+		active: synced + " Expunged/2=z Expunged/3=z", passive: synced + " Expunged/2=z New/1=z", edit: needsMerge, want: "||"},
+	"doveadm has expunged it after a merge": {
+		active: synced + " Removed/1=z", passive: synced + " New/1=z", edit: needsMerge, want: "||"},
+	"a merge has put a twin away": {
+		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z Removed/1=z", edit: needsMerge, want: "||"},
+	"a merge has copied a deletion in part": {
+		active: "Old/1=x Expunged/1=x Expunged/2=y", passive: synced + " Expunged/2=y", edit: needsMerge, want: "||"},
+	"a push has copied a deletion in part": {
+		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z New/1=z", want: "||"},
+}
+
 func TestJudgeTellsLossFromDeletion(t *testing.T) {
-	// At the last run, both servers had y in INBOX, and x in Old. The move of x had left a copy in Expunged.
-	const synced = "INBOX/2=y Old/1=x Expunged/1=x"
-	expunged := folder{Name: "Expunged", GUID: "Expunged", UIDNext: 2, Messages: 1, IsExpunged: true}
-	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3}, "Old": {GUID: "Old", UIDNext: 2}, "Expunged": expunged}
-	for name, c := range map[string]struct {
-		active, passive string
-		deletedNext     number // UIDNext of the active server's Expunged, if it has changed
-		isStopped       bool
-		want            string // lost on the active server, lost on the passive one, own mail
-	}{
-		"new mail":                      {active: synced + " INBOX/3=z", want: "||"},
-		"deleted":                       {active: "Old/1=x Expunged/1=x Expunged/2=y", deletedNext: 3, want: "||"},
-		"moved":                         {active: "Old/1=x Old/2=y Expunged/1=x", want: "||"},
-		"expunged by doveadm":           {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
-		"deleted and emptied":           {active: "Old/1=x", deletedNext: 3, want: "||"},
-		"emptied while stopped":         {active: "Old/1=x", deletedNext: 3, isStopped: true, want: "y||"},
-		"recovered with an old UID":     {active: "INBOX/1=y Old/1=x", isStopped: true, want: "|y|"},
-		"set back to before a move":     {active: "INBOX/1=x INBOX/2=y", isStopped: true, want: "x|x|"},
-		"a raise is no deletion":        {active: "Old/1=x Expunged/1=x", deletedNext: 5 * uidBlock, want: "y||"},
-		"an old copy is no deletion":    {active: "INBOX/2=y Expunged/1=x", want: "x||"},
-		"backup got other mail":         {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
-		"lost during a run":             {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
-		"moved, and lost during a run":  {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
-		"merged, and lost during a run": {active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
-		"passive has put a twin away":   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
-		"expired on the passive server": {active: "Expunged/1=z INBOX/2=y", passive: "INBOX/2=y Removed/1=z", want: "||"},
-		"expired during a run":          {active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=x", want: "||"},
-		"passive has lost":              {passive: "Old/1=x Expunged/1=x", want: "|y|"},
-		"passive has own mail":          {passive: synced + " INBOX/3=z", want: "||z"},
-		"own mail was sent again":       {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
-		"passive has moved a message":   {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
-	} {
-		r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}, IsStopped: c.isStopped}
-		r.Removed[local] = folder{GUID: "Removed", UIDNext: 1}
-		now := expunged
-		now.UIDNext = max(now.UIDNext, c.deletedNext)
-		all := append(parseMailbox(local, cmp.Or(c.active, synced)), parseMailbox(peer, cmp.Or(c.passive, synced))...)
-		f := r.judge(folders{{"Expunged": now}, was}, all, local)
-		var got []string
-		for _, list := range []copies{f.lost[local], f.lost[peer], f.own} {
-			guids := ""
-			for _, m := range list {
-				guids += m.GUID
-			}
-			got = append(got, guids)
-		}
-		if got := strings.Join(got, "|"); got != c.want {
+	for name, c := range judgeCases {
+		if got := c.judge(messageRules, serverRules); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
+	}
+}
+
+func TestEachRuleDecidesACase(t *testing.T) {
+	expectWrongCase := func(missing string, forMessages []messageRule, forServers []serverRule) {
+		for _, c := range judgeCases {
+			if c.judge(forMessages, forServers) != c.want {
+				return
+			}
+		}
+		t.Errorf("no case needs the rule %q", missing)
+	}
+
+	for i, rule := range messageRules {
+		expectWrongCase(rule.name, slices.Delete(slices.Clone(messageRules), i, i+1), serverRules)
+	}
+	for i, rule := range serverRules {
+		expectWrongCase(rule.name, messageRules, slices.Delete(slices.Clone(serverRules), i, i+1))
+	}
+}
+
+// judge returns the findings of some rules, in the notation of want.
+func (c judgeCase) judge(forMessages []messageRule, forServers []serverRule) string {
+	wasText := cmp.Or(c.was, synced)
+	was := parseStatus(nil, wasText)
+	removed := folder{GUID: "Removed", UIDNext: 1}
+	r := record{Folders: folders{was, was}, Deleted: [2]folder{was["Expunged"], was["Expunged"]}, Removed: [2]folder{removed, removed}}
+	if c.edit != nil {
+		c.edit(&r)
+	}
+
+	var now folders
+	var all copies
+	for s, text := range map[side]string{local: cmp.Or(c.active, wasText), peer: cmp.Or(c.passive, wasText)} {
+		now[s], all = parseStatus(was, text), append(all, parseMailbox(s, text)...)
+	}
+	f := r.gatherEvidence(now, all, local).apply(forMessages, forServers)
+
+	describe := func(isSetBack bool, list copies) (text string) {
+		if isSetBack {
+			text = "!"
+		}
+		for _, m := range list {
+			text += m.GUID
+		}
+		return text
+	}
+	return describe(f.isSetBack[local], f.lost[local]) + "|" + describe(f.isSetBack[peer], f.lost[peer]) + "|" + describe(false, f.own)
+}
+
+// parseStatus returns the counters of a mailbox that had the status was. A UIDNext of 0 removes a folder.
+func parseStatus(was status, text string) status {
+	now := status{}
+	for name, f := range was {
+		f.Messages = 0
+		now[name] = f
+	}
+
+	for _, m := range parseMailbox(local, text).without(func(m message) bool { return m.isRemoved }) {
+		f := now[m.Folder]
+		now[m.Folder] = folder{UIDNext: max(f.UIDNext, m.UID+1), Messages: f.Messages + 1}
+	}
+	for word := range strings.FieldsSeq(text) {
+		if name, next, isCounter := strings.Cut(word, ">"); isCounter {
+			now[name] = folder{UIDNext: parseNumber(next), Messages: now[name].Messages}
+		}
+	}
+
+	maps.DeleteFunc(now, func(_ string, f folder) bool { return f.UIDNext == 0 })
+	for name, f := range now {
+		f.Name, f.GUID, f.IsExpunged = name, name, name == "Expunged"
+		now[name] = f
+	}
+	return now
+}
+
+func TestCountersShowAServerThatWasSetBack(t *testing.T) {
+	inbox := func(guid string, next, modSeq number) status {
+		return status{"INBOX": {Name: "INBOX", GUID: guid, UIDNext: next, HighestModSeq: modSeq}}
+	}
+	if !inbox("1", 5, 8).isBehind(inbox("1", 5, 9)) {
+		t.Error("a change of flags was undone unnoticed")
+	}
+	if inbox("2", 1, 1).isBehind(inbox("1", 1, 1)) {
+		t.Error("an inbox that was never used counts as lost when Dovecot replaces it")
+	}
+}
+
+func TestConflictIsOneUIDForTwoMessages(t *testing.T) {
+	onActive := parseMailbox(local, "INBOX/1=x INBOX/2=y")
+	if hasConflict(append(parseMailbox(peer, "INBOX/1=x"), onActive...)) {
+		t.Error("new mail is a conflict")
+	}
+	if !hasConflict(append(parseMailbox(peer, "INBOX/2=z"), onActive...)) {
+		t.Error("y and z with one UID are no conflict")
 	}
 }
 

@@ -1,0 +1,294 @@
+package pair
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// This file knows what the user of a history should have, and checks the promises of docs/dovecot.md:
+//
+//  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
+//  2. Deleted mail stays deleted.
+//  3. The passive server has all that a report claims.
+//  4. The mailbox needs an administrator only after damage that can have cost mail.
+//  5. A UID never names two messages.
+//
+// Each exception in this file is a limit that the guide or DESIGN.md admits.
+
+// audit is the knowledge of a history.
+type audit struct {
+	letters []*letter // by the number in the subject
+	uids    map[uidName]int
+
+	// These fields describe the present episode.
+	mayStop     bool
+	hidesDamage bool // the user's actions can hide that the active server was set back or emptied
+
+	recent
+
+	story    []string // all events, for the message of a failure
+	outcomes []string // what the user has had at the end of each episode
+	broken   error    // the first broken promise
+}
+
+// recent describes the time since the last round that was complete and undisturbed.
+type recent struct {
+	isDisturbed   bool // a fault has happened, or isInterrupted is set
+	isInterrupted bool // something has happened during a round
+	hasExpunged   bool // by doveadm
+	hasEmptied    bool
+	failovers     int
+	deletedFolder []*letter // those that the user has deleted with their folder
+	lostFiles     []*letter
+}
+
+type letter struct {
+	id     mail.ID // zero if the user has written it
+	sentAt time.Time
+	fate   fate
+
+	isChanged   bool // no complete round has seen what the user has last done to it
+	isJustMoved bool // no round has found the mailbox unchanged since the user has moved it
+	isDisputed  bool // it was changed before a failover, and the servers have not been merged
+	// mayBeRemoved means that its loss can pass for a deletion. A server must then keep it in RemovedFolder.
+	mayBeRemoved bool
+	// isUntraceable means that the user has deleted it, and that Expunged has no copy.
+	isUntraceable bool
+}
+
+// fate says whether the user must see a letter.
+type fate int
+
+const (
+	kept fate = iota
+	deleted
+	open // either is right
+)
+
+type uidName struct {
+	folder        string
+	validity, uid number
+}
+
+func (a *audit) tell(format string, args ...any) {
+	a.story = append(a.story, fmt.Sprintf(format, args...))
+}
+
+func (a *audit) fail(format string, args ...any) {
+	a.tell("FAILED: "+format, args...)
+	if a.broken == nil {
+		a.broken = fmt.Errorf(format, args...)
+	}
+}
+
+func (a *audit) addLetter() int {
+	a.letters = append(a.letters, &letter{isChanged: true})
+	return len(a.letters) - 1
+}
+
+func countVisible(all []shown, n int) (count int) {
+	for _, m := range all {
+		if m.isVisible() && int(m.Letter) == n {
+			count++
+		}
+	}
+	return count
+}
+
+// showsLoss reports whether the service can tell a lost file of the letter from a deletion. A move leaves the same traces.
+func (l *letter) showsLoss() bool { return l.fate == kept && !l.isJustMoved }
+
+// noteAction records what an action means. all is what the user sees before it.
+func (a *audit) noteAction(done action, all []shown) {
+	a.hasExpunged = a.hasExpunged || done.kind == isExpunged
+	a.hasEmptied = a.hasEmptied || done.kind == emptiesExpunged
+
+	for _, m := range all {
+		isWholeFolder := done.kind == deletesFolder || done.kind == emptiesExpunged
+		if m.Folder != done.folder || m.UID != done.uid && !isWholeFolder {
+			continue
+		}
+
+		l := a.letters[m.Letter]
+		switch {
+		case done.kind == emptiesExpunged:
+			l.isUntraceable = true
+			continue
+		case done.kind == marksRead || done.kind == moves:
+			if l.fate == deleted { // the other server has the deletion
+				l.fate = open
+			}
+		case l.isDisputed || countVisible(all, int(m.Letter)) > 1:
+			l.fate = open
+		default:
+			l.fate, l.isUntraceable = deleted, done.kind == isExpunged
+		}
+		l.isChanged, l.isJustMoved = true, l.isJustMoved || done.kind == moves
+		if done.kind == deletesFolder {
+			a.deletedFolder = append(a.deletedFolder, l)
+		}
+	}
+}
+
+func (a *audit) noteResubmission(l *letter) {
+	if l.fate == deleted && l.isUntraceable {
+		l.fate = open
+	}
+}
+
+func (a *audit) noteFailover() {
+	a.isDisturbed = true
+	a.failovers++
+	for _, l := range a.letters {
+		l.isDisputed = l.isDisputed || l.isChanged
+	}
+}
+
+// noteDamage records what the damage of a server has destroyed. before is what that server had.
+func (h *history) noteDamage(s side, before []shown) {
+	h.isDisturbed = true
+	survivors := h.list(s.other())
+	hadOwnChanges := s == h.active || h.failovers > 0
+	if !hadOwnChanges {
+		return
+	}
+
+	h.mayStop = true
+	clear(h.uids)
+	for n, l := range h.letters {
+		wasOnlyCopy := l.id.IsZero() && countVisible(before, n) > 0 && countVisible(survivors, n) == 0
+		// An interrupted push may have copied only the trace of a move, which then keeps the Safety Net from storing the letter.
+		isOnlyTrace := h.isInterrupted && l.isJustMoved && countVisible(survivors, n) == 0
+		if wasOnlyCopy || isOnlyTrace || l.fate == deleted {
+			l.fate = open
+		}
+	}
+}
+
+func (a *audit) noteRecovery(reason error) {
+	// The service can miss that doveadm has made a copy, and then takes the deletion for a loss.
+	mayMissDeletion := a.isDisturbed && a.hasExpunged
+	mayMissEmptying := a.failovers > 1 && a.hasEmptied // a raise of the UIDs has hidden the counters of Expunged
+	if !a.mayStop && !mayMissDeletion && !mayMissEmptying {
+		a.fail("the mailbox is stopped without a cause: %v", reason)
+	}
+	for _, l := range a.letters {
+		if l.fate == deleted {
+			l.fate = open
+		}
+	}
+}
+
+// checkCompleteRound checks the report of a round without a failure. before is what the active server had at its start.
+func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
+	h.noteLimits()
+	if h.hidesDamage {
+		return
+	}
+
+	onActive, onPassive := h.list(h.active), h.list(h.active.other())
+	for _, m := range before {
+		if slices.Contains(onActive, m) && !slices.ContainsFunc(onPassive, m.isAt) {
+			h.fail("the passive server is reported complete, but lacks %v", m)
+		}
+	}
+	if !isUndisturbed {
+		return
+	}
+
+	if !slices.Equal(onActive, onPassive) {
+		h.fail("the passive server is reported complete, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
+	}
+	for _, l := range h.letters {
+		l.isChanged, l.isDisputed = false, false
+	}
+	h.recent = recent{}
+}
+
+// noteLimits marks the letters that a coincidence since the last complete round may have hit.
+func (a *audit) noteLimits() {
+	for _, l := range a.lostFiles {
+		l.mayBeRemoved = l.mayBeRemoved || a.hasEmptied || len(a.deletedFolder) > 0
+	}
+
+	// A merge unites a folder that was deleted and created again with its old self.
+	for _, l := range a.deletedFolder {
+		if a.failovers > 0 && l.fate == deleted {
+			l.fate = open
+		}
+	}
+
+	// The user deletes a folder during a merge, while the other server has new mail in it.
+	for _, l := range a.letters {
+		l.mayBeRemoved = l.mayBeRemoved || l.isDisputed && a.isInterrupted && len(a.deletedFolder) > 0
+	}
+
+	// Without a copy in Expunged, nothing tells a merge that a twin was deleted.
+	for _, l := range a.letters {
+		if a.failovers > 0 && l.fate == deleted && l.isUntraceable {
+			l.fate = open
+		}
+	}
+}
+
+func (m shown) isAt(o shown) bool {
+	return m.Folder == o.Folder && m.UID == o.UID && m.Letter == o.Letter
+}
+
+// auditEpisode compares what the user has with the fate of each letter. An open fate is then decided.
+func (h *history) auditEpisode() {
+	all := h.list(h.active)
+	h.tell("the user has %v", all)
+	h.outcomes = append(h.outcomes, fmt.Sprint(slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !m.isVisible() })))
+	h.mayStop = false
+
+	for n, l := range h.letters {
+		isVisible := countVisible(all, n) > 0
+		if !isVisible && (l.mayBeRemoved || h.hidesDamage) && h.isKeptAside(n) {
+			l.fate = open
+		}
+		l.mayBeRemoved, l.isJustMoved = false, false
+
+		switch {
+		case l.fate == kept && !isVisible:
+			h.fail("#%d is lost", n)
+		case l.fate == deleted && isVisible:
+			h.fail("#%d was deleted, and has come back", n)
+		case isVisible:
+			l.fate = kept
+		case l.fate == open:
+			l.fate, l.isUntraceable = deleted, true
+		}
+	}
+}
+
+// isKeptAside reports whether a server keeps a letter where an administrator can find it: in the hidden folder, or in a
+// mailbox that was put aside. Only the model knows the latter.
+func (h *history) isKeptAside(n int) bool {
+	both := slices.Concat(h.listFolders(local, dovecot.RemovedFolder), h.listFolders(peer, dovecot.RemovedFolder))
+	return countVisible(both, n) > 0 || h.world == nil || h.world.putAside[n]
+}
+
+// checkUIDs compares what the active server shows with all that the user has seen before, on either server.
+func (h *history) checkUIDs(all []shown) {
+	var folders []folder
+	table := h.mustExecute(h.active, doveadm.Command{Name: "mailbox status", Args: []string{"uidvalidity", "*"}, Columns: "mailbox uidvalidity"})
+	if err := json.Unmarshal(table, &folders); err != nil {
+		panic(err)
+	}
+
+	for _, m := range all {
+		i := slices.IndexFunc(folders, func(f folder) bool { return f.Name == m.Folder })
+		name := uidName{folder: m.Folder, validity: folders[i].UIDValidity, uid: m.UID}
+		if n, isKnown := h.uids[name]; isKnown && n != int(m.Letter) {
+			h.fail("%+v has named #%d, and now names #%d", name, n, m.Letter)
+		}
+		h.uids[name] = int(m.Letter)
+	}
+}

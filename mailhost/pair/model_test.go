@@ -1,0 +1,228 @@
+package pair
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/dovecot"
+)
+
+// The model is a Dovecot in memory, with the settings and scripts of our setup, and with one user. This file has its storage, what
+// users and faults do to it, and the script that raises UIDs. model_doveadm_test.go has the commands, and model_sync_test.go
+// "doveadm sync". replay_test.go compares the model with real Dovecots.
+//
+// Unlike Dovecot, the model notices a lost file at once, and has no quota, no subfolders and no renaming.
+
+const modelUser = "ann"
+
+// modelServer is one server. It implements mailServer.
+type modelServer struct {
+	*modelWorld
+	other *modelServer
+	block number // the first block of UIDs that the service has announced
+
+	home     modelHome
+	snapshot modelHome
+}
+
+// modelWorld has what both servers share.
+type modelWorld struct {
+	now    func() time.Time
+	serial number // gives out GUIDs and values of UIDVALIDITY, and orders the changes of flags
+	// foldersLeft is the number of folders that "doveadm sync" completes before it is killed, or notLimited.
+	foldersLeft int
+	putAside    map[int]bool // the letters in mailboxes that were put aside
+}
+
+const notLimited = -1
+
+// modelHome is the user's home directory.
+type modelHome struct {
+	folders  map[string]*modelFolder // by name, including Expunged and RemovedFolder
+	deleted  map[string]bool         // the GUIDs of deleted folders
+	marked   number                  // the block in the marker; 0: there is no marker
+	isRaised bool                    // the marker says so; it does not if the user had no folder
+}
+
+type modelFolder struct {
+	guid                   string
+	validity, next, modSeq number
+	messages               []modelMessage    // in the order of their UIDs
+	expunges               map[number]string // the log: the GUID of each former UID, or "" if its file was lost
+}
+
+type modelMessage struct {
+	uid             number
+	guid            string
+	letter          int
+	stamp           mail.Stamp
+	received, saved time.Time
+	flags           map[string]flagChange // never changed in place, so that copies can share it
+}
+
+type flagChange struct {
+	isSet  bool
+	serial number
+}
+
+func newModelServers(now func() time.Time) (*modelWorld, [2]mailServer) {
+	w := &modelWorld{now: now, foldersLeft: notLimited, putAside: map[int]bool{}}
+	a, b := &modelServer{modelWorld: w, home: newHome()}, &modelServer{modelWorld: w, home: newHome()}
+	a.other, b.other = b, a
+	return w, [2]mailServer{a, b}
+}
+
+func newHome() modelHome {
+	return modelHome{folders: map[string]*modelFolder{}, deleted: map[string]bool{}}
+}
+
+func (h modelHome) clone() modelHome {
+	copied := modelHome{folders: map[string]*modelFolder{}, deleted: maps.Clone(h.deleted), marked: h.marked, isRaised: h.isRaised}
+	for name, f := range h.folders {
+		copied.folders[name] = f.clone()
+	}
+	return copied
+}
+
+func (f *modelFolder) clone() *modelFolder {
+	copied := *f
+	copied.messages, copied.expunges = slices.Clone(f.messages), maps.Clone(f.expunges)
+	return &copied
+}
+
+func (w *modelWorld) count() number {
+	w.serial++
+	return w.serial
+}
+
+// openFolder returns a folder, which it creates if necessary.
+func (s *modelServer) openFolder(name string) *modelFolder {
+	if s.home.folders[name] == nil {
+		n := s.count()
+		s.home.folders[name] = &modelFolder{guid: fmt.Sprint("folder", n), validity: n, next: 1, modSeq: 1, expunges: map[number]string{}}
+	}
+	return s.home.folders[name]
+}
+
+// listOwn returns the names of the user's folders. Even INBOX exists only after its first use.
+func (s *modelServer) listOwn() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), func(name string) bool { return name == dovecot.RemovedFolder })
+}
+
+// find returns the position of a UID, or of the next higher one.
+func (f *modelFolder) find(uid number) (position int, exists bool) {
+	return slices.BinarySearchFunc(f.messages, uid, func(m modelMessage, uid number) int { return int(m.uid - uid) })
+}
+
+// store adds a copy of a message with the next UID.
+func (s *modelServer) store(folder string, m modelMessage) {
+	f := s.openFolder(folder)
+	m.uid, m.saved = f.next, s.now()
+	f.messages = append(f.messages, m)
+	f.next++
+	f.modSeq++
+}
+
+// expunge removes a message. As the plugin lazy_expunge does, it first copies it to the folder keeper, unless that is "".
+func (s *modelServer) expunge(folder string, uid number, keeper string) {
+	f := s.home.folders[folder]
+	i, _ := f.find(uid)
+	if keeper != "" && keeper != folder {
+		s.store(keeper, f.messages[i])
+	}
+
+	f.expunges[uid] = f.messages[i].guid
+	f.messages = slices.Delete(f.messages, i, i+1)
+	f.modSeq++
+}
+
+func (s *modelServer) removeFolder(folder, keeper string) {
+	f := s.home.folders[folder]
+	for len(f.messages) > 0 {
+		s.expunge(folder, f.messages[0].uid, keeper)
+	}
+	s.home.deleted[f.guid] = true
+	delete(s.home.folders, folder)
+}
+
+func (s *modelServer) setFlag(folder string, uid number, flag string, isSet bool) {
+	f := s.home.folders[folder]
+	i, _ := f.find(uid)
+	flags := map[string]flagChange{}
+	maps.Copy(flags, f.messages[i].flags)
+	flags[flag] = flagChange{isSet: isSet, serial: s.count()}
+	f.messages[i].flags = flags
+	f.modSeq++
+}
+
+// claim raises the UIDs of all folders at the first use in an activation, as the script mailraft-mailbox does.
+func (s *modelServer) claim(block number) {
+	if block == 0 || s.home.marked >= block && s.home.isRaised {
+		return
+	}
+	block = max(block, s.home.marked)
+	s.home.marked, s.home.isRaised = block, len(s.listOwn()) > 0
+
+	for _, name := range s.listOwn() {
+		f := s.home.folders[name]
+		target := (f.next+uidBlock/2)/uidBlock + 1
+		if target > block {
+			target += (target + block) % 2
+		}
+		f.next, f.modSeq = max(target, block)*uidBlock, max(f.modSeq+1<<32, block<<32)
+	}
+}
+
+// deliver runs our Sieve script, and stores the message unless that has found it.
+func (s *modelServer) deliver(letter int, stamp mail.Stamp) {
+	isEvidence := func(m modelMessage) bool { return m.stamp.ID == stamp.ID && !m.flags[mail.TwinKeyword].isSet }
+	for _, name := range s.listOwn() {
+		if stamp.Repeated && slices.ContainsFunc(s.home.folders[name].messages, isEvidence) {
+			return
+		}
+	}
+
+	if s.block > 0 {
+		s.claim(max(s.block, 2*number(stamp.Activation)+s.block%2))
+	}
+	s.store("INBOX", s.newMessage(letter, stamp))
+}
+
+func (s *modelServer) newMessage(letter int, stamp mail.Stamp) modelMessage {
+	return modelMessage{guid: fmt.Sprint("message", s.count()), letter: letter, stamp: stamp, received: s.now()}
+}
+
+func (s *modelServer) logIn() { s.claim(s.block) }
+
+func (s *modelServer) act(a action) {
+	switch a.kind {
+	case writes:
+		s.store(a.target, s.newMessage(a.letter, mail.Stamp{}))
+	case marksRead:
+		s.setFlag(a.folder, a.uid, `\Seen`, true)
+	case moves:
+		i, _ := s.home.folders[a.folder].find(a.uid)
+		s.store(a.target, s.home.folders[a.folder].messages[i])
+		s.expunge(a.folder, a.uid, mail.ExpungedFolder)
+	case deletes:
+		s.expunge(a.folder, a.uid, mail.ExpungedFolder)
+	case deletesFolder:
+		s.removeFolder(a.folder, mail.ExpungedFolder)
+	case emptiesExpunged:
+		for f := s.home.folders[a.folder]; len(f.messages) > 0; {
+			s.expunge(a.folder, f.messages[0].uid, "")
+		}
+	}
+}
+
+func (s *modelServer) loseFile(m shown) {
+	s.expunge(m.Folder, m.UID, "")
+	s.home.folders[m.Folder].expunges[m.UID] = ""
+}
+
+func (s *modelServer) loseVolume()      { s.home = newHome() }
+func (s *modelServer) takeSnapshot()    { s.snapshot = s.home.clone() }
+func (s *modelServer) restoreSnapshot() { s.home = s.snapshot.clone() }
