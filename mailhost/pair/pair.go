@@ -296,13 +296,16 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		isFilling = isFilling || !hasFailed && (damage == Emptied || j.last.Activation == 0)
 	}
 
-	isNew := known > 0 && neverCopied == known
+	// A server that was filled is new again if the list had only a few of the users then.
+	isNew := neverCopied > known/2
 	hasNewSecret := errors.Is(roundErr, doveadm.ErrSecret) && !r.IsPeerActive // it was set up anew
 	if emptied > withMail || isNew || hasNewSecret {
 		r.Damage = Emptied
 	}
 
-	hasTriedAll := roundErr == nil && known > 0 && !isFilling
+	// A list with wrong names looks like one with disabled accounts. Users without mail cannot vouch for it.
+	isListCredible := known > 0 && (known == len(p.jobs) || withMail > 0)
+	hasTriedAll := roundErr == nil && isListCredible && !isFilling
 	lacksFew := emptied+neverCopied <= max(1, known/100)
 	r.IsFilled = hasTriedAll && lacksFew && r.Damage != Emptied
 

@@ -184,7 +184,7 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 		isFilled bool
 	}{
 		"new pair":               {records: []record{{}, {}, {}}, damage: Emptied},
-		"first copy has begun":   {records: []record{copied, {}, {}}},
+		"first copy has begun":   {records: []record{copied, {}, {}}, damage: Emptied},
 		"one mailbox fails":      {records: []record{copied, copied, {}}, failure: errDiffers, isFilled: true},
 		"one mailbox is left":    {records: []record{copied, copied, {}}},
 		"one mailbox is emptied": {records: []record{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isFilled: true},
@@ -212,8 +212,13 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnfilled(t *testing.T) {
 	}
 
 	jobs[0].err, jobs[0].last = nil, record{Activation: 1}
+	if p.summarize(Roles{}, nil).IsFilled {
+		t.Error("the server is filled, although the only known user has no mail")
+	}
+
+	jobs[0].last.Folders = folders{local: {"INBOX": {Messages: 1}}}
 	if !p.summarize(Roles{}, nil).IsFilled {
-		t.Error("the server is not filled, although the only known user was copied")
+		t.Error("the server is not filled, although the mail of the only known user was copied")
 	}
 }
 
