@@ -108,7 +108,7 @@ GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestI
 GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
 GUARDS := $(GUARDS)|TestDovecotSyncPutsTwinsAway|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator
 # The scenarios with the settings of real sites, which differ between the versions of Dovecot.
-SITE_SETTINGS = TestDovecotTakesNoSharedMessage|TestDovecotRunsOurScript|TestDovecotLeavesTheRules|TestDovecotGivesRules
+SITE_SETTINGS = TestDovecotTakesNoSharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
 SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair
 
 scenarios:

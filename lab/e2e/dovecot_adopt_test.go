@@ -25,14 +25,50 @@ func TestDovecotSetupRefusesAPairThatCannotListItsUsers(t *testing.T) {
 	empty := byVersion("userdb {\n driver = passwd-file\n args = /dev/null\n}\n", "userdb passwd-file {\n passwd_file_path = /dev/null\n}\n")
 
 	for name, userdb := range map[string]string{
-		"static": static, "static beside system users": system + static, "a file for each domain": byDomain, "empty list": empty,
+		"static": static, "static beside system users": system + static, "static beside a short file": byVersion(userdb23, userdb24) + static,
+		"a file for each domain": byDomain, "empty list": empty,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := startUnprepared(limitScenario(t), t, dovecotSite{userdb: userdb})
+			writeText(t, d.dir+"/users", "ann::65534:65534::/nonexistent::\n", 0o644)
 
 			if out, err := d.setUp(); err == nil || !strings.Contains(out, "for a file that has all users") {
 				t.Errorf("want a refusal with the missing setting, got %v:\n%s", err, out)
+			}
+		})
+	}
+}
+
+func TestDovecotSetupRefusesAPairWithSettingsThatWouldDefeatIt(t *testing.T) {
+	t.Parallel()
+	const public23, public24 = " type = public\n location = maildir:DIR/team\n}\n", " type = public\n mail_driver = maildir\n mail_path = DIR/team\n}\n"
+	public := byVersion(public23, public24)
+
+	for want, c := range map[string]struct {
+		settings, fields string
+		isOnlyFor23      bool
+	}{
+		"has the prefix Mail.":     {settings: "namespace inbox {\n prefix = Mail.\n}\n"},
+		"because it has no prefix": {settings: "namespace inbox {\n prefix = INBOX.\n}\nnamespace team {\n prefix =\n" + public},
+		"hidden = no or list = no": {settings: "namespace team {\n prefix = Team.\n hidden = yes\n" + public},
+		"name fixed directories":   {settings: byVersion("plugin {\n sieve_execute_bin_dir = ~/bin\n}\n", "sieve_execute_bin_dir = ~/bin\n")},
+		"field namespace/inbox/":   {fields: "userdb_namespace/inbox/prefix=INBOX."},
+		"settings: doveadm_port":   {settings: "doveadm_port = 12345\n"},
+		"field sieve_before2":      {fields: "userdb_sieve_before2=/etc/rules", isOnlyFor23: true},
+		"add to it: alias_for":     {settings: "namespace old {\n prefix = mail.\n hidden = yes\n list = no\n}\n", isOnlyFor23: true},
+		"would replace the script": {settings: "protocol !imap {\n plugin {\n sieve_before = /etc/rules\n }\n}\n", isOnlyFor23: true},
+	} {
+		if c.isOnlyFor23 && *dovecot24Tree != "" {
+			continue
+		}
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			d := startUnprepared(limitScenario(t), t, dovecotSite{settings: c.settings})
+			writeText(t, d.dir+"/users", "ann::65534:65534::/nonexistent::"+c.fields+"\n", 0o644)
+
+			if out, err := d.setUp(); err == nil || !strings.Contains(out, want) {
+				t.Errorf("want a refusal with %q, got %v:\n%s", want, err, out)
 			}
 		})
 	}

@@ -28,7 +28,7 @@ var foreignFolders = map[int]struct{ owner, folder, seenAs string }{
 // sharingSite says how a site names its folders.
 type sharingSite struct {
 	prefix   string // of the namespace with INBOX
-	isHidden bool   // the other namespaces are listed, but NAMESPACE does not name them
+	isHidden bool   // the other namespaces are listed, but NAMESPACE no longer names them
 	format   string
 }
 
@@ -90,16 +90,16 @@ func TestDovecotSyncNamesAMailboxWithAFurtherNamespace(t *testing.T) {
 }
 
 func (s sharingSite) start(t *testing.T) syncPeer {
-	hidden := "no"
-	if s.isHidden {
-		hidden = "yes"
-	}
-	settings := strings.NewReplacer("PREFIX", s.prefix, "HIDDEN", hidden).Replace(byVersion(sharing23, sharing24))
+	settings := strings.ReplaceAll(byVersion(sharing23, sharing24), "PREFIX", s.prefix)
 	if s.format != "" {
 		settings = strings.NewReplacer("maildir:%%h", s.format+":%%h", "maildir # of the owner", s.format).Replace(settings)
 	}
 
 	d := startSyncPeer(t, dovecotSite{settings: settings, format: s.format})
+	if s.isHidden { // the setup would refuse this
+		d.addSettings("namespace shared {\n hidden = yes\n}\nnamespace public {\n hidden = yes\n}\nnamespace virtual {\n hidden = yes\n}\n")
+	}
+
 	view := filepath.Join(d.dir, "mail", "virtual", "All")
 	runCommand(t, "install", "-d", "-o", "65534", filepath.Dir(view), view)
 	writeText(t, filepath.Join(view, "dovecot-virtual"), "*\nShared/bob/*\nShared/bob\nPublic/*\n  all\n", 0o644)
@@ -198,7 +198,6 @@ namespace shared {
   separator = /
   location = maildir:%%h/Maildir
   list = children
-  hidden = HIDDEN
   subscriptions = no
 }
 namespace public {
@@ -206,13 +205,11 @@ namespace public {
   prefix = Public/
   separator = /
   location = maildir:DIR/mail/public
-  hidden = HIDDEN
 }
 namespace virtual {
   prefix = Virtual/
   separator = /
   location = virtual:DIR/mail/virtual:INDEX=~/virtual
-  hidden = HIDDEN
 }
 `
 
@@ -238,7 +235,6 @@ namespace shared {
   mail_driver = maildir # of the owner
   mail_path = %{owner_home}/Maildir
   list = children
-  hidden = HIDDEN
   subscriptions = no
 }
 namespace public {
@@ -247,7 +243,6 @@ namespace public {
   separator = /
   mail_driver = maildir
   mail_path = DIR/mail/public
-  hidden = HIDDEN
   acl anyone {
     rights = lrwstipk
   }
@@ -258,6 +253,5 @@ namespace virtual {
   mail_driver = virtual
   mail_path = DIR/mail/virtual
   mail_index_path = ~/virtual
-  hidden = HIDDEN
 }
 `

@@ -40,6 +40,19 @@ func TestDovecotRunsOurScriptBeforeThoseOfTheSite(t *testing.T) {
 	}
 }
 
+func TestDovecotRunsTheScriptForDiscardedMailOnlyForTheRulesOfUsers(t *testing.T) {
+	t.Parallel()
+	d := startSyncPeer(t, dovecotSite{settings: byVersion(
+		"plugin {\n sieve_discard = DIR/trash.sieve\n}\n", "sieve_script trash {\n type = discard\n path = DIR/trash.sieve\n}\n")})
+	writeText(t, d.dir+"/trash.sieve", `require ["fileinto", "mailbox"]; fileinto :create "Trash";`, 0o644)
+	writeText(t, d.home("ann")+"/.dovecot.sieve", `if header :is "Subject" "2" { discard; }`, 0o644)
+
+	d.deliverStamped("ann", 1, 1)
+	d.deliverStamped("ann", 1, 2)
+	d.deliverStamped("ann", 2, 1)
+	d.expectVisible("1 INBOX", "2 Trash")
+}
+
 // dovecot-lda lacks the extension that our script needs, and a script that fails would disable the rules of the user.
 func TestDovecotLeavesTheRulesOfLocalDeliveriesAlone(t *testing.T) {
 	t.Parallel()

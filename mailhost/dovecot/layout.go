@@ -34,18 +34,38 @@ type Layout struct {
 	// namespace. A query without a pattern also covers virtual folders, and each inbox that a colleague shares with the user.
 	Patterns []string
 
-	HasListIndex bool     // Dovecot keeps an index of the folder list, as it does by default
-	HasQuota     bool     // doveadm loads the plugin quota
-	HasShared    bool     // there is a shared namespace
-	foreign      []string // how the names of shared and public folders begin
-	separate     []string // sections of personal namespaces with a location of their own, which "doveadm sync" leaves out
+	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
+	HasQuota     bool        // doveadm loads the plugin quota
+	HasShared    bool        // there is a shared namespace
+	foreign      []string    // how the names of shared and public folders begin
+	namespaces   []namespace // all but the one with INBOX, and disabled ones
 }
+
+// namespace is a namespace of Dovecot (RFC 2342).
+type namespace struct {
+	section, prefix         string
+	kind                    namespaceKind
+	hasOwnLocation, isAlias bool
+	isHidden, isListed      bool // in the replies to NAMESPACE and to LIST
+}
+
+type namespaceKind int
+
+const (
+	personal namespaceKind = iota
+	virtual
+	shared
+	public
+)
 
 // ReadLayout returns the layout of a Dovecot.
 func ReadLayout(ctx context.Context, s doveadm.Server) (Layout, error) {
 	l, _, err := readLayout(ctx, s)
 	return l, err
 }
+
+// nameInbox returns the name of the namespace with INBOX.
+func (l Layout) nameInbox() string { return strings.TrimPrefix(l.inbox, "namespace ") }
 
 // Server returns the Dovecot that has this layout.
 func (l Layout) Server() doveadm.Server { return doveadm.Server{Config: l.Config} }
@@ -63,10 +83,12 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	}
 	stateDir, err := l.Server().ReadSetting(ctx, "state_dir")
 	l.StateDir = filepath.Join(stateDir, "mailraft")
+
 	l.inbox = "namespace inbox"
 	if inbox, exists := all.findWith("namespace*/inbox", "yes"); exists {
 		l.inbox = inbox.sections[0]
 	}
+
 	l.Prefix = all.get("imap", l.inbox+"/prefix")
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
 	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
@@ -75,26 +97,46 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	if l.Prefix != "" {
 		l.Patterns = append(l.Patterns, "INBOX")
 	}
-	findLocation := func(section string) string {
-		return cmp.Or(all.get("imap", section+"/location"), all.get("imap", section+"/mail_driver"))
-	}
-	home := cmp.Or(findLocation(l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
+
+	home := cmp.Or(findLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(home, ":")
+
 	for _, p := range all.find("namespace*/prefix") {
-		section := p.sections[0]
-		location := findLocation(section)
-		hasOwnLocation := location != "" && location != home || all.get("imap", section+"/mail_path") != ""
-		isDisabled := all.get("imap", section+"/disabled") == "yes"
-		switch kind := all.get("imap", section+"/type"); {
-		case kind == "shared" || kind == "public": // the user database may enable a disabled one
-			l.HasShared = l.HasShared || kind == "shared" && !isDisabled
-			l.foreign = append(l.foreign, prefixEnd.ReplaceAllString(p.value, ""))
-		case section == l.inbox || isDisabled || strings.HasPrefix(location, "virtual"):
-		case hasOwnLocation:
-			l.separate = append(l.separate, section)
+		n := readNamespace(all, p, home)
+		if n.kind == shared || n.kind == public { // also a disabled one, because the user database may enable it
+			l.foreign = append(l.foreign, prefixEnd.ReplaceAllString(n.prefix, ""))
+		}
+		if n.section != l.inbox && all.get("imap", n.section+"/disabled") != "yes" {
+			l.namespaces = append(l.namespaces, n)
+			l.HasShared = l.HasShared || n.kind == shared
 		}
 	}
 	return l, all, err
+}
+
+// readNamespace returns the namespace to which a setting prefix belongs. home is the location of the user's mail.
+func readNamespace(all settings, prefix setting, home string) namespace {
+	n := namespace{section: prefix.sections[0], prefix: prefix.value}
+	get := func(name string) string { return all.get("imap", n.section+"/"+name) }
+	location := findLocation(all, n.section)
+
+	n.hasOwnLocation = location != "" && location != home || get("mail_path") != ""
+	n.isAlias = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, its value is a prefix, and can be empty
+	n.isHidden, n.isListed = get("hidden") == "yes", get("list") != "no"
+
+	switch {
+	case get("type") == "shared":
+		n.kind = shared
+	case get("type") == "public":
+		n.kind = public
+	case strings.HasPrefix(location, "virtual"):
+		n.kind = virtual
+	}
+	return n
+}
+
+func findLocation(all settings, section string) string {
+	return cmp.Or(all.get("imap", section+"/location"), all.get("imap", section+"/mail_driver"))
 }
 
 // prefixEnd matches what the prefix of a namespace does not share with all of its folders: the variables for the owner,

@@ -100,9 +100,12 @@ func (p *Plan) writeAndCheck(ctx context.Context) error {
 		return err
 	}
 	// Mail users cannot save the compiled script. A script with an error would also disable their own rules.
-	_, err := doveadm.RunProgram(ctx, "sievec", "-c", p.setup.Config, "-P", "sieve_extprograms", "-x", "+vnd.dovecot.execute",
-		filepath.Join(p.setup.Dir, "mailraft.sieve"))
-	return err
+	_, err := doveadm.RunProgram(ctx, "sievec", "-c", p.setup.Config, "-P", "sieve_extprograms",
+		"-x", "+"+executeExtension+" +"+pipeExtension, filepath.Join(p.setup.Dir, "mailraft.sieve"))
+	if err != nil {
+		return fmt.Errorf("%w; if you have set sieve_extensions, add index and variables to it", err)
+	}
+	return nil
 }
 
 // write replaces the file in one step. An existing file keeps its owner and its mode.

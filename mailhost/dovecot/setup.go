@@ -13,7 +13,6 @@ import (
 	"os/user"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"text/template"
@@ -188,7 +187,8 @@ type quotaRule struct{ Name, Folder string }
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: RemovedPrefix}
-	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx))
+	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx),
+		a.checkHiddenNamespaces(), a.checkSieve())
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +201,9 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	p.addFile(filepath.Join(s.Dir, optionsFile), string(options)+"\n", 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
-	p.addFile(filepath.Join(a.ProgramDir, sieveProgram), a.render(sieveProgram), 0o755)
+	for _, dir := range s.listProgramDirs() {
+		p.addFile(filepath.Join(dir, sieveProgram), a.render(sieveProgram), 0o755)
+	}
 	p.addFile(filepath.Join(s.Dir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
 	if s.DoveadmPort != 0 {
 		p.addFile(filepath.Join(s.Dir, doveadm.MailboxScript), a.render(doveadm.MailboxScript), 0o755)
@@ -221,7 +223,13 @@ func (s *Setup) Remove() error {
 	if err := (File{Path: s.Config}).write(s.ownText); err != nil {
 		return err
 	}
-	return errors.Join(os.RemoveAll(filepath.Join(s.findProgramDir(), sieveProgram)), os.RemoveAll(s.Dir))
+
+	for _, dir := range s.listProgramDirs() {
+		if err := os.RemoveAll(filepath.Join(dir, sieveProgram)); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(s.Dir)
 }
 
 // Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
@@ -309,7 +317,7 @@ func (a *additions) checkPort(pattern string, port int) error {
 // addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge
 // removes it after some days, and it does not count for the quota.
 func (a *additions) addExpunged() error {
-	a.Namespace = strings.TrimPrefix(a.inbox, "namespace ")
+	a.Namespace = a.nameInbox()
 	if a.Namespace == "" {
 		return errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
 			`change its first line to "namespace inbox {"`)
@@ -355,7 +363,7 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 	if a.DoveadmPort == 0 {
 		return nil
 	}
-	if err := errors.Join(a.checkStorage(), a.checkReplicator(), a.checkUserList(ctx)); err != nil {
+	if err := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx)); err != nil {
 		return err
 	}
 
@@ -383,43 +391,6 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 	}
 	a.Agent, err = os.Executable()
 	return err
-}
-
-// checkStorage returns an error if a pair cannot copy and merge all personal folders.
-func (a *additions) checkStorage() error {
-	switch {
-	case a.Format == "mbox":
-		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
-			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
-			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
-	case len(a.separate) > 0:
-		return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", a.separate[0], a.inbox)
-	}
-	return nil
-}
-
-// checkReplicator returns an error if the replicator of Dovecot 2.3 may run. It would merge two mailboxes while the service
-// puts their twins away, and so undo the user's deletions. The user database can name the replica, so each part counts.
-func (a *additions) checkReplicator() error {
-	var parts []string
-	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
-		if a.own.get(protocol, "plugin/mail_replica") != "" {
-			parts = append(parts, "mail_replica")
-		}
-		if a.own.lists(protocol, "mail_plugins", "replication") {
-			parts = append(parts, "replication in mail_plugins")
-		}
-	}
-	if cmp.Or(a.own.get("", "service replicator/process_min_avail"), "0") != "0" {
-		parts = append(parts, "service replicator")
-	}
-
-	if len(parts) == 0 {
-		return nil
-	}
-	slices.Sort(parts)
-	return fmt.Errorf("the replicator of Dovecot would bring deleted mail back after a failover; on both servers, remove these settings: %s; "+
-		`see "Move from the replicator" in docs/dovecot.md`, strings.Join(slices.Compact(parts), ", "))
 }
 
 // programOptions matches the options in the executable of a service. A word that remains names a post-login service.

@@ -3,8 +3,12 @@ package dovecot
 import (
 	"cmp"
 	"crypto/rand"
+	"fmt"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 )
 
 // Our Sieve script checks for duplicates and raises UIDs, by running programs. This file adds it to a site that may have
@@ -17,7 +21,7 @@ import (
 // the site may offer to its users. So the program refuses each caller that does not know Options.SieveKey.
 const sieveProgram = "mailraft-sieve"
 
-// programExtensions are the extensions of Sieve that the plugin sieve_extprograms provides.
+// These are the extensions of Sieve that the plugin sieve_extprograms provides.
 const (
 	executeExtension = "vnd.dovecot.execute"
 	pipeExtension    = "vnd.dovecot.pipe"
@@ -26,7 +30,10 @@ const (
 
 // sieveAdditions are the values for the templates that concern Sieve.
 type sieveAdditions struct {
-	ProgramDir  string // in which Sieve looks for programs
+	ProgramDir string // in which Sieve looks for programs
+	// PipeDir is the directory for the extension pipe. It is empty unless the site has a script for discarded mail. Our script
+	// then drops a duplicate by a pipe, because the site's script would store it, typically in the trash.
+	PipeDir     string
 	ProgramTime string // after which Sieve ends a program
 	// GlobalExtensions are the extensions that we reserve for the scripts of the administrator.
 	GlobalExtensions []string
@@ -44,7 +51,7 @@ type laterScript struct{ Name, Value string }
 // addSieve adds the script that runs before the rules of the site and of the user.
 func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
-	a.ProgramDir = a.findProgramDir()
+	a.ProgramDir, a.PipeDir = a.findProgramDir(executeDir), a.findPipeDir()
 
 	// A server that is busy after a failover can need more than Dovecot's default, and would then store the message twice.
 	a.ProgramTime = a.own.getOfPlugin("lmtp", "sieve_execute_exec_timeout")
@@ -67,10 +74,52 @@ func (a *additions) addSieve() {
 	}
 }
 
-// findProgramDir returns the site's directory for the programs of Sieve, or else one that has only sieveProgram.
-func (s *Setup) findProgramDir() string {
-	return cmp.Or(s.own.getOfPlugin("lmtp", "sieve_execute_bin_dir"), filepath.Join(s.Dir, "sieve-programs"))
+// The settings that name a directory with programs.
+const executeDir, pipeDir = "sieve_execute_bin_dir", "sieve_pipe_bin_dir"
+
+// findProgramDir returns the site's value of such a setting, or else a directory that has only sieveProgram.
+func (s *Setup) findProgramDir(setting string) string {
+	return cmp.Or(s.own.getOfPlugin("lmtp", setting), filepath.Join(s.Dir, "sieve-programs"))
 }
+
+// findPipeDir returns the value for PipeDir.
+func (s *Setup) findPipeDir() string {
+	_, hasScript := s.own.findWith("sieve_script */type", "discard")
+	_, hasScriptForLMTP := s.own.findWith("protocol lmtp/sieve_script */type", "discard")
+	if hasScript || hasScriptForLMTP || s.own.get("lmtp", "plugin/sieve_discard") != "" {
+		return s.findProgramDir(pipeDir)
+	}
+	return ""
+}
+
+// listProgramDirs returns the directories that get sieveProgram.
+func (s *Setup) listProgramDirs() []string {
+	forExecute := s.findProgramDir(executeDir)
+	return slices.Compact([]string{forExecute, cmp.Or(s.findPipeDir(), forExecute)})
+}
+
+// checkSieve returns an error if a setting of the site would keep our script or our program from running.
+func (a *additions) checkSieve() error {
+	for _, dir := range a.listProgramDirs() {
+		if strings.ContainsAny(dir, "%~") {
+			return fmt.Errorf("mailraft cannot add its program to %s, which differs by user; let %s and %s name fixed directories",
+				dir, executeDir, pipeDir)
+		}
+	}
+
+	for _, s := range a.own {
+		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
+			continue
+		}
+		if filter := s.sections[0]; !plainProtocol.MatchString(filter) {
+			return fmt.Errorf(`%s in "%s" would replace the script of mailraft; set it outside of that section, or in "protocol lmtp"`,
+				s.name, filter)
+		}
+	}
+	return nil
+}
+
+var plainProtocol = regexp.MustCompile(`^protocol \w+$`)
 
 // reserveExtensions chooses the extensions that users must not get by our plugin. Dovecot takes a reserved extension away
 // from users, so one that they have already is left alone.
@@ -80,8 +129,8 @@ func (a *additions) reserveExtensions() {
 	for _, extension := range []string{executeExtension, pipeExtension, filterExtension} {
 		isListed := a.own.lists("lmtp", "sieve_extensions", extension)
 		usersHaveIt := isListed && hasPlugin
-		willBeEnabled := isListed || extension == executeExtension
-		if willBeEnabled && !usersHaveIt {
+		isNeeded := extension == executeExtension || extension == pipeExtension && a.PipeDir != ""
+		if (isListed || isNeeded) && !usersHaveIt {
 			a.GlobalExtensions = append(a.GlobalExtensions, extension)
 		}
 	}

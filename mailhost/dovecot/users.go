@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
+
+	"mailraft/mailhost/doveadm"
 )
 
 // The service copies the mailboxes of the users that Dovecot lists. Logins and deliveries need no such list, so many sites
@@ -27,13 +30,10 @@ var listingSettings = map[string]map[string]string{
 
 // checkUserList returns an error with the missing setting unless the service will get a list of the users.
 func (a *additions) checkUserList(ctx context.Context) error {
-	// A static database knows each user of a passdb, and lists none. Dovecot hides this if it can list the system users.
-	drivers := a.own.listDrivers("userdb")
-	listsVirtualUsers := slices.ContainsFunc(drivers, func(driver string) bool {
-		return driver != "static" && driver != "passwd" && driver != "prefetch"
-	})
-	if slices.Contains(drivers, "static") && !listsVirtualUsers {
-		return a.explainUserList(errors.New("a static userdb cannot list the users"))
+	// A static database knows each user of a passdb, and lists none. Dovecot hides this if another one lists any user.
+	if slices.Contains(a.own.listDrivers("userdb"), "static") {
+		cause := errors.New("a static userdb cannot list its users; replace it by one that has its values as default fields")
+		return a.explainUserList(cause)
 	}
 
 	isRunning, err := a.isRunning(ctx)
@@ -45,8 +45,36 @@ func (a *additions) checkUserList(ctx context.Context) error {
 		return nil
 	}
 
-	if _, err := a.Server().ListUsers(ctx); err != nil {
+	users, err := a.Server().ListUsers(ctx)
+	if err != nil {
 		return a.explainUserList(err)
+	}
+	return a.checkSomeUsers(ctx, users)
+}
+
+// checkSomeUsers looks up a sample of the listed users, because the user database can override our settings.
+func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
+	const sampleMax = 10
+	prefix := regexp.QuoteMeta("namespace/" + a.nameInbox() + "/prefix")
+	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
+
+	var denied []string
+	count := min(len(users), sampleMax)
+	for i := range count {
+		user := users[i*len(users)/count]
+		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user) // the service reports other failures
+		if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
+			denied = append(denied, user)
+		}
+		if field := overriding.FindSubmatch(fields); field != nil {
+			return fmt.Errorf("the user database gives %s the field %s, which would override the settings of a pair; "+
+				"set it in the configuration instead", user, field[1])
+		}
+	}
+
+	if len(denied) > count/2 {
+		a.addNote("Dovecot lists users that it does not know, such as %s. Their mail is not copied. "+
+			"Unless they are disabled, let the list have the names with which users log in.", denied[0])
 	}
 	return nil
 }

@@ -1,10 +1,14 @@
 # Written by "mailraft dovecot setup". Discards a repeated delivery if the mailbox has the message.
 # Only the topmost X-Mailraft-Id counts, because mailraft has written it for this delivery.
-require ["index", "variables", "vnd.dovecot.execute"];
+require ["index", "variables", "vnd.dovecot.execute"{{if .PipeDir}}, "vnd.dovecot.pipe"{{end}}];
 
 if header :index 1 :matches "X-Mailraft-Id" "*; activation=*; repeated" {
   if execute "mailraft-sieve" ["{{.SieveKey}}", "has-message", "${1}"] {
+    {{- if .PipeDir}}
+    pipe "mailraft-sieve" ["{{.SieveKey}}", "drop"]; # "discard" would run your script for discarded mail
+    {{- else}}
     discard;
+    {{- end}}
     stop;
   }
 }

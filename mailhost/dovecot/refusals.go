@@ -1,0 +1,92 @@
+package dovecot
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Some settings that work on a single Dovecot would cost mail in a failover. This file finds them, so that the setup can
+// refuse with the remedy. users.go and sieve.go have further checks.
+
+// checkStorage returns an error if a pair cannot copy and merge all personal folders.
+func (a *additions) checkStorage() error {
+	if a.Format == "mbox" {
+		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
+			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
+			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
+	}
+
+	for _, n := range a.namespaces {
+		if n.kind == personal && n.hasOwnLocation {
+			return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", n.section, a.inbox)
+		}
+	}
+	return nil
+}
+
+// checkReplicator returns an error if the replicator of Dovecot 2.3 may run. It would merge two mailboxes while the service
+// puts their twins away, and so undo the user's deletions. The user database can name the replica, so each part counts.
+func (a *additions) checkReplicator() error {
+	var parts []string
+	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
+		if a.own.get(protocol, "plugin/mail_replica") != "" {
+			parts = append(parts, "mail_replica")
+		}
+		if a.own.lists(protocol, "mail_plugins", "replication") {
+			parts = append(parts, "replication in mail_plugins")
+		}
+	}
+	if cmp.Or(a.own.get("", "service replicator/process_min_avail"), "0") != "0" {
+		parts = append(parts, "service replicator")
+	}
+	if cmp.Or(a.own.get("doveadm", "doveadm_port"), "0") != "0" { // each command of doveadm would ask for a proxy
+		parts = append(parts, "doveadm_port")
+	}
+
+	if len(parts) == 0 {
+		return nil
+	}
+	slices.Sort(parts)
+	return fmt.Errorf("a pair does not work beside the replicator of Dovecot, which would bring deleted mail back; "+
+		`on both servers, remove these settings: %s; see "Move from the replicator" in docs/dovecot.md`,
+		strings.Join(slices.Compact(parts), ", "))
+}
+
+// checkPrefixes returns an error if "doveadm sync" would mistake the namespaces. It copies the one with the empty prefix, or else
+// the one with the prefix INBOX.
+func (a *additions) checkPrefixes() error {
+	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
+		return fmt.Errorf("a pair cannot copy %s, because it has the prefix %s; use no prefix, or INBOX and the separator",
+			a.inbox, a.Prefix)
+	}
+
+	for _, n := range a.namespaces {
+		isSecondName := n.kind == personal && !n.hasOwnLocation
+		switch {
+		case n.prefix == "":
+			return fmt.Errorf("a pair would copy %s instead of %s, because it has no prefix; give it one, or remove it", n.section, a.inbox)
+		case isSecondName && !n.isAlias && a.Version == "2.3":
+			return fmt.Errorf("%s shows the folders of %s again, so a pair would copy them twice; add to it: alias_for = %s",
+				n.section, a.inbox, a.Prefix)
+		}
+	}
+	return nil
+}
+
+// checkHiddenNamespaces returns an error if a member that asks by IMAP would take shared mail for the user's own.
+func (a *additions) checkHiddenNamespaces() error {
+	if _, hasMasterUser := a.own.findWith("passdb*/master", "yes"); !hasMasterUser {
+		return nil
+	}
+
+	for _, n := range a.namespaces {
+		if n.kind != personal && n.isHidden && n.isListed {
+			return fmt.Errorf("%s is hidden but listed, so a master user that asks for missing mail would take its folders for "+
+				"the user's own; set hidden = no or list = no there", n.section)
+		}
+	}
+	return nil
+}
