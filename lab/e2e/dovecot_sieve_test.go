@@ -29,7 +29,7 @@ func TestDovecotRunsOurScriptBeforeThoseOfTheSite(t *testing.T) {
 
 	a.deliverStamped("ann", 1, 1)
 	a.deliverStamped("ann", 1, 2)
-	if uids := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "Junk"); uids != "uid=524288\n" {
+	if uids := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "Junk"); uids != "uid=131072\n" {
 		t.Errorf("Junk has %q, want one message with a raised UID", uids)
 	}
 

@@ -253,7 +253,7 @@ func TestDovecotSyncWithOtherSettings(t *testing.T) {
 	a.imap("SELECT INBOX", "MOVE 1 INBOX.Old")
 	a.mustSync(b)
 	b.expectVisible("1 INBOX.Old", "2 INBOX.Old")
-	if uid := b.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "INBOX.Old", "subject", "1"); uid != "uid=524288\n" {
+	if uid := b.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "INBOX.Old", "subject", "1"); uid != "uid=131072\n" {
 		t.Errorf("the first login has not raised the folder: %s", uid)
 	}
 }

@@ -3,7 +3,7 @@ package pair
 // Listing all messages is costly, so most rounds read only the counters of the folders. This file tells what they show.
 
 // uidBlock is the unit in which the script mailraft-mailbox raises UIDNext. A raise skips at least half a block.
-const uidBlock = 1 << 18
+const uidBlock = 1 << 16
 
 // countGainedSince returns how many messages have come into a folder since an earlier status, which is zero for a new
 // folder. After a raise, it counts only those that came later.
