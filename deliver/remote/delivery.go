@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"mailraft/deliver"
@@ -424,9 +425,13 @@ func (d *delivery) answerUnreachable(to target, err error) {
 	// Temporary even if the greeting is a permanent refusal, which is about the
 	// server or about us, and not about the message.
 	d.answerRemaining(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true)
+
+	// A database gets several connections at once, and a proxy in front of it closes the surplus ones without a reply.
 	r, _ := serverReply(err)
+	hasHungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	isBusy := r.Temporary() || (hasHungUp && d.isMailbox())
 	for i := range d.answers {
-		d.answers[i].Busy = d.answers[i].Down && r.Temporary()
+		d.answers[i].Busy = d.answers[i].Down && isBusy
 	}
 }
 

@@ -231,11 +231,23 @@ func TestFurtherAddressesOfNextHop(t *testing.T) {
 func TestServerWithoutFreeConnectionIsBusy(t *testing.T) {
 	for greeting, busy := range map[string]bool{"421 4.7.0 too many connections": true, hangUp: false} {
 		f := &fakeServer{script: script{"connect": greeting}}
-		answers := send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test"))
+		attempt := newAttempt("smtp://"+f.listen(t), "a@x.test")
+		attempt.Destination.Database = "" // the server belongs to another mail system
+
+		answers := send(t, newTransport(t), attempt)
 		wantAnswers(t, answers, "451d")
 		if answers[0].Busy != busy {
 			t.Errorf("greeting %q: busy %t, want %t", greeting, answers[0].Busy, busy)
 		}
+	}
+}
+
+func TestMailboxServerThatHangsUpWithoutGreetingIsBusy(t *testing.T) {
+	f := &fakeServer{script: script{"connect": hangUp}}
+	answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), "a@x.test"))
+	wantAnswers(t, answers, "451d")
+	if !answers[0].Busy {
+		t.Error("the answer is not marked as busy")
 	}
 }
 
