@@ -78,8 +78,9 @@ func planImport(p *plan, order api.ImportOrder) error {
 		p.extend(parameters)
 	}
 	for _, x := range doc.Databases {
-		d.guardActiveCopy(x)
-		if err := p.putDatabase(d.verifyCheck, d.newImportedPut(x, surplus)); err != nil {
+		put := d.newImportedPut(x, surplus)
+		d.guardCopies(put)
+		if err := p.putDatabase(d.verifyCheck, put); err != nil {
 			return err
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/admin/api"
+	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 )
@@ -15,9 +15,15 @@ import (
 // A file can cut off an address in many ways: through its mailbox, a group, its domain, or a setting of a database. So the
 // guard does not judge single changes. It resolves each address before and after the import, and compares the results.
 
-// harmedMax is the percentage of addresses that an import can remove or move without "force". If there
-// are more, the file is probably wrong.
-const harmedMax = 5
+const (
+	// harmedMax is the percentage of addresses that an import can remove or move without "force". If there
+	// are more, the file is probably wrong.
+	harmedMax = 5
+
+	// everydayMax is how many addresses an import can remove or move on a small site, where one address exceeds harmedMax.
+	// An administrator who needs "force" for everyday changes would put it into the timer.
+	everydayMax = 3
+)
 
 // guardImport requires "force" if an import removes or moves many addresses.
 func (d *directoryPlan) guardImport() {
@@ -27,31 +33,36 @@ func (d *directoryPlan) guardImport() {
 	after := d.newPlannedDirectory()
 	d.guardUnlisted(after)
 
-	// An empty file must be noticed even if other sources have added most addresses of the directory.
-	if len(d.removed) > 0 {
+	// An empty file must be noticed even if other sources have added most addresses of the directory. A list
+	// may have been read while it was written, so even a few missing addresses are no everyday change there.
+	if n := len(d.removed); n > 0 {
 		own, origin := d.countOwnAddresses()
-		if d.limitHarm("removes", d.removed, own, origin) {
+		isList := d.source != ""
+		if isLargeShare(n, own) && (isList || !isEveryday(n, own)) {
+			d.refuseHarm("removes", d.removed, own, origin)
 			return
 		}
 	}
 
-	harmed := slices.Concat(d.removed, d.findMoved(after))
-	if len(harmed) > 0 {
-		slices.Sort(harmed)
-		d.limitHarm("removes or moves", slices.Compact(harmed), len(d.listAddresses()), "in the directory")
+	known := d.listKnownAddresses(after)
+	harmed := slices.Concat(d.removed, d.findMoved(known, after))
+	slices.Sort(harmed)
+	harmed = slices.Compact(harmed)
+	if isLargeShare(len(harmed), len(known)) && !isEveryday(len(harmed), len(known)) {
+		d.refuseHarm("removes or moves", harmed, len(known), "in the directory")
 	}
 }
 
-// limitHarm requires "force" if the harmed addresses are more than harmedMax percent of total, and reports whether they are.
-func (d *directoryPlan) limitHarm(verb string, harmed []string, total int, origin string) bool {
-	if len(harmed)*100 <= total*harmedMax {
-		return false
-	}
+func isLargeShare(harmed, total int) bool { return harmed*100 > total*harmedMax }
 
+// isEveryday reports whether only a few addresses are harmed, and less than half of all.
+func isEveryday(harmed, total int) bool { return harmed <= everydayMax && 2*harmed < total }
+
+// refuseHarm requires "force", and names some of the harmed addresses.
+func (d *directoryPlan) refuseHarm(verb string, harmed []string, total int, origin string) {
 	examples := strings.Join(harmed[:min(len(harmed), 3)], ", ")
 	d.requireForce(ops.Import, d.source, "it %s %d of the %d addresses %s, which is more than %d %%, such as %s",
 		verb, len(harmed), total, origin, harmedMax, examples)
-	return true
 }
 
 // countOwnAddresses returns the number of addresses that the import is responsible for, and words that describe them.
@@ -82,8 +93,8 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 	return len(own), "in the settings"
 }
 
-// findMoved returns the keys of the listed addresses whose mail no longer reaches any of its present destinations.
-func (d *directoryPlan) findMoved(after *plannedDirectory) (moved []string) {
+// findMoved returns the keys among known whose mail no longer reaches any of its present destinations.
+func (d *directoryPlan) findMoved(known []string, after *plannedDirectory) (moved []string) {
 	changedDomains := map[string]bool{}
 	for _, x := range d.domains.Domains {
 		changedDomains[x.Key()] = true
@@ -92,7 +103,7 @@ func (d *directoryPlan) findMoved(after *plannedDirectory) (moved []string) {
 		changedDomains[directory.DomainKey(n.Name)] = true
 	}
 
-	for _, key := range d.listAddresses() {
+	for _, key := range known {
 		_, changesMailbox := after.mailboxes[key]
 		_, changesGroup := after.groups[key]
 		isAffected := changesMailbox || changesGroup || changedDomains[key[strings.LastIndexByte(key, '@')+1:]]
@@ -103,15 +114,29 @@ func (d *directoryPlan) findMoved(after *plannedDirectory) (moved []string) {
 	return moved
 }
 
-// listAddresses returns the sorted keys of the addresses that mailboxes, aliases and groups have before the import.
-func (d *directoryPlan) listAddresses() []string {
+// listKnownAddresses returns the sorted keys of the addresses that are known to get mail before the import: those of
+// mailboxes, aliases and groups, and those of unlisted users whose mailboxes the import lists for the first time.
+func (d *directoryPlan) listKnownAddresses(after *plannedDirectory) []string {
 	keys := slices.AppendSeq(slices.Collect(d.v.MailboxKeys()), d.v.GroupKeys())
+
+	for key, m := range after.mailboxes {
+		if m == nil || m.Key() != key {
+			continue // a new alias, like a new group, is meant to lead to another person
+		}
+		// A catch-all and the default route get mail for any address, so they do not show that the user exists.
+		old, isDirect := directory.ResolveOne(d.v, key)
+		if isDirect && (old.Kind == directory.ToMailbox || old.Listed) {
+			keys = append(keys, key)
+		}
+	}
+
 	slices.Sort(keys)
 	return slices.Compact(keys)
 }
 
 // guardUnlisted requires "force" if a domain gets mail for addresses that the directory does not list, and the import
-// refuses or moves that mail. These addresses cannot be counted, and may be those of all users.
+// refuses or moves that mail. These addresses cannot be counted, and may be those of all users. A catch-all gets no mail of
+// users, so the import may give it to another mailbox.
 func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 	for x := range d.v.Domains() {
 		unlisted := directory.Wildcard + "@" + x.Key()
@@ -119,7 +144,8 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 			unlisted = directory.Wildcard + "@unlisted.invalid"
 		}
 
-		isIntended := slices.Contains(d.newLists, x.Key())
+		keepsCatchAll := hasLocalCatchAll(after, unlisted) && len(resolveCatchAll(d.v, unlisted)) > 0
+		isIntended := keepsCatchAll || slices.Contains(d.newLists, x.Key())
 		if !isIntended && directory.IsMoved(d.v, after, unlisted) {
 			d.requireForce(ops.Domain, x.Name,
 				"domain %s: mail for all addresses that the directory does not list would be refused, or go to another place", x.Name)
@@ -127,14 +153,31 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 	}
 }
 
-// guardActiveCopy requires "force" if the import gives the active copy of a database another address.
-func (d *directoryPlan) guardActiveCopy(x api.DocumentDatabase) {
-	present, _ := d.v.Database(x.Name)
-	for _, c := range x.Copies {
+// resolveCatchAll returns the first destinations of the catch-all that gets the mail for an unlisted address, if there is one.
+func resolveCatchAll(l directory.Lookup, unlisted string) []directory.Resolved {
+	const relay, limit = true, 1000
+	found, _ := directory.Resolve(l, []string{unlisted}, relay, limit)
+	return slices.DeleteFunc(found, func(r directory.Resolved) bool { return len(r.Via) == 0 })
+}
+
+// hasLocalCatchAll reports whether a catch-all puts the mail for an unlisted address into a mailbox of this boundary.
+func hasLocalCatchAll(l directory.Lookup, unlisted string) bool {
+	return slices.ContainsFunc(resolveCatchAll(l, unlisted), func(r directory.Resolved) bool { return r.Kind == directory.ToMailbox })
+}
+
+// guardCopies requires "force" if the import puts another server in the place of a copy, under the same name or a new one.
+// A passive copy counts like the active one, because the next failover would send all mail of the database there.
+func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
+	present, _ := d.v.Database(put.Name)
+	for _, c := range put.Copies {
 		old := present.Copy(c.Name)
-		if old != nil && old.Name == present.Active && old.Addr != c.Addr {
+		if old == nil && len(put.RemoveCopies) > 0 {
+			old = present.Copy(put.RemoveCopies[0])
+		}
+
+		if old != nil && old.Addr != c.Addr {
 			d.requireForce(ops.Copy, present.Name+"/"+c.Name,
-				"copy %s of %s is active, and all mail of the database would go to %s instead of %s",
+				"copy %s of %s: while it is active, all mail of the database would go to %s instead of %s",
 				c.Name, present.Name, c.Addr, old.Addr)
 		}
 	}

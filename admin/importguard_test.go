@@ -13,6 +13,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// isAllowed stands in place of the refusal for an import that needs no "force".
+const isAllowed = ""
+
 // newSiteSettings returns settings with 100 addresses: 80 mailboxes in site.test, 10 in relayed.test, and 10 groups.
 func newSiteSettings() api.Document {
 	doc := api.Document{
@@ -38,9 +41,17 @@ func newSiteSettings() api.Document {
 	return doc
 }
 
+// listUsers returns an edit that adds 20 mailboxes.
+func listUsers(domain, database string) func(*api.Document) {
+	return func(doc *api.Document) {
+		for i := range 20 {
+			doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{Address: fmt.Sprintf("new%d@%s", i, domain), Database: database})
+		}
+	}
+}
+
 func TestWrongSettingsNeedForce(t *testing.T) {
 	const site, relayed, open, defaultRoute = 0, 1, 2, 3 // positions of the domains
-	const isAllowed = ""
 	moveMailboxes := func(n int) func(*api.Document) {
 		return func(doc *api.Document) {
 			for i := range n {
@@ -96,22 +107,100 @@ func TestWrongSettingsNeedForce(t *testing.T) {
 			doc.Domains = slices.Delete(doc.Domains, open, open+1)
 		}, "domain open.test"},
 		{"the default route changes", func(doc *api.Document) { doc.Domains[defaultRoute].NextHop = "smtp://new:25" }, "domain *"},
-		{"a passive copy gets another address", func(doc *api.Document) { doc.Databases[0].Copies[1].Addr = "lmtp://new:24" }, isAllowed},
-		{"the active copy gets another address", func(doc *api.Document) { doc.Databases[0].Copies[0].Addr = "lmtp://new:24" }, "is active"},
+		{"a passive copy gets another address", func(doc *api.Document) { doc.Databases[0].Copies[1].Addr = "lmtp://new:24" }, "copy b of"},
+		{"the active copy gets another address", func(doc *api.Document) { doc.Databases[0].Copies[0].Addr = "lmtp://new:24" }, "copy a of"},
+		{"a passive copy is replaced", func(doc *api.Document) {
+			doc.Databases[0].Copies[1] = api.Copy{Name: "x", Addr: "lmtp://new:24"}
+		}, "copy x of"},
+		{"unlisted users are listed in their database", listUsers("open.test", "One"), isAllowed},
+		{"unlisted users are listed in another database", listUsers("open.test", "Two"), "moves 20 of the 120"},
+		{"new users are listed in another database", listUsers("site.test", "Two"), isAllowed},
+		{"a new domain takes its users from the default route", func(doc *api.Document) {
+			doc.Domains = append(doc.Domains, api.Domain{Name: "new.test", Kind: api.Accepted, Database: "Two"})
+			listUsers("new.test", "Two")(doc)
+		}, isAllowed},
+		{"a catch-all takes the mail of unlisted users", func(doc *api.Document) {
+			doc.Domains[open].AnyMailbox = false
+			doc.Groups = append(doc.Groups, api.DocumentGroup{Address: "*@open.test", Members: []string{"u1@site.test"}})
+		}, "domain open.test"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			b := admintest.New(t)
-			client := newClient(t, b)
-			post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: newSiteSettings(), Prune: true, Force: true})
-			order := api.ImportOrder{Document: newSiteSettings(), Prune: true}
-			c.edit(&order.Document)
+			expectGuard(t, newSiteSettings, c.edit, c.refusal)
+		})
+	}
+}
 
-			if c.refusal != isAllowed {
-				expectNeedOfForce(t, b, client, order, c.refusal)
-				order.Force = true
-			}
-			if change := post[api.Change](t, client, "/v1/import", nil, order); change.Count == 0 {
-				t.Error("the import changes nothing")
+// newSmallSettings returns settings with 12 addresses: 10 mailboxes, a group and a catch-all.
+func newSmallSettings() api.Document {
+	doc := newSiteSettings()
+	doc.Mailboxes = doc.Mailboxes[:10]
+	doc.Groups = []api.DocumentGroup{
+		{Address: "info@site.test", Members: []string{"u8@site.test"}},
+		{Address: "*@site.test", Members: []string{"u9@site.test"}},
+	}
+	return doc
+}
+
+func TestEverydayChangesOfASmallSiteNeedNoForce(t *testing.T) {
+	const info, catchAll = 0, 1 // positions of the groups
+	redirect := func(group int, to string) func(*api.Document) {
+		return func(doc *api.Document) { doc.Groups[group].Members = []string{to} }
+	}
+
+	for _, c := range []struct {
+		name    string
+		edit    func(*api.Document)
+		refusal string
+	}{
+		{"an address goes to another person", redirect(info, "u1@site.test"), isAllowed},
+		{"three users leave", func(doc *api.Document) { doc.Mailboxes = doc.Mailboxes[3:] }, isAllowed},
+		{"four users leave", func(doc *api.Document) { doc.Mailboxes = doc.Mailboxes[4:] }, "removes 4 of the 12"},
+		{"new users no longer reach the catch-all", listUsers("site.test", "Two"), isAllowed},
+		{"the catch-all goes to another mailbox", redirect(catchAll, "u1@site.test"), isAllowed},
+		{"the catch-all goes to another site", redirect(catchAll, "other@far.test"), "domain site.test"},
+		{"the catch-all goes to a missing mailbox", redirect(catchAll, "missing@relayed.test"), "domain site.test"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			expectGuard(t, newSmallSettings, c.edit, c.refusal)
+		})
+	}
+}
+
+func TestSmallListThatLosesAnAddressNeedsForce(t *testing.T) {
+	b := admintest.New(t)
+	client := newClient(t, b)
+	settings := newSmallSettings()
+	list := api.ImportOrder{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes}}
+	settings.Mailboxes, settings.Groups = nil, nil
+	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: settings})
+	post[api.Change](t, client, "/v1/import", nil, list)
+
+	list.Document.Mailboxes = list.Document.Mailboxes[1:]
+	list.DryRun = true // a real import would store its refusal
+	expectNeedOfForce(t, b, client, list, "removes 1 of the 10")
+}
+
+func TestImportMakesNoOtherServerLive(t *testing.T) {
+	for name, c := range map[string]struct {
+		copy   api.Copy
+		isLive bool
+	}{
+		"the same server": {copy: api.Copy{Name: "b", Addr: "lmtp://b:24", Live: true}, isLive: true},
+		"another address": {copy: api.Copy{Name: "b", Addr: "lmtp://new:24", Live: true}},
+		"a further copy":  {copy: api.Copy{Name: "c", Addr: "lmtp://new:24", Live: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			client := newClient(t, admintest.New(t))
+			doc := newSmallSettings()
+			doc.Databases[0].Copies[1].Live = true
+			post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: doc})
+
+			doc.Databases[0].Copies[1] = c.copy
+			post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: doc, Force: true})
+
+			copies := get[api.One[api.Database]](t, client, "/v1/databases/One").Item.Copies
+			if got := copies[len(copies)-1]; got.Live != c.isLive {
+				t.Errorf("copy %s is live: %t, want %t", got.Name, got.Live, c.isLive)
 			}
 		})
 	}
@@ -154,6 +243,24 @@ func TestSettingsThatEndTheVerificationOfRecipientsNeedForce(t *testing.T) {
 
 	order := api.ImportOrder{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "One", Verify: new(false)}}}}
 	expectNeedOfForce(t, b, client, order, "domain site.test")
+}
+
+// expectGuard imports settings, and then their edited form. The second import must need "force" unless refusal is isAllowed.
+func expectGuard(t *testing.T, newSettings func() api.Document, edit func(*api.Document), refusal string) {
+	t.Helper()
+	b := admintest.New(t)
+	client := newClient(t, b)
+	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: newSettings(), Prune: true, Force: true})
+	order := api.ImportOrder{Document: newSettings(), Prune: true}
+	edit(&order.Document)
+
+	if refusal != isAllowed {
+		expectNeedOfForce(t, b, client, order, refusal)
+		order.Force = true
+	}
+	if change := post[api.Change](t, client, "/v1/import", nil, order); change.Count == 0 {
+		t.Error("the import changes nothing")
+	}
 }
 
 // expectNeedOfForce checks that an import is refused for a reason that "force" overcomes, and that it changes nothing.

@@ -125,14 +125,18 @@ func importParameters(p *plan, order api.ImportOrder, lacking surplus) (shortens
 
 // newImportedPut returns the command for a database of a document.
 func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, lacking surplus) command.DatabaseChange {
-	present, _ := d.v.Database(x.Name)
+	present, exists := d.v.Database(x.Name)
 	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: lacking.copies[x.Name]}
 	for _, c := range x.Copies {
 		c.DataThrough = 0 // so the known time stays, unless the address changes
 
-		if old := present.Copy(c.Name); old != nil && c.Live && !old.Live { // its replication may have failed since the export
+		// A file cannot show that a server has the mail of a database. The server may be unknown here, or its replication
+		// may have failed since the export. Only a new database has no mail that a copy could lack.
+		old := present.Copy(c.Name)
+		wasLive := old != nil && old.Live && old.Addr == c.Addr
+		if c.Live && exists && !wasLive {
 			c.Live = false
-			d.warnf(`copy %s/%s stays without live replication; if it is complete, use "database copy set"`, x.Name, c.Name)
+			d.warnf(`copy %s/%s is imported without live replication; if it is complete, use "database copy set"`, x.Name, c.Name)
 		}
 		put.Copies = append(put.Copies, c)
 	}

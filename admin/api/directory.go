@@ -129,7 +129,7 @@ type ImportOrder struct {
 	// Database of new mailboxes for which the document names none. If it is missing, they get that of
 	// their domain. Existing mailboxes stay in their database.
 	Database string `json:"database,omitempty"`
-	// Also remove or move more than 5 % of the addresses, or the unlisted addresses of a domain, give an active copy
+	// Also remove or move many addresses, or the unlisted addresses of a domain, give a copy
 	// another address, remove members of groups, and replace what others have added.
 	Force bool `json:"force,omitempty"`
 	// Remove the objects that the document lacks, and reset such parameters. Otherwise they are named in warnings.

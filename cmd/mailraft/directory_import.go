@@ -23,7 +23,7 @@ func directoryImportCommand() *cli.Command {
 			"The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, "+
 			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n"+
 			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. "+
-			"An import that would remove or move more than 5 % of the addresses changes nothing without --force.\n"+
+			"An import that would remove more than 5 % of its addresses, or move many, changes nothing without --force.\n"+
 			"The output of \"directory export\" can also change routes and parameters, so it needs a name that ends in .json, or --format json. "+
 			"The import names what that file lacks, and --prune removes it.\n"+
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
@@ -37,7 +37,7 @@ func directoryImportCommand() *cli.Command {
 			"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
 		boolFlag("prune", "remove what the output of \"directory export\" lacks"),
 		consentFlag("boundary", "a shorter time deletes or returns mail at once"),
-		forceFlag("many addresses would be removed or moved, an active copy would get another address, or settings of others would be replaced"))
+		forceFlag("many addresses would be removed or moved, a copy would get another address, or settings of others would be replaced"))
 }
 
 const noLDIF = `mailraft does not import LDIF, because the same entry means different things in different directories.
