@@ -46,7 +46,7 @@ var controls = []control{
 		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
 	// The rules of a pair of Dovecots.
-	{build.Edit{File: "mailhost/pair/damage.go", Old: "(m message) bool         { return e.isOld(m) }", New: "(m message) bool { return false }"},
+	{build.Edit{File: "mailhost/pair/damage.go", Old: "{ return e.isOld(m) }", New: "{ return false }"},
 		[]string{"TestJudgeTellsLossFromDeletion"}, "a lost file passes for a deletion"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.lost[active]) > 0:", New: "case false:"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
