@@ -98,8 +98,12 @@ func (w *modelWorld) count() number {
 	return w.serial
 }
 
-// openFolder returns a folder, which it creates if necessary.
+// openFolder returns a folder, which it creates if necessary. In a Maildir, the other folders lie within INBOX.
 func (s *modelServer) openFolder(name string) *modelFolder {
+	if name != "INBOX" && name != dovecot.RemovedFolder {
+		s.openFolder("INBOX")
+	}
+
 	if s.home.folders[name] == nil {
 		n := s.count()
 		s.home.folders[name] = &modelFolder{guid: fmt.Sprint("folder", n), validity: n, next: 1, modSeq: 1, expunges: map[number]string{}}
@@ -107,7 +111,7 @@ func (s *modelServer) openFolder(name string) *modelFolder {
 	return s.home.folders[name]
 }
 
-// listOwn returns the names of the user's folders. Even INBOX exists only after its first use.
+// listOwn returns the names of the user's folders. A new user has none, not even INBOX.
 func (s *modelServer) listOwn() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), func(name string) bool { return name == dovecot.RemovedFolder })
 }
