@@ -82,7 +82,7 @@ func (f *FSM) storeHash(hash MarkHash) {
 		return
 	}
 
-	stored := append(f.StoredHashes(), hash)
+	stored := append(f.readHashes(), hash)
 	slices.SortFunc(stored, func(a, b MarkHash) int { return cmp.Compare(b.Index, a.Index) })
 	row, err := tables.Enc.Marshal(stored[:min(len(stored), hashesStored)])
 	if err != nil {
@@ -99,8 +99,16 @@ func (f *FSM) forgetHashes() {
 	f.SetOwn(rowHashes, nil)
 }
 
-// StoredHashes returns the latest complete hashes of this member's state, the newest first.
-func (f *FSM) StoredHashes() (stored []MarkHash) {
+// StoredHashes returns the latest complete hashes of this member's state, the newest first. It returns none after
+// StopHashing, because a comparison at their old marks would hide a newer difference among the other members.
+func (f *FSM) StoredHashes() []MarkHash {
+	if f.hashes.isStopped.Load() {
+		return nil
+	}
+	return f.readHashes()
+}
+
+func (f *FSM) readHashes() (stored []MarkHash) {
 	row, _ := f.Own(rowHashes)
 	if tables.Dec.Unmarshal(row, &stored) != nil {
 		return nil // the row is missing or empty

@@ -55,7 +55,19 @@ func TestStoppedHashIsNotStored(t *testing.T) {
 	if m.awaitMark().IsComplete {
 		t.Error("the hash counts as complete")
 	}
-	if stored := m.f.StoredHashes(); len(stored) > 0 {
+	if stored := m.f.readHashes(); len(stored) > 0 {
 		t.Errorf("a hash is stored: %v", stored)
+	}
+}
+
+func TestOldHashesAreNotReportedAfterHashingHasStopped(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	m.awaitMark()
+
+	m.f.StopHashing()
+
+	if stored := m.f.StoredHashes(); len(stored) > 0 {
+		t.Errorf("an old hash is reported: %v", stored)
 	}
 }
