@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -21,7 +22,8 @@ import (
 
 // ReadThrough verifies the contents of one segment file: the first sealed segment whose number is at
 // least number. It calls bad for each damaged content. It returns the number for the next call, or 0
-// if there is no such segment.
+// if there is no such segment. An error means that some contents were not verified. The number is valid
+// then too, so that the caller can go on with the other segments.
 //
 // wait lets the caller limit the load on the disk. It is called with the size of each content before
 // the content is read. If wait returns false, ReadThrough ends with ErrClosed.
@@ -44,6 +46,8 @@ func (s *Store) ReadThrough(
 	} else {
 		f = nil // opening the content returns the reason
 	}
+
+	var skipped error // why the first content was neither found intact nor damaged
 	err = s.eachEntry(seg, cache, func(e entry) error {
 		if !wait(e.Size) {
 			return ErrClosed
@@ -60,12 +64,12 @@ func (s *Store) ReadThrough(
 		case errors.Is(err, ErrDamaged):
 			bad(e.Content, err)
 		case !errors.Is(err, ErrNotFound): // ErrNotFound: deleted meanwhile
-			return err
+			skipped = cmp.Or(skipped, err)
 		}
 		return nil
 	})
-	if err != nil {
-		return 0, fmt.Errorf("read through segment %s: %w", seg.segmentID, err)
+	if err = cmp.Or(err, skipped); err != nil {
+		return seg.number + 1, fmt.Errorf("read through segment %s: %w", seg.segmentID, err)
 	}
 	return seg.number + 1, nil
 }

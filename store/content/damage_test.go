@@ -466,3 +466,76 @@ func TestUnreadableSectorLosesNothing(t *testing.T) {
 		}
 	}
 }
+
+// unopenableFS is a file system on which the files with a prefix can be neither opened nor examined.
+type unopenableFS struct {
+	vfs.FS
+	prefix string
+	err    error // nil while the files are readable
+}
+
+func (f *unopenableFS) isBad(name string) bool {
+	return f.err != nil && strings.HasPrefix(name, f.prefix)
+}
+
+func (f *unopenableFS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
+	if f.isBad(name) {
+		return nil, f.err
+	}
+	return f.FS.Open(name, o...)
+}
+
+func (f *unopenableFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, o ...vfs.OpenOption) (vfs.File, error) {
+	if f.isBad(name) {
+		return nil, f.err
+	}
+	return f.FS.OpenReadWrite(name, c, o...)
+}
+
+func (f *unopenableFS) Stat(name string) (vfs.FileInfo, error) {
+	if f.isBad(name) {
+		return nil, f.err
+	}
+	return f.FS.Stat(name)
+}
+
+func TestFileThatTheDiskCannotOpenIsDamage(t *testing.T) {
+	for _, tt := range []struct {
+		name, suffix string
+		want         error
+	}{
+		{name: "segment", suffix: segmentSuffix, want: ErrDamaged},
+		{name: "index", suffix: indexSuffix, want: nil},
+		{name: "both", want: ErrNotFound},
+	} {
+		for _, errno := range []error{syscall.EIO, syscall.EUCLEAN, syscall.EBADMSG} {
+			t.Run(tt.name+"/"+errno.Error(), func(t *testing.T) {
+				fs := &unopenableFS{FS: vfs.NewMem()}
+				s := newFilledStore(t, fs, 25)
+				fs.prefix = strings.TrimSuffix(fileNames(t, fs, segmentSuffix)[0], segmentSuffix) + tt.suffix
+				fs.err = errno
+
+				if _, _, err := get(s, 3); !errors.Is(err, tt.want) {
+					t.Errorf("get: %v, want %v", err, tt.want)
+				}
+
+				s.Close()
+				s = mustOpen(t, Options{FS: fs})
+				if _, _, err := get(s, 3); !errors.Is(err, tt.want) {
+					t.Errorf("get after a restart: %v, want %v", err, tt.want)
+				}
+				if s.Stats().Damages == 0 {
+					t.Error("the start reports no damage")
+				}
+
+				// The error may have been temporary, so the content must still be on the disk.
+				mustSweep(t, s, liveOnly(3))
+				s.Close()
+				fs.err = nil
+				s = mustOpen(t, Options{FS: fs})
+				defer s.Close()
+				mustGet(t, s, 3, 1000)
+			})
+		}
+	}
+}

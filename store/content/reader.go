@@ -139,11 +139,11 @@ func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 	return extents, nil
 }
 
-// openSegment opens a segment to read an instance of a content. A missing file is damage. Other
+// openSegment opens a segment to read an instance of a content. A missing or unreadable file is damage. Other
 // errors, such as too many open files, are not.
 func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance position) (vfs.File, error) {
 	f, err := s.FS.Open(s.path(segID, segmentSuffix))
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) || isUnreadable(err) {
 		err = &Damage{ID: id, instance: instance, at: position{segment: segID.number}, why: err}
 	}
 	if err != nil {

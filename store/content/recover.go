@@ -88,6 +88,10 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	seg, err := s.loadIndex(segID)
 	if err == nil {
 		st, e := s.FS.Stat(s.path(segID, segmentSuffix))
+		if isUnreadable(e) {
+			s.reportDamage("a content segment is unreadable", "segment", segID.number, "error", e)
+			return seg, nil // the index tells which contents are damaged
+		}
 		if e != nil {
 			return nil, e
 		}
@@ -123,7 +127,8 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	if current != bad {
 		return current, nil // another goroutine has rebuilt the index, or a sweep has deleted the segment
 	}
-	isDamage := errors.Is(cause, errRecord) || errors.Is(cause, fs.ErrNotExist) || errors.Is(cause, errRead)
+	cannotBeOpened := errors.Is(cause, fs.ErrNotExist) || isUnreadable(cause)
+	isDamage := cannotBeOpened || errors.Is(cause, errRecord) || errors.Is(cause, errRead)
 	if !isDamage {
 		return nil, cause
 	}
@@ -172,6 +177,12 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		}
 	}
 	f, err := open(s.path(segID, segmentSuffix), vfs.WriteCategoryUnspecified)
+	if isUnreadable(err) { // all its contents are missing, but the file stays, because the next start may read it
+		s.reportDamage("a content segment is unreadable", "segment", segID.number, "error", err)
+		seg := newSegment(segID, segmentHeaderLen, nil)
+		seg.readFailed = true
+		return seg, nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open segment %s: %w", segID, err)
 	}

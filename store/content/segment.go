@@ -129,3 +129,9 @@ func (s *Store) syncDir(dir string) error {
 func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
+
+// isUnreadable reports whether a file cannot be opened because the disk or the file system is damaged. Linux reports
+// an invalid inode as EUCLEAN, and a wrong checksum of its own data as EBADMSG.
+func isUnreadable(err error) bool {
+	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
+}
