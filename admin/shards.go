@@ -64,7 +64,7 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 	// No other member is known to have all mail, so ask the members for each message.
 	var err error
 	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
-	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.Urgent }
+	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
 	switch {
 	case len(t.Unstored) > 0:
 		t.Warning = fmt.Sprintf("no other member has the content of %s, such as %s",
@@ -72,7 +72,7 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 	case err != nil:
 		t.Warning = fmt.Sprintf("it is unknown whether other members have all mail of %s (%v)", m.Name, err)
 	case slices.ContainsFunc(c.v.Settings().Members, isChecking):
-		t.Warning = "another member has found damage on its disk, and has not checked all its messages yet"
+		t.Warning = "another member has trouble with its disk, and has not checked all its messages yet"
 	default:
 		return nil
 	}

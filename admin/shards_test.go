@@ -136,8 +136,8 @@ func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 	complete := api.MemberReport{MemberStatus: api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}}
 	fetching, counting, refusing := complete, complete, complete
 	fetching.Refill.Missing, counting.Refill.Counting, refusing.Refusal = 1, true, &api.Check{Name: api.CheckDisk}
-	checking := complete
-	checking.Scrub.Urgent = true
+	checking, unreadable := complete, complete
+	checking.Scrub.Urgent, unreadable.Scrub.Unchecked = true, 1
 	restart := func(b *admintest.Boundary) {
 		b.Fail(2)
 		b.Now = b.Now.Add(time.Minute)
@@ -154,6 +154,7 @@ func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 		"m2 counts":              {second: counting, isRefused: true},
 		"m2 fetches":             {second: fetching, isRefused: true},
 		"m2 checks after damage": {second: checking, isRefused: true},
+		"m2 cannot read a file":  {second: unreadable, isRefused: true},
 		"m2 has not looked yet":  {second: complete, do: restart, isRefused: true},
 	} {
 		// The second copy is on the third member, or on all three until the disk of m2 loses it.

@@ -127,7 +127,7 @@ func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == n
 // HasAllMail reports whether the member is known to lack no content of its shard. Refill covers only the log entries that
 // the member has applied, and it has no lease until it has applied the others. After damage, only a check can tell.
 func (r MemberReport) HasAllMail() bool {
-	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.Urgent
+	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.IsPending()
 }
 
 // HasLease reports whether the member knows a leader, and has a lease that has not ended.
@@ -184,7 +184,12 @@ type Scrub struct {
 	LastDamage     string    `json:"last_damage,omitempty"`     // the last damage that was found
 	LastDamageTime mail.Time `json:"last_damage_time,omitzero"` // when it was found
 	Urgent         bool      `json:"urgent,omitempty"`          // damage was found, and not all content was checked since
+	Unchecked      int       `json:"unchecked,omitempty"`       // number of files whose check has failed
+	Error          string    `json:"error,omitempty"`           // why the check of the oldest of these files has failed
 }
+
+// IsPending reports whether some content does not count as intact until it is checked.
+func (s Scrub) IsPending() bool { return s.Urgent || s.Unchecked > 0 }
 
 // Milter is a mail filter that checks messages before they are accepted. The counts begin
 // with the start of the member.

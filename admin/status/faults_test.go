@@ -2,6 +2,7 @@ package status
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -203,5 +204,19 @@ func TestMailIsNotCalledProtectedWhileADamagedDiskIsChecked(t *testing.T) {
 
 	if got := currentStatus(t, b).Answers.Protected; got.Short != "Yes, but" {
 		t.Errorf("protected: %+v", got)
+	}
+}
+
+func TestFailedCheckOfContentIsReported(t *testing.T) {
+	b := admintest.New(t)
+	b.Member.Scrub = api.Scrub{Unchecked: 1, Error: "segment 7: permission denied"}
+
+	status := currentStatus(t, b)
+
+	if got := status.Answers.Protected; got.Short != "Yes, but" {
+		t.Errorf("protected: %+v", got)
+	}
+	if text := strings.Join(status.Reasons, "\n"); !strings.Contains(text, b.Member.Scrub.Error) {
+		t.Errorf("the error is missing in %s", text)
 	}
 }

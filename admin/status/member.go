@@ -78,6 +78,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 		j.judgePressure(m, host)
 		j.judgeSpace(m, host)
 	}
+	j.judgeFailedCheck(m, host)
 	j.judgeUrgentCheck(m, host)
 	j.judgeDamage(m, host)
 }
@@ -155,6 +156,26 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 		p.remedies = []remedy{advise("See which destination the mail waits for", listQueues)}
 	}
 	j.add(p)
+}
+
+// judgeFailedCheck reports files of content that a member cannot check. They are not known to be damaged, so the member
+// does not replace them.
+func (j *judgement) judgeFailedCheck(m *api.MemberStatus, host string) {
+	if m.Scrub.Unchecked == 0 {
+		return
+	}
+
+	key := m.Name + ": it cannot check some of its messages for damage"
+	j.add(problem{
+		key:       key,
+		text:      key + ": " + m.Scrub.Error,
+		headline:  m.Name + " cannot read some of its stored messages.",
+		protected: yesBut("", 0, m.Name+" cannot read some messages. Do not erase the disk of another member until it can."),
+		remedies: []remedy{
+			advise("See which files it cannot read, and remove the cause", "journalctl -u mailraft -g damage").
+				on(host).withEffect("The check is repeated by itself."),
+		},
+	})
 }
 
 // judgeUrgentCheck reports that a member checks all its content after damage. Until the check ends, its disk does

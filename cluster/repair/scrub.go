@@ -3,6 +3,8 @@ package repair
 import (
 	"encoding/json"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,6 +25,9 @@ import (
 //
 // A disk that has damaged one place has often damaged its neighbours too. So any damage makes the scrub urgent: it
 // reads as fast as a refill, even if it is switched off, until it has read all content without finding new damage.
+//
+// A segment that cannot be checked, for example because of its permissions, does not hold up the pass. It is reported,
+// and tried again until the check succeeds.
 type scrub struct {
 	r             *Repairer
 	limiter       rateLimiter
@@ -33,10 +38,11 @@ type scrub struct {
 
 	mu sync.Mutex
 	// All below are guarded by mu.
-	at           savedScrub    // how far the pass is
-	out          ScrubProgress // the damage that was found
-	hasNewDamage bool          // damage was found since the last pass began, so another pass must follow
-	isFollowUp   bool          // the pass began because of damage, and has not read all content yet
+	at           savedScrub       // how far the pass is
+	out          ScrubProgress    // the damage that was found
+	hasNewDamage bool             // damage was found since the last pass began, so another pass must follow
+	isFollowUp   bool             // the pass began because of damage, and has not read all content yet
+	unchecked    map[uint32]error // why the last check of a segment has failed, by its number
 }
 
 // ScrubProgress is the progress of a member's check of its stored content.
@@ -48,7 +54,9 @@ type ScrubProgress struct {
 	Damaged        int64     // damaged contents since the member was started
 	LastDamage     string    // error of the last damage, also if it was not found by a check
 	LastDamageTime mail.Time
-	Urgent         bool // damage was found, and not all content was checked since
+	Urgent         bool   // damage was found, and not all content was checked since
+	Unchecked      int    // number of segments whose check has failed
+	Error          string // why the check of the oldest of these segments has failed
 }
 
 // ScrubProgress returns the progress of the check for damage.
@@ -62,7 +70,7 @@ type savedScrub struct {
 	Bytes   int64     `json:"bytes"`
 	Done    mail.Time `json:"done"` // end of the last pass by the wall clock; zero while a pass is running
 	// FoundDamage makes the next process begin an urgent pass. It stays set until the damaged contents are
-	// replaced, because the content store forgets them at a restart.
+	// replaced and the unchecked segments are checked, because a restart forgets both.
 	FoundDamage bool `json:"found_damage,omitempty"`
 }
 
@@ -81,6 +89,7 @@ func newScrub(r *Repairer) *scrub {
 		limiter:       rateLimiter{rate: r.ScrubRate},
 		urgentLimiter: rateLimiter{rate: max(r.ScrubRate, r.FetchRate)},
 		wake:          make(chan struct{}, 1),
+		unchecked:     map[uint32]error{},
 	}
 
 	if b, ok := r.Rows.Own(keyScrub); ok {
@@ -104,14 +113,19 @@ func (s *scrub) run() {
 
 		s.forgetRepairedDamage()
 		isDue := s.r.ScrubRate > 0 && !s.endedRecently()
-		if !isDue && !s.isUrgent() {
-			continue
-		}
-
-		if err := s.readAll(); err != nil && s.r.ctx.Err() == nil {
-			s.r.Logger.Error("cannot check stored content for damage, will retry", "error", err)
+		if isDue || s.isPassRequested() {
+			s.readAll()
+		} else {
+			s.retryUnchecked()
 		}
 	}
+}
+
+// isPassRequested reports whether damage was found since the last pass began.
+func (s *scrub) isPassRequested() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.hasNewDamage
 }
 
 // requestUrgentPass has all content checked at once, also by the next process if this one ends first. A running pass
@@ -141,7 +155,8 @@ func (s *scrub) isUrgent() bool {
 
 // forgetRepairedDamage spares the next process the urgent pass, when this one has checked and replaced everything.
 func (s *scrub) forgetRepairedDamage() {
-	if !s.row().FoundDamage || s.isUrgent() || s.r.Progress().Missing > 0 {
+	isChecked := !s.isUrgent() && len(s.listUnchecked()) == 0
+	if !s.row().FoundDamage || !isChecked || s.r.Progress().Missing > 0 {
 		return
 	}
 	s.updateRow(func(row *savedScrub) { row.FoundDamage = s.hasNewDamage }) // more may have been found just now
@@ -163,7 +178,7 @@ func (s *scrub) row() savedScrub {
 
 // readAll continues the current pass, or begins a new one. It returns when the pass
 // has ended or the member stops.
-func (s *scrub) readAll() error {
+func (s *scrub) readAll() {
 	s.r.Content.Seal() // only sealed segments are read
 	s.updateRow(func(r *savedScrub) {
 		isUnfinished := r.Done == 0 && r.Last != 0
@@ -175,30 +190,76 @@ func (s *scrub) readAll() error {
 	})
 
 	for at := s.row(); at.Segment <= at.Last; at = s.row() {
-		next, err := s.r.Content.ReadThrough(at.Segment, s.limitRead, s.reportDamage)
-		if err != nil {
-			return err
+		next := s.readSegment(at.Segment)
+		if s.r.ctx.Err() != nil {
+			return
 		}
 		if next == 0 {
 			break // there is no further segment
 		}
 		s.updateRow(func(r *savedScrub) { r.Segment = next })
 	}
-	s.mu.Lock()
-	s.isFollowUp = false
-	s.mu.Unlock()
+	s.endFollowUp()
 
 	// Reading known damage again would only stop a member that the others still need.
 	if s.r.ScrubRate > 0 && !s.r.HasKnownDamage {
 		if !s.readLog() || !s.readState() {
-			return nil // the member is stopping
+			return // the member is stopping
 		}
 	}
 
 	s.r.Rescan()
 	s.updateRow(func(r *savedScrub) { r.Done = cluster.WallNow() })
-	s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
-	return nil
+	if len(s.listUnchecked()) == 0 {
+		s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
+	}
+}
+
+// readSegment checks the first segment whose number is at least from, and records whether the check has failed. It returns
+// the number to continue with, or 0 if there is no such segment.
+func (s *scrub) readSegment(from uint32) (next uint32) {
+	next, err := s.r.Content.ReadThrough(from, s.limitRead, s.reportDamage)
+	if s.r.ctx.Err() != nil {
+		return next
+	}
+	number := next - 1
+
+	s.mu.Lock()
+	isNewFailure := err != nil && s.unchecked[number] == nil
+	delete(s.unchecked, from) // differs from number if a sweep has deleted that segment
+	delete(s.unchecked, number)
+	if err != nil {
+		s.unchecked[number] = err
+	}
+	s.mu.Unlock()
+
+	if isNewFailure {
+		s.r.Logger.Error("cannot check stored content for damage, will retry", "error", err)
+		s.updateRow(func(r *savedScrub) { r.FoundDamage = true })
+	}
+	return next
+}
+
+// retryUnchecked reads the segments again whose check has failed.
+func (s *scrub) retryUnchecked() {
+	for _, number := range s.listUnchecked() {
+		s.readSegment(number)
+		s.endFollowUp()
+	}
+}
+
+// listUnchecked returns the numbers of the segments whose check has failed, in ascending order.
+func (s *scrub) listUnchecked() []uint32 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.unchecked))
+}
+
+// endFollowUp ends the urgency after a pass has reached its last segment, unless some segments are still unchecked.
+func (s *scrub) endFollowUp() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isFollowUp = s.isFollowUp && len(s.unchecked) > 0
 }
 
 // limitRead counts bytes that are read, and pauses to keep to the configured rate. It
@@ -305,6 +366,10 @@ func (s *scrub) progress() ScrubProgress {
 	out := s.out
 	out.Pass, out.Bytes, out.Finished = s.at.Pass, s.at.Bytes, s.at.Done
 	out.Urgent = s.hasNewDamage || s.isFollowUp
+	if out.Unchecked = len(s.unchecked); out.Unchecked > 0 {
+		oldest := slices.Min(slices.Collect(maps.Keys(s.unchecked)))
+		out.Error = s.unchecked[oldest].Error()
+	}
 	if s.at.Done == 0 {
 		out.TotalBytes = s.r.Content.Stats().Bytes
 	}

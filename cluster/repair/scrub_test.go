@@ -1,12 +1,16 @@
 package repair
 
 import (
+	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"mailraft/internal/mail"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 )
 
@@ -24,9 +28,7 @@ func TestScrubPassEnds(t *testing.T) {
 		defer stop()
 		for last, next := range map[uint32]uint32{1: 2, 3: 4, 9: 5} {
 			r.scrub.updateRow(func(r *savedScrub) { *r = savedScrub{Pass: 1, Last: last} })
-			if err := r.scrub.readAll(); err != nil {
-				t.Fatal(err)
-			}
+			r.scrub.readAll()
 			if at := r.scrub.row(); at.Segment != next || at.Done == 0 {
 				t.Errorf("a pass up to segment %d ended at %+v", last, at)
 			}
@@ -184,13 +186,100 @@ func TestScrubReadsTheLogOnlyWithoutKnownDamage(t *testing.T) {
 			}
 			r.Log, r.HasKnownDamage = log, hasKnownDamage
 
-			if err := r.scrub.readAll(); err != nil {
-				t.Fatal(err)
-			}
+			r.scrub.readAll()
 
 			if log.reads != want {
 				t.Errorf("known damage: %v; %d entries were read, want %d", hasKnownDamage, log.reads, want)
 			}
 		})
 	}
+}
+
+// firstSegmentFS is a file system on which the first segment cannot be opened while fails is set.
+type firstSegmentFS struct {
+	vfs.FS
+	err   error
+	fails atomic.Bool
+}
+
+func (f *firstSegmentFS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
+	isFirst := strings.HasPrefix(name, "content/00000001-") && strings.HasSuffix(name, ".seg")
+	if isFirst && f.fails.Load() {
+		return nil, f.err
+	}
+	return f.FS.Open(name, o...)
+}
+
+// checkUnopenable returns a Repairer after an urgent pass over one segment for each content. Opening the first segment
+// fails with err, and the last segment is damaged.
+func checkUnopenable(t *testing.T, err error) (fs *firstSegmentFS, r *Repairer, stop func()) {
+	d := newDisk(t, neighbours)
+	fs = &firstSegmentFS{FS: d.fs, err: err}
+	d.fs = fs
+	r, stop = d.open()
+	r.ScrubEvery = 10 * time.Minute
+	for n := range neighbours {
+		store(t, r.Content, contentID(n))
+		r.Content.Seal()
+	}
+	fs.fails.Store(true)
+	d.flip(body(contentID(neighbours - 1)))
+
+	r.CheckContent()
+	r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+	time.Sleep(time.Minute)
+	return fs, r, stop
+}
+
+func TestContentOfAnUnreadableSegmentIsFetchedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r, stop := checkUnopenable(t, syscall.EIO)
+		defer stop()
+
+		checkIntact(t, r)
+		if p := r.ScrubProgress(); p.Urgent {
+			t.Errorf("the check has not ended: %+v", p)
+		}
+	})
+}
+
+func TestUncheckedSegmentDoesNotHoldUpTheOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r, stop := checkUnopenable(t, syscall.EACCES)
+		defer stop()
+
+		if err := r.Content.Verify(contentID(neighbours - 1)); err != nil {
+			t.Error(err)
+		}
+
+		pass := r.ScrubProgress().Pass
+		time.Sleep(10 * time.Minute)
+		if got := r.ScrubProgress().Pass - pass; got != 1 {
+			t.Errorf("%d regular passes have followed, want 1", got)
+		}
+	})
+}
+
+func TestUncheckedSegmentIsReportedUntilItIsChecked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs, r, stop := checkUnopenable(t, syscall.EMFILE)
+		defer stop()
+
+		p := r.ScrubProgress()
+		if p.Unchecked != 1 {
+			t.Errorf("%d segments are unchecked, want 1", p.Unchecked)
+		}
+		if !strings.Contains(p.Error, syscall.EMFILE.Error()) {
+			t.Errorf("the error is %q", p.Error)
+		}
+		if !p.Urgent {
+			t.Error("all content counts as checked")
+		}
+
+		fs.fails.Store(false)
+		time.Sleep(time.Minute)
+		if p := r.ScrubProgress(); p.Urgent || p.Unchecked > 0 {
+			t.Errorf("the check has not ended: %+v", p)
+		}
+	})
 }
