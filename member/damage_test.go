@@ -352,3 +352,23 @@ func TestMemberHealsWhenItsPartnerReturns(t *testing.T) {
 	h.ready()
 	h.sameState()
 }
+
+// Reading the damage would stop a member that may be the last server.
+func TestMemberWithKnownDamageReadsNothingForUpkeep(t *testing.T) {
+	h := newTestBoundary(t, 3)
+	h.send(3)
+	h.stop(1)
+	h.members[0].id.RecordDamage(raftlog.ErrDamaged)
+	h.stop(0)
+	h.start(0)
+
+	h.ready()
+	time.Sleep(2 * time.Second) // the count would begin after a second
+
+	if h.members[0].fsm.Coverage().Complete() {
+		t.Error("the deliveries were counted")
+	}
+	if h.members[0].report().HasAllMail() {
+		t.Error("the member claims to have all mail")
+	}
+}

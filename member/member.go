@@ -268,7 +268,7 @@ func (m *Member) startServices() {
 	m.run(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)
 	m.run(m.restartToHeal)
-	m.run(m.stores.CountDeliveries)
+	m.runUnlessDamaged(m.stores.CountDeliveries)
 	m.run(m.scheduleComparisons)
 	m.work.Go(m.awaitReady)
 	m.startRates()

@@ -47,7 +47,9 @@ type Config struct {
 	SpaceShort int64         // bytes; if less disk space is free, unneeded content is deleted as soon as possible
 	Logger     hclog.Logger
 
-	HasKnownDamage bool // the log or the state is damaged, and the member could not heal itself at its start
+	// HasKnownDamage is set if the log or the state is damaged, and the member could not heal itself at its start.
+	// Reading the damage stops the process, so the Repairer then reads only the rows that mail flow needs.
+	HasKnownDamage bool
 }
 
 // State is the replicated state as this member has applied it.

@@ -301,3 +301,73 @@ func (d disk) flip(text []byte) {
 		}
 	}
 }
+
+// startWithKnownDamage runs a Repairer for a while whose member has a damaged state. Of its three messages, only the last one
+// is still to be delivered. The other member lacks the contents in except.
+func startWithKnownDamage(t *testing.T, except ...mail.ContentID) (r *Repairer, proposed proposals, stop func()) {
+	r, stop = newDisk(t, 3, func(n int, m *tables.Message) {
+		if n == 2 {
+			m.Finished, m.Status = 0, tables.StatusQueued
+		}
+	}).open()
+	r.HasKnownDamage = true
+
+	proposed = make(proposals, 1)
+	r.Start(&peers{t: t, to: r.Content, except: except}, proposed, spawn)
+	time.Sleep(time.Minute)
+	return r, proposed, stop
+}
+
+func TestKnownDamageLeavesDeliveredMessagesUnread(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, _, stop := startWithKnownDamage(t)
+		defer stop()
+
+		if _, ok := r.Content.Stat(contentID(0)); ok {
+			t.Error("a delivered message was checked")
+		}
+		if !r.Progress().Counting {
+			t.Error("the progress says that no content is missing")
+		}
+
+		all, active := r.Complete()
+		if all != 0 {
+			t.Errorf("all content counts as complete up to %d", all)
+		}
+		if active != 3 {
+			t.Errorf("active content is complete up to %d, want 3", active)
+		}
+	})
+}
+
+func TestKnownDamageMarksNothingAsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, proposed, stop := startWithKnownDamage(t, contentID(2))
+		defer stop()
+
+		if r.Progress().Missing != 1 {
+			t.Fatal("the content of the active message is not missed")
+		}
+		if len(proposed) > 0 {
+			t.Errorf("proposed %+v", <-proposed)
+		}
+	})
+}
+
+func TestKnownDamagePostponesSweeps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stop := newDisk(t, 1).open()
+		defer stop()
+		r.HasKnownDamage = true
+		unneeded := contentID(7)
+		store(t, r.Content, unneeded)
+		r.Content.Seal()
+
+		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+		time.Sleep(5 * time.Minute)
+
+		if _, ok := r.Content.Stat(unneeded); !ok {
+			t.Error("a sweep has run")
+		}
+	})
+}

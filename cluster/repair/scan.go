@@ -111,6 +111,7 @@ func (r *Repairer) runScan() {
 //  1. If the store has found new damage or the state was replaced, all earlier progress is void.
 //  2. New messages are checked first, then the older active messages, then the rest of the backlog.
 //  3. The scan pauses while many contents wait to be fetched (isFull).
+//  4. With known damage the rest of the backlog stays unchecked, so completeTo stays 0.
 func (r *Repairer) scanSome() (more bool) {
 	if n := r.Content.Stats().Damages; n > r.scan.damages {
 		r.scrub.recordDamage(fmt.Errorf("%d damaged places in content segments", n-r.scan.damages))
@@ -133,6 +134,8 @@ func (r *Repairer) scanSome() (more bool) {
 	case hasRoom && !r.scan.active.done:
 		r.scanActive()
 		return true
+	case r.HasKnownDamage:
+		return false
 	case !r.scan.isCounted:
 		r.updateProgress() // takeovers need not wait for the count
 		r.countBacklog()

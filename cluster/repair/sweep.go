@@ -18,7 +18,7 @@ import (
 // last sweep, or if the last sweep deleted something and may have left more to
 // delete. It also runs once an hour, because uploads that were never accepted are not
 // counted as given up. It may take 1/16 of the time. While disk space is short, it runs
-// after each check, and may take half of the time.
+// after each check, and may take half of the time. With known damage it runs only then.
 func (r *Repairer) runSweeps() {
 	const (
 		checkEvery = 5 * time.Second
@@ -34,8 +34,12 @@ func (r *Repairer) runSweeps() {
 		freed := r.State.Freed() // before the sweep, so that content given up meanwhile is swept next time
 		idle := time.Since(ended)
 		pause := max(sweepEvery, sweepShare*took)
-		free := r.Content.Stats().Free        // negative if unknown
-		if free >= 0 && free < r.SpaceShort { // clients wait for space
+		free := r.Content.Stats().Free // negative if unknown
+		isShort := free >= 0 && free < r.SpaceShort
+		if r.HasKnownDamage && !isShort {
+			continue
+		}
+		if isShort { // clients wait for space
 			pause = took
 			mayHaveMore = true // a client may fill the disk with uploads that it never ends
 		}

@@ -63,6 +63,7 @@ func summarizeSafetyNet(s *session) error {
 	return printDocument(s, list, strings.Join(names, "\n"), func(w screen) {
 		if list.Counting {
 			w.println("this member was started a moment ago, and is still counting the deliveries in the Safety Net; try again in a minute")
+			w.println(`if "mailraft status" says that its log or state is damaged, ask another member`)
 			return
 		}
 		printTable(w, list)
