@@ -101,7 +101,7 @@ func (m *Member) report() api.MemberReport {
 	if m.inFlight.EndsEarly() && !m.inFlight.KeepsRestarting() { // the latter has its own notice
 		notices = append(notices, `keeps restarting; see what ends it with "journalctl -u mailraft" on its host`)
 	}
-	notices = append(notices, m.id.DescribeDamage()...)
+	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
 	diskDelay := m.stores.ContentWrites.Delay()
 	for _, text := range append(notices, report.FindHandicaps(m.queue, diskDelay)...) {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})

@@ -195,8 +195,9 @@ func (id *Identity) ForgetHealing(c *config.Config) error {
 	return id.ClearMark(markHealed)
 }
 
-// DescribeDamage returns notices about damage in the log or the state, each with its remedy.
-func (id *Identity) DescribeDamage() (notices []string) {
+// DescribeDamage returns notices about damage in the log or the state, each with its remedy. The remedy depends on the
+// number of voters, because a member heals only while the others have a quorum without it.
+func (id *Identity) DescribeDamage(voters int) (notices []string) {
 	replace := mail.ShellCommand("mailraft boundary token --replace", id.Name)
 	if h, _ := id.LastHealing(); h.isRecent(24 * time.Hour) {
 		notices = append(notices, fmt.Sprintf("has repaired its damaged log or state at %s (%s); "+
@@ -208,11 +209,20 @@ func (id *Identity) DescribeDamage() (notices []string) {
 		return notices
 	}
 
-	remedy := "it repairs both by itself as soon as the other members have a quorum without it; start those that are down"
-	if reason := id.MayHeal(); reason != nil {
+	var remedy string
+	switch reason := id.MayHeal(); {
+	case voters == 1:
+		remedy = `it is the only voter, so it cannot repair itself; run "mailraft snapshot save FILE", and stop it; ` +
+			`move its data directory aside, run "mailraft snapshot restore FILE" with this backup or an older one, and salvage its mail`
+	case voters == 2:
+		remedy = `one of two voters cannot repair itself; stop both, and run "mailraft boundary recover" on the other one; ` +
+			"then let this member join again with an empty data directory, and salvage its mail: " + replace
+	case reason != nil:
 		remedy = fmt.Sprintf("%v; replace it, and salvage its mail: %s", reason, replace)
-	} else if id.HasJustRestartedToHeal() {
+	case id.HasJustRestartedToHeal():
 		remedy = "it tries again within an hour, and its log has the reason; if this stays, replace it, and salvage its mail: " + replace
+	default:
+		remedy = "it repairs both by itself as soon as the other members have a quorum without it; start those that are down"
 	}
 	return append(notices, fmt.Sprintf("could not repair its damaged log or state (%v); %s", damage, remedy))
 }

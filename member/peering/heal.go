@@ -39,7 +39,8 @@ func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, dama
 }
 
 var errNoQuorum = errors.New("the other members have no quorum without it; start them, name them in the setting peers if they " +
-	`have moved, or run "mailraft boundary recover" on the best one if a majority is lost`)
+	`have moved, or run "mailraft boundary recover" on the best one if a majority is lost or there are only two voters; ` +
+	`a single voter needs "mailraft snapshot restore"`)
 
 // stepDownTime is longer than a leader stays in office without a quorum.
 const stepDownTime = 3 * time.Second

@@ -1,0 +1,23 @@
+package datadir
+
+import (
+	"strings"
+	"testing"
+
+	"mailraft/store/raftlog"
+)
+
+// With fewer than three voters, the other members never have a quorum without the damaged one.
+func TestRemedyForDamageFitsTheNumberOfVoters(t *testing.T) {
+	id := &Identity{ID: 1, Name: "m1"}
+	if err := id.Create(t.TempDir(), nil); err != nil {
+		t.Fatal(err)
+	}
+	id.RecordDamage(raftlog.ErrDamaged)
+
+	for voters, want := range map[int]string{1: "mailraft snapshot restore", 2: "mailraft boundary recover", 3: "by itself"} {
+		if notice := strings.Join(id.DescribeDamage(voters), "\n"); !strings.Contains(notice, want) {
+			t.Errorf("with %d voters, %q is missing in %q", voters, want, notice)
+		}
+	}
+}
