@@ -38,6 +38,20 @@ func TestDovecotRunsOurScriptBeforeThoseOfTheSite(t *testing.T) {
 	if subjects := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "hdr.subject", "mailbox", "INBOX"); subjects != "hdr.subject=3\n" {
 		t.Errorf("INBOX has %q, want only the message that no script of the site has filed or discarded", subjects)
 	}
+
+	// The way back removes our line. The site then needs an LMTP of its own.
+	text, _ := os.ReadFile(a.config())
+	own, _, _ := strings.Cut(string(text), "!include_try mailraft/")
+	lmtp := "protocols = lmtp\nprotocol lmtp {\n mail_plugins = sieve\n}\n" +
+		"service lmtp {\n inet_listener own {\n port = " + portOfAddress(a.lmtp) + "\n }\n}\n"
+	writeText(t, a.config(), own+lmtp, 0o644)
+	a.kill()
+	a.restart()
+
+	a.deliverStamped("ann", 1, 1)
+	if count := strings.Count(a.doveadm("", "search", "-u", "ann", "mailbox", "Junk"), "\n"); count != 2 {
+		t.Errorf("without mailraft, Junk has %d messages, want 2", count)
+	}
 }
 
 func TestDovecotRunsTheScriptForDiscardedMailOnlyForTheRulesOfUsers(t *testing.T) {
