@@ -390,7 +390,7 @@ func TestGuideIsComplete(t *testing.T) {
 	}
 	source := string(install) + string(operate)
 	reference := []string{"Monitor", "Manage the mail queue", "Import addresses", "Upgrade", "Back up, and restore after all members are lost", "Send the mail of an old data directory",
-		"Use the command line from another host", "Replace the certificate authority"} // other tests use these commands
+		"Use the command line from another host", "Replace the certificate authority", "Replace a member whose state differs"} // other tests use these commands
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {
