@@ -83,14 +83,15 @@ type round struct {
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
-	account   account
-	seen      fingerprints // in the present round
-	isRunning bool
-	startedAt time.Time
-	endedAt   time.Time
-	pause     time.Duration // before the next job that no change of the fingerprints has caused
-	last      record        // that of the account when its last work ended
-	err       error
+	account     account
+	seen        fingerprints // in the present round
+	hasVanished [2]bool      // by server: the files of a copied mailbox are gone there, but not on the other one
+	isRunning   bool
+	startedAt   time.Time
+	endedAt     time.Time
+	pause       time.Duration // before the next job that no change of the fingerprints has caused
+	last        record        // that of the account when its last work ended
+	err         error
 }
 
 // Result is the state of the mailboxes after a round.
@@ -252,8 +253,8 @@ var errSlow = errors.New("it takes long or hangs")
 func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	active, passive := roles.Source, roles.Source.other()
-	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
+	passive := roles.Source.other()
+	r := Result{IsPeerActive: roles.Source == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
 	var known, emptied, withMail, neverCopied int
 	isFilling := false
 	for i, user := range slices.Sorted(maps.Keys(p.jobs)) {
@@ -279,8 +280,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		if j.last.Passive == passive {
 			damage = j.last.Damage
 		}
-		hasVanished := j.last.Fingerprints.isKnown() && j.seen[active] != 0 && j.seen[passive] == 0
-		if hasVanished && j.last.Folders[local].countMessages() > 0 { // the jobs of a large server need minutes to confirm this
+		if j.hasVanished[passive] && j.last.Folders[local].countMessages() > 0 { // the jobs of a large server need minutes to confirm this
 			damage = Emptied
 		}
 		r.Damage = max(r.Damage, min(damage, SetBack))

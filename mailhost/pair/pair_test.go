@@ -162,14 +162,22 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 	})
 }
 
-func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
+func TestVanishedFilesShowAnEmptiedServerWithoutAJob(t *testing.T) {
 	p, jobs := newPairWithUsers(3)
 	for i, j := range jobs {
 		j.last = record{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-		j.seen[peer] = doveadm.Fingerprint(i / 2)
+		j.noteFingerprints(fingerprints{local: 1, peer: doveadm.Fingerprint(i / 2)})
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
 		t.Errorf("the damage is %d", r.Damage)
+	}
+
+	for _, j := range jobs {
+		j.last.Fingerprints, j.err = fingerprints{}, errors.New("permission denied")
+		j.noteFingerprints(j.seen)
+	}
+	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
+		t.Errorf("after the jobs have failed, the damage is %d", r.Damage)
 	}
 }
 
