@@ -293,6 +293,40 @@ func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
 	b.expectVisible()
 }
 
+// Dovecot goes on listing a deleted folder that has a subfolder. It also takes a Sieve script in the Maildir for a folder.
+func TestDovecotSyncSkipsNamesThatAreNoFolders(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("Work", 1, "", "\ntext\n")
+	a.save("Work.Sub", 2, "", "\ntext\n")
+	a.mustSync(b)
+
+	a.imap("DELETE Work")
+	writeText(t, filepath.Join(a.home("ann"), "Maildir", ".dovecot.sieve"), "keep;\n", 0o644)
+	a.mustSync(b)
+	b.expectVisible("2 Work.Sub")
+
+	// The script that raises the UIDs lists the folders too.
+	b.imap()
+	if marker, _ := os.ReadFile(filepath.Join(b.home("ann"), "mailraft-used")); !strings.Contains(string(marker), "done") {
+		t.Errorf("the UIDs were not raised: the marker is %q", marker)
+	}
+}
+
+func TestDovecotSyncStopsIfAParentFolderIsLost(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("Work", 1, "", "\ntext\n")
+	a.save("Work.Sub", 2, "", "\ntext\n")
+	a.mustSync(b)
+
+	runCommand(t, "rm", "-r", filepath.Join(a.home("ann"), "Maildir", ".Work"))
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "the active server has lost 1 messages") {
+		t.Errorf("want a stop, got %v:\n%s", err, out)
+	}
+	b.expectVisible("1 Work", "2 Work.Sub")
+}
+
 // Raising the UIDs fails. The user must be able to work, and the service must name the mailbox until it has succeeded.
 func TestDovecotNamesAMailboxWhoseUIDsWereNotRaised(t *testing.T) {
 	t.Parallel()

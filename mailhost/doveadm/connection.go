@@ -158,7 +158,7 @@ func parseReply(command Command, reply, log string) *Outcome {
 		}
 	}
 	switch {
-	case verdict == "+" && messages == nil:
+	case verdict == "+" && messages == nil, command.excuses(messages):
 		return o
 	case verdict == "-NOUSER":
 		o.ExitCode = ExitUnknownUser

@@ -34,13 +34,26 @@ type Command struct {
 	// IsFrequent lets the command use a connection. It must be short and harmless to repeat, because it cannot be interrupted there.
 	IsFrequent bool
 	Columns    string // of the table that it prints, in their order; the output is JSON then
+	// SkipsNonFolders lets "mailbox status" succeed although a listed name is no folder, such as a deleted parent of folders.
+	SkipsNonFolders bool
 }
 
 // Exit codes of doveadm.
 const (
 	ExitIncomplete  = 2 // a synchronization may have left something over
 	ExitUnknownUser = 67
+	exitNotFound    = 68
 )
+
+// nonFolderError is in the message about a listed name that is no folder.
+const nonFolderError = "Failed to lookup mailbox status: Mailbox doesn't exist"
+
+// excuses reports whether the command has logged errors, but only about names that it may skip. The exit code cannot tell
+// that, because it is that of the first error.
+func (c Command) excuses(errorLines []string) bool {
+	isOther := func(line string) bool { return !strings.Contains(line, nonFolderError) }
+	return c.SkipsNonFolders && len(errorLines) > 0 && !slices.ContainsFunc(errorLines, isOther)
+}
 
 // Outcome is the result of a Command.
 type Outcome struct {
@@ -106,7 +119,13 @@ func (s Server) execute(ctx context.Context, c Command) *Outcome {
 	cmd.WaitDelay = 5 * time.Second
 	err := cmd.Run()
 	o := &Outcome{Output: output.Bytes(), ExitCode: cmd.ProcessState.ExitCode()}
-	if err != nil || strings.Contains(messages.String(), "Error: ") { // doveadm can leave out users or mail without failing
+
+	isNoError := func(line string) bool { return !strings.Contains(line, "Error: ") }
+	errorLines := slices.DeleteFunc(strings.Split(messages.String(), "\n"), isNoError)
+	if o.ExitCode == exitNotFound && c.excuses(errorLines) {
+		return &Outcome{Output: o.Output}
+	}
+	if err != nil || len(errorLines) > 0 { // doveadm can leave out users or mail without failing
 		cause := cmp.Or(err, errors.New("exit status 0"))
 		o.Failure = fmt.Sprintf("%s failed (%v): %s", filepath.Base(name), cause, strings.TrimSpace(messages.String()))
 	}

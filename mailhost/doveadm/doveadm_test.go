@@ -34,3 +34,13 @@ func TestLoggedErrorFailsACommandOnAConnection(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyNamesThatAreNoFoldersAreSkipped(t *testing.T) {
+	const parent = "\x04Mailbox Work: Failed to lookup mailbox status: Mailbox doesn't exist: Work\n"
+	const unreadable = "\x04Mailbox Sent: Failed to lookup mailbox status: Permission denied\n"
+	for log, hasFailed := range map[string]bool{parent: false, parent + unreadable: true, "": true} {
+		if o := parseReply(Command{SkipsNonFolders: true}, "a\t\n-NOTFOUND\n", log); (o.Failure != "") != hasFailed {
+			t.Errorf("with the log %q: %+v", log, *o)
+		}
+	}
+}

@@ -206,6 +206,7 @@ func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (s
 	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
 	args := append([]string{fields}, patterns...)
 	command := doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox " + fields, IsFrequent: true}
+	command.SkipsNonFolders = true // if such a name was a folder with mail, it is judged like any folder that is gone
 	rows, err := readTable[folder](ctx, a, s, command)
 	found := status{}
 	for _, f := range rows {
