@@ -105,7 +105,14 @@ func TestPackage(t *testing.T) {
 
 // startFrontend sets a front end up on the machine of a member, with docs/frontend.md.
 func (a *administrator) startFrontend(host string) {
-	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465", "10.0.0.11", "127.0.0.1")
+	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465",
+		"10.0.0.11:25", "127.0.0.1:2526", "10.0.0.11", "127.0.0.1", "10.0.0.5", "127.0.0.1")
+
+	listener, _, _ := strings.Cut(p.Block("proxy-from"), "[http]") // the member listens on loopback already
+	debianHosts(a.t, "\n"+listener, "run", host, "--", "tee", "-a", "/etc/mailraft/mailraft.toml")
+	a.typeCommand(host, "mailraft config check && systemctl restart mailraft")
+	a.awaitHealthy()
+
 	debianHosts(a.t, p.Block("[[listener]]"), "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
 	a.play(host, p.Block("systemctl enable"))
 	retry(a.t, func() error {
