@@ -6,7 +6,8 @@ import "github.com/urfave/cli/v2"
 // and keep a pair of servers synchronized, so that either server can take over. The folder mailhost does the work.
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "prepare the Dovecot of this host for failovers",
-		dovecotSetupCommand(), dovecotRecoverCommand(), dovecotSyncCommand(), dovecotAgentCommand())
+		dovecotSetupCommand(), dovecotAsideCommand(), dovecotRecoverCommand(), dovecotAcceptCommand(), dovecotCleanedCommand(),
+		dovecotSyncCommand(), dovecotAgentCommand())
 }
 
 var dovecotConfigFlag = stringFlag("dovecot-config", "main configuration `FILE` of Dovecot, if it is not the usual one")

@@ -11,7 +11,6 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/logbuffer"
-	"mailraft/mailhost"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/pair"
@@ -52,21 +51,6 @@ func dovecotAgentCommand() *cli.Command {
 
 func localDovecot(c *cli.Context) doveadm.Server {
 	return doveadm.Server{Config: c.String("dovecot-config")}
-}
-
-// dovecotRecoverCommand ends the wait of a mailbox that the service leaves alone, because only its passive side has some mail.
-func dovecotRecoverCommand() *cli.Command {
-	return newCommand("recover USER...", `copy mail that only the passive server has to the active one
-Run it on the host of the service, for the mailboxes that "mailraft status" names. `+
-		"The messages return to their folders, and the passive mailbox is filled again. It deletes no mail.\n\n"+
-		example("mailraft dovecot recover anna@example.org"),
-		func(c *cli.Context) error {
-			if c.NArg() == 0 {
-				return usageError("name a user")
-			}
-			fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", mailhost.SyncService)
-			return pair.Recover(c.Context, localDovecot(c), c.Args().Slice(), c.App.Writer)
-		}, dovecotConfigFlag)
 }
 
 // printRound prints the number of mailboxes, or returns an error that names those that have failed.

@@ -48,7 +48,9 @@ var controls = []control{
 	// The rules of a pair of Dovecots.
 	{build.Edit{File: "mailhost/pair/damage.go", Old: "{ return e.isOld(m) }", New: "{ return false }"},
 		[]string{"TestJudgeTellsLossFromDeletion"}, "a lost file passes for a deletion"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.lost[active]) > 0:", New: "case false:"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(lost) > 0 && !isSmallDoubt:", New: "case false:"},
+		[]string{"TestMassLossStopsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.keepDoubts(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is put aside"},

@@ -330,7 +330,7 @@ func (a *additions) addExpunged() error {
 	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
 	protocols, exempt := []string{"imap", "pop3"}, []string{a.Expunged}
 	if a.DoveadmPort != 0 {
-		protocols, exempt = append(protocols, "lmtp", "lda", "doveadm"), append(exempt, RemovedFolder)
+		protocols, exempt = append(protocols, "lmtp", "lda", "doveadm"), append(exempt, RemovedPrefix+"*")
 	}
 	for _, protocol := range protocols {
 		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}

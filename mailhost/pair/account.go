@@ -39,6 +39,7 @@ type account struct {
 	user       string
 	checkedAt  time.Time // when Dovecot was last asked for the locations
 	subscribed string    // the active server's subscriptions before the present attempt
+	hidden     folders   // the status of RemovedFolder and of the mail aside before the present attempt
 }
 
 // folders has the status of both sides.
@@ -96,6 +97,9 @@ func (now status) countMessages() (count number) {
 	return count
 }
 
+// countShown returns the number of messages that the user sees.
+func (now status) countShown() number { return now.countMessages() - now.findExpunged().Messages }
+
 // countGone returns a number that rises whenever a message leaves a folder. Each message has taken a UID.
 func (now status) countGone() (count number) {
 	for _, f := range now {
@@ -114,16 +118,19 @@ type message struct {
 	Received   number `json:"date.received.unixtime"` // when it was delivered
 	Saved      number `json:"date.saved.unixtime"`    // when it came into this folder, or later
 	Stamps     string `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line
+	Size       number `json:"size.physical"`          // in bytes
 
 	side       side
 	stamp      mail.Stamp // the topmost of Stamps, which our delivery has added; zero if there is none
 	isExpunged bool       // it is in the folder for deleted mail, mail.ExpungedFolder
 	isRemoved  bool       // it is in RemovedFolder
+	origin     string     // of a message in RemovedFolder: the GUID of its former folder, if judge can tell
 }
 
 // The fields for "doveadm fetch". The index has all of placeFields.
 const (
 	placeFields   = "mailbox mailbox-guid uid guid flags"
+	sizedFields   = placeFields + " size.physical"
 	messageFields = placeFields + " date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
 )
 
@@ -200,6 +207,23 @@ func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 	}
 	return all, nil
 }
+
+// readAllFolders sets a.hidden, and returns the status of the user's folders, which is read later.
+func (a *account) readAllFolders(ctx context.Context) (own folders, err error) {
+	for _, s := range bothSides {
+		if own[s], err = a.readStatus(ctx, s, append([]string{dovecot.RemovedPrefix + "*"}, a.pair.Patterns...)...); err != nil {
+			return own, err
+		}
+
+		a.hidden[s] = maps.Clone(own[s])
+		maps.DeleteFunc(a.hidden[s], func(name string, _ folder) bool { return !isHidden(name) })
+		maps.DeleteFunc(own[s], func(name string, _ folder) bool { return isHidden(name) })
+	}
+	return own, nil
+}
+
+// isHidden reports whether a folder is in the namespace that only doveadm knows.
+func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.RemovedPrefix) }
 
 // readStatus returns the folders that match some patterns.
 func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
@@ -290,7 +314,7 @@ func (a *account) fetchFolders(ctx context.Context, sides []side, fields, patter
 // fetchEverything lists all messages of some servers, with those in RemovedFolder first.
 func (a *account) fetchEverything(ctx context.Context, sides []side, fields string) (copies, error) {
 	all, err := a.fetchOwn(ctx, sides, fields)
-	removed, failure := a.fetchFolders(ctx, sides, fields, dovecot.RemovedPrefix+"*")
+	removed, failure := a.fetchFolders(ctx, sides, fields, removedPattern)
 	return append(removed, all...), errors.Join(err, failure)
 }
 
@@ -313,8 +337,8 @@ func buildQueries(messages []message) (queries []query) {
 	uids := map[key][]string{}
 	for _, m := range messages {
 		k := key{side: m.side, kind: "mailbox-guid", box: m.FolderGUID}
-		if m.isRemoved { // doveadm does not find a hidden folder by its GUID
-			k.kind, k.box = "mailbox", dovecot.RemovedFolder
+		if isHidden(m.Folder) { // doveadm does not find a hidden folder by its GUID
+			k.kind, k.box = "mailbox", m.Folder
 		}
 		if uids[k] == nil {
 			keys = append(keys, k)

@@ -2,13 +2,14 @@ package pair
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/dovecot"
 )
 
 // This file knows what the user of a history should have, and checks the promises of docs/dovecot.md:
@@ -16,8 +17,9 @@ import (
 //  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
 //  2. Deleted mail stays deleted.
 //  3. The passive server has all that a report claims.
-//  4. The mailbox needs an administrator only after damage that can have cost mail.
+//  4. The mailbox is stopped, or has mail in doubt, only after damage that can have cost mail.
 //  5. A UID never names two messages.
+//  6. The passive server keeps no needless copies.
 //
 // Each exception in this file is a limit that the guide or DESIGN.md admits.
 
@@ -25,6 +27,7 @@ import (
 type audit struct {
 	letters []*letter // by the number in the subject
 	uids    map[uidName]int
+	settled []shown // what both servers had after the last round that was complete and undisturbed
 
 	// These fields describe the present episode.
 	mayStop     bool
@@ -42,7 +45,6 @@ type recent struct {
 	isDisturbed   bool // a fault has happened, or isInterrupted is set
 	isInterrupted bool // something has happened during a round
 	hasExpunged   bool // by doveadm
-	hasEmptied    bool
 	failovers     int
 	deletedFolder []*letter // those that the user has deleted with their folder
 	lostFiles     []*letter
@@ -53,9 +55,10 @@ type letter struct {
 	sentAt time.Time
 	fate   fate
 
-	isChanged   bool // no complete round has seen what the user has last done to it
-	isJustMoved bool // no round has found the mailbox unchanged since the user has moved it
-	isDisputed  bool // it was changed before a failover, and the servers have not been merged
+	isChanged     bool // no complete round has seen what the user has last done to it
+	isJustMoved   bool // no round has found the mailbox unchanged since the user has moved it
+	isDisputed    bool // it was changed before a failover, and the servers have not been merged
+	isResubmitted bool
 	// mayBeRemoved means that its loss can pass for a deletion. A server must then keep it in RemovedFolder.
 	mayBeRemoved bool
 	// isUntraceable means that the user has deleted it, and that Expunged has no copy.
@@ -107,17 +110,16 @@ func (l *letter) showsLoss() bool { return l.fate == kept && !l.isJustMoved }
 // noteAction records what an action means. all is what the user sees before it.
 func (a *audit) noteAction(done action, all []shown) {
 	a.hasExpunged = a.hasExpunged || done.kind == isExpunged
-	a.hasEmptied = a.hasEmptied || done.kind == emptiesExpunged
 
 	for _, m := range all {
-		isWholeFolder := done.kind == deletesFolder || done.kind == emptiesExpunged
-		if m.Folder != done.folder || m.UID != done.uid && !isWholeFolder {
+		isConcerned := m.UID == done.uid || done.kind == deletesFolder || done.kind == seesExpiry && m.UID < done.uid
+		if m.Folder != done.folder || !isConcerned {
 			continue
 		}
 
 		l := a.letters[m.Letter]
 		switch {
-		case done.kind == emptiesExpunged:
+		case done.kind == seesExpiry:
 			l.isUntraceable = true
 			continue
 		case done.kind == marksRead || done.kind == moves:
@@ -137,6 +139,7 @@ func (a *audit) noteAction(done action, all []shown) {
 }
 
 func (a *audit) noteResubmission(l *letter) {
+	l.isResubmitted = true
 	if l.fate == deleted && l.isUntraceable {
 		l.fate = open
 	}
@@ -171,12 +174,11 @@ func (h *history) noteDamage(s side, before []shown) {
 	}
 }
 
+func (a *audit) noteDoubt() { a.noteRecovery(errors.New("it has mail in doubt")) }
+
 func (a *audit) noteRecovery(reason error) {
-	// The service can miss that doveadm has made a copy, and then takes the deletion for a loss.
-	mayMissDeletion := a.isDisturbed && a.hasExpunged
-	mayMissEmptying := a.failovers > 1 && a.hasEmptied // a raise of the UIDs has hidden the counters of Expunged
-	if !a.mayStop && !mayMissDeletion && !mayMissEmptying {
-		a.fail("the mailbox is stopped without a cause: %v", reason)
+	if !a.mayStop {
+		a.fail("the mailbox needs an administrator without a cause: %v", reason)
 	}
 	for _, l := range a.letters {
 		if l.fate == deleted {
@@ -208,13 +210,13 @@ func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
 	for _, l := range h.letters {
 		l.isChanged, l.isDisputed = false, false
 	}
-	h.recent = recent{}
+	h.recent, h.settled = recent{}, onActive
 }
 
 // noteLimits marks the letters that a coincidence since the last complete round may have hit.
 func (a *audit) noteLimits() {
 	for _, l := range a.lostFiles {
-		l.mayBeRemoved = l.mayBeRemoved || a.hasEmptied || len(a.deletedFolder) > 0
+		l.mayBeRemoved = l.mayBeRemoved || len(a.deletedFolder) > 0
 	}
 
 	// A merge unites a folder that was deleted and created again with its old self.
@@ -247,6 +249,7 @@ func (h *history) auditEpisode() {
 	h.tell("the user has %v", all)
 	h.outcomes = append(h.outcomes, fmt.Sprint(slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !m.isVisible() })))
 	h.mayStop = false
+	h.checkCopies()
 
 	for n, l := range h.letters {
 		isVisible := countVisible(all, n) > 0
@@ -268,10 +271,24 @@ func (h *history) auditEpisode() {
 	}
 }
 
+// checkCopies checks that the passive server has no further copy of a letter that the user sees.
+func (h *history) checkCopies() {
+	passive := h.active.other()
+	all := h.list(passive)
+	hidden := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return m.isVisible() || strings.Contains(m.Flags, mail.TwinKeyword) })
+
+	// Twins are different messages with the same letter.
+	for _, m := range slices.Concat(hidden, h.listFolders(passive, removedPattern)) {
+		if countVisible(all, int(m.Letter)) > 0 && !h.letters[m.Letter].isResubmitted {
+			h.fail("the passive server keeps the needless copy %v", m)
+		}
+	}
+}
+
 // isKeptAside reports whether a server keeps a letter where an administrator can find it: in the hidden folder, or in a
 // mailbox that was put aside. Only the model knows the latter.
 func (h *history) isKeptAside(n int) bool {
-	both := slices.Concat(h.listFolders(local, dovecot.RemovedFolder), h.listFolders(peer, dovecot.RemovedFolder))
+	both := slices.Concat(h.listFolders(local, removedPattern), h.listFolders(peer, removedPattern))
 	return countVisible(both, n) > 0 || h.world == nil || h.world.putAside[n]
 }
 

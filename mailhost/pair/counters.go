@@ -1,6 +1,7 @@
 package pair
 
-// Listing all messages is costly, so most rounds read only the counters of the folders. This file tells what they show.
+// Listing all messages is costly, so most rounds read only the counters of the folders. Each message takes one UID, so UIDNext and
+// the number of messages show how many have come into a folder, and how many have left it.
 
 // uidBlock is the unit in which the script mailraft-mailbox raises UIDNext. A raise skips at least half a block.
 const uidBlock = 1 << 16
@@ -15,14 +16,22 @@ func (f folder) countGainedSince(was folder) number {
 	return gained
 }
 
+// countLeftSince returns how many messages have left a folder since an earlier status. f is zero for a deleted folder.
+func (f folder) countLeftSince(was folder) number {
+	if f.GUID == "" {
+		return was.Messages
+	}
+	return max(was.Messages+f.countGainedSince(was)-f.Messages, 0)
+}
+
 // countUnexplained returns how many more messages have left the user's folders since an earlier status than have come
 // into Expunged. These counters cost little, so they decide whether all messages are compared.
 func (now status) countUnexplained(was status) number {
 	count := -now.findExpunged().countGainedSince(was.findExpunged())
 	earlier := was.byGUID()
 	for _, f := range now {
-		if old := earlier[f.GUID]; !f.IsExpunged {
-			count += max(old.Messages+f.countGainedSince(old)-f.Messages, 0)
+		if !f.IsExpunged {
+			count += f.countLeftSince(earlier[f.GUID])
 		}
 		delete(earlier, f.GUID)
 	}

@@ -13,13 +13,12 @@ type findings struct {
 	own       copies    // new mail of the passive server that the active one has never had
 
 	slipped copies // a run has removed them from the passive server, and nothing shows why
-	excused [2]int // by server: the number of messages that count as deleted, because the user has emptied Expunged
 }
 
 func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isSetBack[s] }
 
 // judge compares all messages of both servers with the record. now must have been read after the messages, so that
-// it accounts for a message that a user has moved or deleted during the listing.
+// its counters include all that the listing shows.
 func (r *record) judge(now folders, all copies, active side) findings {
 	return r.gatherEvidence(now, all, active).apply(messageRules, serverRules)
 }
@@ -44,7 +43,6 @@ var messageRules = []messageRule{
 // serverRules all apply afterwards, in this order. They look at the counters.
 var serverRules = []serverRule{
 	{name: "counters never fall", apply: (*evidence).noteFallenCounters},
-	{name: "emptying Expunged explains a missing copy", apply: (*evidence).excuseEmptied},
 	{name: "mail that has slipped is lost", apply: (*evidence).countSlippedAsLost},
 	{name: "a backup has mail that was deleted since", apply: (*evidence).excuseRestored},
 }
@@ -105,9 +103,12 @@ func (e *evidence) isRecovered(m message) bool {
 // hasSlipped reports whether a run has removed the last copy of a message from the passive server. That happens if the active
 // server loses the file while doveadm runs.
 func (e *evidence) hasSlipped(m message) bool {
-	isJustRemoved := m.side == e.passive && m.isRemoved && !e.isOld(m)
+	isJustRemoved := m.side == e.passive && m.isRemoved && !e.isOld(m) && !m.isBefore(e.RemovedWhileActive)
 	isKept := e.isShown[local][m.GUID] || e.isShown[peer][m.GUID] || e.isJustDeleted[m.GUID]
-	return isJustRemoved && !isKept
+
+	// "doveadm backup" also leaves copies there, of mail that was deleted since its last run.
+	isDeletedEarlier := e.hasTraceOnActive[m.GUID] && e.isAccountedFor
+	return isJustRemoved && !isKept && !isDeletedEarlier
 }
 
 // isInFormerFolder reports whether the passive server has a message again whose folder the user has deleted.
@@ -132,38 +133,22 @@ func (e *evidence) noteFallenCounters(f *findings) {
 	}
 }
 
-// excuseEmptied takes missing messages for deleted ones if as many new copies have left Expunged. Users can empty that
-// folder, and then only its counters show their deletions.
-func (e *evidence) excuseEmptied(f *findings) {
-	for _, s := range bothSides {
-		emptied, _ := e.countEmptied(s, e.now[s], e.all)
-		if len(f.lost[s]) <= emptied && e.mayExcuse(s) {
-			f.excused[s], f.lost[s] = len(f.lost[s]), nil
-		}
-	}
-}
-
-// mayExcuse reports whether the counters of Expunged can explain anything. They keep growing while a mailbox is stopped,
-// and the deletion of new mail must not hide a loss.
-func (e *evidence) mayExcuse(s side) bool { return !e.IsStopped && !e.hasVanishedMail(s) }
-
-// countSlippedAsLost blames the active server for mail that has slipped, unless as many messages have left its Expunged.
-// A run removes those from the passive server too. Each of them explains only one message.
+// countSlippedAsLost blames the active server for mail that has slipped.
 func (e *evidence) countSlippedAsLost(f *findings) {
 	if e.Folders[e.active] == nil {
 		return // without a record, all mail that doveadm has ever removed looks new
 	}
 
-	_, emptied := e.countEmptied(e.active, e.now[e.active], e.all)
-	isExplained := len(f.slipped)+f.excused[e.active] <= emptied && e.mayExcuse(e.active)
-	if !isExplained {
-		f.lost[e.active] = append(f.lost[e.active], f.slipped...)
+	origin := e.findOnlyShrunk()
+	for _, m := range f.slipped {
+		m.origin = origin
+		f.lost[e.active] = append(f.lost[e.active], m)
 	}
 }
 
 // excuseRestored clears a sound active server of the blame for mail that only a restored passive one has.
 func (e *evidence) excuseRestored(f *findings) {
-	isActiveSound := !f.isSetBack[e.active] && e.now[e.active].countUnexplained(e.Folders[e.active]) <= 0
+	isActiveSound := !f.isSetBack[e.active] && e.isAccountedFor
 	if f.isSetBack[e.passive] && isActiveSound {
 		f.lost[e.active] = nil
 	}

@@ -54,18 +54,11 @@ var judgeCases = map[string]judgeCase{
 	"expunged by doveadm": {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
 	"an old copy expires": {active: "INBOX/2=y Old/1=x", want: "||"},
 
-	"lost":                                    {active: "Old/1=x Expunged/1=x", want: "y||"},
-	"an old copy is no deletion":              {active: "INBOX/2=y Expunged/1=x", want: "x||"},
-	"a raise is no deletion":                  {active: fmt.Sprint("Old/1=x Expunged/1=x Expunged>", 5*uidBlock), want: "y||"},
-	"deleted and emptied":                     {active: "Old/1=x Expunged>3", want: "||"},
-	"emptied while stopped":                   {active: "Old/1=x Expunged>3", edit: isStopped, want: "y||"},
-	"emptied new mail hides no loss":          {active: "Old/1=x INBOX>4 Expunged>3", want: "y||"},
-	"doveadm has expunged other mail too":     {active: "Old/1=x INBOX>4 Expunged>3 Removed/1=z", want: "||"},
-	"new mail in a folder is no removed copy": {active: "Old/1=x INBOX/4=v Expunged>3", want: "y||"},
-	"it has done so before the last run":      {active: "Old/1=x INBOX>4 Expunged>3 Removed/0=z", want: "y||"},
-	"the passive one has removed mail": {
-		active: "Old/1=x INBOX>4 Expunged>3", passive: synced + " Removed/1=x", want: "y||"},
-	"deleted with Expunged itself": {active: "Old/1=x Expunged>0", want: "||"},
+	"lost":                                {active: "Old/1=x Expunged/1=x", want: "y||"},
+	"an old copy is no deletion":          {active: "INBOX/2=y Expunged/1=x", want: "x||"},
+	"a raise is no deletion":              {active: fmt.Sprint("Old/1=x Expunged/1=x Expunged>", 5*uidBlock), want: "y||"},
+	"an emptied Expunged excuses nothing": {active: "Old/1=x Expunged>3", want: "y||"},
+	"nor does a missing one":              {active: "Old/1=x Expunged>0", want: "y||"},
 
 	"recovered with an old UID":        {active: "INBOX/1=y Old/1=x Expunged/1=x", edit: isStopped, want: "|y|"},
 	"the same without a recovery":      {active: "INBOX/1=y Old/1=x Expunged/1=x", want: "y|y|"},
@@ -79,8 +72,6 @@ var judgeCases = map[string]judgeCase{
 	"merged, and lost during a run": {active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
 	"lost during a run while stopped": {
 		was: "Old/1=x Expunged/1=z", active: "Old/1=x", passive: "Old/1=x Removed/1=z", edit: isStopped, want: "z||"},
-	"one emptied copy excuses one message": {
-		active: "Old/1=x Expunged/1=x Expunged>3", passive: synced + " Removed/1=z", want: "z||"},
 	"a removed copy is no recovery": {
 		active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", edit: isStopped, want: "y||"},
 	"doveadm has expunged it on the passive server": {passive: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
@@ -89,7 +80,15 @@ var judgeCases = map[string]judgeCase{
 	"the active server has removed it":              {active: synced + " INBOX>4 Removed/1=z", want: "||"},
 	"a run has copied a move":                       {was: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x", want: "||"},
 	"passive has put a twin away":                   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
-	"expired during a run":                          {was: "INBOX/2=y Expunged/1=z", active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=z", want: "||"},
+	"doveadm has expunged new mail before a failover": {
+		passive: synced + " INBOX>4 Removed/1=z", edit: func(r *record) { r.RemovedWhileActive = folder{GUID: "Removed", UIDNext: 2} }, want: "||"},
+	"a backup has removed deleted mail": {was: "Expunged/1=z", passive: "Expunged/1=z Removed/1=z", want: "||"},
+	"a backup, and doveadm expunge": {
+		was: "INBOX/1=y Expunged/1=z", active: "Expunged/1=z Removed/1=y", passive: "INBOX/1=y Expunged/1=z Removed/1=z", want: "||"},
+	"an old removed copy explains no counter": {
+		active: "INBOX/2=y Expunged/1=x Removed/0=z", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
+	"a twin explains no counter": {
+		active: "INBOX/2=y INBOX>4 Expunged/1=x Expunged/2=z$ Removed/1=z$", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
 
 	"passive has lost":                           {passive: "Old/1=x Expunged/1=x", want: "|y|"},
 	"passive has lost an unrecorded copy":        {active: synced + " INBOX/3=z", passive: synced + " INBOX>4", want: "|z|"},
@@ -110,8 +109,6 @@ var judgeCases = map[string]judgeCase{
 	"a removed copy beside a lost file":          {passive: "Old/1=x Expunged/1=x Removed/0=y", want: "|y|"},
 	"a removed copy beside a kept one":           {active: "Old/1=x Expunged/1=x", passive: synced + " Removed/1=y", want: "y||"},
 	"a removed copy of new mail":                 {active: synced + " New/1=z", passive: synced + " Removed/0=z Removed/1=z", want: "||"},
-	"each server has its own Expunged": {
-		active: "Old/1=x Expunged/1=x Expunged>3", passive: synced + " Expunged/2=z", want: "||"},
 
 	"a merge has copied only the trace of a move": {
 		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z New/1=z", edit: needsMerge, want: "||z"},
@@ -227,46 +224,6 @@ func TestConflictIsOneUIDForTwoMessages(t *testing.T) {
 	}
 	if !hasConflict(append(parseMailbox(peer, "INBOX/2=z"), onActive...)) {
 		t.Error("y and z with one UID are no conflict")
-	}
-}
-
-// The user has deleted the new message n and emptied Expunged, the service has put the twin z away, and the file of y is lost.
-func TestTwinThatWasPutAwayExcusesNoLoss(t *testing.T) {
-	expunged := folder{Name: "Expunged", GUID: "Expunged", UIDNext: 1, IsExpunged: true}
-	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}, "Expunged": expunged}
-	r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}}
-	expunged.UIDNext, expunged.Messages = 3, 1
-	now := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 4}, "Expunged": expunged}
-	all := parseMailbox(local, "Expunged/2=z Removed/1=z")
-	all[0].Flags, all[1].Flags = mail.TwinKeyword, mail.TwinKeyword
-	if f := r.judge(folders{now, was}, append(all, parseMailbox(peer, "INBOX/1=y")...), local); len(f.lost[local]) != 1 {
-		t.Errorf("the active server has lost %+v, want y", f.lost[local])
-	}
-}
-
-// A failed run has removed y from the passive server, because the active one lost its file meanwhile.
-func TestEmptyingExpungedExcusesNoLossDuringARun(t *testing.T) {
-	inbox := func(messages number) folder {
-		return folder{Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: messages}
-	}
-	expunged := func(messages number) folder {
-		return folder{Name: "Expunged", GUID: "Expunged", UIDNext: 2, Messages: messages, IsExpunged: true}
-	}
-	for name, c := range map[string]struct {
-		was             status
-		messages        number // in the active INBOX
-		active, passive string
-	}{
-		"the copy that a move of x had left has expired": {
-			was: status{"INBOX": inbox(2), "Expunged": expunged(1)}, messages: 1, active: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x Removed/2=y"},
-		"x was the first deletion, and was emptied": {was: status{"INBOX": inbox(2)}, passive: "INBOX/1=x Removed/1=y"},
-	} {
-		r := record{Folders: folders{c.was, c.was}, Deleted: [2]folder{c.was["Expunged"], c.was["Expunged"]}}
-		now := status{"INBOX": inbox(c.messages), "Expunged": expunged(0)}
-		f := r.judge(folders{now, c.was}, append(parseMailbox(local, c.active), parseMailbox(peer, c.passive)...), local)
-		if lost := f.lost[local]; len(lost) != 1 || lost[0].GUID != "y" {
-			t.Errorf("%s: the active server has lost %+v, want y", name, lost)
-		}
 	}
 }
 

@@ -20,6 +20,8 @@ type evidence struct {
 	isShown      [2]map[string]bool // by GUID: it is in one of the user's folders
 	// These have the GUIDs with a copy in Expunged that only one server has, or that both have. An old move has left its copy on both.
 	isJustDeleted, isExpungedOnBoth map[string]bool
+	hasTraceOnActive                map[string]bool // by GUID: that server has a copy of any age in Expunged or RemovedFolder
+	isAccountedFor                  bool            // by its counters, the active server has kept a copy of each message that has left a folder
 	// onlyOnActive has the messages of the active server that the passive server lacks at their place.
 	onlyOnActive map[filing]bool
 	// repeatedIn has the latest activation in which the active server has got a message again.
@@ -38,6 +40,7 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 	e.hasNewCopy, e.isShown = [2]map[string]bool{{}, {}}, [2]map[string]bool{{}, {}}
 	e.isJustDeleted, e.isExpungedOnBoth = map[string]bool{}, map[string]bool{}
 	e.onlyOnActive, e.repeatedIn = map[filing]bool{}, map[mail.ID]uint64{}
+	e.hasTraceOnActive, e.isAccountedFor = map[string]bool{}, e.keepsAllCopies(active)
 
 	for _, m := range all {
 		e.stored[m.side][m.place()] = true
@@ -46,6 +49,9 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 		}
 		if m.isInFolder() {
 			e.isShown[m.side][m.GUID] = true
+		}
+		if m.side == active && !m.isInFolder() {
+			e.hasTraceOnActive[m.GUID] = true
 		}
 		if m.side == active && m.stamp.Repeated && !m.isPutAway() {
 			e.repeatedIn[m.stamp.ID] = max(e.repeatedIn[m.stamp.ID], m.stamp.Activation)
@@ -68,16 +74,32 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 
 func (e *evidence) isOnBoth(m message) bool { return e.stored[m.side.other()][m.place()] }
 
-// hasVanishedMail reports whether more messages have left the folders of a server than it has kept copies of.
-func (e *evidence) hasVanishedMail(s side) bool {
-	if e.now[s].findExpunged().GUID != e.Folders[s].findExpunged().GUID {
+// keepsAllCopies reports whether a server has made as many copies as messages have left its folders since the last run.
+func (e *evidence) keepsAllCopies(s side) bool {
+	if was := e.Folders[s].findExpunged(); was.GUID != "" && was.GUID != e.now[s].findExpunged().GUID {
 		return false // the counters of another folder say nothing
 	}
 
 	// A twin that was put away has left two copies, and the one in Expunged is counted already.
 	removed := e.all.with(func(m message) bool { return m.side == s && m.isRemoved && !e.isOld(m) })
 	removed = removed.without(func(m message) bool { return m.hasFlag(mail.TwinKeyword) })
-	return int(e.now[s].countUnexplained(e.Folders[s])) > len(removed)
+	return int(e.now[s].countUnexplained(e.Folders[s])) <= len(removed)
+}
+
+// findOnlyShrunk returns the GUID of the folder that messages have left on the passive server since the last run. It returns ""
+// unless there is exactly one.
+func (e *evidence) findOnlyShrunk() (guid string) {
+	present := e.now[e.passive].byGUID()
+	for _, was := range e.Folders[e.passive] {
+		if was.IsExpunged || present[was.GUID].countLeftSince(was) == 0 {
+			continue
+		}
+		if guid != "" {
+			return ""
+		}
+		guid = was.GUID
+	}
+	return guid
 }
 
 // findOld returns a function that reports whether a copy was in its folder at the last run. If there is no record of a
@@ -128,23 +150,3 @@ func (r *record) findGaps(now status, all copies, passive side) func(message) bo
 }
 
 func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
-
-// countEmptied returns how many messages have left a server's Expunged since the last run: of those that came
-// there since, and of all.
-func (r *record) countEmptied(s side, present status, all copies) (ofNew, ofAll int) {
-	was, now := r.Deleted[s], present.findExpunged()
-	if r.Folders[s] == nil {
-		return 0, 0
-	}
-	// If the user has deleted the folder itself, the number is unknown. A lost disk takes the other mail along.
-	if _, exists := present.byGUID()[was.GUID]; !exists && was.GUID != "" {
-		return int(present.countMessages()), int(present.countMessages() + was.Messages)
-	}
-	if was.GUID != now.GUID {
-		was = folder{}
-	}
-	left := all.with(func(m message) bool { return m.side == s && m.isExpunged })
-	gained := int(now.countGainedSince(was))
-	leftNew := left.without(func(m message) bool { return m.isBefore(was) })
-	return max(gained-len(leftNew), 0), int(was.Messages) + gained - len(left)
-}

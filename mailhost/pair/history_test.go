@@ -202,13 +202,13 @@ type action struct {
 type actionKind string
 
 const (
-	writes          actionKind = "writes"
-	marksRead       actionKind = "marks as read"
-	moves           actionKind = "moves"
-	deletes         actionKind = "deletes"
-	deletesFolder   actionKind = "deletes the folder of"
-	emptiesExpunged actionKind = "empties Expunged, with"
-	isExpunged      actionKind = "lets doveadm expunge"
+	writes        actionKind = "writes"
+	marksRead     actionKind = "marks as read"
+	moves         actionKind = "moves"
+	deletes       actionKind = "deletes"
+	deletesFolder actionKind = "deletes the folder of"
+	seesExpiry    actionKind = "lets Expunged expire up to"
+	isExpunged    actionKind = "lets doveadm expunge"
 )
 
 // useMailbox lets the user do one thing on the active server.
@@ -219,9 +219,9 @@ func (h *history) useMailbox() {
 	all := h.list(h.active)
 	h.checkUIDs(all)
 
-	kinds := []actionKind{writes, writes, marksRead, moves, moves, moves, deletes, deletes, deletesFolder, emptiesExpunged, isExpunged}
+	kinds := []actionKind{writes, writes, marksRead, moves, moves, moves, deletes, deletes, deletesFolder, seesExpiry, isExpunged}
 	a := action{kind: kinds[h.random.IntN(len(kinds))], target: []string{"INBOX", "Work", "Sent"}[h.random.IntN(3)]}
-	candidates := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !a.suits(m) })
+	candidates := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !h.suits(a, m) })
 	if a.kind == writes || len(candidates) == 0 {
 		a.kind, a.letter = writes, h.addLetter()
 	} else {
@@ -231,18 +231,22 @@ func (h *history) useMailbox() {
 
 	h.tell("the user %s #%d (%s, %s)", a.kind, a.letter, a.folder, a.target)
 	h.noteAction(a, all)
-	if a.kind == isExpunged {
+	switch a.kind {
+	case isExpunged:
 		h.mustExecute(h.active, doveadm.Command{Name: "expunge", Args: []string{"mailbox", a.folder, "uid", fmt.Sprint(a.uid)}})
-	} else {
+	case seesExpiry:
+		args := []string{"mailbox", a.folder, "uid", fmt.Sprint("1:", a.uid)}
+		h.mustExecute(h.active, doveadm.Command{Name: keepNothing["2.3"] + "expunge", Args: args})
+	default:
 		server.act(a)
 	}
 }
 
-// suits reports whether the action can be done to a message.
-func (a action) suits(m shown) bool {
+// suits reports whether an action can be done to a message.
+func (h *history) suits(a action, m shown) bool {
 	switch a.kind {
-	case emptiesExpunged:
-		return !m.isVisible()
+	case seesExpiry: // after days, so the service has seen the deletion long ago
+		return !m.isVisible() && slices.ContainsFunc(h.settled, m.isAt)
 	case deletesFolder:
 		return m.Folder == "Work"
 	case moves:
@@ -302,9 +306,6 @@ func (h *history) goOnAfterDamage() {
 // setActiveBack lets the user work before the repair only half of the time, because that work can hide the damage.
 func (h *history) setActiveBack() {
 	h.damage(h.active, h.prepareSnapshot(h.active))
-	// A snapshot from before the first deletion looks as if the user had deleted Expunged, and all newer folders.
-	h.hidesDamage = !slices.ContainsFunc(h.list(h.active), func(m shown) bool { return !m.isVisible() })
-
 	if h.random.IntN(2) == 0 {
 		h.hidesDamage = true
 	} else {
@@ -345,8 +346,6 @@ func (h *history) loseFile(s side) {
 
 func (h *history) loseVolume(s side) {
 	h.tell("server %d loses its volume", s)
-	// Only an inbox that was used shows that a mailbox was replaced as a whole.
-	h.hidesDamage = s == h.active && !slices.ContainsFunc(h.list(s), func(m shown) bool { return m.Folder == "INBOX" })
 	h.servers[s].loseVolume()
 }
 
@@ -365,20 +364,45 @@ func (h *history) prepareSnapshot(s side) damage {
 	}
 }
 
-// settle runs rounds until the passive server is complete. It recovers the mailbox if the service asks for that.
+// settle runs rounds until the passive server is complete. It recovers the mail that the service asks about.
 func (h *history) settle() {
 	const roundsMax = 10
 	var r Result
 	for range roundsMax {
-		if r = h.runRound(); r.Err == nil && len(r.Failed) == 0 {
+		r = h.runRound()
+		isComplete := r.Err == nil && len(r.Failed) == 0
+		last := load[record](h, nameFile(modelUser, recordSuffix))
+
+		switch {
+		case isComplete && last.Doubts == 0:
 			return
-		}
-		if len(r.Failed) > 0 && errors.As(r.Failed[0].Err, new(stoppedError)) {
+		case isComplete:
+			h.noteDoubt()
+			h.decide()
+		case len(r.Failed) > 0 && errors.As(r.Failed[0].Err, new(stoppedError)):
 			h.noteRecovery(r.Failed[0].Err)
-			h.files[nameFile(modelUser, requestSuffix)] = nil
+			h.decide()
 		}
 	}
 	h.fail("the passive server does not become complete: %v %v", r.Err, r.Failed)
+}
+
+// decide lets the administrator recover the mail. Sometimes the administrator first accepts its loss by mistake.
+func (h *history) decide() {
+	ask := func(wanted request) {
+		h.tell("the administrator asks for %d", wanted)
+		_ = store(h, nameFile(modelUser, requestSuffix), wanted) // fails only in a round
+	}
+
+	if h.random.IntN(3) > 0 {
+		ask(recoverMissing)
+		return
+	}
+	ask(acceptLoss)
+	for range 3 { // a report of the damage, and the refill
+		h.runRound()
+	}
+	ask(recoverAccepted)
 }
 
 // runRoundWith runs a round, and lets something happen before one of its steps.

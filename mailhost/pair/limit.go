@@ -2,6 +2,7 @@ package pair
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -18,47 +19,86 @@ import (
 // keepTime is how long RemovedFolder keeps a message, and how long a mailbox that was put aside stays.
 const keepTime = 7 * 24 * time.Hour
 
+// acceptedTime is how long a message stays after an administrator has accepted its loss.
+const acceptedTime = 30 * 24 * time.Hour
+
 // limitDeletedMail limits the active server's Expunged if it has grown, and returns the status of the folders afterwards.
 func (a *account) limitDeletedMail(ctx context.Context, f folders) (folders, error) {
 	now := f[a.active].findExpunged()
 	if now.Messages == 0 || now.UIDNext == a.Folders[a.active].findExpunged().UIDNext {
 		return f, nil
 	}
-	hasDeleted, err := a.trimFolder(ctx, a.active, now.Name)
-	if err != nil || !hasDeleted {
+
+	excess, err := a.findExcess(ctx, a.active, now.Name)
+	if err != nil || len(excess) == 0 {
+		return f, err
+	}
+	evidence, err := a.findEvidence(ctx)
+	if err != nil {
+		return f, err
+	}
+
+	if err := a.destroy(ctx, excess.without(func(m message) bool { return evidence[m.GUID] == m.UID })); err != nil {
 		return f, err
 	}
 	return a.readFolders(ctx)
 }
 
-// limitRemovedMail limits RemovedFolder on both servers, and records its status.
+// findEvidence returns, by GUID, the UIDs in the active server's Expunged without which a deletion would look like a loss. These
+// are the last new copies of the messages that the passive server has. So they need no more room than its mailbox.
+func (a *account) findEvidence(ctx context.Context) (map[string]number, error) {
+	deleted, err := a.fetchFolders(ctx, []side{a.active}, placeFields, a.pair.Expunged)
+	onPassive, failure := a.fetchEverything(ctx, []side{a.passive}, placeFields)
+
+	isOnPassive, evidence := map[string]bool{}, map[string]number{}
+	for _, m := range onPassive {
+		isOnPassive[m.GUID] = isOnPassive[m.GUID] || !m.isExpunged
+	}
+	for _, m := range deleted {
+		if isOnPassive[m.GUID] && !m.isBefore(a.Deleted[a.active]) {
+			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
+		}
+	}
+	return evidence, errors.Join(err, failure)
+}
+
+// limitRemovedMail limits RemovedFolder on each server where it has grown, after a push was recorded.
 func (a *account) limitRemovedMail(ctx context.Context) error {
-	var both [2]folder // recorded together, because the active server's new copies explain those of the passive one
 	for _, s := range bothSides {
-		removed, err := a.readStatus(ctx, s, dovecot.RemovedPrefix+"*")
-		now := removed[dovecot.RemovedFolder]
-		if err == nil && now.UIDNext != a.Removed[s].UIDNext && now.Messages > 0 {
-			_, err = a.trimFolder(ctx, s, dovecot.RemovedFolder)
+		if a.Removed[s].UIDNext == a.Limited[s] {
+			continue
+		}
+
+		excess, err := a.findExcess(ctx, s, removedPattern)
+		excess = excess.with(func(m message) bool { return m.isBefore(a.Removed[s]) }) // later copies are evidence
+		if err == nil && len(excess) > 0 {
+			err = a.save()
+		}
+		if err == nil {
+			err = a.destroy(ctx, excess)
 		}
 		if err != nil {
 			return err
 		}
-		both[s] = now
+		a.Limited[s] = a.Removed[s].UIDNext
 	}
-	a.Removed = both
 	return nil
 }
 
-// deleteExpired deletes, once a day, what synchronizations have kept for longer than keepTime, unless the mailbox waits for a recovery.
+// deleteExpired deletes, once a day, the hidden mail whose time is over, unless the mailbox is stopped.
 func (a *account) deleteExpired(ctx context.Context) error {
 	if a.IsStopped || time.Since(a.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
+
 	isAsideExpired := a.Refills > 0 && time.Since(a.RefilledAt) > keepTime
 	for _, s := range bothSides {
 		var err error
-		if a.Removed[s].Messages > 0 {
-			err = a.run(ctx, s, "expunge", "mailbox", dovecot.RemovedPrefix+"*", "savedbefore", fmt.Sprintf("%.0fh", keepTime.Hours()))
+		if a.hidden[s][dovecot.RemovedFolder].Messages > 0 {
+			err = a.destroyOlder(ctx, s, removedPattern, keepTime)
+		}
+		if err == nil && a.Accepted > 0 {
+			err = a.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedTime)
 		}
 		if err == nil && isAsideExpired {
 			_, err = a.runScript(ctx, s, "prune")
@@ -67,6 +107,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if isAsideExpired {
 		a.Refills, a.Mismatches = 0, 0
 	}
@@ -74,28 +115,30 @@ func (a *account) deleteExpired(ctx context.Context) error {
 	return nil
 }
 
-// trimFolder deletes the oldest messages of a folder until the rest fits into the user's quota.
-func (a *account) trimFolder(ctx context.Context, s side, name string) (hasDeleted bool, err error) {
+// destroyOlder destroys the messages that have been in the folders of a pattern for longer than age.
+func (a *account) destroyOlder(ctx context.Context, s side, pattern string, age time.Duration) error {
+	return a.run(ctx, s, keepNothing[a.pair.Version]+"expunge", "mailbox", pattern, "savedbefore", fmt.Sprintf("%.0fh", age.Hours()))
+}
+
+// findExcess returns the oldest messages of a folder, without which the rest fits into the user's quota.
+func (a *account) findExcess(ctx context.Context, s side, name string) (copies, error) {
 	room, err := a.readQuota(ctx, s)
 	if err != nil || room == unlimited {
-		return false, err
+		return nil, err
 	}
-	type row struct {
-		UID  number
-		Size number `json:"size.virtual"`
-	}
-	rows, err := readRows[row](ctx, a, s, "fetch", "uid size.virtual", "mailbox", name)
-	for _, r := range slices.Backward(rows) {
-		if room -= r.Size; room < 0 {
-			return true, a.run(ctx, s, keepNothing[a.pair.Version]+"expunge", "mailbox", name, "uid", fmt.Sprintf("1:%d", r.UID))
+
+	all, err := a.fetchFolders(ctx, []side{s}, sizedFields, name)
+	for i, m := range slices.Backward(all) {
+		if room -= m.Size; room < 0 {
+			return all[:i+1], nil
 		}
 	}
-	return false, err
+	return nil, err
 }
 
 // Options of doveadm, by the version of Dovecot.
 var (
-	keepNothing = map[string]string{"2.3": "-o plugin/lazy_expunge= ", "2.4": "-o lazy_expunge_mailbox= "} // no copy in RemovedFolder
+	keepNothing = map[string]string{"2.3": "-o plugin/lazy_expunge= ", "2.4": "-o */lazy_expunge_mailbox= "} // no copy in RemovedFolder
 	ignoreQuota = map[string]string{"2.3": "-o plugin/quota= ", "2.4": "-o quota_ignore=yes "}
 )
 

@@ -21,6 +21,9 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err != nil {
 		return err
 	}
+	if err := a.dropExpired(ctx, f); err != nil {
+		return err
+	}
 	all, err := a.fetchOwn(ctx, bothSides, placeFields)
 	if err != nil {
 		return err
@@ -48,8 +51,8 @@ func (a *account) merge(ctx context.Context, f folders) error {
 
 // keepSlipped returns an error if mail that both servers had before the synchronization is only in RemovedFolder now. One of them
 // has then lost its file meanwhile. If that was the passive server, keepSlipped copies the message from the active server's
-// RemovedFolder to INBOX. If it was the active server, it stops the mailbox. If the user has also deleted and emptied mail there,
-// that may be the same message, so the next attempt decides. keepSlipped also returns the present status of the folders.
+// RemovedFolder to INBOX. If it was the active server, the next attempt finds the message. keepSlipped also returns the present
+// status of the folders.
 func (a *account) keepSlipped(ctx context.Context, before copies) (folders, error) {
 	after, err := a.fetchEverything(ctx, bothSides, placeFields)
 	f, failure := a.readFolders(ctx)
@@ -73,7 +76,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 	slipped := after.with(func(m message) bool {
 		return isMissing[m.GUID] && m.side == a.active && m.isRemoved && !m.isBefore(a.Removed[a.active])
 	})
-	if emptied, _ := a.countEmptied(a.active, f[a.active], after); len(slipped)+emptied == 0 {
+	if len(slipped) == 0 && a.Folders[a.active] == nil { // without a record, the next attempt would not find it
 		return f, a.stop("the active server has lost mail during a merge")
 	}
 	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))

@@ -81,7 +81,7 @@ func (s *modelServer) runScript(args []string) []byte {
 		for _, m := range s.search([]string{"all"}) {
 			s.putAside[m.letter] = true
 		}
-		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return name != dovecot.RemovedFolder })
+		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return !isHidden(name) })
 		clear(s.home.deleted)
 	case "end-sessions", "rescan", "prune":
 	default:
@@ -105,8 +105,8 @@ func (s *modelServer) listFolders(pattern string) []string {
 	if pattern == "*" {
 		return s.listOwn()
 	}
-	if pattern == dovecot.RemovedPrefix+"*" {
-		pattern = dovecot.RemovedFolder
+	if start, isPattern := strings.CutSuffix(pattern, "*"); isPattern {
+		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), func(name string) bool { return !strings.HasPrefix(name, start) })
 	}
 	if s.home.folders[pattern] == nil {
 		return nil
@@ -202,7 +202,8 @@ func matchesAll(f *modelFolder, position int, terms []string, now time.Time) boo
 	case "since": // a history takes less than a day
 		matches = true
 	case "savedbefore":
-		matches = now.Sub(m.saved) > keepTime
+		age, _ := time.ParseDuration(terms[1])
+		matches = now.Sub(m.saved) > age
 	default:
 		panic("the model lacks the search key " + terms[0])
 	}
@@ -247,6 +248,8 @@ func (s *modelServer) printField(m match, field string) string {
 		return s.home.folders[m.folder].guid
 	case "uid":
 		return strconv.Itoa(int(m.uid))
+	case "size.physical":
+		return "1000"
 	case "guid":
 		return m.guid
 	case "flags":

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost/dovecot"
 )
 
 // The model is a Dovecot in memory, with the settings and scripts of our setup, and with one user. This file has its storage, what
@@ -41,7 +40,7 @@ const notLimited = -1
 
 // modelHome is the user's home directory.
 type modelHome struct {
-	folders  map[string]*modelFolder // by name, including Expunged and RemovedFolder
+	folders  map[string]*modelFolder // by name, including Expunged and the hidden ones
 	deleted  map[string]bool         // the GUIDs of deleted folders
 	marked   number                  // the block in the marker; 0: there is no marker
 	isRaised bool                    // the marker says so; it does not if the user had no folder
@@ -100,7 +99,7 @@ func (w *modelWorld) count() number {
 
 // openFolder returns a folder, which it creates if necessary. In a Maildir, the other folders lie within INBOX.
 func (s *modelServer) openFolder(name string) *modelFolder {
-	if name != "INBOX" && name != dovecot.RemovedFolder {
+	if name != "INBOX" && !isHidden(name) {
 		s.openFolder("INBOX")
 	}
 
@@ -113,7 +112,7 @@ func (s *modelServer) openFolder(name string) *modelFolder {
 
 // listOwn returns the names of the user's folders. A new user has none, not even INBOX.
 func (s *modelServer) listOwn() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), func(name string) bool { return name == dovecot.RemovedFolder })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), isHidden)
 }
 
 // find returns the position of a UID, or of the next higher one.
@@ -215,10 +214,6 @@ func (s *modelServer) act(a action) {
 		s.expunge(a.folder, a.uid, mail.ExpungedFolder)
 	case deletesFolder:
 		s.removeFolder(a.folder, mail.ExpungedFolder)
-	case emptiesExpunged:
-		for f := s.home.folders[a.folder]; len(f.messages) > 0; {
-			s.expunge(a.folder, f.messages[0].uid, "")
-		}
 	}
 }
 

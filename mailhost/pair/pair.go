@@ -165,12 +165,14 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 		isFirstRetry := j.err != nil && j.pause < current.length && !j.last.NeedsRefill
 		switch {
 		case j.isRunning || j.endedAt.After(current.began): // its fingerprints may be from the middle of that work
+		case j.account.hasRequest():
+			q[urgent] = append(q[urgent], j)
 		case isWatched && j.seen == j.last.Fingerprints:
 			j.last.Through, j.account.Through = current.began, current.began
 			if j.account.isCheckDue(current.began) && current.length > 0 {
 				q[background] = append(q[background], j)
 			}
-		case (isWatched || isFirstRetry) && j.last.Activation != 0, j.account.isRecoveryRequested():
+		case (isWatched || isFirstRetry) && j.last.Activation != 0:
 			q[urgent] = append(q[urgent], j)
 		case current.length == 0 || time.Since(j.endedAt) >= j.pause:
 			q[background] = append(q[background], j)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 )
 
 // A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
@@ -32,6 +33,13 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 			return err
 		}
 	}
+	if err := a.dropExpired(ctx, before); err != nil {
+		return err
+	}
+	if err := a.dropNewTraces(ctx, before[active]); err != nil {
+		return err
+	}
+
 	if before[active].countGone() != a.Folders[active].countGone() {
 		a.RemovingAt, a.RemovingOn = time.Now(), passive
 		if err := a.save(); err != nil {
@@ -71,16 +79,27 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	if a.alignModSeqs(ctx, after) {
 		state = ""
 	}
+
 	hasDeletions := after[passive].findExpunged() != before[passive].findExpunged() // a deleted folder lowers countGone
 	mayHaveRemoved := isThorough || hasDeletions || after[passive].countGone() != before[passive].countGone()
+	removed := a.Removed[passive]
 	if mayHaveRemoved {
-		if err := a.limitRemovedMail(ctx); err != nil {
+		hidden, err := a.readStatus(ctx, passive, removedPattern)
+		if err != nil {
 			return err
 		}
+		removed = hidden[dovecot.RemovedFolder]
 	}
+	traces := after[passive].findExpunged().countGainedSince(a.Folders[passive].findExpunged())
+	a.Untidied += max(removed.countGainedSince(a.Removed[passive]), traces, 0)
+
 	isActiveChanged := !maps.Equal(before[active], a.Folders[active])
 	after[active] = before[active]
-	a.recordPush(after, state)
+	a.recordPush(after, removed, state)
+	if err := errors.Join(a.tidy(ctx, isThorough), a.limitRemovedMail(ctx)); err != nil {
+		return err
+	}
+
 	if a.Claimed != a.Activation && isActiveChanged {
 		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
 		return a.readClaim(ctx, recent.has(isDelivered))
@@ -103,7 +122,11 @@ func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) 
 	return hasRaised
 }
 
-func (a *account) recordPush(f folders, state string) {
+// recordPush records a verified push. removed is the status of the passive server's RemovedFolder afterwards.
+func (a *account) recordPush(f folders, removed folder, state string) {
+	// What "doveadm expunge" has removed from the active server during the push may still be on the passive one.
+	a.Removed[a.active], a.Removed[a.passive] = a.hidden[a.active][dovecot.RemovedFolder], removed
+
 	for _, s := range bothSides {
 		// Dovecot makes the copy in Expunged first, so a surplus may belong to a deletion that the next run will see.
 		// A first copy has nothing to compare with, and all old copies would pass for such a surplus.

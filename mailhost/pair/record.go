@@ -1,6 +1,7 @@
 package pair
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/url"
 	"os"
@@ -30,7 +31,7 @@ type record struct {
 	// later prove a deletion, because moving a message leaves a copy too.
 	Deleted, Removed [2]folder
 	Subscribed       string // the folders to which the user had subscribed before the run
-	// Former has the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
+	// Former has the name, the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
 	Former []folder
 
 	// Fingerprints were taken before the last work on the mailbox. They are zero unless that has found nothing to do, because a
@@ -52,7 +53,19 @@ type record struct {
 	StrayUsedAt time.Time // of the last one
 
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
-	IsStopped  bool // the mailbox waits for "mailraft dovecot recover"
+	IsStopped  bool // nothing is copied until an administrator decides
+
+	Doubts   int // messages that the servers keep aside until an administrator decides
+	Accepted int // messages that they still keep aside after their loss was accepted
+
+	Limited  [2]number // the UIDNext of each server's RemovedFolder when it was last limited to the quota
+	Untidied number    // copies that have come into Expunged or RemovedFolder of the passive server since it was tidied
+	Unpurged number    // bytes that were destroyed on the passive server since its last purge
+
+	// RemovedWhileActive is the status of the passive server's RemovedFolder at the first job of the activation NotedIn. The
+	// copies before that are from "doveadm expunge", and not from a run.
+	RemovedWhileActive folder
+	NotedIn            uint64
 
 	Passive     side   // the server that the next two fields describe
 	Damage      Damage // stays until a run succeeds
@@ -70,8 +83,9 @@ const formerMax = 100
 // rememberFormer updates Former from the present folders, before these replace Folders.
 func (r *record) rememberFormer(now folders) {
 	present := now.mapUIDNext()
+	known := [2]map[string]folder{r.Folders[local].byGUID(), r.Folders[peer].byGUID()}
 	for guid, next := range r.Folders.mapUIDNext() {
-		r.Former = append(r.Former, folder{GUID: guid, UIDNext: next})
+		r.Former = append(r.Former, folder{Name: cmp.Or(known[local][guid].Name, known[peer][guid].Name), GUID: guid, UIDNext: next})
 	}
 	former := slices.DeleteFunc(r.Former, func(f folder) bool { return present[f.GUID] > 0 })
 	r.Former = former[max(len(former)-formerMax, 0):]
@@ -93,7 +107,7 @@ const recordSuffix = ".json"
 // nameFile returns the name of a file about a mailbox.
 func nameFile(user, suffix string) string { return url.PathEscape(user) + suffix }
 
-// recordStore keeps the files of the service: the records, the last roles, and the requests to recover a mailbox.
+// recordStore keeps the files of the service: the records, the last roles, and the requests of administrators.
 type recordStore interface {
 	read(name string) ([]byte, error)
 	// write replaces a file in one step that survives a crash.

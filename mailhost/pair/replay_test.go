@@ -234,8 +234,6 @@ func (s *realServer) act(a action) {
 		s.runIMAP(open, fmt.Sprintf(`UID STORE %d +FLAGS \Deleted`, a.uid), "CLOSE")
 	case deletesFolder:
 		s.runIMAP("DELETE " + a.folder)
-	case emptiesExpunged:
-		s.runIMAP(open, `STORE 1:* +FLAGS \Deleted`, "CLOSE")
 	}
 }
 

@@ -5,17 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"time"
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 )
 
 // This file makes the passive mailbox of one user equal to the active one. The first of these rules that applies decides:
 //
-//  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one.
+//  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one. If it only lacks a few messages,
+//     keep them aside on the passive server (aside.go), and continue with rule 4.
 //  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
 //  3. The passive mailbox is damaged: put it aside, and fill it again (refill.go).
 //  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
@@ -32,13 +33,13 @@ const (
 	refillsMax = 3
 )
 
-// stoppedError means that the service leaves a mailbox alone until an administrator recovers it.
+// stoppedError means that the service leaves a mailbox alone until an administrator decides.
 type stoppedError struct{ user, reason string }
 
 // Error returns the reason and the remedy.
 func (e stoppedError) Error() string {
-	remedy := mail.ShellCommand("mailraft dovecot recover", e.user)
-	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + remedy
+	restore, accept := mail.ShellCommand("mailraft dovecot recover", e.user), mail.ShellCommand("mailraft dovecot accept", e.user)
+	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + restore + "; or, if the active server is right: " + accept
 }
 
 // synchronize sets Through if the passive server has all that the active one had when the round began. It may return
@@ -48,11 +49,16 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	if a.Passive != a.round.passive {
 		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
 	}
+	if a.NotedIn != a.round.activation {
+		if err := a.noteRemoved(ctx); err != nil {
+			return err
+		}
+	}
 	if a.FirstActivation == 0 {
 		a.FirstActivation = a.round.activation
 	}
-	if a.isRecoveryRequested() {
-		if err := a.recoverMail(ctx); err != nil {
+	if a.hasRequest() {
+		if err := a.answerRequest(ctx); err != nil {
 			return err
 		}
 	}
@@ -94,12 +100,28 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	return errors.Join(err, a.save())
 }
 
-// attempt applies the rules once.
-func (a *account) attempt(ctx context.Context, isRetry bool) error {
-	f, err := a.readFolders(ctx)
+// noteRemoved sets RemovedWhileActive for a new activation.
+func (a *account) noteRemoved(ctx context.Context) error {
+	hidden, err := a.readStatus(ctx, a.passive, removedPattern)
 	if err != nil {
 		return err
 	}
+
+	a.RemovedWhileActive, a.NotedIn = hidden[dovecot.RemovedFolder], a.round.activation
+	if a.RemovedWhileActive.UIDNext == a.Removed[a.passive].UIDNext {
+		return nil
+	}
+	return a.save() // before a run adds to that folder
+}
+
+// attempt applies the rules once.
+func (a *account) attempt(ctx context.Context, isRetry bool) error {
+	f, err := a.readAllFolders(ctx)
+	if err != nil {
+		return err
+	}
+	a.noteHidden(f)
+
 	active, passive := a.active, a.passive
 	isNewActivation := a.Activation != a.round.activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
@@ -130,7 +152,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 			return a.push(ctx, f, latest, false)
 		}
 	}
-	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countMessages() > 0 && f[active].countMessages() > 0
+	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0 && f[active].countMessages() > 0
 	if isEmptied && !a.NeedsRefill {
 		return a.scheduleRefill(Emptied) // without a listing, so that the boundary soon learns of an empty server
 	}
@@ -148,6 +170,22 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	return a.push(ctx, f, recent, true)
 }
 
+// noteHidden records what the hidden folders have. f is the status of the user's folders.
+func (a *account) noteHidden(f folders) {
+	a.Doubts, a.Accepted = a.hidden.countAside(doubtPrefix), a.hidden.countAside(acceptedPrefix)
+
+	// If no message has left the folders of a server, its new copies in RemovedFolder prove nothing. A backup has left them.
+	for _, s := range bothSides {
+		if maps.Equal(f[s], a.Folders[s]) {
+			removed := a.hidden[s][dovecot.RemovedFolder]
+			if s == a.passive {
+				a.Untidied += max(removed.countGainedSince(a.Removed[s]), 0)
+			}
+			a.Removed[s] = removed
+		}
+	}
+}
+
 // resolve applies rules 1 to 4, and returns the status of the folders afterwards.
 func (a *account) resolve(ctx context.Context, f folders, found findings, isPassiveChanged bool) (folders, error) {
 	active, passive := a.active, a.passive
@@ -160,9 +198,15 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	if isPassiveDamaged {
 		a.markDamage(SetBack)
 	}
+
+	// Any other damage means that more is wrong than a few files, and so does a stop that has not ended.
+	lost := found.lost[active]
+	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.IsStopped
+	isSmallDoubt := isOnlyDamage && !a.isMassLoss(len(lost))
+
 	switch {
-	case len(found.lost[active]) > 0:
-		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(found.lost[active])))
+	case len(lost) > 0 && !isSmallDoubt:
+		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(lost)))
 	case found.isSetBack[active] && f[passive].countMessages() > 0:
 		return f, a.stop("the active server has an older state than before, or has lost an index")
 	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
@@ -172,7 +216,13 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case isPassiveDamaged && !a.NeedsRefill:
 		return f, a.scheduleRefill(SetBack)
 	}
-	if a.IsStopped { // Recover reads this from the disk, and the following push can take long
+
+	if len(lost) > 0 {
+		if err := a.keepDoubts(ctx, lost); err != nil {
+			return f, err
+		}
+	}
+	if a.IsStopped { // Control reads this from the disk, and the following push can take long
 		a.IsStopped = false
 		if err := a.save(); err != nil {
 			return f, err
@@ -218,37 +268,54 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 			return found, err
 		}
 	}
+
 	all, err := a.fetchEverything(ctx, bothSides, messageFields)
 	if err != nil {
 		return found, err
 	}
-	if f, err = a.readFolders(ctx); err != nil {
+	now, err := a.readFolders(ctx)
+	if err != nil {
 		return found, err
 	}
-	found = a.judge(f, all, a.active)
-	found.lost[a.active] = a.leaveOutShared(ctx, f, found.lost[a.active])
+	found = a.judge(now, all, a.active)
+
+	// A listing misses a message that the user moves meanwhile to a folder that it has passed. A second one finds its new copy.
+	if len(found.lost[a.active])+len(found.own) > 0 {
+		if all, now, err = a.listActiveAgain(ctx, all, now); err != nil {
+			return found, err
+		}
+		found = a.judge(now, all, a.active)
+	}
+
+	if !found.isSetBack[a.active] {
+		found.lost[a.active] = a.leaveOutExpected(ctx, now, found.lost[a.active])
+	}
 	return found, nil
 }
 
-// leaveOutShared leaves out the lost messages of folders that the user shares with others. Dovecot keeps no copy if
-// another user deletes mail there, so such a deletion looks like damage.
-func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) copies {
-	if !a.pair.HasShared {
-		return lost
+// listActiveAgain adds a second listing of the active server to all, and returns the status afterwards. before is the status
+// between the two listings.
+func (a *account) listActiveAgain(ctx context.Context, all copies, before folders) (copies, folders, error) {
+	again, err := a.fetchEverything(ctx, []side{a.active}, messageFields)
+	if err != nil {
+		return nil, before, err
 	}
-	for name, one := range f[a.active] {
-		isInFolder := func(m message) bool { return m.FolderGUID == one.GUID }
-		if !lost.has(isInFolder) {
-			continue
-		}
-		type right struct{ Global string }
-		rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
-		isSharedByUser := slices.Contains(rights, right{Global: ""})
-		if isSharedByUser {
-			lost = lost.without(isInFolder)
-		}
+	after, err := a.readFolders(ctx)
+	if err != nil {
+		return nil, after, err
 	}
-	return lost
+
+	// A folder that is renamed can escape both listings, and leaves no copies.
+	isSame := func(one, other folder) bool { return one.GUID == other.GUID }
+	if !maps.EqualFunc(before[a.active], after[a.active], isSame) {
+		return nil, after, errors.New("the user has changed folders while their messages were listed")
+	}
+
+	isListed := map[place]bool{}
+	for _, m := range again {
+		isListed[m.place()] = true
+	}
+	return append(all.without(func(m message) bool { return m.side == a.active && isListed[m.place()] }), again...), after, nil
 }
 
 // isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.

@@ -2,6 +2,7 @@ package pair
 
 import (
 	"context"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -196,6 +197,23 @@ func (c copies) without(f func(message) bool) copies { return slices.DeleteFunc(
 
 func (c copies) with(f func(message) bool) copies {
 	return c.without(func(m message) bool { return !f(m) })
+}
+
+// sortInto yields the copies with each key, in the order of the keys.
+func (c copies) sortInto(findKey func(message) string) iter.Seq2[string, copies] {
+	byKey := map[string]copies{}
+	for _, m := range c {
+		key := findKey(m)
+		byKey[key] = append(byKey[key], m)
+	}
+
+	return func(yield func(string, copies) bool) {
+		for _, key := range slices.Sorted(maps.Keys(byKey)) {
+			if !yield(key, byKey[key]) {
+				return
+			}
+		}
+	}
 }
 
 // pickOne returns at most one copy, and prefers the one in INBOX.

@@ -1,0 +1,182 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost"
+	"mailraft/mailhost/pair"
+
+	"github.com/urfave/cli/v2"
+)
+
+// These commands decide about mail that has vanished on the active server of a pair, and that the other server still has.
+
+func dovecotAsideCommand() *cli.Command {
+	help := "list the mailboxes that are stopped or have mail aside, or the messages of one\n" +
+		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
+		"Run it on the host of the service.\n\n" +
+		example("mailraft dovecot aside anna@example.org")
+	return newCommand("aside [USER]", help, controlService(func(c *cli.Context, service pair.Control) error {
+		switch c.NArg() {
+		case 0:
+			return printAsideMailboxes(c, service)
+		case 1:
+			return printAsideMessages(c, service, c.Args().First())
+		}
+		return usageError("name at most one user")
+	}), dovecotConfigFlag)
+}
+
+func dovecotRecoverCommand() *cli.Command {
+	help := "give users the mail that was kept aside, or that only the passive server has\n" +
+		`Run it on the host of the service, for the mailboxes that "mailraft status" names. ` +
+		"The messages return to their folders, and a stopped mailbox is copied again. It deletes no mail.\n\n" +
+		example("mailraft dovecot recover anna@example.org")
+	return newCommand("recover USER...", help, controlService(recoverMail),
+		boolFlag("accepted", `recover the mail whose loss "mailraft dovecot accept" has accepted`), dovecotConfigFlag)
+}
+
+func dovecotAcceptCommand() *cli.Command {
+	help := "declare that the active server is right about a mailbox\n" +
+		"Run it on the host of the service. It ends the warning or the stop. " +
+		"The mail that the user does not have is kept for 30 days. Without --consent, it only counts that mail.\n\n" +
+		example("mailraft dovecot accept --consent anna@example.org anna@example.org")
+	return newCommand("accept USER", help, controlService(acceptLoss),
+		consentFlag("user", "the mail is deleted after 30 days"), dovecotConfigFlag)
+}
+
+func dovecotCleanedCommand() *cli.Command {
+	help := "declare the folders whose files a job of yours deletes, or list them\n" +
+		"A message that vanishes from such a folder of any user counts as deleted, and causes no warning. " +
+		"Run it on the host of the service.\n\n" +
+		example("mailraft dovecot cleaned Junk")
+	return newCommand("cleaned [FOLDER...]", help, controlService(declareCleaned),
+		boolFlag("remove", "take the declaration of these folders back"), dovecotConfigFlag)
+}
+
+// controlService returns an action that needs the service of this host.
+func controlService(run func(*cli.Context, pair.Control) error) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		service, err := pair.OpenControl(c.Context, localDovecot(c))
+		if err != nil {
+			return err
+		}
+		return run(c, service)
+	}
+}
+
+func printWaiting(c *cli.Context) {
+	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", mailhost.SyncService)
+}
+
+func printAsideMailboxes(c *cli.Context, service pair.Control) error {
+	mailboxes, err := service.ListMailboxes()
+	if err != nil {
+		return err
+	}
+	if len(mailboxes) == 0 {
+		fmt.Fprintln(c.App.Writer, "No mailbox is stopped or has mail aside.")
+		return nil
+	}
+
+	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "MAILBOX\tCOPYING\tIN DOUBT\tACCEPTED")
+	for _, m := range mailboxes {
+		copying := "goes on"
+		if m.IsStopped {
+			copying = "stopped"
+		}
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, copying, m.Doubts, m.Accepted)
+	}
+	return table.Flush()
+}
+
+func printAsideMessages(c *cli.Context, service pair.Control, user string) error {
+	printWaiting(c)
+	messages, err := service.ListMessages(c.Context, user)
+	if err != nil {
+		return err
+	}
+
+	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "STATE\tFOLDER\tRECEIVED\tFROM\tSUBJECT")
+	for _, m := range messages {
+		state := "in doubt"
+		if m.IsAccepted {
+			state = "accepted"
+		}
+		// Strangers have written these texts, so quotes keep their control characters from the terminal.
+		fmt.Fprintf(table, "%s\t%q\t%s\t%.40q\t%.60q\n", state, m.Folder, m.Received.Format(time.DateTime), m.From, m.Subject)
+	}
+	return table.Flush()
+}
+
+func recoverMail(c *cli.Context, service pair.Control) (err error) {
+	if c.NArg() == 0 {
+		return usageError("name a user")
+	}
+	restore := service.Recover
+	if c.Bool("accepted") {
+		restore = service.RecoverAccepted
+	}
+
+	printWaiting(c)
+	for _, user := range c.Args().Slice() {
+		count, failure := restore(c.Context, user)
+		if failure == nil {
+			fmt.Fprintf(c.App.Writer, "%s: messages copied to the active server: %d\n", user, count)
+		}
+		err = errors.Join(err, failure)
+	}
+	return err
+}
+
+func acceptLoss(c *cli.Context, service pair.Control) error {
+	if c.NArg() != 1 {
+		return usageError("name one user")
+	}
+	user := c.Args().First()
+	printWaiting(c)
+
+	if c.String("consent") != user {
+		messages, err := service.ListMessages(c.Context, user)
+		if err != nil {
+			return err
+		}
+		missing := slices.DeleteFunc(messages, func(m pair.AsideMessage) bool { return m.IsAccepted })
+		return fmt.Errorf("the mailbox %s on the active server lacks %d messages, which would be deleted after 30 days; to see them, run: %s; "+
+			"to accept their loss, run: %s", user, len(missing), mail.ShellCommand("mailraft dovecot aside", user),
+			mail.ShellCommand("mailraft dovecot accept --consent", user, user))
+	}
+
+	count, err := service.Accept(c.Context, user)
+	if err == nil {
+		fmt.Fprintf(c.App.Writer, "%s: messages that are kept for 30 days: %d\n", user, count)
+	}
+	return err
+}
+
+func declareCleaned(c *cli.Context, service pair.Control) error {
+	named := c.Args().Slice()
+	folders := slices.DeleteFunc(service.CleanedFolders(), func(name string) bool { return slices.Contains(named, name) })
+	if !c.Bool("remove") {
+		folders = append(folders, named...)
+	}
+
+	if len(named) > 0 {
+		if err := service.SetCleanedFolders(folders); err != nil {
+			return err
+		}
+	}
+	if len(folders) == 0 {
+		folders = []string{"none"}
+	}
+	fmt.Fprintf(c.App.Writer, "Folders in which vanished messages count as deleted: %s\n", strings.Join(folders, ", "))
+	return nil
+}

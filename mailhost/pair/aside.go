@@ -1,0 +1,199 @@
+package pair
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"mailraft/mailhost/dovecot"
+)
+
+// A message is in doubt if it has left the active server without a trace. Its file may be lost, or a script may have deleted it
+// on purpose. Only a person can know which. So the passive server keeps its copy aside, and the copying goes on. A wrong guess
+// then costs one warning.
+//
+// Mail is kept aside in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
+// name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a record, and returns to
+// the right folder also after the user has renamed that.
+
+const (
+	doubtPrefix    = dovecot.RemovedPrefix + "doubt-"    // neither expires nor is trimmed
+	acceptedPrefix = dovecot.RemovedPrefix + "accepted-" // an administrator has accepted the loss; it expires after acceptedTime
+
+	// unknownOrigin takes the place of the GUID if nothing shows the folder. Such mail returns to INBOX.
+	unknownOrigin = "unknown"
+)
+
+// A mass loss has more than doubtsMax messages, or more than doubtsMin that were most of the mailbox.
+const doubtsMin, doubtsMax = 10, 100
+
+// isMassLoss reports whether too many messages are missing for a small doubt. The earlier doubts count too, because a
+// failing disk or a slow "rm -r" spreads its damage over many rounds.
+func (a *account) isMassLoss(lost int) bool {
+	had := int(a.Folders[a.active].countShown()) + a.Doubts
+	missing := a.Doubts + lost
+	return missing > doubtsMax || missing > doubtsMin && missing > had/2
+}
+
+// keepDoubts moves messages of the passive server aside, so that the next push cannot remove them.
+func (a *account) keepDoubts(ctx context.Context, lost copies) error {
+	if err := a.confirmRoles(ctx); err != nil {
+		return err
+	}
+
+	a.pair.Logger.Warn("messages have vanished on the active server; the passive one keeps them aside",
+		"mailbox", a.user, "messages", len(lost))
+	if err := a.keepAside(ctx, "move", doubtPrefix, lost); err != nil {
+		return err
+	}
+	a.Doubts += len(lost)
+	return nil
+}
+
+// keepAside runs "move" or "copy" for messages, into the hidden folders with a prefix on their own server.
+func (a *account) keepAside(ctx context.Context, command, prefix string, messages copies) error {
+	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
+	for origin, some := range messages.sortInto(message.findOrigin) {
+		if err := a.transfer(ctx, options+command, prefix+origin, buildQueries(some)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findOrigin returns the GUID of the user's folder to which a message belongs, or unknownOrigin.
+func (m message) findOrigin() string {
+	for _, prefix := range []string{doubtPrefix, acceptedPrefix} {
+		if origin, isAside := strings.CutPrefix(m.Folder, prefix); isAside {
+			return origin
+		}
+	}
+
+	switch {
+	case m.isInFolder():
+		return m.FolderGUID
+	case m.origin != "":
+		return m.origin
+	}
+	return unknownOrigin
+}
+
+// nameOrigin returns the folder to which a message returns. now is the status of both servers.
+func (a *account) nameOrigin(m message, now folders) string {
+	origin := m.findOrigin()
+	for _, known := range []status{now[a.active], now[a.passive], a.Folders[a.active]} {
+		for _, f := range known {
+			if f.GUID == origin {
+				return f.Name
+			}
+		}
+	}
+
+	if i := slices.IndexFunc(a.Former, func(f folder) bool { return f.GUID == origin }); i >= 0 {
+		return a.Former[i].Name
+	}
+	return "INBOX"
+}
+
+// countAside returns the number of messages that both servers have in the hidden folders with a prefix.
+func (hidden folders) countAside(prefix string) (count int) {
+	for _, ofSide := range hidden {
+		for name, f := range ofSide {
+			if strings.HasPrefix(name, prefix) {
+				count += int(f.Messages)
+			}
+		}
+	}
+	return count
+}
+
+// fetchAside lists the hidden folders with a prefix. It asks both servers, because they may have changed their roles.
+func (a *account) fetchAside(ctx context.Context, prefix string) (copies, error) {
+	return a.fetchFolders(ctx, bothSides, messageFields, prefix+"*")
+}
+
+// restoreAside returns the mail of the hidden folders with a prefix to the user, and returns the number of messages.
+// It can be repeated after a failure, because it skips what the user has already.
+func (a *account) restoreAside(ctx context.Context, prefix string) (count int, err error) {
+	kept, err := a.fetchAside(ctx, prefix)
+	if err != nil || len(kept) == 0 {
+		return 0, err
+	}
+	now, err := a.readFolders(ctx)
+	if err != nil {
+		return 0, err
+	}
+	present, err := a.fetchOwn(ctx, []side{a.active}, messageFields)
+	if err != nil {
+		return 0, err
+	}
+
+	nameTarget := func(m message) string { return a.nameOrigin(m, now) }
+	missing := leaveOutPresent(kept, present.with(message.isInFolder), nameTarget)
+	if err := a.returnMail(ctx, missing, nameTarget); err != nil {
+		return 0, err
+	}
+	return len(missing), a.destroy(ctx, kept)
+}
+
+// leaveOutPresent leaves out the kept messages that would be there twice: their folder has them again, or the Safety Net
+// has delivered them again. It also leaves out second copies of a kept message.
+func leaveOutPresent(kept, present copies, nameTarget func(message) string) (missing copies) {
+	isFiled := map[filing]bool{}
+	for _, m := range present {
+		isFiled[m.filing()] = true
+	}
+	repeated := present.with(func(m message) bool { return m.stamp.Repeated })
+
+	for _, m := range kept {
+		target := filing{folder: nameTarget(m), guid: m.GUID}
+		isSentAgain := repeated.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
+		if !isFiled[target] && !isSentAgain {
+			missing = append(missing, m)
+			isFiled[target] = true
+		}
+	}
+	return missing
+}
+
+// cleanedFile has the names of the folders whose files a job of the site deletes, such as old spam.
+const cleanedFile = "cleaned"
+
+// leaveOutExpected leaves out the lost messages of folders from which mail is expected to vanish without a trace.
+func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) copies {
+	if len(lost) == 0 {
+		return nil
+	}
+
+	cleaned := load[[]string](a.pair.records, cleanedFile)
+	recorded := a.Folders[a.passive].byGUID()
+	removed := 0 // from such folders of the passive server, by a run that has failed
+	for _, name := range f[a.active].listNames() {
+		guid := f[a.active][name].GUID
+		isInFolder := func(m message) bool { return m.FolderGUID == guid }
+		left := f[a.passive].byGUID()[guid].countLeftSince(recorded[guid])
+
+		isConcerned := left > 0 || lost.has(isInFolder)
+		if isConcerned && (slices.Contains(cleaned, name) || a.isShared(ctx, name)) {
+			lost = lost.without(isInFolder)
+			removed += int(left)
+		}
+	}
+
+	// RemovedFolder does not tell where a message was, so only the number can show that it was in such a folder.
+	isRemoved := func(m message) bool { return m.isRemoved }
+	if len(lost.with(isRemoved)) <= removed {
+		return lost.without(isRemoved)
+	}
+	return lost
+}
+
+// isShared reports whether the user shares a folder with others. Dovecot keeps no copy if another user deletes mail there.
+func (a *account) isShared(ctx context.Context, name string) bool {
+	if !a.pair.HasShared {
+		return false
+	}
+	type right struct{ Global string }
+	rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
+	return slices.Contains(rights, right{Global: ""})
+}

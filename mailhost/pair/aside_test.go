@@ -1,0 +1,242 @@
+package pair
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+)
+
+// filledPair is a model of two servers that both have the same letters in the folder Work.
+type filledPair struct {
+	*history
+	t *testing.T
+}
+
+func testFilledPair(t *testing.T, letters int, test func(filledPair)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := filledPair{history: newModelHistory(1, time.Now), t: t}
+		p.runRound()
+		p.servers[local].logIn()
+		for range letters {
+			p.servers[local].act(action{kind: writes, target: "Work", letter: p.addLetter()})
+		}
+		p.runRounds()
+		test(p)
+	})
+}
+
+func (p filledPair) runRounds() Result {
+	p.runRound()
+	p.runRound()
+	return p.runRound()
+}
+
+func (p filledPair) loseFiles(count int) {
+	for _, m := range p.listFolders(p.active, "Work")[:count] {
+		p.servers[p.active].loseFile(m)
+	}
+}
+
+func (p filledPair) ask(wanted request) answer {
+	_ = store(p, nameFile(modelUser, requestSuffix), wanted) // fails only in a round
+	p.runRounds()
+	return load[answer](p, nameFile(modelUser, answerSuffix))
+}
+
+func (p filledPair) expect(s side, pattern string, want int) {
+	p.t.Helper()
+	if got := p.listFolders(s, pattern); len(got) != want {
+		p.t.Errorf("server %d has %d messages in %s, want %d", s, len(got), pattern, want)
+	}
+}
+
+func (r Result) hasStop() bool {
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return errors.As(f.Err, new(stoppedError)) })
+}
+
+func TestSmallDoubtIsKeptAsideWhileTheCopyingGoesOn(t *testing.T) {
+	testFilledPair(t, 40, func(p filledPair) {
+		p.loseFiles(2)
+		p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
+
+		if r := p.runRounds(); len(r.Failed) > 0 {
+			p.t.Errorf("the mailbox fails: %v", r.Failed)
+		}
+		p.expect(peer, doubtPrefix+"*", 2)
+		p.expect(peer, "Sent", 1)
+	})
+}
+
+func TestMassLossStopsTheMailbox(t *testing.T) {
+	for name, c := range map[string]struct {
+		letters int
+		losses  []int // only the last one stops the mailbox
+	}{
+		"most of the mail":           {letters: 40, losses: []int{21}},
+		"most of it in three rounds": {letters: 40, losses: []int{10, 10, 1}},
+		"more than a hundred in all": {letters: 300, losses: []int{100, 1}},
+		"eleven of a small mailbox":  {letters: 12, losses: []int{10, 1}},
+	} {
+		testFilledPair(t, c.letters, func(p filledPair) {
+			for i, count := range c.losses {
+				p.loseFiles(count)
+				if got, want := p.runRounds().hasStop(), i == len(c.losses)-1; got != want {
+					p.t.Errorf("%s: after loss %d, stopped is %t, want %t", name, i, got, want)
+				}
+			}
+
+			kept := slices.Concat(p.listFolders(peer, "Work"), p.listFolders(peer, doubtPrefix+"*"))
+			if len(kept) != c.letters {
+				p.t.Errorf("%s: the passive server has %d of %d messages", name, len(kept), c.letters)
+			}
+		})
+	}
+}
+
+func TestDoubtsNeverExpire(t *testing.T) {
+	testFilledPair(t, 40, func(p filledPair) {
+		p.loseFiles(2)
+		p.runRounds()
+
+		time.Sleep(400 * 24 * time.Hour)
+		p.runRounds()
+		p.expect(peer, doubtPrefix+"*", 2)
+	})
+}
+
+func TestRecoveryReturnsDoubtsAndEndsAStop(t *testing.T) {
+	testFilledPair(t, 40, func(p filledPair) {
+		p.loseFiles(2)
+		p.runRounds()
+		p.loseFiles(30)
+		p.runRounds()
+
+		if got := p.ask(recoverMissing); got.Count != 32 {
+			p.t.Errorf("the answer is %+v, want 32 messages", got)
+		}
+		p.expect(local, "Work", 40)
+		p.expect(peer, "Work", 40)
+		p.expect(peer, doubtPrefix+"*", 0)
+	})
+}
+
+func TestDoubtsAreRecoveredAfterAFailover(t *testing.T) {
+	testFilledPair(t, 5, func(p filledPair) {
+		p.loseFiles(2)
+		p.runRounds()
+		p.activate()
+		p.runRounds()
+
+		p.ask(recoverMissing)
+		p.expect(peer, "Work", 5)
+		p.expect(local, "Work", 5)
+	})
+}
+
+func TestDoubtReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
+	testFilledPair(t, 5, func(p filledPair) {
+		p.loseFiles(1)
+		p.runRounds()
+		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+		p.runRounds()
+
+		p.ask(recoverMissing)
+		p.expect(local, "Work", 1)
+	})
+}
+
+func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
+	testFilledPair(t, 5, func(p filledPair) {
+		n := p.addLetter()
+		p.letters[n].id = mail.NewID(mail.At(time.Now()), 1, 0)
+		p.send(n, false)
+		p.runRounds()
+		p.servers[local].loseFile(p.listFolders(local, "INBOX")[0])
+		p.runRounds()
+		p.send(n, true)
+
+		p.ask(recoverMissing)
+		p.expect(local, "INBOX", 1)
+	})
+}
+
+func TestAcceptedLossEndsAStopAndIsKeptForThirtyDays(t *testing.T) {
+	testFilledPair(t, 40, func(p filledPair) {
+		p.loseFiles(2)
+		p.runRounds()
+		p.loseFiles(30)
+		p.runRounds()
+
+		if got := p.ask(listMissing); len(got.Messages) != 32 {
+			p.t.Errorf("%d messages are listed, want 32", len(got.Messages))
+		}
+		p.ask(acceptLoss)
+		p.expect(peer, "Work", 8)
+
+		time.Sleep(29 * 24 * time.Hour)
+		p.runRounds()
+		p.expect(peer, acceptedPrefix+"*", 32)
+
+		time.Sleep(2 * 24 * time.Hour)
+		p.runRounds()
+		p.expect(peer, acceptedPrefix+"*", 0)
+	})
+}
+
+// Dovecot may notice the missing files at any step of a round.
+func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
+	for step := range 20 {
+		testFilledPair(t, 40, func(p filledPair) {
+			_ = store(p, cleanedFile, []string{"Work"}) // fails only in a round
+			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
+			p.runRoundWith(step, func() { p.loseFiles(30) })
+
+			if r := p.runRounds(); len(r.Failed) > 0 {
+				p.t.Errorf("step %d: the mailbox fails: %v", step, r.Failed)
+			}
+			p.expect(peer, doubtPrefix+"*", 0)
+		})
+	}
+}
+
+func TestFileThatIsLostDuringARoundReturnsToItsFolder(t *testing.T) {
+	for step := range 20 {
+		testFilledPair(t, 5, func(p filledPair) {
+			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
+			p.runRoundWith(step, func() { p.loseFiles(1) })
+			p.runRounds()
+
+			p.ask(recoverMissing)
+			p.expect(local, "Work", 5)
+		})
+	}
+}
+
+func TestCopyAndLaterDeletionLeaveOneMessageOnThePassiveServer(t *testing.T) {
+	testFilledPair(t, 1, func(p filledPair) {
+		p.mustExecute(local, doveadm.Command{Name: "copy", Args: []string{"INBOX", "mailbox", "Work"}})
+		p.runRounds()
+		p.servers[local].act(action{kind: deletes, folder: "Work", uid: p.listFolders(local, "Work")[0].UID})
+		p.runRounds()
+
+		p.expect(peer, "*", 1)
+		p.expect(peer, removedPattern, 0)
+	})
+}
+
+func TestExpiredMailLeavesThePassiveServer(t *testing.T) {
+	testFilledPair(t, 3, func(p filledPair) {
+		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+		p.runRounds()
+		p.mustExecute(local, doveadm.Command{Name: keepNothing["2.3"] + "expunge", Args: []string{"mailbox", mail.ExpungedFolder}})
+		p.runRounds()
+
+		p.expect(peer, "*", 0)
+		p.expect(peer, removedPattern, 0)
+	})
+}

@@ -1,0 +1,118 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	"mailraft/internal/await"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// This file is the side of the administrator's commands. They reach the service through its files; request.go has the other side.
+
+// Control is the way to the service that runs on this host. Its methods that take a context wait for the service's next round.
+type Control struct{ records recordDir }
+
+// OpenControl returns an error unless the service has run on this host.
+func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
+	layout, err := dovecot.ReadLayout(ctx, s)
+	if err != nil {
+		return Control{}, err
+	}
+
+	records := findRecordDir(layout)
+	if _, err := os.ReadDir(string(records)); err != nil {
+		return Control{}, fmt.Errorf("run this command as root on the server that has the service mailraft-dovecot: %w", err)
+	}
+	return Control{records: records}, nil
+}
+
+// AsideMailbox is a mailbox with mail that its user does not have.
+type AsideMailbox struct {
+	User      string
+	IsStopped bool
+	Doubts    int // messages that are kept until an administrator decides
+	Accepted  int // messages whose loss was accepted, and that have not expired yet
+}
+
+// ListMailboxes returns the mailboxes that are stopped or have mail aside, as of their last round.
+func (c Control) ListMailboxes() (list []AsideMailbox, err error) {
+	entries, err := os.ReadDir(string(c.records))
+	for _, e := range entries {
+		name, isRecord := strings.CutSuffix(e.Name(), recordSuffix)
+		user, _ := url.PathUnescape(name) // nameFile has made it
+		if r := load[record](c.records, e.Name()); isRecord && r.awaitsDecision() {
+			list = append(list, AsideMailbox{User: user, IsStopped: r.IsStopped, Doubts: r.Doubts, Accepted: r.Accepted})
+		}
+	}
+	return list, err
+}
+
+// ListMessages returns the messages that a mailbox has aside, and those that only its passive side has if it is stopped.
+func (c Control) ListMessages(ctx context.Context, user string) ([]AsideMessage, error) {
+	result, err := c.ask(ctx, user, listMissing)
+	return result.Messages, err
+}
+
+// Recover gives a user the messages that ListMessages returns, except accepted ones, and ends a stop. It returns their number.
+func (c Control) Recover(ctx context.Context, user string) (int, error) {
+	result, err := c.ask(ctx, user, recoverMissing)
+	return result.Count, err
+}
+
+// Accept declares that the active server is right, and ends a stop. The messages that Recover would return expire after 30 days.
+// It returns their number.
+func (c Control) Accept(ctx context.Context, user string) (int, error) {
+	result, err := c.ask(ctx, user, acceptLoss)
+	return result.Count, err
+}
+
+// RecoverAccepted undoes Accept, and returns the number of messages.
+func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) {
+	result, err := c.ask(ctx, user, recoverAccepted)
+	return result.Count, err
+}
+
+// ask hands a request to the service, and waits for the answer.
+func (c Control) ask(ctx context.Context, user string, wanted request) (answer, error) {
+	awaitsDecision := func() bool {
+		r := load[record](c.records, nameFile(user, recordSuffix))
+		return r.awaitsDecision()
+	}
+	if !awaitsDecision() {
+		return answer{}, fmt.Errorf(`no mailbox %s is stopped or has mail aside; use a name that "mailraft dovecot aside" shows`, user)
+	}
+
+	// A request that stayed behind would decide about the next damage too.
+	requestFile, answerFile := nameFile(user, requestSuffix), nameFile(user, answerSuffix)
+	removeFiles := func() { _, _ = c.records.remove(requestFile), c.records.remove(answerFile) }
+	removeFiles()
+	defer removeFiles()
+	if err := store(c.records, requestFile, wanted); err != nil {
+		return answer{}, err
+	}
+
+	for awaitsDecision() && load[*answer](c.records, answerFile) == nil { // a stop can also end by itself
+		if !await.Sleep(ctx, time.Second/2) {
+			return answer{}, errors.New(`interrupted; "mailraft dovecot aside" shows what is left to do`)
+		}
+	}
+
+	result := load[answer](c.records, answerFile)
+	if result.Failure != "" {
+		return result, fmt.Errorf("mailbox %s: %s", user, result.Failure)
+	}
+	return result, nil
+}
+
+// CleanedFolders returns the folders in which a message that vanishes counts as deleted.
+func (c Control) CleanedFolders() []string { return load[[]string](c.records, cleanedFile) }
+
+// SetCleanedFolders replaces these folders, for all users.
+func (c Control) SetCleanedFolders(names []string) error { return store(c.records, cleanedFile, names) }

@@ -1,0 +1,170 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"time"
+)
+
+// An administrator decides about mail that was kept aside, and about a stopped mailbox. The command creates a file with a
+// request (command.go), and the service replaces it by an answer. So only one process changes mailboxes.
+const requestSuffix, answerSuffix = ".request", ".answer"
+
+// request is what an administrator wants the service to do with a mailbox.
+type request int
+
+const (
+	recoverMissing  request = iota // copy the doubts, and all that only the passive side of a stopped mailbox has, to the active server
+	recoverAccepted                // copy the mail to the active server whose loss was accepted
+	acceptLoss                     // the active server is right
+	listMissing
+)
+
+// answer is the result of a request.
+type answer struct {
+	Count    int            // of the messages that it concerns
+	Messages []AsideMessage // only for listMissing
+	Failure  string
+}
+
+// AsideMessage is a message that the user does not have.
+type AsideMessage struct {
+	Folder     string // to which it would return
+	Received   time.Time
+	From       string
+	Subject    string
+	IsAccepted bool // an administrator has accepted its loss
+}
+
+// awaitsDecision reports whether a request can have any effect.
+func (r *record) awaitsDecision() bool { return r.IsStopped || r.Doubts > 0 || r.Accepted > 0 }
+
+func (a *account) hasRequest() bool {
+	if !a.awaitsDecision() {
+		return false
+	}
+	_, err := a.pair.records.read(nameFile(a.user, requestSuffix))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// answerRequest carries out a request. Its error ends the job.
+func (a *account) answerRequest(ctx context.Context) (err error) {
+	records := a.pair.records
+	wanted := load[request](records, nameFile(a.user, requestSuffix))
+
+	// The end of a stop puts the passive mailbox aside, so the boundary must first know that it is incomplete.
+	endsStop := a.IsStopped && (wanted == recoverMissing || wanted == acceptLoss)
+	if endsStop && (!a.NeedsRefill || !a.mayRefill) {
+		return a.scheduleRefill(SetBack)
+	}
+
+	var result answer
+	switch wanted {
+	case recoverMissing:
+		result.Count, err = a.recoverMail(ctx)
+	case recoverAccepted:
+		result.Count, err = a.restoreAside(ctx, acceptedPrefix)
+	case acceptLoss:
+		result.Count, err = a.acceptLoss(ctx)
+	case listMissing:
+		result.Messages, err = a.listMissing(ctx)
+	}
+	if ctx.Err() != nil {
+		return err // the request stays, and the next round continues
+	}
+
+	if err != nil {
+		result.Failure = err.Error()
+	}
+	return errors.Join(err, store(records, nameFile(a.user, answerSuffix), result), records.remove(nameFile(a.user, requestSuffix)))
+}
+
+// recoverMail gives the user all mail that is in doubt, or that only the passive side of a stopped mailbox has.
+func (a *account) recoverMail(ctx context.Context) (int, error) {
+	restored, err := a.restoreAside(ctx, doubtPrefix)
+	if err != nil || !a.IsStopped {
+		return restored, err
+	}
+
+	copied, f, err := a.copyMissing(ctx)
+	if err == nil {
+		err = a.endStop(ctx, f)
+	}
+	return restored + copied, err
+}
+
+// acceptLoss lets the mail expire that recoverMail would give to the user.
+func (a *account) acceptLoss(ctx context.Context) (int, error) {
+	doubts, err := a.fetchAside(ctx, doubtPrefix)
+	if err == nil {
+		err = a.keepAside(ctx, "move", acceptedPrefix, doubts)
+	}
+	if err != nil || !a.IsStopped {
+		return len(doubts), err
+	}
+
+	// Copies leave the passive mailbox as it is, so that the administrator can still recover it after a failure.
+	missing, f, err := a.findMissing(ctx)
+	if err == nil {
+		err = a.keepAside(ctx, "copy", acceptedPrefix, missing)
+	}
+	if err == nil {
+		err = a.endStop(ctx, f)
+	}
+	return len(doubts) + len(missing), err
+}
+
+// endStop puts the passive mailbox aside. That must follow the last comparison at once, because the record is from before the
+// damage, and cannot tell whether a later change is a deletion or another loss. f is the status of that comparison.
+func (a *account) endStop(ctx context.Context, f folders) error {
+	a.NeedsMerge, a.StrayUses = false, 0
+	return a.putAside(ctx, f[a.active])
+}
+
+// listMissing describes the mail that the other requests concern.
+func (a *account) listMissing(ctx context.Context) (list []AsideMessage, err error) {
+	doubts, doubtsErr := a.fetchAside(ctx, doubtPrefix)
+	accepted, acceptedErr := a.fetchAside(ctx, acceptedPrefix)
+	f, err := a.readFolders(ctx)
+	var missing copies
+	if a.IsStopped {
+		missing, f, err = a.findMissing(ctx)
+	}
+	if err := errors.Join(doubtsErr, acceptedErr, err); err != nil {
+		return nil, err
+	}
+
+	list, err = a.describeMessages(ctx, slices.Concat(missing, doubts), f)
+	if err != nil {
+		return nil, err
+	}
+	expiring, err := a.describeMessages(ctx, accepted, f)
+	for _, m := range expiring {
+		m.IsAccepted = true
+		list = append(list, m)
+	}
+	return list, err
+}
+
+func (a *account) describeMessages(ctx context.Context, messages copies, now folders) (list []AsideMessage, err error) {
+	type row struct {
+		Received number `json:"date.received.unixtime"`
+		From     string `json:"hdr.from"`
+		Subject  string `json:"hdr.subject"`
+	}
+
+	for target, some := range messages.sortInto(func(m message) string { return a.nameOrigin(m, now) }) {
+		for _, q := range buildQueries(some) {
+			rows, err := readRows[row](ctx, a, q.side, "fetch", q.after("date.received.unixtime hdr.from hdr.subject")...)
+			if err != nil {
+				return nil, err
+			}
+			for _, r := range rows {
+				list = append(list, AsideMessage{Folder: target, Received: time.Unix(int64(r.Received), 0), From: r.From, Subject: r.Subject})
+			}
+		}
+	}
+	return list, nil
+}
