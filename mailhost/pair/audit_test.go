@@ -31,7 +31,7 @@ type audit struct {
 
 	// These fields describe the present episode.
 	mayStop     bool
-	hidesDamage bool // the user's actions can hide that the active server was set back or emptied
+	hidesDamage bool // the user's actions can hide that the active server was set back
 
 	recent
 
@@ -42,11 +42,10 @@ type audit struct {
 
 // recent describes the time since the last round that was complete and undisturbed.
 type recent struct {
-	isDisturbed   bool // a fault has happened, or isInterrupted is set
 	isInterrupted bool // something has happened during a round
-	hasExpunged   bool // by doveadm
 	failovers     int
 	deletedFolder []*letter // those that the user has deleted with their folder
+	leftWork      []*letter // those that have left Work, the only folder that the user deletes
 	lostFiles     []*letter
 }
 
@@ -109,8 +108,6 @@ func (l *letter) showsLoss() bool { return l.fate == kept && !l.isJustMoved }
 
 // noteAction records what an action means. all is what the user sees before it.
 func (a *audit) noteAction(done action, all []shown) {
-	a.hasExpunged = a.hasExpunged || done.kind == isExpunged
-
 	for _, m := range all {
 		isConcerned := m.UID == done.uid || done.kind == deletesFolder || done.kind == seesExpiry && m.UID < done.uid
 		if m.Folder != done.folder || !isConcerned {
@@ -132,6 +129,9 @@ func (a *audit) noteAction(done action, all []shown) {
 			l.fate, l.isUntraceable = deleted, done.kind == isExpunged
 		}
 		l.isChanged, l.isJustMoved = true, l.isJustMoved || done.kind == moves
+		if m.Folder == "Work" {
+			a.leftWork = append(a.leftWork, l)
+		}
 		if done.kind == deletesFolder {
 			a.deletedFolder = append(a.deletedFolder, l)
 		}
@@ -146,7 +146,6 @@ func (a *audit) noteResubmission(l *letter) {
 }
 
 func (a *audit) noteFailover() {
-	a.isDisturbed = true
 	a.failovers++
 	for _, l := range a.letters {
 		l.isDisputed = l.isDisputed || l.isChanged
@@ -155,7 +154,6 @@ func (a *audit) noteFailover() {
 
 // noteDamage records what the damage of a server has destroyed. before is what that server had.
 func (h *history) noteDamage(s side, before []shown) {
-	h.isDisturbed = true
 	survivors := h.list(s.other())
 	hadOwnChanges := s == h.active || h.failovers > 0
 	if !hadOwnChanges {
@@ -216,12 +214,12 @@ func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
 // noteLimits marks the letters that a coincidence since the last complete round may have hit.
 func (a *audit) noteLimits() {
 	for _, l := range a.lostFiles {
-		l.mayBeRemoved = l.mayBeRemoved || len(a.deletedFolder) > 0
+		l.mayBeRemoved = l.mayBeRemoved || a.isInterrupted && len(a.deletedFolder) > 0
 	}
 
 	// A merge unites a folder that was deleted and created again with its old self.
-	for _, l := range a.deletedFolder {
-		if a.failovers > 0 && l.fate == deleted {
+	for _, l := range a.leftWork {
+		if a.failovers > 0 && len(a.deletedFolder) > 0 && l.fate == deleted {
 			l.fate = open
 		}
 	}

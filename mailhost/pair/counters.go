@@ -43,6 +43,18 @@ func (now status) countUnexplained(was status) number {
 	return count
 }
 
+// mayHideLoss reports whether the counters cannot show that all mail of an earlier status is still there, or was deleted.
+func (now status) mayHideLoss(was status) bool {
+	present := now.byGUID()
+	for _, old := range was {
+		// A folder that is gone takes its counters along, so the deletion of its new mail could make up for a loss.
+		if _, exists := present[old.GUID]; !exists {
+			return true
+		}
+	}
+	return now.countUnexplained(was) != 0 || now.isBehind(was)
+}
+
 // isBehind reports whether a folder has gone back behind an earlier status, or has lost its identity. No user can do that.
 func (now status) isBehind(was status) bool {
 	present := now.byGUID()

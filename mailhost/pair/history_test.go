@@ -409,7 +409,7 @@ func (h *history) decide() {
 func (h *history) runRoundWith(step int, event func()) {
 	h.beforeStep = func() {
 		if step--; step == -1 {
-			h.isDisturbed, h.isInterrupted = true, true
+			h.isInterrupted = true
 			event()
 		}
 	}

@@ -49,27 +49,17 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	return a.checkCopied(before, after) // the following push brings all else that the passive server lacks
 }
 
-// keepSlipped returns an error if mail that both servers had before the synchronization is only in RemovedFolder now. One of them
-// has then lost its file meanwhile. If that was the passive server, keepSlipped copies the message from the active server's
-// RemovedFolder to INBOX. If it was the active server, the next attempt finds the message. keepSlipped also returns the present
-// status of the folders.
+// keepSlipped returns an error if the synchronization has removed mail that the user has not deleted. If the active server's
+// RemovedFolder has the message, keepSlipped copies it to INBOX. Otherwise that server has lost the file meanwhile, which the next
+// attempt finds. keepSlipped also returns the present status of the folders.
 func (a *account) keepSlipped(ctx context.Context, before copies) (folders, error) {
 	after, err := a.fetchEverything(ctx, bothSides, placeFields)
 	f, failure := a.readFolders(ctx)
 	if err := errors.Join(err, failure); err != nil {
 		return f, err
 	}
-	servers, isMissing := map[place]int{}, map[string]bool{}
-	for _, m := range before {
-		if servers[m.place()]++; servers[m.place()] == 2 && m.isInFolder() {
-			isMissing[m.GUID] = true
-		}
-	}
-	for _, m := range after {
-		if m.isInFolder() || m.isExpunged && servers[m.place()] == 0 { // the user may have deleted it meanwhile
-			delete(isMissing, m.GUID)
-		}
-	}
+
+	isMissing := a.findSlipped(before, after)
 	if len(isMissing) == 0 {
 		return f, nil
 	}
@@ -79,7 +69,50 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 	if len(slipped) == 0 && a.Folders[a.active] == nil { // without a record, the next attempt would not find it
 		return f, a.stop("the active server has lost mail during a merge")
 	}
+
+	// RemovedFolder can also have a trace of the same message.
+	slipped = leaveOutPresent(slipped, nil, func(message) string { return "INBOX" })
 	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
+}
+
+// findSlipped returns the GUIDs of the messages that should have stayed in a folder during a synchronization, and have not.
+func (a *account) findSlipped(before, after copies) map[string]bool {
+	isOld := a.findOld(before)
+	servers, isDeletedOnPassive := map[place]int{}, map[string]bool{}
+	for _, m := range before {
+		servers[m.place()]++
+	}
+	for _, m := range slices.Concat(before, after.with(func(m message) bool { return m.isRemoved })) {
+		if m.side == a.passive && !m.isInFolder() && !isOld(m) {
+			isDeletedOnPassive[m.GUID] = true
+		}
+	}
+
+	// New mail is in danger if two folders were united, because the other one may have given its UID to a former message.
+	isMissing := map[string]bool{}
+	for _, m := range before.with(message.isInFolder) {
+		isNewOnActive := m.side == a.active && a.Folders[a.active] != nil && !isOld(m) && !isDeletedOnPassive[m.GUID]
+		if servers[m.place()] == 2 || isNewOnActive {
+			isMissing[m.GUID] = true
+		}
+	}
+
+	// A further copy in Expunged shows that the user has deleted the message meanwhile. The old ones may have new UIDs.
+	gained := map[string]int{} // by GUID
+	for _, m := range before {
+		if m.isExpunged && (m.side == a.active || servers[m.place()] == 1) {
+			gained[m.GUID]--
+		}
+	}
+	for _, m := range after {
+		if m.isExpunged && m.side == a.active {
+			gained[m.GUID]++
+		}
+		if m.isInFolder() || gained[m.GUID] > 0 {
+			delete(isMissing, m.GUID)
+		}
+	}
+	return isMissing
 }
 
 // checkCopied returns an error if the passive server has a message in one of the user's folders before and after the

@@ -134,7 +134,9 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 		return err
 	}
 	a.subscribed = strings.TrimSpace(string(subscribed))
-	if !isUnusual && maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed {
+
+	isUnchanged := maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed
+	if isUnchanged && !isUnusual && !a.isTidyingDue() {
 		a.Through, a.Fingerprints = a.began, a.seen
 		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all copies in Expunged are old
 		return nil
@@ -142,7 +144,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
 		return err
 	}
-	isUnusual = isUnusual || f[active].countUnexplained(a.Folders[active]) != 0 || f[active].isBehind(a.Folders[active])
+	isUnusual = isUnusual || f[active].mayHideLoss(a.Folders[active])
 	if !isUnusual { // the counters hide a restored backup if it has got as much new mail as it lacks
 		latest, err := a.fetchLatest(ctx, f)
 		if err != nil {

@@ -92,16 +92,16 @@ func (a *account) dropExpired(ctx context.Context, f folders) error {
 
 // tidy destroys the surplus copies on both servers after a push was recorded. With isThorough, it does not wait for more of them.
 func (a *account) tidy(ctx context.Context, isThorough bool) error {
-	messages := a.Folders[a.passive].countMessages()
 	hasCopies := a.Removed[a.passive].Messages+a.Folders[a.passive].findExpunged().Messages > 0
-	if hasCopies && (isThorough || a.Untidied*tidyCost > messages) {
+	if hasCopies && isThorough || a.isTidyingDue() {
 		if err := a.dropOldCopies(ctx); err != nil {
 			return err
 		}
 	}
 
 	// The passive mailbox is complete also if this fails, and the next push tries again.
-	isWorthwhile := a.Unpurged >= purgeMin+messages*purgePerMessage || a.Unpurged > 0 && a.ReadAt.Equal(a.began)
+	threshold := purgeMin + a.Folders[a.passive].countMessages()*purgePerMessage
+	isWorthwhile := a.Unpurged >= threshold || a.Unpurged > 0 && a.ReadAt.Equal(a.began)
 	if a.pair.Format == "maildir" || !isWorthwhile {
 		return nil
 	}
@@ -111,6 +111,10 @@ func (a *account) tidy(ctx context.Context, isThorough bool) error {
 	}
 	a.Unpurged = 0
 	return nil
+}
+
+func (a *account) isTidyingDue() bool {
+	return a.Untidied*tidyCost > a.Folders[a.passive].countMessages()
 }
 
 // dropOldCopies destroys the traces that the record has made needless. It also destroys the copies in the passive server's
