@@ -75,7 +75,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		Copy:           order.Copy,
 		Activation:     d.Activation + 1,
 		DataThrough:    start.Through,
-		Start:          start.At,
+		Start:          start.Earliest,
 		StartReason:    start.Text,
 		End:            c.now + 1,
 	}
@@ -84,6 +84,9 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	}
 	if d.ReplicationOf(order.Copy).Unfilled {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
+	}
+	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil && x.Count > x.Disabled {
+		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
 	}
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
 	known := failover.MissingSince(c.v.Tables, d, order.Copy, 0, c.now).Through // 0: ignore the claim
@@ -97,7 +100,8 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	}
 	isOver, cancel := limitPlanning(c.ctx)
 	defer cancel()
-	p, refused := safetynet.PlanActivation(c.v.Tables, d, start.At, c.now, isOver)
+	request := safetynet.RequestOfActivation(c.v.Tables, d, start.Earliest, start.Spared, c.now)
+	p, refused := safetynet.PlanActivation(c.v.Tables, request, c.now, isOver)
 	if refused != nil {
 		return reply, activate, problemFromReply(refused)
 	}

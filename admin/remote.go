@@ -59,7 +59,7 @@ func (s *Server) Remote(clients Clients) http.Handler {
 
 // Limits of a request of a role that may not do everything. The cluster port limits the number of its connections.
 const (
-	limitedBodyMax   = 1 << 20 // bytes; the largest request is a report with a thousand failed mailboxes
+	limitedBodyMax   = 1 << 20 // bytes; the largest request is a report with a thousand failed and all healthy mailboxes
 	limitedBodyTime  = 30 * time.Second
 	limitedReplyTime = time.Hour // a reply keeps a view of the state open
 )

@@ -30,6 +30,9 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.SetBack, tables.Emptied}, order.Damage) {
 		return api.BadRequestf("damage must be %q or %q", tables.SetBack, tables.Emptied)
 	}
+	if order.Healthy.Len() > tables.HealthyMax {
+		return api.BadRequestf("healthy has more than %d names; leave the others out", tables.HealthyMax)
+	}
 	if err := completeReport(d, &order); err != nil {
 		return err
 	}
@@ -42,7 +45,9 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 		From:   c.DataThrough.String(),
 		To:     through.String(),
 	}
-	hasFailures := len(order.Failed) > 0 || d.ReplicationOf(c.Name).Failures > 0 // new failures, or old ones to clear
+	record := d.ReplicationOf(c.Name)
+	hadFailures := record.Failures > 0 || record.Exceptions != nil // the report clears them
+	hasFailures := len(order.Failed) > 0 || order.Exceptions != nil || hadFailures
 	switch {
 	case c.Name == d.Active:
 		item = skipItem(item, "it is the active copy; if it was restored, activate it with data-through")
@@ -61,8 +66,22 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
+	if order.Exceptions != nil {
+		change.Exceptions, change.HealthyDigest = shortenExceptions(*order.Exceptions), order.Healthy.Digest()
+		if change.HealthyDigest != record.HealthyDigest {
+			change.Healthy = order.Healthy
+		}
+	}
 	p.addStep(command.KindDatabase, change)
 	return nil
+}
+
+// shortenExceptions limits what a report adds to the log. An exception whose name is left out gets the earliest time.
+func shortenExceptions(x api.Exceptions) *api.Exceptions {
+	x.Named = slices.DeleteFunc(x.Named, func(m api.Exception) bool { return tables.Short(m.Mailbox) != m.Mailbox })
+	x.Named = x.Named[:min(len(x.Named), tables.NamedMax)]
+	x.Naming.Delimiters = tables.Short(x.Naming.Delimiters)
+	return &x
 }
 
 // completeReport adds the names that a report may leave out if the database has two copies. It

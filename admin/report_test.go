@@ -150,3 +150,53 @@ func TestCopyThatIsKnownToBeBehindIsNotAdvisedToBeLive(t *testing.T) {
 		t.Error(s)
 	}
 }
+
+// reportException reports that Bob's mailbox is complete, and that Anna's is a day behind.
+func reportException(t *testing.T, b *admintest.Boundary, c *api.Client, isDisabled bool) {
+	anna := api.Exception{Mailbox: "anna@example.test", Through: b.Now.Add(-24 * time.Hour), Disabled: isDisabled}
+	report := api.CopyReport{DataThrough: at(b.Now), Healthy: api.NewNameSet("bob@example.test")}
+	report.Exceptions = &api.Exceptions{Count: 1, Earliest: anna.Through, Named: []api.Exception{anna}}
+	if isDisabled {
+		report.Exceptions.Disabled = 1
+	} else {
+		report.Failed = []api.FailedMailbox{{Mailbox: anna.Mailbox, Error: "broken"}}
+	}
+	post[api.Change](t, c, reportPath, nil, report)
+}
+
+func TestStatusWarnsOfAnExceptionUnlessItIsDisabled(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.Pass(25 * time.Hour)
+	readReasons := func() string { return strings.Join(get[api.Status](t, c, "/v1/status").Reasons, "\n") }
+
+	reportException(t, b, c, true)
+	if reasons := readReasons(); strings.Contains(reasons, "copy b") {
+		t.Errorf("a disabled account causes a warning: %s", reasons)
+	}
+
+	reportException(t, b, c, false)
+	if reasons := readReasons(); !strings.Contains(reasons, "in 23h a failover would begin to lose mail of these users") {
+		t.Errorf("the status does not say how much time is left: %s", reasons)
+	}
+	if replicationOf(t, c).Stale {
+		t.Error("one mailbox makes the copy stale")
+	}
+	if strings.Contains(statusSeenBy(b, tables.RoleMonitor), "anna") {
+		t.Error("a monitor sees the name of the exception")
+	}
+}
+
+func TestDryRunOfAnActivationBeginsAtTheEarliestException(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.Pass(26 * time.Hour)
+	reportException(t, b, c, false)
+
+	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+	if reply.DataThrough.Sub(reply.Start) != 25*time.Hour { // with the slack
+		t.Errorf("the copy is complete up to %v, and the request begins at %v", reply.DataThrough, reply.Start)
+	}
+}

@@ -575,7 +575,8 @@ func (s *script) database(a args) string {
 	for _, p := range a.pairs {
 		x := all
 		switch p[0] {
-		case "lag", "slack", "site", "live", "preference", "data-through", "from", "by", "reason", "verify", "remove":
+		case "lag", "slack", "site", "live", "preference", "data-through", "from", "by", "reason", "verify", "remove",
+			"healthy", "except", "disabled", "delimiters", "names", "damage":
 			continue
 		}
 		if x.Name, x.Addr = p[0], p[1]; c.Op == "report" {
@@ -583,7 +584,45 @@ func (s *script) database(a args) string {
 		}
 		c.Copies = append(c.Copies, x)
 	}
+	c.Run.Damage = tables.Damage(a.get("damage", ""))
+	if a.has("healthy") {
+		s.addExceptions(&c, a)
+	}
 	return s.apply(command.KindDatabase, c)
+}
+
+// addExceptions reads healthy=bob@x,carl@x except=anna@x:-1h,new@x disabled=1 delimiters=+ names=lower,short,unknown.
+// An exception without a time is unknown. healthy=same leaves out the stored set, and healthy=other leaves out another one.
+func (s *script) addExceptions(c *command.DatabaseChange, a args) {
+	names := a.get("names", "")
+	c.Exceptions = &tables.Exceptions{Earliest: s.now, Disabled: s.int(a.get("disabled", "0")), Naming: mail.Naming{
+		Delimiters:  a.get("delimiters", ""),
+		IsLowerCase: strings.Contains(names, "lower"),
+		DropsDomain: strings.Contains(names, "short"),
+		IsUnknown:   strings.Contains(names, "unknown"),
+	}}
+	for text := range strings.SplitSeq(a.get("except", ""), ",") {
+		name, age, hasTime := strings.Cut(text, ":")
+		m := tables.Exception{Mailbox: name}
+		if hasTime {
+			m.Through = s.now.Add(s.span(age))
+		}
+		c.Exceptions.Count++
+		c.Exceptions.Earliest = min(c.Exceptions.Earliest, m.Through)
+		c.Exceptions.Named = append(c.Exceptions.Named, m)
+	}
+
+	switch healthy := a.get("healthy", ""); healthy {
+	case "same":
+		v := s.f.View()
+		defer v.Close()
+		c.HealthyDigest = v.HealthyMailboxes(c.Name, c.Copies[0].Name).Digest()
+	case "other":
+		c.HealthyDigest = 1
+	default:
+		c.Healthy = tables.NewNameSet(strings.Split(healthy, ",")...)
+		c.HealthyDigest = c.Healthy.Digest()
+	}
 }
 
 // request add DB1 start=-1h end=0s …: times are relative to now; "-" means no

@@ -22,6 +22,7 @@ func (s *script) dump(a args) string {
 		"ca": s.dumpCA, "clients": s.dumpClients, "lost": s.dumpLost, "formers": s.dumpFormers, "gaps": s.dumpGaps, "suspended": s.dumpSuspended, "databases": s.dumpDatabases, "health": s.dumpHealth,
 		"since": s.dumpSince, "held": s.dumpHeld, "params": s.dumpParams, "requests": s.dumpRequests, "directory": s.dumpDirectory, "recipients": s.dumpKnownRecipients,
 		"boundary-events": s.dumpBoundaryEvents,
+		"resent":          s.dumpResent,
 		"stored":          s.dumpStored,
 		"time":            s.dumpTime,
 		"mail-counts":     s.dumpMailCounts,
@@ -360,6 +361,23 @@ func (s *script) dumpSince(v *tables.View, a args) string {
 	}
 	x := failover.MissingSince(v.Tables, d, a.word(2), through, s.now)
 	return fmt.Sprintf("%s: %s", clock(x.At), s.clocks(x.Text))
+}
+
+// dump resent 1: the recipients of each message that a request has created.
+func (s *script) dumpResent(v *tables.View, a args) string {
+	var lines []string
+	for m := range tables.Rows[*tables.Message](v.Tables, tables.Tab(tables.TabMessage)) {
+		if m.Request != uint64(s.int(a.word(1))) {
+			continue
+		}
+		line := s.names[m.Origin] + ":"
+		for _, rc := range m.Recipients {
+			line += " " + rc.Address
+		}
+		lines = append(lines, line)
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "\n")
 }
 
 func (s *script) dumpHeld(v *tables.View, _ args) string {

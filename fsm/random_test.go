@@ -402,7 +402,13 @@ func (w *world) databases() {
 	name := []string{"DB1", "DB2"}[w.rng.IntN(2)]
 	for range 3 {
 		changes := []ops.Op{"put", "put", "put", "put", "remove", "report", "suspend-activation", "resume-activation"}
-		w.do(command.KindDatabase, command.DatabaseChange{Op: changes[w.rng.IntN(len(changes))], Name: name, Copies: []tables.Copy{c}})
+		change := command.DatabaseChange{Op: changes[w.rng.IntN(len(changes))], Name: name, Copies: []tables.Copy{c}}
+		if c.DataThrough != 0 && c.Name != "a" {
+			change.Exceptions = &tables.Exceptions{Count: 1, Earliest: c.DataThrough.Add(-time.Minute)}
+			change.Healthy = tables.NewNameSet("a@example.test")
+			change.HealthyDigest = change.Healthy.Digest()
+		}
+		w.do(command.KindDatabase, change)
 		if w.chance(8) {
 			w.do(command.KindDatabase, command.DatabaseChange{Op: "put", Name: name, RemoveCopies: []string{c.Name}})
 		}

@@ -107,7 +107,7 @@ func (h *host) removeCopy() error {
 		h.findDatabase()
 		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
 			isPassive := c.Name == own && c.Replication != nil
-			return isPassive && c.Replication.Failures == 0 && c.DataThrough.Std().After(began)
+			return isPassive && c.Replication.Failures == 0 && !c.Replication.NeedsRepair() && c.DataThrough.Std().After(began)
 		})
 	})
 	if err != nil {

@@ -177,7 +177,7 @@ type ActivateOrder struct {
 	DataThrough    Moment `json:"data_through,omitzero"`
 	From           string `json:"from,omitempty"`
 	FromActivation uint64 `json:"from_activation,omitempty"`
-	Force          bool   `json:"force,omitempty"` // do not wait for a last run of the replication
+	Force          bool   `json:"force,omitempty"` // switch even if the last run of the replication fails
 }
 
 // Activation is the reply to an activation.
@@ -210,8 +210,24 @@ type CopyReport struct {
 	// the run; may be missing if mailboxes have failed
 	DataThrough Moment          `json:"data_through,omitzero"`
 	Failed      []FailedMailbox `json:"failed,omitempty"` // mailboxes that could not be replicated
+	// mailboxes for which data_through does not hold; a failover sends older mail to all addresses that healthy does not have
+	Exceptions *Exceptions `json:"exceptions,omitempty"`
+	// with exceptions: the mailboxes for which data_through holds, as the first eight bytes of the SHA-256 of each name, sorted
+	Healthy tables.NameSet `json:"healthy,omitempty"`
 	RunState
 }
+
+// Exceptions describes the mailboxes of a copy that are behind the others.
+type Exceptions = tables.Exceptions
+
+// Exception is a mailbox with a time of its own.
+type Exception = tables.Exception
+
+// Limits of a report: the named exceptions, and the healthy mailboxes.
+const NamedMax, HealthyMax = tables.NamedMax, tables.HealthyMax
+
+// NewNameSet returns the value of CopyReport.Healthy for some names.
+func NewNameSet(names ...string) tables.NameSet { return tables.NewNameSet(names...) }
 
 // RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
 type RunState = tables.RunState
@@ -236,7 +252,7 @@ type Roles struct {
 // HostOrder is the body of POST /v1/mailbox-hosts/{host}/{op}.
 type HostOrder struct {
 	Order
-	Force bool `json:"force,omitempty"` // do not wait for a last run of the replication
+	Force bool `json:"force,omitempty"` // switch even if the last run of the replication fails
 }
 
 // FailedMailbox is a mailbox that could not be replicated, and the reason.

@@ -23,6 +23,42 @@ type Replication struct {
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
 	Unfilled bool            `json:"unfilled,omitempty"` // it is new or was emptied, and is not activated automatically
 	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
+	// mailboxes that are behind the others; the times above, and data_through of the copy, do not hold for them
+	Exceptions *Exceptions `json:"exceptions,omitempty"`
+	// like loss_from, for the earliest exception that is not a disabled account
+	ExceptionsLossFrom mail.Time `json:"exceptions_loss_from,omitzero"`
+}
+
+// NeedsRepair reports whether a mailbox is behind the others, although its account is not disabled.
+func (r *Replication) NeedsRepair() bool {
+	return r != nil && r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
+}
+
+// DescribeLoss returns a clause that says when a failover would lose mail of the exceptions, or "" if none needs a repair.
+func (r *Replication) DescribeLoss(now mail.Time) string {
+	switch {
+	case !r.NeedsRepair():
+		return ""
+	case r.ExceptionsLossFrom <= now:
+		return "; in a failover, these users may miss mail that the Safety Net no longer has"
+	}
+	return fmt.Sprintf("; in %s a failover would begin to lose mail of these users", formatRounded(r.ExceptionsLossFrom.Sub(now)))
+}
+
+// DescribeExceptions returns the number of exceptions, and the names and times that are known.
+func DescribeExceptions(x *Exceptions) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "mailboxes that are behind the others: %d, of which disabled: %d", x.Count, x.Disabled)
+	for _, m := range x.Named {
+		b.WriteString("; " + m.Mailbox)
+		if m.Disabled {
+			b.WriteString(" (disabled)")
+		}
+		if m.Through != 0 {
+			b.WriteString(" is complete up to " + m.Through.String())
+		}
+	}
+	return b.String()
 }
 
 // Describe returns how far the copy is behind, and when a failover would begin to lose mail.

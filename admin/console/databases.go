@@ -27,6 +27,7 @@ type databaseLine struct {
 // copyLine is a copy of a database, and the mail that it would get if it were activated now.
 type copyLine struct {
 	api.DatabaseCopy
+	Exceptions string // no warning, because they may all be disabled accounts
 	Active     bool
 	Mark, Word string    // its health, as a symbol (see marks) and as text
 	Warnings   []string  // about its replication
@@ -79,7 +80,10 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 			l.Warnings = append(l.Warnings, "Stale: "+r.Describe(m.Now))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			l.Warnings = append(l.Warnings, "Incomplete: "+r.DescribeFailures())
+			l.Warnings = append(l.Warnings, "Incomplete: "+r.DescribeFailures()+r.DescribeLoss(m.Now))
+		}
+		if r := c.Replication; r != nil && r.Exceptions != nil {
+			l.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
 		switch {
 		case m.Stopped || c.Health == nil: // Stopped: there is no leader, so the known health is old

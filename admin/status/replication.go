@@ -29,7 +29,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	if r.Failures > 0 {
 		j.add(problem{
 			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
-			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
+			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(j.now)),
 			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
 			remedies: []remedy{repair},
 		})
@@ -43,11 +43,16 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 			remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", repair.Command)},
 		})
 	}
-	if r.Waiting > 0 && !r.Unfilled && r.Behind.Std() > time.Minute {
+	isBehind := r.Behind.Std() > time.Minute
+	if r.Waiting > 0 && !r.Unfilled && (isBehind || r.NeedsRepair()) {
 		key := fmt.Sprintf("database %s: the replication to copy %s is slow", d.Name, c.Name)
+		text := key
+		if isBehind {
+			text += ": " + r.Describe(j.now)
+		}
 		j.add(problem{
 			key:      key,
-			text:     fmt.Sprintf("%s: %s; mailboxes that wait: %d", key, r.Describe(j.now), r.Waiting),
+			text:     fmt.Sprintf("%s; mailboxes that wait: %d%s", text, r.Waiting, r.DescribeLoss(j.now)),
 			headline: fmt.Sprintf("The replication of %s to copy %s does not keep up.", d.Name, c.Name),
 			remedies: []remedy{advise("If this lasts, check the load of both mailbox servers", show.Command)},
 		})

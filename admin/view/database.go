@@ -58,6 +58,9 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		if c.Name != d.Active {
 			described.Replication = describeReplication(v, d, c)
 		}
+		if r := d.ReplicationOf(c.Name); r.Exceptions != nil { // the exceptions show their own times
+			described.DataThrough = r.HealthyThrough
+		}
 		doc.Reported = max(doc.Reported, d.ReplicationOf(c.Name).Reported)
 		doc.Copies = append(doc.Copies, described)
 	}
@@ -103,6 +106,13 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	if c.Live {
 		limit = max(limit, liveStaleMin)
 	}
+
+	r.Exceptions = record.Exceptions
+	if r.NeedsRepair() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
+		start := failover.MissingSince(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
+		r.ExceptionsLossFrom = max(start, v.Settings().Boundary.Created).Add(hold)
+	}
+
 	behind := now.Sub(since)
 	r.Behind = mail.Duration(behind.Milliseconds())
 	r.Stale = behind > limit

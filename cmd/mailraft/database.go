@@ -269,7 +269,10 @@ func showDatabase(s *session) error {
 			s.printf("copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures())
+			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures()+r.DescribeLoss(one.Time))
+		}
+		if r := c.Replication; r != nil && r.Exceptions != nil {
+			s.printf("copy %s: %s\n", c.Name, localizeSentence(api.DescribeExceptions(r.Exceptions)))
 		}
 	}
 	s.println()

@@ -31,6 +31,10 @@ type DatabaseChange struct {
 	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
 	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
+	// With Exceptions, DataThrough holds only for the mailboxes of Healthy. That set is left out if it is stored already.
+	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
+	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`
+	HealthyDigest uint64             `cbor:"24,keyasint,omitempty"`
 
 	// ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up
 	Wait mail.Duration `cbor:"21,keyasint,omitempty"`

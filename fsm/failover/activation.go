@@ -37,7 +37,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	if old := d.ActiveCopy(); old != nil && old.Name != c.Copy { // record up to when the replaced copy is complete
 		old.DataThrough = max(old.DataThrough, completeThrough(t, d))
 	}
-	r := safetynet.RequestOfActivation(t.Tables, d, start.At, t.Now())
+	r := safetynet.RequestOfActivation(t.Tables, d, start.Earliest, start.Spared, t.Now())
 	r.By, r.Reason = c.By, c.Reason
 	r = safetynet.AddActivationRequest(t, r)
 	next := d.Copy(c.Copy)
@@ -59,7 +59,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	d.Vacated = slices.DeleteFunc(d.Vacated, func(name string) bool { return name == d.Active || d.Copy(name) == nil })
 	recordProgress(t, &d)
 	t.PutDatabase(d)
-	if r.Start < start.At {
+	if r.Start < start.Earliest {
 		start.Text += ", including mail that an earlier activation has not sent yet"
 	}
 	e := tables.BoundaryEvent{
@@ -132,13 +132,14 @@ type Start struct {
 	BeyondSafetyNet bool `json:"beyond_safety_net,omitempty"`
 	// how At was computed, for the operator
 	Text string `json:"text"`
+
+	// If the copy has exceptions, the fields above describe its healthy mailboxes, and the request begins at Earliest.
+	Earliest mail.Time      `json:"-"`
+	Spared   *tables.Spared `json:"-"`
 }
 
-// MissingSince returns from when on mail must be sent again if a copy of the database is
-// activated now. The operator may know up to when the copy is complete, and gives that
-// time as through. If through is zero, the reports of the copy's replication and health
-// count. If nothing is known, all mail in the Safety Net must be sent.
-func MissingSince(t tables.Tables, d tables.Database, name string, through, now mail.Time) (s Start) {
+// findStart is MissingSince without regard to exceptions. If through is zero, it returns the start for all mailboxes.
+func findStart(t tables.Tables, d tables.Database, name string, through, now mail.Time) (s Start) {
 	held := safetynet.HeldSince(t, now)
 	c := d.Copy(name)
 	if c == nil {
@@ -154,13 +155,14 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 		}
 	}
 	if s.Through == 0 {
-		s.At = held
+		s.At, s.Earliest = held, held
 		s.Text = fmt.Sprintf("it is unknown what copy %s has, so this is everything that the Safety Net holds, since %s", name, held)
 		return s
 	}
 	s.Through = min(s.Through, now) // the clock of the reporting system may be ahead
 	lag, slack := c.Lag.Std(), safetynet.Slack(t.Params(), *c)
 	s.At = max(s.Through.Add(-lag-slack), 1) // at least 1, because zero means that no time is set
+	s.Earliest = s.At
 	s.Text = fmt.Sprintf("%s %s − lag %s − slack %s", word, s.Through, mail.FormatDuration(lag), mail.FormatDuration(slack))
 	s.BeyondSafetyNet = max(s.At, t.Settings().Boundary.Created) < held
 	if s.BeyondSafetyNet {

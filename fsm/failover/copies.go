@@ -54,6 +54,11 @@ func setCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
 			known = 0
 		}
 		limitToSources(t, e, &n, known)
+
+		// The operator may have taken the time of the healthy mailboxes for that of all. The next report corrects it.
+		if r := e.ReplicationOf(n.Name); r.Exceptions != nil && n.Addr == old.Addr {
+			n.DataThrough, r.Exceptions = min(n.DataThrough, known), nil
+		}
 	}
 	if n.Addr != old.Addr && n.Name == e.Active {
 		e.warnf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
@@ -89,7 +94,8 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 		if source.Name == c.Name || source.Name == e.Active {
 			continue
 		}
-		if through := MissingSince(t.Tables, e.Database, source.Name, 0, t.Now()).Through; through != 0 {
+		through := findStart(t.Tables, e.Database, source.Name, 0, t.Now()).Through
+		if through != 0 || e.ReplicationOf(source.Name).Exceptions != nil {
 			c.DataThrough = min(c.DataThrough, max(through, known))
 		}
 	}

@@ -38,6 +38,11 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 	dropOldHealth(t, e.Database)
+	for _, name := range c.RemoveCopies {
+		if e.ReplicationOf(name).HealthyDigest == 0 { // otherwise the command has not removed it
+			t.PutHealthyMailboxes(e.Name, name, nil)
+		}
+	}
 	answer := command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
 	if c.Op == ops.Put {
 		answer.Database = &e.Database
@@ -134,6 +139,9 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 		t.DeleteSuspension(queue)
 	}
 	t.PutHealth(d.Name, nil)
+	for _, c := range d.Copies {
+		t.PutHealthyMailboxes(d.Name, c.Name, nil)
+	}
 	return command.Changed
 }
 

@@ -20,6 +20,7 @@ import (
 //  2. Any other source is passive. Then the copy inherits what the source had when the run began.
 //  3. A run with failed mailboxes may be reported without a time. It does not change DataThrough.
 //  4. If the run finds that the copy has lost mail, DataThrough becomes unknown.
+//  5. A report can also have a time that holds only for the healthy mailboxes; see exceptions.go.
 //
 // A live copy is replicated continuously. It also counts as complete up to the time when it was last healthy.
 
@@ -36,6 +37,8 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return mail.Replyf(501, "5.5.4", "report: name a copy of %s", e.Name)
 	case source == nil:
 		return unknownCopy(&e.Database, c.From)
+	case c.Exceptions != nil && len(c.Copies) > 1: // their set is written at once, so no later copy may refuse the command
+		return mail.Replyf(501, "5.5.4", "report: with exceptions, name only one copy of %s", e.Name)
 	}
 	for _, n := range c.Copies {
 		filled := e.Copy(n.Name)
@@ -54,10 +57,18 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String()))
 			continue
 		}
+
+		r := e.ReplicationOf(n.Name)
 		if c.Run.Damage != tables.Undamaged {
-			filled.DataThrough = 0
-		} else if n.DataThrough != 0 {
+			filled.DataThrough, r.Exceptions = 0, nil
+		}
+		switch {
+		case n.DataThrough == 0 || c.Run.Damage == tables.Emptied:
+		case c.Exceptions != nil:
+			applyExceptions(t, e, filled, *source, n.DataThrough, c)
+		case c.Run.Damage == tables.Undamaged:
 			applyReportedTime(t, e, filled, *source, n.DataThrough)
+			r.Exceptions = nil
 		}
 		recordReport(t, &e.Database, n, source.Name, c)
 	}
@@ -68,9 +79,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 // An earlier time than the known one counts, too,
 // because the copy may have been restored from a backup.
 func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tables.Copy, began mail.Time) {
-	// e.Since is when the active copy became active. e.Request is zero if no other copy was active before.
-	hasStayedActive := source.Name == e.Active && (e.Request == 0 || began >= e.Since)
-	if hasStayedActive {
+	if hasStayedActive(&e.Database, source, began) {
 		// Resubmissions that reached the source after the run began are no exception. They
 		// are deliveries with a time of their own, so a failover sends them once more.
 		x.DataThrough = began
@@ -91,6 +100,12 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 			"to change this, run: %s",
 			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none"))
 	}
+}
+
+// hasStayedActive reports whether a copy has been the active one from a time until now.
+func hasStayedActive(d *tables.Database, c tables.Copy, since mail.Time) bool {
+	isFirstActivation := d.Request == 0
+	return c.Name == d.Active && (isFirstActivation || since >= d.Since)
 }
 
 // inheritedThrough returns up to when copy x is complete if it has everything that a passive
@@ -115,7 +130,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	recordProgress(t, d) // so that the copy has a record
 	r := d.ReplicationOf(reported.Name)
 	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
-	isFilled := c.Run.Filled || reported.DataThrough != 0
+	isFilled := c.Run.Filled || reported.DataThrough != 0 && c.Exceptions == nil
 	r.Unfilled = c.Run.Damage == tables.Emptied || r.Unfilled && !isFilled
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
 	if c.Run.Prepares {
@@ -155,7 +170,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
-			r.Failures, r.Failed, r.Unfilled, r.Waiting = 0, nil, false, 0
+			r.Failures, r.Failed, r.Unfilled, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
 		}
 		records = append(records, r)
 	}

@@ -49,10 +49,9 @@ func PlanRequest(t tables.Tables, c command.RequestAdd, now mail.Time, stop func
 	return planRequest(t, r, now, stop)
 }
 
-// PlanActivation is like PlanRequest, for the request that an activation of another
-// copy would create. start is the beginning of the mail that the copy lacks.
-func PlanActivation(t tables.Tables, d tables.Database, start, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
-	return planRequest(t, RequestOfActivation(t, d, start, now), now, stop)
+// PlanActivation is like PlanRequest, for the result of RequestOfActivation.
+func PlanActivation(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
+	return planRequest(t, r, now, stop)
 }
 
 // planRequest does the dry run of a request that was checked, but is not stored.

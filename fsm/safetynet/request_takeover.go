@@ -26,11 +26,16 @@ import (
 
 // RequestOfActivation returns the request that the next activation of a database creates, for all mail that was delivered
 // from start until now. It takes over the unsent mail of earlier activations' requests, so it may begin before start.
-func RequestOfActivation(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
-	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1}
+// spared may be nil.
+func RequestOfActivation(t tables.Tables, d tables.Database, start mail.Time, spared *tables.Spared, now mail.Time) tables.Request {
+	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1, Spared: spared}
 	r.Gaps = findGaps(t, r, now)
 	for _, old := range unsentRequests(t, d.Name) {
 		extend(t, &r, &old.Request, old.from, now)
+		if r.Spared != nil { // the copy may lack the unsent mail of any mailbox
+			r.Spared = new(*r.Spared)
+			r.Spared.Before = min(r.Spared.Before, old.from)
+		}
 	}
 	return r
 }

@@ -28,6 +28,7 @@ type decider struct {
 	request    *tables.Request
 	now        mail.Time
 	resubmitTo directory.Resolved // mailbox of request.ResubmitTo; zero if it names none
+	healthy    tables.NameSet     // the mailboxes of request.Spared
 	silent     []mail.MemberID    // members that do not answer the leader; a dry run knows none
 
 	// resolveAgain is true if the parameter shadow-resubmit-recipients is
@@ -51,6 +52,7 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 		Tables:       t,
 		request:      r,
 		now:          now,
+		healthy:      loadHealthy(t, r),
 		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !r.OwnMail,
 		awaitFetch:   true,
 	}
@@ -113,7 +115,7 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 		}
 	}
 	for _, i := range recipients {
-		if matches(d.request, m, i) {
+		if matches(d.request, m, i) && !d.isSpared(&m.Recipients[i]) {
 			c.matched = append(c.matched, i)
 		}
 	}

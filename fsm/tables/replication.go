@@ -27,6 +27,11 @@ type Replication struct {
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
 	// Waiting is RunState.Waiting of the last report.
 	Waiting int `cbor:"10,keyasint,omitempty"`
+
+	// Exceptions is set if the last reported time holds only for the healthy mailboxes. That time is HealthyThrough.
+	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
+	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
+	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // of the set that Tables.HealthyMailboxes returns
 }
 
 // Damage says how much mail a copy lacks that it had before, or that is older than its replication.
@@ -41,9 +46,9 @@ const (
 
 // RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
 type RunState struct {
-	// any damage makes that time unknown, and "emptied" also stops the automatic activation of the copy
+	// any damage makes that time unknown, unless the report has exceptions; "emptied" also stops the automatic activation of the copy
 	Damage Damage `cbor:"1,keyasint,omitempty" json:"damage,omitempty"`
-	// the run has filled an emptied copy, except for single mailboxes; a report with a time says so too
+	// the run has filled an emptied copy, except for single mailboxes; a report with a time and no exceptions says so too
 	Filled bool `cbor:"2,keyasint,omitempty" json:"filled,omitempty"`
 	// the reporting program prepares switchovers, so a planned activation waits for it
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`

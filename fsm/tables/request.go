@@ -34,6 +34,8 @@ type Request struct {
 	// wherever the envelope has led or leads now. Such a request comes from a helpdesk, so it resumes no suspended mail,
 	// and other requests have priority.
 	OwnMail bool `cbor:"36,keyasint,omitempty"`
+	// Spared is set if the request of an activation begins earlier than most mailboxes need.
+	Spared *Spared `cbor:"37,keyasint,omitempty"`
 
 	ResubmitTo   string          `cbor:"11,keyasint,omitempty"` // mailbox that gets everything instead of the original recipients
 	Unresponsive []mail.MemberID `cbor:"12,keyasint,omitempty"` // members not to wait for, and to use only as a last resort
