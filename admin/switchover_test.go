@@ -74,12 +74,32 @@ func TestUsersReturnIfTheLastRunFails(t *testing.T) {
 	if got, want := rolesOf(t, c), (api.Roles{Active: "a", Activation: 1}); got != want {
 		t.Errorf("roles %+v, want %+v", got, want)
 	}
-	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
+}
+
+func TestForcedSwitchoverHasALastRunThatMayFail(t *testing.T) {
+	_, c := newPair(t)
+	order := api.ActivateOrder{Copy: "b", Force: true}
+	if err := switchWithService(t, c, "/v1/databases/DB1/activate", order, api.FailedMailbox{Mailbox: "anna"}); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := rolesOf(t, c), (api.Roles{Active: "b", Activation: 2}); got != want {
+		t.Errorf("roles %+v, want %+v", got, want)
+	}
+}
+
+func TestSwitchoverStopsWaitingForADeadServer(t *testing.T) {
+	b, c := newPair(t)
+	result := startSwitchover(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"})
+	b.SetHealth("DB1", "a", false)
+	if err := <-result; err == nil || !strings.Contains(err.Error(), "stopped answering") {
+		t.Errorf("got %v", err)
+	}
 }
 
 // "--away-from" switches DB1, and then DB2. While it waits for DB1, another administrator switches DB2.
 func TestOutdatedActivationClosesNoCopy(t *testing.T) {
 	b, c := newPair(t)
+	b.Pass(forcedTime) // a forced activation does not wait for a silent service
 	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
 	copies := []tables.Copy{{Name: "b", Addr: "lmtp://b.example.test:24"}, {Name: "a", Addr: "lmtp://a.example.test:24"}}
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: copies})
@@ -87,6 +107,7 @@ func TestOutdatedActivationClosesNoCopy(t *testing.T) {
 	b.SetHealth("DB2", "b", true)
 	run := api.RunState{Prepares: true}
 	post[api.Change](t, c, "/v1/databases/DB2/report", nil, api.CopyReport{DataThrough: at(b.Now), RunState: run})
+	b.Pass(forcedTime)
 	result := startSwitchover(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostOrder{})
 	post[api.Activation](t, c, "/v1/databases/DB2/activate", nil, api.ActivateOrder{Copy: "a", Force: true})
 	run.Switchover = rolesOf(t, c).Switchover

@@ -31,7 +31,7 @@ func activationCommands() []*cli.Command {
 			stringFlag("away-from",
 				"move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
 			stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
-			boolFlag("force", "continue even if the service of a Dovecot pair has not copied the last changes of the users")),
+			boolFlag("force", "continue even if the service of a Dovecot pair cannot copy the last changes of some or all users")),
 		hide(newChange("report DATABASE",
 			"record up to which time a copy is complete\n"+
 				"Call this from the program that replicates the mailboxes, with the time at which its run began.\n"+
