@@ -494,7 +494,7 @@ func (p *randomPair) settle() (recovered int) {
 				recovered++
 			}
 		}
-		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unfilled {
+		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unfilled || c.Replication.Exceptions != nil {
 			return fmt.Errorf("%w: %+v", errNotYet, c.Replication)
 		}
 		return nil

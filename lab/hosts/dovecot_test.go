@@ -266,7 +266,9 @@ func (m *mailboxes) awaitComplete(name string) {
 	m.t.Helper()
 	now := mail.At(time.Now())
 	m.awaitDatabase("copy "+name+" is complete", func(db api.Database) bool {
-		return slices.ContainsFunc(db.Copies, func(c api.DatabaseCopy) bool { return c.Name == name && c.DataThrough > now })
+		return slices.ContainsFunc(db.Copies, func(c api.DatabaseCopy) bool {
+			return c.Name == name && c.DataThrough > now && !c.Replication.NeedsRepair()
+		})
 	})
 }
 

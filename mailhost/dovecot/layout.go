@@ -34,6 +34,8 @@ type Layout struct {
 	// namespace. A query without a pattern also covers virtual folders, and each inbox that a colleague shares with the user.
 	Patterns []string
 
+	Naming mail.Naming // how LMTP finds the name of a user
+
 	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
 	HasQuota     bool        // doveadm loads the plugin quota
 	HasShared    bool        // there is a shared namespace
@@ -92,6 +94,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.Prefix = all.get("imap", l.inbox+"/prefix")
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
 	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
+	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
 	l.Patterns = []string{l.Prefix + "*"}
 	if l.Prefix != "" {
@@ -137,6 +140,28 @@ func readNamespace(all settings, prefix setting, home string) namespace {
 
 func findLocation(all settings, section string) string {
 	return cmp.Or(all.get("imap", section+"/location"), all.get("imap", section+"/mail_driver"))
+}
+
+// userNameFormats has the values of auth_username_format that the boundary can imitate, without their spaces.
+var userNameFormats = map[string]mail.Naming{
+	"":                       {},
+	"%u":                     {},
+	"%{user}":                {},
+	"%Lu":                    {IsLowerCase: true},
+	"%{user|lower}":          {IsLowerCase: true},
+	"%n":                     {DropsDomain: true},
+	"%{user|username}":       {DropsDomain: true},
+	"%Ln":                    {IsLowerCase: true, DropsDomain: true},
+	"%{user|username|lower}": {IsLowerCase: true, DropsDomain: true},
+	"%{user|lower|username}": {IsLowerCase: true, DropsDomain: true},
+}
+
+// readNaming returns how LMTP turns an address into the name that it looks up.
+func readNaming(all settings) mail.Naming {
+	naming, isKnown := userNameFormats[strings.ReplaceAll(all.get("lmtp", "auth_username_format"), " ", "")]
+	naming.IsUnknown = !isKnown
+	naming.Delimiters = all.get("lmtp", "recipient_delimiter")
+	return naming
 }
 
 // prefixEnd matches what the prefix of a namespace does not share with all of its folders: the variables for the owner,

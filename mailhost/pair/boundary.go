@@ -62,8 +62,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if report.Prepares { // a single round leaves no mailbox waiting
 		report.Waiting = r.Waiting
 	}
-	if !r.Through.IsZero() && r.Damage == Undamaged {
+	if !r.Through.IsZero() && r.Damage != Emptied {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
+		addExceptions(&report, r)
 	}
 	if r.Err != nil {
 		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
@@ -72,6 +73,30 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
 	return b.ask(ctx, "report", report, new(api.Change))
+}
+
+// addExceptions adds the exceptions of a result to its report, and the mailboxes that a failover can spare.
+func addExceptions(report *api.CopyReport, r Result) {
+	if len(r.Exceptions) == 0 {
+		return
+	}
+
+	x := &api.Exceptions{Count: len(r.Exceptions), Earliest: mail.At(r.Through), Naming: r.Naming}
+	for _, e := range r.Exceptions {
+		named := api.Exception{Mailbox: e.Mailbox, Disabled: e.IsDisabled}
+		if !e.Through.IsZero() {
+			named.Through = mail.At(e.Through)
+		}
+		x.Earliest = min(x.Earliest, named.Through)
+		if e.IsDisabled {
+			x.Disabled++
+		}
+		if len(x.Named) < api.NamedMax {
+			x.Named = append(x.Named, named)
+		}
+	}
+	report.Exceptions = x
+	report.Healthy = api.NewNameSet(r.Healthy[:min(len(r.Healthy), api.HealthyMax)]...)
 }
 
 // ask sends a request about the database, as a POST if it has a body. It creates a new client each hour, because NewClient

@@ -1,12 +1,5 @@
 package pair
 
-import (
-	"context"
-	"errors"
-	"fmt"
-	"mailraft/mailhost/doveadm"
-)
-
 // The boundary must not fail over to a server that lacks the old mail, because the Safety Net cannot make up for that. A round
 // that fails as a whole, for example without a list of users, knows nothing about the passive server. So a server counts as
 // empty until a round has shown the opposite, and a file keeps this knowledge over a restart of the service.
@@ -36,21 +29,4 @@ func (p *Pair) recordFilling(roles Roles, r Result) Result {
 		r.Damage = Emptied
 	}
 	return r
-}
-
-// errDenied marks the failure of a mailbox whose user is listed, but is unknown to both servers, such as a disabled account.
-var errDenied = errors.New("both servers deny the user")
-
-// markDenied adds errDenied to the error of a job if that is its cause.
-func (a *account) markDenied(ctx context.Context, err error) error {
-	if !doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
-		return err
-	}
-	for _, s := range bothSides {
-		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "--", a.user}})
-		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
-			return err
-		}
-	}
-	return fmt.Errorf("%w: %w", errDenied, err)
 }

@@ -34,22 +34,10 @@ func (p *Pair) look(ctx context.Context, jobs []*job) error {
 		}
 	}
 
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	for i := range seen[peer] {
-		jobs[i].noteFingerprints(fingerprints{local: seen[local][i], peer: seen[peer][i]})
+		jobs[i].seen = fingerprints{local: seen[local][i], peer: seen[peer][i]}
 	}
 	return nil
-}
-
-// noteFingerprints records what a round has seen. Vanished files are remembered until they return, because a job that fails,
-// as it does on an empty mount point, clears the fingerprints of the record.
-func (j *job) noteFingerprints(seen fingerprints) {
-	j.seen = seen
-	for _, s := range bothSides {
-		wasThere := j.last.Fingerprints.isKnown() || j.hasVanished[s]
-		j.hasVanished[s] = wasThere && seen[s] == 0 && seen[s.other()] != 0
-	}
 }
 
 // checkInterval limits how long a mailbox is judged by its fingerprints alone. They do not show lost files, or that the user

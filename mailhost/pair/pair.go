@@ -27,6 +27,8 @@ const (
 	patience = time.Minute
 	// pauseMax limits the growing pause between the jobs of a mailbox that fails, or has no fingerprints.
 	pauseMax = time.Minute
+	// disabledMax limits the disabled accounts that one round asks for again, because a site may have thousands.
+	disabledMax = 10
 )
 
 // priority divides the jobs, so that neither kind waits for the other.
@@ -63,6 +65,8 @@ type Pair struct {
 	pending      [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
 	ended        chan ending
 	reportedAt   time.Time // the boundary knows the results of all jobs that have ended before
+	damagedAt    time.Time // when a damaged mailbox was last found
+	storedUsers  []string  // the content of usersFile
 
 	mu   sync.Mutex
 	jobs map[string]*job // by user
@@ -83,15 +87,19 @@ type round struct {
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
-	account     account
-	seen        fingerprints // in the present round
-	hasVanished [2]bool      // by server: the files of a copied mailbox are gone there, but not on the other one
-	isRunning   bool
-	startedAt   time.Time
-	endedAt     time.Time
-	pause       time.Duration // before the next job that no change of the fingerprints has caused
-	last        record        // that of the account when its last work ended
-	err         error
+	account   account
+	seen      fingerprints // in the present round
+	isRunning bool
+	startedAt time.Time
+	endedAt   time.Time
+	pause     time.Duration // before the next job that no change of the fingerprints has caused
+	last      record        // that of the account when its last work ended
+	err       error
+
+	knownSince time.Time
+	isUnlisted bool // the last list of users has lacked it
+	isSlow     bool // it has failed after a long time, and has not succeeded since
+	wasDamaged bool // in the last result
 }
 
 // Result is the state of the mailboxes after a round.
@@ -99,15 +107,18 @@ type Result struct {
 	IsPeerActive bool // the other fields describe the local server, and not the peer
 	Mailboxes    int
 	Waiting      int // number of mailboxes that have not failed, but were never copied, or are behind by more than a minute
-	// Through is the time before which the passive server has all mail. It is zero unless that is known for each mailbox.
-	Through time.Time
-	Damage  Damage
+	// Through is the time before which the passive server has all mail of the Healthy mailboxes. It is zero if there are none.
+	Through    time.Time
+	Healthy    []string
+	Exceptions []Exception // all other mailboxes
+	Naming     mail.Naming // how the names of the mailboxes follow from addresses
+	Damage     Damage
 	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
 	// knows, although single mailboxes may have failed.
 	IsFilled   bool
 	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
-	Failed     []Failure
-	Err        error // why the round could not be completed; Failed is empty then
+	Failed     []Failure // without disabled accounts
+	Err        error     // why the round could not be completed; Failed is empty then
 
 	madeAt time.Time
 }
@@ -121,35 +132,67 @@ type Failure struct {
 // task is the work that a round does on each mailbox.
 type task func(*account, context.Context) error
 
-// listJobs returns the jobs of all users, in the order of their names.
+// usersFile has the names of all jobs, so that a restart does not forget a user whom Dovecot has stopped listing.
+const usersFile = "users"
+
+// listJobs returns the jobs of all users, in the order of their names. A list can be incomplete without an error, and may
+// lack disabled accounts. So a user who was listed once keeps the job, until the mailbox is gone.
 func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
-	users, err := doveadm.ParseUsers(p.servers.execute(ctx, local, doveadm.UserList))
+	listed, err := doveadm.ParseUsers(p.servers.execute(ctx, local, doveadm.UserList))
 	if err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// A list can be incomplete without an error, so a user is forgotten only if Dovecot also denies knowing the name.
-	jobs := map[string]*job{}
+
+	if p.jobs == nil {
+		p.jobs, p.storedUsers = map[string]*job{}, load[[]string](p.records, usersFile)
+		for _, user := range p.storedUsers {
+			p.jobs[user] = p.loadJob(user)
+		}
+	}
+
+	for _, j := range p.jobs {
+		j.isUnlisted = true
+	}
+	for _, user := range listed {
+		if p.jobs[user] == nil {
+			p.jobs[user] = p.loadJob(user)
+		}
+		p.jobs[user].isUnlisted = false
+	}
+
 	for user, j := range p.jobs {
-		if !doveadm.HasExitCode(j.err, doveadm.ExitUnknownUser) {
-			jobs[user] = j
-		} else if !slices.Contains(users, user) {
+		if p.looksAtFiles && j.isGone() {
+			delete(p.jobs, user)
 			_ = p.records.remove(nameFile(user, recordSuffix)) // a later user of this name is another one
 		}
 	}
-	for _, user := range users {
-		if jobs[user] = p.jobs[user]; jobs[user] == nil {
-			r := load[record](p.records, nameFile(user, recordSuffix))
-			checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
-			jobs[user] = &job{account: account{record: r, pair: p, user: user, checkedAt: checkedAt}, last: r}
+
+	users := slices.Sorted(maps.Keys(p.jobs))
+	if !slices.Equal(users, p.storedUsers) {
+		if err := store(p.records, usersFile, users); err != nil {
+			return nil, err
 		}
+		p.storedUsers = users
 	}
-	p.jobs = jobs
-	for _, user := range slices.Sorted(maps.Keys(jobs)) {
-		all = append(all, jobs[user])
+	for _, user := range users {
+		all = append(all, p.jobs[user])
 	}
 	return all, nil
+}
+
+func (p *Pair) loadJob(user string) *job {
+	r := load[record](p.records, nameFile(user, recordSuffix))
+	checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
+	return &job{account: account{record: r, pair: p, user: user, checkedAt: checkedAt}, last: r, knownSince: time.Now()}
+}
+
+// isGone reports whether a user is neither listed nor known, and has no mailbox any more on either server.
+func (j *job) isGone() bool {
+	wasLocated := j.last.Locations[local].Index != "" && j.last.Locations[peer].Index != ""
+	hasNoFiles := wasLocated && j.seen == fingerprints{}
+	return j.isUnlisted && j.isDisabled() && hasNoFiles && !j.isRunning
 }
 
 // queues has the jobs that a round must start, by priority.
@@ -160,24 +203,34 @@ type queues [2][]*job
 func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	var disabled []*job
 	for _, j := range all {
 		isWatched := j.err == nil && j.seen.isKnown()
 		isFirstRetry := j.err != nil && j.pause < current.length && !j.last.NeedsRefill
 		switch {
 		case j.isRunning || j.endedAt.After(current.began): // its fingerprints may be from the middle of that work
-		case isWatched && j.seen == j.last.Fingerprints:
+		case j.isUnchanged():
 			j.last.Through, j.account.Through = current.began, current.began
 			if j.account.isCheckDue(current.began) && current.length > 0 {
 				q[background] = append(q[background], j)
 			}
+		case j.isDisabled() && j.seen == j.account.seen: // nothing shows that it was enabled
+			if time.Since(j.endedAt) >= j.pause {
+				disabled = append(disabled, j)
+			}
+		case j.isSlow && current.length == 0: // a switchover names it, and does not wait for it
 		case (isWatched || isFirstRetry) && j.last.Activation != 0, j.account.isRecoveryRequested():
 			q[urgent] = append(q[urgent], j)
 		case current.length == 0 || time.Since(j.endedAt) >= j.pause:
 			q[background] = append(q[background], j)
 		}
 	}
+
+	byStart := func(a, b *job) int { return a.startedAt.Compare(b.startedAt) }
+	slices.SortStableFunc(disabled, byStart)
+	q[background] = append(q[background], disabled[:min(len(disabled), disabledMax)]...)
 	for _, jobs := range q {
-		slices.SortStableFunc(jobs, func(a, b *job) int { return a.startedAt.Compare(b.startedAt) })
+		slices.SortStableFunc(jobs, byStart)
 	}
 	return q
 }
@@ -223,13 +276,19 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		limited, cancel := context.WithTimeout(ctx, jobTimeout)
 		defer cancel()
 		err := work(&j.account, limited)
-		if err != nil && current.length > 0 && ctx.Err() == nil {
-			p.Logger.Warn("synchronization failed, will retry", "mailbox", j.account.user, "error", err)
-		}
+
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		j.isRunning, j.endedAt = false, time.Now()
 		j.last, j.err = j.account.record, err
+		j.isSlow = err != nil && (j.isSlow || j.endedAt.Sub(j.startedAt) > patience) && !j.isDisabled()
+		if j.isSlow && ctx.Err() != nil { // the roles have changed
+			j.err = errSlow
+		}
+		if err != nil && !j.isDisabled() && current.length > 0 && ctx.Err() == nil {
+			p.Logger.Warn("synchronization failed, will retry", "mailbox", j.account.user, "error", err)
+		}
+
 		j.pause = min(2*j.pause+current.length/4, pauseMax)
 		if err == nil && current.seen.isKnown() {
 			j.pause = 0
@@ -253,36 +312,30 @@ var errSlow = errors.New("it takes long or hangs")
 func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	passive := roles.Source.other()
-	r := Result{IsPeerActive: roles.Source == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
+	active, passive := roles.Source, roles.Source.other()
+	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), Naming: p.Naming, madeAt: time.Now()}
+	p.divideMailboxes(&r, passive)
+
 	var known, emptied, withMail, neverCopied int
 	isFilling := false
-	for i, user := range slices.Sorted(maps.Keys(p.jobs)) {
+	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
-		if i == 0 || j.last.Through.Before(r.Through) {
-			r.Through = j.last.Through
+		if j.isDisabled() { // it cannot be copied, and no user misses it in a failover
+			continue
 		}
+		known++
+
+		isNewUser := p.filled[passive] && time.Since(j.knownSince) < patience
 		switch {
 		case j.isRunning && time.Since(j.startedAt) > patience:
 			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: errSlow})
 		case j.err != nil:
 			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: j.err})
-		case time.Since(j.last.Through) > patience+j.pause:
+		case time.Since(j.last.Through) > patience+j.pause && !isNewUser:
 			r.Waiting++
 		}
 
-		if errors.Is(j.err, errDenied) { // it cannot be copied, and no user misses it in a failover
-			continue
-		}
-		known++
-
-		damage := Undamaged
-		if j.last.Passive == passive {
-			damage = j.last.Damage
-		}
-		if j.hasVanished[passive] && j.last.Folders[local].countMessages() > 0 { // the jobs of a large server need minutes to confirm this
-			damage = Emptied
-		}
+		damage := j.findDamage(passive)
 		r.Damage = max(r.Damage, min(damage, SetBack))
 		switch {
 		case damage == Emptied:

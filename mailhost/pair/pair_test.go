@@ -71,7 +71,7 @@ func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
 	})
 }
 
-func TestMailboxThatFailsOrHangsHoldsBackOnlyTheTime(t *testing.T) {
+func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(20)
 		first, broken := time.Now(), errors.New("broken")
@@ -94,8 +94,11 @@ func TestMailboxThatFailsOrHangsHoldsBackOnlyTheTime(t *testing.T) {
 		if want := []Failure{{Mailbox: "user00", Err: errSlow}, {Mailbox: "user01", Err: broken}}; !slices.Equal(r.Failed, want) {
 			t.Errorf("failed: %v, want %v", r.Failed, want)
 		}
-		if !r.Through.Equal(first) || time.Since(jobs[19].last.Through) != testRound {
-			t.Errorf("all mailboxes are complete through %v, and the last one through %v", r.Through, jobs[19].last.Through)
+		if want := []Exception{{Mailbox: "user00", Through: first}, {Mailbox: "user01", Through: first}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("exceptions: %v, want %v", r.Exceptions, want)
+		}
+		if time.Since(r.Through) != testRound {
+			t.Errorf("the others are complete through %v", r.Through)
 		}
 		if n := attempts.Load(); n < 10 || n > 20 {
 			t.Errorf("the mailbox that fails was tried %d times in ten minutes", n)
@@ -118,7 +121,7 @@ func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 			return findEqual(a, ctx)
 		}
 		r := playRounds(t, p, jobs, time.Minute, copySlowly)
-		if r.Waiting != 98-jobsMax[background] || r.IsFilled || !r.Through.IsZero() {
+		if r.Waiting != 98-jobsMax[background] || r.IsFilled || len(r.Exceptions) != r.Waiting {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
 		jobs[98].seen[local]++
@@ -162,22 +165,14 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 	})
 }
 
-func TestVanishedFilesShowAnEmptiedServerWithoutAJob(t *testing.T) {
+func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 	p, jobs := newPairWithUsers(3)
 	for i, j := range jobs {
 		j.last = record{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-		j.noteFingerprints(fingerprints{local: 1, peer: doveadm.Fingerprint(i / 2)})
+		j.seen[peer] = doveadm.Fingerprint(i / 2)
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
 		t.Errorf("the damage is %d", r.Damage)
-	}
-
-	for _, j := range jobs {
-		j.last.Fingerprints, j.err = fingerprints{}, errors.New("permission denied")
-		j.noteFingerprints(j.seen)
-	}
-	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
-		t.Errorf("after the jobs have failed, the damage is %d", r.Damage)
 	}
 }
 

@@ -246,9 +246,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 			return err
 		}
 	}
-	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
-		return a.markDenied(ctx, a.synchronize(ctx))
-	})
+	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronizeOrDeny)
 }
 
 // prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.

@@ -1,0 +1,124 @@
+package pair
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// The trouble of a mailbox stays its own. A result has one time for the healthy mailboxes, and lists the others as exceptions,
+// each with its own time. A mailbox is an exception if it has failed, is damaged, was never copied, or is far behind.
+//
+// A disabled account is an exception that needs no repair. It is healthy as long as its files are those of its last copy.
+
+// Exception is a mailbox that is not complete up to the time of a Result.
+type Exception struct {
+	Mailbox    string
+	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
+	IsDisabled bool
+}
+
+// errDenied marks the failure of a mailbox whose user is unknown to both servers.
+var errDenied = errors.New("both servers deny the user")
+
+// markDenied adds errDenied to the error of a job if that is its cause. A user database that is down has another exit code.
+func (a *account) markDenied(ctx context.Context, err error) error {
+	if !doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
+		return err
+	}
+	for _, s := range bothSides {
+		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "--", a.user}})
+		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", errDenied, err)
+}
+
+// synchronizeOrDeny is the work of a job. If a mere check fails, the mailbox keeps its fingerprints, because Dovecot cannot be
+// asked about a disabled account, and nothing else shows that it is still complete.
+func (a *account) synchronizeOrDeny(ctx context.Context) error {
+	isCheck := a.seen.isKnown() && a.seen == a.Fingerprints
+	err := a.markDenied(ctx, a.synchronize(ctx))
+
+	isIntact := a.Damage == Undamaged && !a.IsStopped && !a.IsUnclaimed
+	if err != nil && isCheck && isIntact {
+		a.Fingerprints = a.seen
+	}
+	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
+		a.checkedAt = a.began
+	}
+	return err
+}
+
+// isDisabled reports whether the last job has failed only because the account is not in use. That includes a user who is no
+// longer listed, and whom one server denies, or who never had a mailbox that works, such as a system user.
+func (j *job) isDisabled() bool {
+	isUnusable := doveadm.HasExitCode(j.err, doveadm.ExitUnknownUser) || j.err != nil && j.last.Activation == 0
+	return errors.Is(j.err, errDenied) || j.isUnlisted && isUnusable
+}
+
+// isUnchanged reports whether the fingerprints show that both servers still have the same mail.
+func (j *job) isUnchanged() bool {
+	return (j.err == nil || j.isDisabled()) && j.seen.isKnown() && j.seen == j.last.Fingerprints
+}
+
+// findDamage returns how much of its old mail the passive mailbox is known to lack.
+func (j *job) findDamage(passive side) Damage {
+	hasVanished := j.last.Fingerprints.isKnown() && j.seen[passive.other()] != 0 && j.seen[passive] == 0
+	switch {
+	case hasVanished && j.last.Folders[local].countMessages() > 0: // the jobs of a large server need minutes to confirm this
+		return Emptied
+	case j.last.Passive == passive:
+		return j.last.Damage
+	}
+	return Undamaged
+}
+
+// divideMailboxes sets the time, the healthy mailboxes and the exceptions of a result. The caller holds p.mu.
+func (p *Pair) divideMailboxes(r *Result, passive side) {
+	var latest time.Time
+	for _, j := range p.jobs {
+		isDamaged := j.findDamage(passive) != Undamaged
+		if isDamaged && !j.wasDamaged {
+			p.damagedAt = r.madeAt
+		}
+		j.wasDamaged = isDamaged
+
+		if j.last.Through.After(latest) {
+			latest = j.last.Through
+		}
+	}
+
+	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
+		j := p.jobs[user]
+
+		// The cause of a damage, such as a restored snapshot, may have hit other mailboxes, whose jobs have not run yet.
+		through := j.last.Through
+		if j.wasDamaged || through.Before(p.damagedAt) {
+			through = time.Time{}
+		}
+
+		hasFailed := j.err != nil && !j.isUnchanged()
+		if hasFailed || through.IsZero() || latest.Sub(through) > patience+j.pause {
+			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: through, IsDisabled: j.isDisabled()})
+			continue
+		}
+		if r.Healthy == nil || through.Before(r.Through) {
+			r.Through = through
+		}
+		r.Healthy = append(r.Healthy, user)
+	}
+
+	// A report names only the first exceptions, so those that need a repair come first.
+	rank := map[bool]int{true: 1}
+	slices.SortStableFunc(r.Exceptions, func(a, b Exception) int {
+		return cmp.Or(rank[a.IsDisabled]-rank[b.IsDisabled], a.Through.Compare(b.Through))
+	})
+}

@@ -1,0 +1,189 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+)
+
+// denyingServers list some users, and fail each other command with an exit code.
+type denyingServers struct {
+	answeringPeer
+	listed   []string
+	exitCode int
+}
+
+func (d denyingServers) execute(_ context.Context, _ side, c doveadm.Command) ([]byte, error) {
+	if slices.Equal(c.Args, doveadm.UserList.Args) {
+		return []byte(strings.Join(d.listed, "\n")), nil
+	}
+	return nil, &doveadm.Outcome{Failure: "failed", ExitCode: d.exitCode}
+}
+
+// playWithDeniedUser copies two mailboxes, and then runs rounds in which Dovecot fails for the first one.
+func playWithDeniedUser(t *testing.T, exitCode int, isChanged bool, length time.Duration) Result {
+	p, jobs := newPairWithUsers(2)
+	playRounds(t, p, jobs, testRound, findEqual)
+
+	p.servers, p.records, p.looksAtFiles = denyingServers{exitCode: exitCode}, recordDir(t.TempDir()), true
+	jobs[0].account.pair = p
+	if isChanged {
+		jobs[0].seen[local]++
+	}
+	return playRounds(t, p, jobs, length, func(a *account, ctx context.Context) error {
+		if a.user == "user00" {
+			return a.synchronizeOrDeny(ctx)
+		}
+		return findEqual(a, ctx)
+	})
+}
+
+func TestUnchangedDisabledAccountIsNoException(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := playWithDeniedUser(t, doveadm.ExitUnknownUser, false, 3*checkInterval)
+		if len(r.Exceptions) > 0 || len(r.Failed) > 0 {
+			t.Errorf("the result is %+v", r)
+		}
+	})
+}
+
+func TestChangedDisabledAccountIsAnExceptionWithoutAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		copiedAt := time.Now()
+		r := playWithDeniedUser(t, doveadm.ExitUnknownUser, true, 3*checkInterval)
+		if want := []Exception{{Mailbox: "user00", Through: copiedAt, IsDisabled: true}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+		}
+		if len(r.Failed) > 0 || r.Waiting > 0 {
+			t.Errorf("the account causes a warning: %+v", r)
+		}
+	})
+}
+
+func TestUserDatabaseThatIsDownDisablesNoAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const temporaryFailure = 75
+		if r := playWithDeniedUser(t, temporaryFailure, true, time.Minute); len(r.Failed) != 1 {
+			t.Errorf("the result is %+v", r)
+		}
+	})
+}
+
+func TestRoundAsksForFewOfManyDisabledAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(1000)
+		var asked atomic.Int32
+		deny := func(*account, context.Context) error {
+			asked.Add(1)
+			return errDenied
+		}
+		playRounds(t, p, jobs, time.Minute, deny)
+
+		asked.Store(0)
+		if playRounds(t, p, jobs, testRound, deny); asked.Load() != disabledMax {
+			t.Errorf("a round has asked for %d accounts", asked.Load())
+		}
+	})
+}
+
+func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
+	records := recordDir(t.TempDir())
+	var jobs []*job
+	for _, listed := range [][]string{{"ann", "bob"}, {"bob"}} {
+		p := &Pair{Logger: hclog.NewNullLogger()}
+		p.attach(denyingServers{listed: listed}, records)
+		jobs, _ = p.listJobs(t.Context())
+	}
+	if len(jobs) != 2 {
+		t.Errorf("%d mailboxes have a job", len(jobs))
+	}
+}
+
+func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
+	for seen, isKept := range map[fingerprints]bool{{1, 1}: true, {0, 1}: true, {1, 0}: true, {0, 0}: false} {
+		p, jobs := newPairWithUsers(2)
+		p.attach(denyingServers{listed: []string{"user01"}}, recordDir(t.TempDir()))
+		p.looksAtFiles = true
+		jobs[0].seen, jobs[0].err = seen, &doveadm.Outcome{ExitCode: doveadm.ExitUnknownUser}
+		jobs[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
+
+		if left, _ := p.listJobs(t.Context()); (len(left) == 2) != isKept {
+			t.Errorf("with the fingerprints %v, %d mailboxes have a job", seen, len(left))
+		}
+	}
+}
+
+func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(3)
+		playRounds(t, p, jobs, testRound, findEqual)
+
+		// A snapshot has changed two mailboxes. The job of one finds the damage, and that of the other one takes long.
+		jobs[0].seen[peer]++
+		jobs[1].seen[peer]++
+		r := playRounds(t, p, jobs, 3*testRound, func(a *account, ctx context.Context) error {
+			if a.user == "user01" {
+				time.Sleep(patience / 2)
+			}
+			a.Passive = peer
+			a.markDamage(SetBack)
+			return errRefillPending
+		})
+		if want := []Exception{{Mailbox: "user00"}, {Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+		}
+		if time.Since(r.Through) != testRound {
+			t.Errorf("the unchanged mailbox is complete through %v", r.Through)
+		}
+		p.running.Wait()
+	})
+}
+
+func TestSwitchoverDoesNotWaitForAMailboxThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(1)
+		playRounds(t, p, jobs, testRound, func(_ *account, ctx context.Context) error {
+			<-ctx.Done()
+			return errors.New("killed")
+		})
+		p.running.Wait()
+
+		if q := p.chooseJobs(jobs, round{began: time.Now()}); len(q[urgent])+len(q[background]) > 0 {
+			t.Error("the round of a switchover has a job for the mailbox")
+		}
+		if r := p.summarize(Roles{}, nil); len(r.Failed) != 1 {
+			t.Errorf("the mailbox is not named: %+v", r)
+		}
+	})
+}
+
+func TestExceptionsThatAReportDoesNotNameCountForTheEarliestTime(t *testing.T) {
+	now := time.Now()
+	r := Result{Through: now, Healthy: []string{"bob"}}
+	for n := range 2 * api.NamedMax {
+		r.Exceptions = append(r.Exceptions, Exception{Mailbox: fmt.Sprint("user", n), Through: now.Add(-time.Duration(n) * time.Hour)})
+	}
+
+	var report api.CopyReport
+	addExceptions(&report, r)
+	if want := mail.At(r.Exceptions[len(r.Exceptions)-1].Through); report.Exceptions.Earliest != want {
+		t.Errorf("the earliest time is %v, want %v", report.Exceptions.Earliest, want)
+	}
+
+	r.Exceptions = append(r.Exceptions, Exception{Mailbox: "new"})
+	if addExceptions(&report, r); report.Exceptions.Earliest != 0 {
+		t.Errorf("with a mailbox that was never copied, the earliest time is %v", report.Exceptions.Earliest)
+	}
+}
