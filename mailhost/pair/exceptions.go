@@ -24,28 +24,48 @@ type Exception struct {
 	IsDisabled bool
 }
 
-// errDenied marks the failure of a mailbox whose user is unknown to both servers.
-var errDenied = errors.New("both servers deny the user")
+// These errors mark the failure of a mailbox that no user can work with.
+var (
+	errDenied   = errors.New("both servers deny the user")
+	errUnusable = errors.New("the active server denies the user, or cannot read the mailbox")
+)
 
-// markDenied adds errDenied to the error of a job if that is its cause. A user database that is down has another exit code.
-func (a *account) markDenied(ctx context.Context, err error) error {
-	if !doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
+// markUnused adds errDenied or errUnusable to the error of a job if it applies. The active server decides, because a user who
+// works there would miss mail in a failover. A user database that is down has another exit code, and proves nothing.
+func (a *account) markUnused(ctx context.Context, err error) error {
+	isNeverCopied := a.Activation == 0
+	mayBeUnused := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || err != nil && isNeverCopied
+	if !mayBeUnused {
 		return err
 	}
-	for _, s := range bothSides {
-		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "--", a.user}})
-		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
-			return err
-		}
+
+	lookUp := func(s side) error {
+		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-u", "--", a.user}})
+		return answer
 	}
-	return fmt.Errorf("%w: %w", errDenied, err)
+	answer := lookUp(a.active)
+	isDenied := doveadm.HasExitCode(answer, doveadm.ExitUnknownUser)
+
+	switch {
+	case isDenied && doveadm.HasExitCode(lookUp(a.passive), doveadm.ExitUnknownUser):
+		return fmt.Errorf("%w: %w", errDenied, err)
+	case isDenied, answer == nil && isNeverCopied && a.isUnreadable(ctx):
+		return fmt.Errorf("%w: %w", errUnusable, err)
+	}
+	return err
+}
+
+// isUnreadable reports whether the active server answers that it cannot read the mailbox, as for a system user.
+func (a *account) isUnreadable(ctx context.Context) bool {
+	_, err := a.readStatus(ctx, a.active, "INBOX")
+	return errors.As(err, new(*doveadm.Outcome)) && ctx.Err() == nil
 }
 
 // synchronizeOrDeny is the work of a job. If a mere check fails, the mailbox keeps its fingerprints, because Dovecot cannot be
 // asked about a disabled account, and nothing else shows that it is still complete.
 func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	isCheck := a.seen.isKnown() && a.seen == a.Fingerprints
-	err := a.markDenied(ctx, a.synchronize(ctx))
+	err := a.markUnused(ctx, a.synchronize(ctx))
 
 	isIntact := a.Damage == Undamaged && !a.IsStopped && !a.IsUnclaimed
 	if err != nil && isCheck && isIntact {
@@ -57,11 +77,9 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	return err
 }
 
-// isDisabled reports whether the last job has failed only because the account is not in use. That includes a user who is no
-// longer listed, and whom one server denies, or who never had a mailbox that works, such as a system user.
+// isDisabled reports whether the last job has failed only because the account is not in use.
 func (j *job) isDisabled() bool {
-	isUnusable := doveadm.HasExitCode(j.err, doveadm.ExitUnknownUser) || j.err != nil && j.last.Activation == 0
-	return errors.Is(j.err, errDenied) || j.isUnlisted && isUnusable
+	return errors.Is(j.err, errDenied) || j.isUnlisted && errors.Is(j.err, errUnusable)
 }
 
 // isUnchanged reports whether the fingerprints show that both servers still have the same mail.

@@ -116,7 +116,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 		p, jobs := newPairWithUsers(2)
 		p.attach(denyingServers{listed: []string{"user01"}}, recordDir(t.TempDir()))
 		p.looksAtFiles = true
-		jobs[0].seen, jobs[0].err = seen, &doveadm.Outcome{ExitCode: doveadm.ExitUnknownUser}
+		jobs[0].seen, jobs[0].err = seen, errDenied
 		jobs[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
 		if left, _ := p.listJobs(t.Context()); (len(left) == 2) != isKept {
@@ -185,5 +185,46 @@ func TestExceptionsThatAReportDoesNotNameCountForTheEarliestTime(t *testing.T) {
 	r.Exceptions = append(r.Exceptions, Exception{Mailbox: "new"})
 	if addExceptions(&report, r); report.Exceptions.Earliest != 0 {
 		t.Errorf("with a mailbox that was never copied, the earliest time is %v", report.Exceptions.Earliest)
+	}
+}
+
+// scriptedServers answer each command with a function.
+type scriptedServers struct {
+	answeringPeer
+	answer func(side, doveadm.Command) (string, error)
+}
+
+func (s scriptedServers) execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
+	out, err := s.answer(on, c)
+	return []byte(out), err
+}
+
+func TestActiveServerDecidesWhetherAnUnlistedUserIsDisabled(t *testing.T) {
+	denied := &doveadm.Outcome{Failure: "unknown user", ExitCode: doveadm.ExitUnknownUser}
+	broken := &doveadm.Outcome{Failure: "failed", ExitCode: 75}
+
+	for name, c := range map[string]struct {
+		lookup, reading [2]error // the peer is active
+		isDisabled      bool
+	}{
+		"the passive server cannot store": {reading: [2]error{local: broken}},
+		"the passive server denies":       {lookup: [2]error{local: denied}, reading: [2]error{local: denied}},
+		"the user database is down":       {lookup: [2]error{peer: broken}, reading: [2]error{peer: broken}},
+		"the active server denies":        {lookup: [2]error{peer: denied}, reading: [2]error{peer: denied}, isDisabled: true},
+		"a system user":                   {reading: [2]error{broken, broken}, isDisabled: true},
+	} {
+		p := &Pair{servers: scriptedServers{answer: func(s side, command doveadm.Command) (string, error) {
+			if command.Name == "" {
+				return "", c.lookup[s]
+			}
+			return "[]", c.reading[s]
+		}}}
+		a := account{pair: p, round: round{active: peer, passive: local}}
+		_, err := a.readFolders(t.Context())
+
+		j := job{isUnlisted: true, err: a.markUnused(t.Context(), err)}
+		if j.isDisabled() != c.isDisabled {
+			t.Errorf("%s: disabled is %t", name, j.isDisabled())
+		}
 	}
 }
