@@ -64,6 +64,16 @@ func (a *account) isUnreadable(ctx context.Context) bool {
 // synchronizeOrDeny is the work of a job. If a mere check fails, the mailbox keeps its fingerprints, because Dovecot cannot be
 // asked about a disabled account, and nothing else shows that it is still complete.
 func (a *account) synchronizeOrDeny(ctx context.Context) error {
+	// Record vanished files first, because the job may fail before it can compare anything, as on an empty mount point.
+	isRecorded := a.Passive == a.round.passive && a.Damage == Emptied
+	if a.hasVanished && !isRecorded {
+		a.Passive = a.round.passive
+		a.markDamage(Emptied)
+		if err := a.save(); err != nil {
+			return err
+		}
+	}
+
 	isCheck := a.seen.isKnown() && a.seen == a.Fingerprints
 	err := a.markUnused(ctx, a.synchronize(ctx))
 
@@ -87,11 +97,17 @@ func (j *job) isUnchanged() bool {
 	return (j.err == nil || j.isDisabled()) && j.seen.isKnown() && j.seen == j.last.Fingerprints
 }
 
+// hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
+func (j *job) hasVanished(passive side) bool {
+	hadFiles := j.last.Fingerprints.isKnown() || j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves them away
+	hadMail := j.last.Folders[local].countMessages() > 0
+	return hadFiles && hadMail && j.seen[passive.other()] != 0 && j.seen[passive] == 0
+}
+
 // findDamage returns how much of its old mail the passive mailbox is known to lack.
 func (j *job) findDamage(passive side) Damage {
-	hasVanished := j.last.Fingerprints.isKnown() && j.seen[passive.other()] != 0 && j.seen[passive] == 0
 	switch {
-	case hasVanished && j.last.Folders[local].countMessages() > 0: // the jobs of a large server need minutes to confirm this
+	case j.hasVanished(passive): // the jobs of a large server need minutes to record this
 		return Emptied
 	case j.last.Passive == passive:
 		return j.last.Damage

@@ -228,3 +228,19 @@ func TestActiveServerDecidesWhetherAnUnlistedUserIsDisabled(t *testing.T) {
 		}
 	}
 }
+
+func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(3)
+		p.servers, p.records = denyingServers{exitCode: 75}, recordDir(t.TempDir())
+		for _, j := range jobs {
+			j.last = record{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+			j.account.pair, j.account.record = p, j.last
+			j.seen[peer] = 0
+		}
+
+		if r := playRounds(t, p, jobs, time.Minute, (*account).synchronizeOrDeny); r.Damage != Emptied {
+			t.Errorf("the damage is %d", r.Damage)
+		}
+	})
+}

@@ -34,8 +34,14 @@ func (p *Pair) look(ctx context.Context, jobs []*job) error {
 		}
 	}
 
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for i := range seen[peer] {
-		jobs[i].seen = fingerprints{local: seen[local][i], peer: seen[peer][i]}
+		j := jobs[i]
+		for _, s := range bothSides {
+			j.seen[s] = seen[s][i]
+			j.hadFiles[s] = j.hadFiles[s] || j.seen[s] != 0
+		}
 	}
 	return nil
 }

@@ -81,14 +81,16 @@ type round struct {
 	// zero, the round ends with the last job.
 	length time.Duration
 
-	seen      fingerprints // of this mailbox, taken after began
-	mayRefill bool         // the boundary has got a report about the damage of this mailbox
+	seen        fingerprints // of this mailbox, taken after began
+	hasVanished bool         // the files of the passive mailbox are missing
+	mayRefill   bool         // the boundary has got a report about the damage of this mailbox
 }
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
 	account   account
 	seen      fingerprints // in the present round
+	hadFiles  [2]bool      // a look since the last successful job has found the mailbox on that server
 	isRunning bool
 	startedAt time.Time
 	endedAt   time.Time
@@ -269,7 +271,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	defer p.mu.Unlock()
 	p.pending[kind]++
 	j.isRunning, j.startedAt = true, time.Now()
-	current.seen = j.seen
+	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
 	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
 	j.account.round = current
 	p.running.Go(func() {
@@ -281,6 +283,9 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		defer p.mu.Unlock()
 		j.isRunning, j.endedAt = false, time.Now()
 		j.last, j.err = j.account.record, err
+		if err == nil {
+			j.hadFiles = [2]bool{}
+		}
 		j.isSlow = err != nil && (j.isSlow || j.endedAt.Sub(j.startedAt) > patience) && !j.isDisabled()
 		if j.isSlow && ctx.Err() != nil { // the roles have changed
 			j.err = errSlow

@@ -36,7 +36,7 @@ func newPairWithUsers(count int) (*Pair, []*job) {
 // playRounds runs rounds for some time, and returns the last result.
 func playRounds(t *testing.T, p *Pair, jobs []*job, length time.Duration, work task) (r Result) {
 	for end := time.Now().Add(length); time.Now().Before(end); {
-		current := round{began: time.Now(), length: testRound}
+		current := round{passive: peer, began: time.Now(), length: testRound}
 		r = p.summarize(Roles{}, p.runJobs(t.Context(), p.chooseJobs(jobs, current), current, work))
 		time.Sleep(time.Until(current.began.Add(testRound)))
 	}

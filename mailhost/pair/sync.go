@@ -103,7 +103,8 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	active, passive := a.active, a.passive
 	isNewActivation := a.Activation != a.round.activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
-	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
+	needsRepair := a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.Damage != Undamaged
+	isUnusual := isRetry || isNewActivation || isPassiveChanged || needsRepair || a.isReadingDue()
 	if err := a.deleteExpired(ctx); err != nil {
 		return err
 	}
