@@ -115,16 +115,56 @@ func (j *job) findDamage(passive side) Damage {
 	return Undamaged
 }
 
+const damageFile = "damage"
+
+// knownDamage makes the earlier times of all mailboxes unknown. A file keeps it, because their records still have those times.
+type knownDamage struct {
+	FoundAt   time.Time // when a mailbox last became damaged
+	Mailboxes []string  // those that were damaged in the last result, sorted
+}
+
+func (d knownDamage) has(user string) bool {
+	_, isFound := slices.BinarySearch(d.Mailboxes, user)
+	return isFound
+}
+
+// updateDamage notes which mailboxes are damaged now. The caller holds p.mu.
+func (p *Pair) updateDamage(passive side, now time.Time) {
+	found := knownDamage{FoundAt: p.damage.FoundAt}
+	for user, j := range p.jobs {
+		if j.findDamage(passive) == Undamaged {
+			continue
+		}
+		found.Mailboxes = append(found.Mailboxes, user)
+		if !p.damage.has(user) {
+			found.FoundAt = now
+		}
+	}
+	slices.Sort(found.Mailboxes)
+	p.damage = found
+}
+
+// storeDamage writes damageFile if it is out of date.
+func (p *Pair) storeDamage() error {
+	if p.damage.FoundAt.Equal(p.storedDamage.FoundAt) && slices.Equal(p.damage.Mailboxes, p.storedDamage.Mailboxes) {
+		return nil
+	}
+	if err := store(p.records, damageFile, p.damage); err != nil {
+		return fmt.Errorf("cannot record which mailboxes are damaged: %w", err)
+	}
+	p.storedDamage = p.damage
+	return nil
+}
+
 // divideMailboxes sets the time, the healthy mailboxes and the exceptions of a result. The caller holds p.mu.
 func (p *Pair) divideMailboxes(r *Result, passive side) {
+	if p.jobs == nil { // no round has listed the users yet
+		return
+	}
+	p.updateDamage(passive, r.madeAt)
+
 	var latest time.Time
 	for _, j := range p.jobs {
-		isDamaged := j.findDamage(passive) != Undamaged
-		if isDamaged && !j.wasDamaged {
-			p.damagedAt = r.madeAt
-		}
-		j.wasDamaged = isDamaged
-
 		if j.last.Through.After(latest) {
 			latest = j.last.Through
 		}
@@ -135,7 +175,7 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 
 		// The cause of a damage, such as a restored snapshot, may have hit other mailboxes, whose jobs have not run yet.
 		through := j.last.Through
-		if j.wasDamaged || through.Before(p.damagedAt) {
+		if p.damage.has(user) || through.Before(p.damage.FoundAt) {
 			through = time.Time{}
 		}
 

@@ -244,3 +244,40 @@ func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
 		}
 	})
 }
+
+// summarizeAfterRestart returns the result of a new service that has two users with these records.
+func summarizeAfterRestart(t *testing.T, records recordStore, first, second record) Result {
+	p, jobs := newPairWithUsers(2)
+	p.attach(nil, records)
+	jobs[0].last, jobs[1].last = first, second
+
+	time.Sleep(time.Second)
+	r := p.summarize(Roles{}, nil)
+	if err := p.storeDamage(); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		records, old := recordDir(t.TempDir()), record{Through: time.Now()}
+		summarizeAfterRestart(t, records, record{Passive: peer, Damage: SetBack}, old)
+
+		r := summarizeAfterRestart(t, records, record{Through: time.Now()}, old)
+		if want := []Exception{{Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+		}
+	})
+}
+
+func TestDamageIsNotNewAfterARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		records, damaged := recordDir(t.TempDir()), record{Passive: peer, Damage: SetBack}
+		summarizeAfterRestart(t, records, damaged, record{})
+
+		if r := summarizeAfterRestart(t, records, damaged, record{Through: time.Now()}); len(r.Healthy) != 1 {
+			t.Errorf("the result is %+v", r)
+		}
+	})
+}

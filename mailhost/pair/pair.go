@@ -56,17 +56,17 @@ type Pair struct {
 	Logger   hclog.Logger
 
 	dovecot.Layout
-	servers      servers
-	records      recordStore
-	looksAtFiles bool         // otherwise no mailbox has fingerprints
-	closedUntil  [2]time.Time // until when each server keeps users out
-	filled       filledServers
-	running      sync.WaitGroup
-	pending      [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
-	ended        chan ending
-	reportedAt   time.Time // the boundary knows the results of all jobs that have ended before
-	damagedAt    time.Time // when a damaged mailbox was last found
-	storedUsers  []string  // the content of usersFile
+	servers              servers
+	records              recordStore
+	looksAtFiles         bool         // otherwise no mailbox has fingerprints
+	closedUntil          [2]time.Time // until when each server keeps users out
+	filled               filledServers
+	running              sync.WaitGroup
+	pending              [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
+	ended                chan ending
+	reportedAt           time.Time   // the boundary knows the results of all jobs that have ended before
+	damage, storedDamage knownDamage // the present one, and the content of damageFile
+	storedUsers          []string    // the content of usersFile
 
 	mu   sync.Mutex
 	jobs map[string]*job // by user
@@ -101,7 +101,6 @@ type job struct {
 	knownSince time.Time
 	isUnlisted bool // the last list of users has lacked it
 	isSlow     bool // it has failed after a long time, and has not succeeded since
-	wasDamaged bool // in the last result
 }
 
 // Result is the state of the mailboxes after a round.

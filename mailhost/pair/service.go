@@ -165,6 +165,8 @@ func (p *Pair) attach(reached servers, records recordStore) {
 	p.servers, p.records = reached, records
 	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
 	p.filled = load[filledServers](records, filledFile)
+	p.damage = load[knownDamage](records, damageFile)
+	p.storedDamage = p.damage
 }
 
 // rolesFile has the last known roles.
@@ -218,7 +220,10 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	if !r.needsRefill() { // otherwise the next round answers
 		r.Switchover = roles.Switchover
 	}
-	if reportErr = p.Boundary.Report(ctx, r); reportErr == nil {
+
+	// A refill ends the evidence of a damage, so it must wait for the file as well as for the report.
+	storeErr := p.storeDamage()
+	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
 		p.reportedAt = r.madeAt
 	}
 	return r, reportErr
