@@ -84,7 +84,30 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		a.checkedAt = a.began
 	}
+
+	if isDeleted := a.findDeletion(err); isDeleted != a.IsDeleted {
+		a.IsDeleted = isDeleted
+		if saveErr := a.save(); saveErr != nil {
+			return saveErr
+		}
+	}
 	return err
+}
+
+// findDeletion returns the value of IsDeleted after a job. Files that are missing on the active server prove a deletion only
+// if the mailbox has a time. Otherwise that server may have lost them, or never got them, while it was passive.
+func (a *account) findDeletion(err error) bool {
+	if err == nil || a.seen.isKnown() {
+		return false
+	}
+	isGone := a.pair.looksAtFiles && a.Locations[a.active].Index != "" && a.seen[a.active] == 0
+	return a.IsDeleted || errors.Is(err, errDenied) && isGone && !a.Through.IsZero()
+}
+
+// isDeleted reports whether the user was deleted, and nothing shows that the name is in use again.
+func (j *job) isDeleted() bool {
+	isQuiet := j.isUnlisted && j.seen == j.deniedWith
+	return j.last.IsDeleted && errors.Is(j.err, errDenied) && isQuiet
 }
 
 // isDisabled reports whether the last job has failed only because the account is not in use.
@@ -100,7 +123,7 @@ func (j *job) isUnchanged() bool {
 // hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
 func (j *job) hasVanished(passive side) bool {
 	hadFiles := j.last.Fingerprints.isKnown() || j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves them away
-	hadMail := j.last.Folders[local].countMessages() > 0
+	hadMail := j.last.Folders[local].countMessages() > 0 && !j.last.IsDeleted
 	return hadFiles && hadMail && j.seen[passive.other()] != 0 && j.seen[passive] == 0
 }
 
@@ -172,6 +195,9 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
+		if j.isDeleted() { // it has no mail that a failover could miss
+			continue
+		}
 
 		// The cause of a damage, such as a restored snapshot, may have hit other mailboxes, whose jobs have not run yet.
 		through := j.last.Through

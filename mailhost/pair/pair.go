@@ -88,15 +88,16 @@ type round struct {
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
-	account   account
-	seen      fingerprints // in the present round
-	hadFiles  [2]bool      // a look since the last successful job has found the mailbox on that server
-	isRunning bool
-	startedAt time.Time
-	endedAt   time.Time
-	pause     time.Duration // before the next job that no change of the fingerprints has caused
-	last      record        // that of the account when its last work ended
-	err       error
+	account    account
+	seen       fingerprints // in the present round
+	hadFiles   [2]bool      // a look since the last successful job has found the mailbox on that server
+	isRunning  bool
+	startedAt  time.Time
+	endedAt    time.Time
+	pause      time.Duration // before the next job that no change of the fingerprints has caused
+	last       record        // that of the account when its last work ended
+	err        error
+	deniedWith fingerprints // those with which the last job that ended in errDenied has begun
 
 	knownSince time.Time
 	isUnlisted bool // the last list of users has lacked it
@@ -284,6 +285,9 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		j.last, j.err = j.account.record, err
 		if err == nil {
 			j.hadFiles = [2]bool{}
+		}
+		if errors.Is(err, errDenied) {
+			j.deniedWith = current.seen
 		}
 		j.isSlow = err != nil && (j.isSlow || j.endedAt.Sub(j.startedAt) > patience) && !j.isDisabled()
 		if j.isSlow && ctx.Err() != nil { // the roles have changed

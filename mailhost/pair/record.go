@@ -53,6 +53,7 @@ type record struct {
 
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // the mailbox waits for "mailraft dovecot recover"
+	IsDeleted  bool // both servers have denied the user, and the files were gone on the one that was active then
 
 	Passive     side   // the server that the next two fields describe
 	Damage      Damage // stays until a run succeeds
