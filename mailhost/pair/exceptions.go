@@ -84,6 +84,9 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		a.checkedAt = a.began
 	}
+	if errors.Is(err, errDenied) { // such a name gets no mail
+		a.verifiedAt = a.began
+	}
 
 	if isDeleted := a.findDeletion(err); isDeleted != a.IsDeleted {
 		a.IsDeleted = isDeleted
@@ -117,7 +120,8 @@ func (j *job) isDisabled() bool {
 
 // isUnchanged reports whether the fingerprints show that both servers still have the same mail.
 func (j *job) isUnchanged() bool {
-	return (j.err == nil || j.isDisabled()) && j.seen.isKnown() && j.seen == j.last.Fingerprints
+	isWatched := (j.err == nil || j.isDisabled()) && !j.isDoubted()
+	return isWatched && j.seen.isKnown() && j.seen == j.last.Fingerprints
 }
 
 // hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
@@ -186,15 +190,9 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 	}
 	p.updateDamage(passive, r.madeAt)
 
-	var latest time.Time
-	for _, j := range p.jobs {
-		if j.last.Through.After(latest) {
-			latest = j.last.Through
-		}
-	}
-
-	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
-		j := p.jobs[user]
+	times := map[string]time.Time{}
+	earliest, latest := r.madeAt, time.Time{}
+	for user, j := range p.jobs {
 		if j.isDeleted() { // it has no mail that a failover could miss
 			continue
 		}
@@ -204,17 +202,33 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 		if p.damage.has(user) || through.Before(p.damage.FoundAt) {
 			through = time.Time{}
 		}
-
-		hasFailed := j.err != nil && !j.isUnchanged()
-		if hasFailed || through.IsZero() || latest.Sub(through) > patience+j.pause {
-			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: through, IsDisabled: j.isDisabled()})
-			continue
-		}
-		if r.Healthy == nil || through.Before(r.Through) {
-			r.Through = through
-		}
-		r.Healthy = append(r.Healthy, user)
+		times[user] = through
+		earliest, latest = findEarlier(earliest, through), findLater(latest, through)
 	}
+
+	var healthyTimes []time.Time
+	for _, user := range slices.Sorted(maps.Keys(times)) {
+		j, through := p.jobs[user], times[user]
+		hasFailed := j.err != nil && !j.isUnchanged() || j.isDoubted()
+		isBehind := through.IsZero() || latest.Sub(through) > patience+j.pause
+		hasMoved := j.last.MovedAt.After(earliest) // its earlier mail may be in an exception, so it is not spared
+		through = p.limitToVerified(j, through, earliest)
+
+		switch {
+		case (hasFailed || isBehind) && hasMoved:
+			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: earliest, IsDisabled: j.isDisabled()})
+		case hasFailed || isBehind:
+			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: through, IsDisabled: j.isDisabled()})
+		case hasMoved:
+			healthyTimes = append(healthyTimes, through)
+		default:
+			healthyTimes, r.Healthy = append(healthyTimes, through), append(r.Healthy, user)
+		}
+	}
+	if len(healthyTimes) > 0 {
+		r.Through = slices.MinFunc(healthyTimes, time.Time.Compare)
+	}
+	p.hasExceptions = len(r.Exceptions) > 0
 
 	// A report names only the first exceptions, so those that need a repair come first.
 	rank := map[bool]int{true: 1}

@@ -52,14 +52,26 @@ const checkInterval = time.Hour
 
 func (a *account) isCheckDue(now time.Time) bool { return now.Sub(a.checkedAt) > checkInterval }
 
+// findPath asks a server where it keeps the "index" or the "mailbox" of a user's INBOX.
+func (p *Pair) findPath(ctx context.Context, s side, user, kind string) (string, error) {
+	command := doveadm.Command{Name: "mailbox path", User: user, Args: []string{"-t", kind, "INBOX"}, IsFrequent: true}
+	path, err := p.servers.execute(ctx, s, command)
+	return strings.TrimSpace(string(path)), err
+}
+
 // locate asks both servers where they keep the mailbox.
 func (a *account) locate(ctx context.Context) error {
 	for _, s := range bothSides {
-		findPath := func(kind string) string { // empty if the index is in memory; the next command reports other errors
-			path, _ := a.execute(ctx, s, doveadm.Command{Name: "mailbox path", Args: []string{"-t", kind, "INBOX"}, IsFrequent: true})
-			return strings.TrimSpace(string(path))
+		// A path is empty if the index is in memory. The next command reports other errors.
+		found := doveadm.Location{Home: a.Locations[s].Home}
+		found.Index, _ = a.pair.findPath(ctx, s, a.user, "index")
+		found.Mail, _ = a.pair.findPath(ctx, s, a.user, "mailbox")
+		if found.Mail == "" { // a failure must not erase the path by which a move is noticed
+			found.Mail = a.Locations[s].Mail
+		} else if s == a.active {
+			a.noteLocation(found.Mail)
 		}
-		found := doveadm.Location{Index: findPath("index"), Mail: findPath("mailbox"), Home: a.Locations[s].Home}
+
 		if found != a.Locations[s] {
 			home, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-f", "home", "--", a.user}})
 			if err != nil {
@@ -71,4 +83,13 @@ func (a *account) locate(ctx context.Context) error {
 	}
 	a.checkedAt = a.began
 	return nil
+}
+
+// noteLocation records that the active server has just led the name to a path.
+func (a *account) noteLocation(path string) {
+	if old := a.Locations[a.active].Mail; old != "" && old != path {
+		a.MovedAt = time.Now()
+		a.Through = findEarlier(a.Through, a.verifiedAt) // since then, the fingerprints may have watched the wrong mailbox
+	}
+	a.verifiedAt = a.began
 }

@@ -66,6 +66,7 @@ type Pair struct {
 	ended                chan ending
 	reportedAt           time.Time   // the boundary knows the results of all jobs that have ended before
 	damage, storedDamage knownDamage // the present one, and the content of damageFile
+	hasExceptions        bool        // in the last result
 	storedUsers          []string    // the content of usersFile
 
 	mu   sync.Mutex
@@ -84,6 +85,8 @@ type round struct {
 	seen        fingerprints // of this mailbox, taken after began
 	hasVanished bool         // the files of the passive mailbox are missing
 	mayRefill   bool         // the boundary has got a report about the damage of this mailbox
+	mustLocate  bool         // the name may lead to another mailbox by now
+	verifiedAt  time.Time    // that of the job; the work advances it
 }
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
@@ -99,6 +102,9 @@ type job struct {
 	err        error
 	deniedWith fingerprints // those with which the last job that ended in errDenied has begun
 
+	verifiedAt time.Time // the name led to last.Locations on the active server at this time
+	doubtedAt  time.Time // when that server last gave another answer, or none
+
 	knownSince time.Time
 	isUnlisted bool // the last list of users has lacked it
 	isSlow     bool // it has failed after a long time, and has not succeeded since
@@ -112,7 +118,7 @@ type Result struct {
 	// Through is the time before which the passive server has all mail of the Healthy mailboxes. It is zero if there are none.
 	Through    time.Time
 	Healthy    []string
-	Exceptions []Exception // all other mailboxes
+	Exceptions []Exception // the mailboxes for which Through does not hold
 	Naming     mail.Naming // how the names of the mailboxes follow from addresses
 	Damage     Damage
 	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
@@ -273,6 +279,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	j.isRunning, j.startedAt = true, time.Now()
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
 	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
+	current.mustLocate, current.verifiedAt = j.isDoubted() || j.err != nil, j.verifiedAt
 	j.account.round = current
 	p.running.Go(func() {
 		limited, cancel := context.WithTimeout(ctx, jobTimeout)
@@ -283,6 +290,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		defer p.mu.Unlock()
 		j.isRunning, j.endedAt = false, time.Now()
 		j.last, j.err = j.account.record, err
+		j.verifiedAt = findLater(j.verifiedAt, j.account.verifiedAt)
 		if err == nil {
 			j.hadFiles = [2]bool{}
 		}

@@ -39,6 +39,7 @@ type record struct {
 	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active.
 	Fingerprints fingerprints
 	Locations    [2]doveadm.Location
+	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 
 	// RemovingAt is the start of a push that removes mail from the server RemovingOn. It is zero after a push has succeeded.
 	RemovingAt time.Time

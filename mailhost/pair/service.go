@@ -250,6 +250,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		if err := p.look(ctx, jobs); err != nil {
 			return err
 		}
+		if p.hasExceptions {
+			p.verifyLocations(ctx, jobs, current)
+		}
 	}
 	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronizeOrDeny)
 }

@@ -59,7 +59,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	if a.NeedsRefill && !a.mayRefill {
 		return errRefillPending
 	}
-	if a.pair.looksAtFiles && (!a.seen.isKnown() || a.isCheckDue(a.began)) {
+	if a.pair.looksAtFiles && (a.mustLocate || !a.seen.isKnown() || a.isCheckDue(a.began)) {
 		if err := a.locate(ctx); err != nil {
 			return err
 		}

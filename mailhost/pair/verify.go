@@ -1,0 +1,69 @@
+package pair
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// The fingerprints of a name watch the mailbox to which it led at its last check. If an alias moves to a mailbox that is an
+// exception, they show nothing, although its new mail is not copied. So while there is an exception, the rounds ask the active
+// server in turn where each name leads, and a report claims no later time for a name than that of the last answer.
+
+const (
+	// verifyMax and verifyTime limit the names that one round asks for. 10,000 names need 100 rounds.
+	verifyMax  = 100
+	verifyTime = time.Second
+	// verifyTimeout ends a question that hangs.
+	verifyTimeout = 5 * time.Second
+)
+
+// isDoubted reports whether the name may lead to another mailbox than its record says. Only a job can settle that.
+func (j *job) isDoubted() bool { return j.verifiedAt.Before(j.doubtedAt) }
+
+// verifyLocations asks for the names that have waited longest.
+func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
+	p.mu.Lock()
+	due := slices.DeleteFunc(slices.Clone(all), func(j *job) bool { return j.isDoubted() || j.last.Locations[current.active].Mail == "" })
+	slices.SortStableFunc(due, func(a, b *job) int { return a.verifiedAt.Compare(b.verifiedAt) })
+	p.mu.Unlock()
+
+	end := time.Now().Add(verifyTime)
+	for _, j := range due[:min(len(due), verifyMax)] {
+		if time.Now().After(end) {
+			return
+		}
+		limited, cancel := context.WithTimeout(ctx, verifyTimeout)
+		path, err := p.findPath(limited, current.active, j.account.user, "mailbox")
+		cancel()
+		if ctx.Err() != nil {
+			return
+		}
+
+		p.mu.Lock()
+		isDenied := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) // such a name gets no mail
+		if isDenied || path == j.last.Locations[current.active].Mail {
+			j.verifiedAt = current.began
+		} else {
+			j.doubtedAt = current.began
+		}
+		p.mu.Unlock()
+	}
+}
+
+// limitToVerified lowers the time of a name to that up to which its location is known. earliest is the time of all mailboxes,
+// which holds wherever a name leads.
+func (p *Pair) limitToVerified(j *job, through, earliest time.Time) time.Time {
+	if !p.looksAtFiles { // each time comes from a job, which works on the mailbox to which the name leads
+		return through
+	}
+	return findEarlier(through, findLater(j.verifiedAt, earliest))
+}
+
+func findEarlier(a, b time.Time) time.Time {
+	return slices.MinFunc([]time.Time{a, b}, time.Time.Compare)
+}
+
+func findLater(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
