@@ -200,3 +200,23 @@ func TestDryRunOfAnActivationBeginsAtTheEarliestException(t *testing.T) {
 		t.Errorf("the copy is complete up to %v, and the request begins at %v", reply.DataThrough, reply.Start)
 	}
 }
+
+func TestOnlyTheReplicationCanReportThatExceptionsHaveCaughtUp(t *testing.T) {
+	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Filled: true}: 0} {
+		b := admintest.New(t)
+		c := newClient(t, b)
+		addCopy(b, tables.Copy{Name: "b"})
+		b.Pass(26 * time.Hour)
+		now := b.Now
+		reportException(t, b, c, false)
+
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(now), RunState: run})
+		if reply := planActivationOfB(t, c); now.Sub(reply.DataThrough) != behind {
+			t.Errorf("after a report with %+v, the copy is %v behind", run, now.Sub(reply.DataThrough))
+		}
+	}
+}
+
+func planActivationOfB(t *testing.T, c *api.Client) api.Activation {
+	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+}

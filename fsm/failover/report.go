@@ -67,7 +67,16 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		case c.Exceptions != nil:
 			applyExceptions(t, e, filled, *source, n.DataThrough, c)
 		case c.Run.Damage == tables.Undamaged:
+			known := filled.DataThrough
 			applyReportedTime(t, e, filled, *source, n.DataThrough)
+
+			// An operator, whose report has no state of a run, may have taken the time of the healthy mailboxes for that of all.
+			isByHand := c.Run == tables.RunState{}
+			if isByHand && r.Exceptions != nil && filled.DataThrough > known {
+				filled.DataThrough = known
+				e.warnf("copy %s of %s keeps the time of its earliest mailbox, because mailboxes were behind the others; "+
+					"if you have copied them too, repeat the report", n.Name, e.Name)
+			}
 			r.Exceptions = nil
 		}
 		recordReport(t, &e.Database, n, source.Name, c)
