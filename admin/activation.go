@@ -85,7 +85,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if d.ReplicationOf(order.Copy).Unfilled {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
 	}
-	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil && x.Count > x.Disabled {
+	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
 	}
 	// The administrator may claim that the copy is more complete than the reports of its replication say.

@@ -130,6 +130,13 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	if missing.BeyondSafetyNet {
 		p.warnf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, missing.Text)
 	}
+	switch x := d.ReplicationOf(c.Name).Exceptions; {
+	case missing.HasExpiredException:
+		p.warnf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, api.DescribeExceptions(x))
+	case x != nil:
+		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
+	}
+
 	to := fmt.Sprintf("%s, with the mail delivered since %s", c.Name, missing.At)
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
 	p.warnResends(d, c)

@@ -220,3 +220,31 @@ func TestOnlyTheReplicationCanReportThatExceptionsHaveCaughtUp(t *testing.T) {
 func planActivationOfB(t *testing.T, c *api.Client) api.Activation {
 	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
 }
+
+func TestActivationWarnsOfADisabledAccountThatIsBehind(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.Pass(26 * time.Hour)
+	reportException(t, b, c, true)
+
+	if warnings := strings.Join(planActivationOfB(t, c).Warnings, "\n"); !strings.Contains(warnings, "anna@example.test") {
+		t.Errorf("the warnings are: %s", warnings)
+	}
+}
+
+func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) {
+	b, c := newPair(t)
+	b.Pass(26 * time.Hour)
+	reportException(t, b, c, false)
+	b.Pass(30 * time.Hour)
+
+	report := api.CopyReport{DataThrough: at(b.Now), Healthy: api.NewNameSet("bob@example.test")}
+	report.Exceptions = replicationOf(t, c).Exceptions
+	post[api.Change](t, c, reportPath, nil, report)
+
+	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostOrder{Order: api.Order{DryRun: true}})
+	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be sent again: mailboxes that are behind") {
+		t.Errorf("the warnings are: %s", warnings)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/config"
 )
@@ -113,8 +114,24 @@ func (h *host) removeCopy() error {
 	if err != nil {
 		return err
 	}
+	if err := checkDisabledAccounts(h.Database.Name, h.Database.FindCopy(own)); err != nil {
+		return err
+	}
+
 	h.printf("removing copy %s of %s\n", own, h.Database.Name)
 	return h.runProgram("mailraft", "database", "copy", "remove", h.Database.Name, own)
+}
+
+// checkDisabledAccounts returns an error if the passive copy may be the only one with some mail of a disabled account. No
+// round can compare such a mailbox, and this copy may have been active when the mail arrived.
+func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
+	x := passive.Replication.Exceptions
+	if x == nil {
+		return nil
+	}
+	return fmt.Errorf("only this server may have some mail of disabled accounts: %s; enable them until they are copied, "+
+		"or give up that mail with: %s; then repeat this command",
+		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name))
 }
 
 func (h *host) awaitDelivery() error {

@@ -136,6 +136,8 @@ type Start struct {
 	// If the copy has exceptions, the fields above describe its healthy mailboxes, and the request begins at Earliest.
 	Earliest mail.Time      `json:"-"`
 	Spared   *tables.Spared `json:"-"`
+	// the Safety Net does not go back to the time of the earliest exception
+	HasExpiredException bool `json:"-"`
 }
 
 // findStart is MissingSince without regard to exceptions. If through is zero, it returns the start for all mailboxes.

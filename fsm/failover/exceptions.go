@@ -66,6 +66,7 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 		through = max(r.HealthyThrough, all.Through)
 	}
 	s := findStart(t, d, name, through, now)
+	s.HasExpiredException = all.BeyondSafetyNet
 
 	// A disabled account may be older than the Safety Net for ever. That must not end each failover with a gap.
 	if r.Exceptions.Disabled == r.Exceptions.Count {

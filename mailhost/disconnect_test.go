@@ -1,0 +1,20 @@
+package mailhost
+
+import (
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+)
+
+func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
+	passive := api.DatabaseCopy{Replication: &api.Replication{}}
+	if err := checkDisabledAccounts("DB1", passive); err != nil {
+		t.Errorf("a complete copy is refused: %v", err)
+	}
+
+	passive.Replication.Exceptions = &api.Exceptions{Count: 1, Disabled: 1, Named: []api.Exception{{Mailbox: "carl", Disabled: true}}}
+	if err := checkDisabledAccounts("DB1", passive); err == nil || !strings.Contains(err.Error(), "carl") {
+		t.Errorf("want a refusal that names the account, got %v", err)
+	}
+}
