@@ -201,7 +201,7 @@ func TestDryRunOfAnActivationBeginsAtTheEarliestException(t *testing.T) {
 	}
 }
 
-func TestOnlyTheReplicationCanReportThatExceptionsHaveCaughtUp(t *testing.T) {
+func TestReportByHandCoversExceptionsOnlyIfItIsRepeated(t *testing.T) {
 	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Filled: true}: 0} {
 		b := admintest.New(t)
 		c := newClient(t, b)
@@ -213,6 +213,11 @@ func TestOnlyTheReplicationCanReportThatExceptionsHaveCaughtUp(t *testing.T) {
 		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(now), RunState: run})
 		if reply := planActivationOfB(t, c); now.Sub(reply.DataThrough) != behind {
 			t.Errorf("after a report with %+v, the copy is %v behind", run, now.Sub(reply.DataThrough))
+		}
+
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(now), RunState: run})
+		if reply := planActivationOfB(t, c); reply.DataThrough != now {
+			t.Errorf("after a repeated report with %+v, the copy is %v behind", run, now.Sub(reply.DataThrough))
 		}
 	}
 }
