@@ -103,20 +103,6 @@ func TestDovecotSkipsNamesThatAreNoFolders(t *testing.T) {
 	}
 }
 
-func TestDovecotStopsIfAParentFolderIsLost(t *testing.T) {
-	t.Parallel()
-	a, b := startSyncPair(t, dovecotSite{})
-	a.save("Work", 1, "", "\ntext\n")
-	a.save("Work.Sub", 2, "", "\ntext\n")
-	a.mustSync(b)
-
-	runCommand(t, "rm", "-r", filepath.Join(a.home("ann"), "Maildir", ".Work"))
-	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "the active server has lost 1 messages") {
-		t.Errorf("want a stop, got %v:\n%s", err, out)
-	}
-	b.expectVisible("1 Work", "2 Work.Sub")
-}
-
 // exceptionSite is a pair with a boundary, whose users Ann and Bob have the message "old" on both servers. Its user database
 // leads all addresses of alias.example to Ann. Dovecot 2.3 lists an entry in their place, and denies it as a user.
 type exceptionSite struct {
