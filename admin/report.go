@@ -48,10 +48,11 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	record := d.ReplicationOf(c.Name)
 	hadFailures := record.Failures > 0 || record.Exceptions != nil // the report clears them
 	hasFailures := len(order.Failed) > 0 || order.Exceptions != nil || hadFailures
+	hasDoubts := order.Doubts != nil || d.Doubts != nil
 	switch {
 	case c.Name == d.Active:
 		item = skipItem(item, "it is the active copy; if it was restored, activate it with data-through")
-	case through == c.DataThrough && !hasFailures && order.RunState == (api.RunState{}):
+	case through == c.DataThrough && !hasFailures && !hasDoubts && order.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
 	p.add(item)
@@ -62,6 +63,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 		From:     order.From,
 		Failures: len(order.Failed),
 		Run:      order.RunState,
+		Doubts:   order.Doubts.Shorten(),
 	}
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})

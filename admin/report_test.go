@@ -253,3 +253,32 @@ func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) 
 		t.Errorf("the warnings are: %s", warnings)
 	}
 }
+
+func TestWarningOfMailInDoubtOutlastsAFailoverAndAFailedRun(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	isWarned := func() bool { return strings.Contains(statusSeenBy(b, tables.RoleReader), "aside: 1; anna: 3 messages") }
+
+	doubts := &api.Doubts{Count: 1, Named: []api.Doubt{{Mailbox: "anna", Messages: 3}}}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), Doubts: doubts})
+	if r := replicationOf(t, c); !isWarned() || r.Failures > 0 || r.Exceptions != nil {
+		t.Errorf("a reader sees %s", statusSeenBy(b, tables.RoleReader))
+	}
+	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, `"doubts":{"count":1`) {
+		t.Errorf("a monitor sees %s", s)
+	}
+
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"})
+	failed := []api.FailedMailbox{{Mailbox: api.AllMailboxes}}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", Failed: failed})
+	if !isWarned() {
+		t.Error("the warning has ended without a good report")
+	}
+
+	b.Pass(time.Minute)
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", DataThrough: at(b.Now)})
+	if isWarned() {
+		t.Error("the warning stays after a report without doubts")
+	}
+}

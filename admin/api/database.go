@@ -29,6 +29,9 @@ type Database struct {
 
 	// a planned activation waits for the replication, and users and mail wait with it, until this time at the latest
 	Switchover mail.Time `json:"switchover,omitzero"`
+
+	// mail that the replication keeps aside until an administrator decides; missing if there is none
+	Doubts *Doubts `json:"doubts,omitempty"`
 }
 
 // DatabaseCopy is a copy of a database and its health.
@@ -214,8 +217,16 @@ type CopyReport struct {
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// with exceptions: the mailboxes for which data_through holds, as the first eight bytes of the SHA-256 of each name, sorted
 	Healthy tables.NameSet `json:"healthy,omitempty"`
+	// mailboxes with mail that is kept aside; a report with a time that lacks this ends the warning
+	Doubts *Doubts `json:"doubts,omitempty"`
 	RunState
 }
+
+// Doubts describes the mail that the replication keeps aside until an administrator decides.
+type Doubts = tables.Doubts
+
+// Doubt is a mailbox with mail that is kept aside.
+type Doubt = tables.Doubt
 
 // Exceptions describes the mailboxes of a copy that are behind the others.
 type Exceptions = tables.Exceptions

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // Replication tells how well a passive copy of a mailbox database follows the active copy. After a failover, the
@@ -58,6 +60,18 @@ func DescribeExceptions(x *Exceptions) string {
 			b.WriteString(" is complete up to " + m.Through.String())
 		}
 	}
+	return b.String()
+}
+
+// DescribeDoubts returns the number of mailboxes with mail in doubt, the names that are known, and the remedy.
+func DescribeDoubts(d *Doubts) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "mailboxes with mail that may have been lost, and is kept aside: %d", d.Count)
+	for _, m := range d.Named {
+		fmt.Fprintf(&b, "; %s: %s", m.Mailbox, english.Plural(m.Messages, "message", ""))
+	}
+	b.WriteString(`; on the host of the service, "mailraft dovecot aside" lists it, "mailraft dovecot recover USER" restores it, ` +
+		`and "mailraft dovecot accept USER" says that the active server is right`)
 	return b.String()
 }
 

@@ -85,6 +85,9 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if r := c.Replication; r != nil && r.Exceptions != nil {
 			l.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
+		if l.Active && d.Doubts != nil { // its users miss that mail
+			l.Warnings = append(l.Warnings, "In doubt: "+api.DescribeDoubts(d.Doubts))
+		}
 		switch {
 		case m.Stopped || c.Health == nil: // Stopped: there is no leader, so the known health is old
 			l.Mark, l.Word = markNone, "Not known"

@@ -32,6 +32,7 @@ func (j *judgement) judgeDatabases() {
 		j.judgeSuspicion(d)
 		j.judgeCopies(d)
 		j.judgeActivation(d)
+		j.judgeDoubts(d)
 		for _, c := range d.Copies {
 			j.judgeReplication(d, c)
 		}

@@ -139,6 +139,14 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 		w.Gauge("database_activation", "Activation number of a database.", float64(d.Activation), "database", d.Name)
 		w.Gauge("activation_suspended", "1 if the automatic activation of a database is suspended.",
 			metric.Bool(d.Suspended != nil), "database", d.Name)
+
+		doubts := 0
+		if d.Doubts != nil {
+			doubts = d.Doubts.Count
+		}
+		w.Gauge("database_mailboxes_in_doubt", "Mailboxes with mail that the replication keeps aside until an administrator decides.",
+			float64(doubts), "database", d.Name)
+
 		for _, c := range d.Copies {
 			w.Gauge("copy_active", "1 for the active copy of a database.",
 				metric.Bool(c.Name == d.Active), "database", d.Name, "copy", c.Name)

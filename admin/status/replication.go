@@ -82,6 +82,29 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	j.add(p)
 }
 
+// judgeDoubts reports mail that has vanished from a mailbox server, and that the replication keeps aside. Only an administrator
+// can know whether it was lost or deleted.
+func (j *judgement) judgeDoubts(d *api.Database) {
+	if d.Doubts == nil {
+		return
+	}
+
+	user := "USER"
+	if len(d.Doubts.Named) > 0 {
+		user = d.Doubts.Named[0].Mailbox
+	}
+	j.add(problem{
+		key:      fmt.Sprintf("database %s: mail is kept aside", d.Name),
+		text:     fmt.Sprintf("database %s: %s", d.Name, api.DescribeDoubts(d.Doubts)),
+		headline: fmt.Sprintf("Mailboxes of %s may have lost mail. It is kept aside until you decide, and copying goes on.", d.Name),
+		remedies: []remedy{
+			advise("List this mail, on the host of the service mailraft-dovecot", "mailraft dovecot aside"),
+			advise("If it was lost, restore it there", "mailraft dovecot recover", user),
+			advise("If it was deleted on purpose, say there that the active server is right", "mailraft dovecot accept", user),
+		},
+	})
+}
+
 // adviseLive returns the advice to declare a copy live, or nothing if that could hide missing mail.
 func adviseLive(d *api.Database, c api.DatabaseCopy) []remedy {
 	if !d.MayBeLive() {

@@ -258,6 +258,9 @@ func showDatabase(s *session) error {
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}
+	if d.Doubts != nil {
+		s.println(api.DescribeDoubts(d.Doubts))
+	}
 	for _, c := range d.Copies {
 		if c.IMAP != "" {
 			s.printf("copy %s is asked at %s which mail it has\n", c.Name, c.IMAP)

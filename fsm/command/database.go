@@ -31,6 +31,7 @@ type DatabaseChange struct {
 	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
 	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
+	Doubts   *tables.Doubts         `cbor:"25,keyasint,omitempty"`
 	// With Exceptions, DataThrough holds only for the mailboxes of Healthy. That set is left out if it is stored already.
 	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
 	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`

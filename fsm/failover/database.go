@@ -35,6 +35,9 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	if r := changeDatabase(t, e, c); r != nil {
 		return command.Answer{Refused: r}
 	}
+	if len(e.Copies) < 2 { // no report could end the warning any more
+		e.Doubts = nil
+	}
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 	dropOldHealth(t, e.Database)

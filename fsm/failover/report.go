@@ -80,6 +80,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			r.Exceptions = nil
 		}
 		recordReport(t, &e.Database, n, source.Name, c)
+		recordDoubts(&e.Database, n, c)
 	}
 	return nil
 }
@@ -148,6 +149,16 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	r.Failures, r.Failed = c.Failures, nil
 	for _, f := range c.Failed[:min(len(c.Failed), FailedMax)] {
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
+	}
+}
+
+// recordDoubts stores the mail in doubt that a report names. A report that names none ends the warning, unless it cannot know.
+// A run without a time may have read no mailbox, and a report by hand about one of many copies may be about another replication.
+func recordDoubts(d *tables.Database, reported tables.Copy, c command.DatabaseChange) {
+	isByHand := c.Run == tables.RunState{}
+	mayBeUnrelated := isByHand && len(d.Copies) > 2
+	if c.Doubts != nil || reported.DataThrough != 0 && !mayBeUnrelated {
+		d.Doubts = c.Doubts.Shorten()
 	}
 }
 

@@ -49,6 +49,9 @@ type Database struct {
 	// Failovers has the times of the last automatic activations, the oldest first. The events have them too, but the
 	// leader asks for them all the time while a copy is dead, and an import can cause thousands of events.
 	Failovers []mail.Time `cbor:"21,keyasint,omitempty"`
+
+	// Doubts comes from the reports of the replication. It belongs to no single copy, so that it outlasts a failover.
+	Doubts *Doubts `cbor:"22,keyasint,omitempty"`
 }
 
 // failoversMax limits Database.Failovers. More would not lengthen the pause between two failovers.

@@ -66,6 +66,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
 	}
+	report.Doubts = describeDoubts(r.Doubts)
 	if r.Err != nil {
 		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
@@ -73,6 +74,15 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
 	return b.ask(ctx, "report", report, new(api.Change))
+}
+
+// describeDoubts returns the doubts for a report, or nil if there are none.
+func describeDoubts(all []Doubt) *api.Doubts {
+	described := &api.Doubts{Count: len(all)}
+	for _, d := range all {
+		described.Named = append(described.Named, api.Doubt(d))
+	}
+	return described.Shorten()
 }
 
 // addExceptions adds the exceptions of a result to its report, and the mailboxes that a failover can spare.

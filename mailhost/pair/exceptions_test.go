@@ -245,6 +245,17 @@ func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
 	})
 }
 
+func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing.T) {
+	p, jobs := newPairWithUsers(3)
+	for _, j := range jobs {
+		j.last = record{Activation: 1, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+		j.hadFiles, j.seen[peer], j.err = [2]bool{true, true}, 0, errors.New("permission denied")
+	}
+	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
+		t.Errorf("the damage is %d", r.Damage)
+	}
+}
+
 // summarizeAfterRestart returns the result of a new service that has two users with these records.
 func summarizeAfterRestart(t *testing.T, records recordStore, first, second record) Result {
 	p, jobs := newPairWithUsers(2)
@@ -316,6 +327,24 @@ func TestDisabledAccountThatTheActiveServerNeverGotStaysAnException(t *testing.T
 	synctest.Test(t, func(t *testing.T) {
 		if _, r := playWithMissingFiles(t, time.Time{}); len(r.Exceptions) != 1 {
 			t.Errorf("the exceptions are %+v", r.Exceptions)
+		}
+	})
+}
+
+func TestMailboxWithMailInDoubtIsNamedButHealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(api.NamedMax + 2)
+		for _, j := range jobs[1:] {
+			j.account.Doubts = 3
+		}
+
+		r := playRounds(t, p, jobs, testRound, findEqual)
+		if len(r.Healthy) != len(jobs) || len(r.Failed) > 0 {
+			t.Errorf("the result is %+v", r)
+		}
+		d := describeDoubts(r.Doubts)
+		if d.Count != len(jobs)-1 || len(d.Named) != api.NamedMax || d.Named[0] != (api.Doubt{Mailbox: "user01", Messages: 3}) {
+			t.Errorf("the report has %+v", d)
 		}
 	})
 }

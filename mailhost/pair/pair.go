@@ -120,6 +120,7 @@ type Result struct {
 	Healthy    []string
 	Exceptions []Exception // the mailboxes for which Through does not hold
 	Naming     mail.Naming // how the names of the mailboxes follow from addresses
+	Doubts     []Doubt     // these mailboxes may be healthy nevertheless
 	Damage     Damage
 	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
 	// knows, although single mailboxes may have failed.
@@ -135,6 +136,12 @@ type Result struct {
 type Failure struct {
 	Mailbox string
 	Err     error
+}
+
+// Doubt is a mailbox with mail that the servers keep aside until an administrator decides.
+type Doubt struct {
+	Mailbox  string
+	Messages int
 }
 
 // task is the work that a round does on each mailbox.
@@ -336,6 +343,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	isFilling := false
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
+		if j.last.Doubts > 0 {
+			r.Doubts = append(r.Doubts, Doubt{Mailbox: user, Messages: j.last.Doubts})
+		}
 		if j.isDisabled() { // it cannot be copied, and no user misses it in a failover
 			continue
 		}

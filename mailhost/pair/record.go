@@ -56,6 +56,8 @@ type record struct {
 	IsStopped  bool // the mailbox waits for "mailraft dovecot recover"
 	IsDeleted  bool // both servers have denied the user, and the files were gone on the one that was active then
 
+	Doubts int // messages that the servers keep aside until an administrator decides
+
 	Passive     side   // the server that the next two fields describe
 	Damage      Damage // stays until a run succeeds
 	NeedsRefill bool
