@@ -150,3 +150,135 @@ func TestCopyThatIsKnownToBeBehindIsNotAdvisedToBeLive(t *testing.T) {
 		t.Error(s)
 	}
 }
+
+// reportException reports that Bob's mailbox is complete, and that Anna's is a day behind.
+func reportException(t *testing.T, b *admintest.Boundary, c *api.Client, isDisabled bool) {
+	anna := api.Exception{Mailbox: "anna@example.test", Through: b.Now.Add(-24 * time.Hour), Disabled: isDisabled}
+	report := api.CopyReport{DataThrough: at(b.Now), Healthy: api.NewNameSet("bob@example.test")}
+	report.Exceptions = &api.Exceptions{Count: 1, Earliest: anna.Through, Named: []api.Exception{anna}}
+	if isDisabled {
+		report.Exceptions.Disabled = 1
+	} else {
+		report.Failed = []api.FailedMailbox{{Mailbox: anna.Mailbox, Error: "broken"}}
+	}
+	post[api.Change](t, c, reportPath, nil, report)
+}
+
+func TestStatusWarnsOfAnExceptionUnlessItIsDisabled(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.Pass(25 * time.Hour)
+	readReasons := func() string { return strings.Join(get[api.Status](t, c, "/v1/status").Reasons, "\n") }
+
+	reportException(t, b, c, true)
+	if reasons := readReasons(); strings.Contains(reasons, "copy b") {
+		t.Errorf("a disabled account causes a warning: %s", reasons)
+	}
+
+	reportException(t, b, c, false)
+	if reasons := readReasons(); !strings.Contains(reasons, "in 23h a failover would begin to lose mail of these users") {
+		t.Errorf("the status does not say how much time is left: %s", reasons)
+	}
+	if replicationOf(t, c).Stale {
+		t.Error("one mailbox makes the copy stale")
+	}
+	if strings.Contains(statusSeenBy(b, tables.RoleMonitor), "anna") {
+		t.Error("a monitor sees the name of the exception")
+	}
+}
+
+func TestDryRunOfAnActivationBeginsAtTheEarliestException(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.Pass(26 * time.Hour)
+	reportException(t, b, c, false)
+
+	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+	if reply.DataThrough.Sub(reply.Start) != 25*time.Hour { // with the slack
+		t.Errorf("the copy is complete up to %v, and the request begins at %v", reply.DataThrough, reply.Start)
+	}
+}
+
+func TestReportByHandCoversExceptionsOnlyIfItIsRepeated(t *testing.T) {
+	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Filled: true}: 0} {
+		b := admintest.New(t)
+		c := newClient(t, b)
+		addCopy(b, tables.Copy{Name: "b"})
+		b.Pass(26 * time.Hour)
+		now := b.Now
+		reportException(t, b, c, false)
+
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(now), RunState: run})
+		if reply := planActivationOfB(t, c); now.Sub(reply.DataThrough) != behind {
+			t.Errorf("after a report with %+v, the copy is %v behind", run, now.Sub(reply.DataThrough))
+		}
+
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(now), RunState: run})
+		if reply := planActivationOfB(t, c); reply.DataThrough != now {
+			t.Errorf("after a repeated report with %+v, the copy is %v behind", run, now.Sub(reply.DataThrough))
+		}
+	}
+}
+
+func planActivationOfB(t *testing.T, c *api.Client) api.Activation {
+	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+}
+
+func TestActivationWarnsOfADisabledAccountThatIsBehind(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.Pass(26 * time.Hour)
+	reportException(t, b, c, true)
+
+	if warnings := strings.Join(planActivationOfB(t, c).Warnings, "\n"); !strings.Contains(warnings, "anna@example.test") {
+		t.Errorf("the warnings are: %s", warnings)
+	}
+}
+
+func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) {
+	b, c := newPair(t)
+	b.Pass(26 * time.Hour)
+	reportException(t, b, c, false)
+	b.Pass(30 * time.Hour)
+
+	report := api.CopyReport{DataThrough: at(b.Now), Healthy: api.NewNameSet("bob@example.test")}
+	report.Exceptions = replicationOf(t, c).Exceptions
+	post[api.Change](t, c, reportPath, nil, report)
+
+	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostOrder{Order: api.Order{DryRun: true}})
+	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be sent again: mailboxes that are behind") {
+		t.Errorf("the warnings are: %s", warnings)
+	}
+}
+
+func TestWarningOfMailInDoubtOutlastsAFailoverAndAFailedRun(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	isWarned := func() bool { return strings.Contains(statusSeenBy(b, tables.RoleReader), "aside: 1; anna: 3 messages") }
+
+	doubts := &api.Doubts{Count: 1, Named: []api.Doubt{{Mailbox: "anna", Messages: 3}}}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), Doubts: doubts})
+	if r := replicationOf(t, c); !isWarned() || r.Failures > 0 || r.Exceptions != nil {
+		t.Errorf("a reader sees %s", statusSeenBy(b, tables.RoleReader))
+	}
+	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, `"doubts":{"count":1`) {
+		t.Errorf("a monitor sees %s", s)
+	}
+
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"})
+	failed := []api.FailedMailbox{{Mailbox: api.AllMailboxes}}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", Failed: failed})
+	if !isWarned() {
+		t.Error("the warning has ended without a good report")
+	}
+
+	b.Pass(time.Minute)
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", DataThrough: at(b.Now)})
+	if isWarned() {
+		t.Error("the warning stays after a report without doubts")
+	}
+}

@@ -258,6 +258,9 @@ func showDatabase(s *session) error {
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}
+	if d.Doubts != nil {
+		s.println(api.DescribeDoubts(d.Doubts))
+	}
 	for _, c := range d.Copies {
 		if c.IMAP != "" {
 			s.printf("copy %s is asked at %s which mail it has\n", c.Name, c.IMAP)
@@ -269,7 +272,10 @@ func showDatabase(s *session) error {
 			s.printf("copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures())
+			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures()+r.DescribeLoss(one.Time))
+		}
+		if r := c.Replication; r != nil && r.Exceptions != nil {
+			s.printf("copy %s: %s\n", c.Name, localizeSentence(api.DescribeExceptions(r.Exceptions)))
 		}
 	}
 	s.println()

@@ -27,6 +27,11 @@ type Replication struct {
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
 	// Waiting is RunState.Waiting of the last report.
 	Waiting int `cbor:"10,keyasint,omitempty"`
+
+	// Exceptions is set if the last reported time holds only for the healthy mailboxes. That time is HealthyThrough.
+	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
+	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
+	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // of the set that Tables.HealthyMailboxes returns
 }
 
 // Damage says how much mail a copy lacks that it had before, or that is older than its replication.
@@ -41,9 +46,9 @@ const (
 
 // RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
 type RunState struct {
-	// any damage makes that time unknown, and "emptied" also stops the automatic activation of the copy
+	// any damage makes that time unknown, unless the report has exceptions; "emptied" also stops the automatic activation of the copy
 	Damage Damage `cbor:"1,keyasint,omitempty" json:"damage,omitempty"`
-	// the run has filled an emptied copy, except for single mailboxes; a report with a time says so too
+	// the run has filled an emptied copy, except for single mailboxes; a report with a time and no exceptions says so too
 	Filled bool `cbor:"2,keyasint,omitempty" json:"filled,omitempty"`
 	// the reporting program prepares switchovers, so a planned activation waits for it
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
@@ -62,6 +67,34 @@ func (d *Database) ArePartners(a, b string) bool {
 type FailedMailbox struct {
 	Mailbox string `cbor:"1,keyasint" json:"mailbox"`
 	Error   string `cbor:"2,keyasint,omitempty" json:"error,omitempty"`
+}
+
+// Doubts describes the mail that the replication keeps aside, because it cannot tell whether that mail was lost or deleted.
+// The mailboxes are replicated nevertheless.
+type Doubts struct {
+	// number of mailboxes that have such mail
+	Count int `cbor:"1,keyasint,omitempty" json:"count"`
+	// the first ones of these mailboxes; not for the role monitor
+	Named []Doubt `cbor:"2,keyasint,omitempty" json:"named,omitempty"`
+}
+
+// Doubt is a mailbox with mail that is kept aside until an administrator decides.
+type Doubt struct {
+	Mailbox  string `cbor:"1,keyasint" json:"mailbox"`
+	Messages int    `cbor:"2,keyasint" json:"messages"`
+}
+
+// Shorten returns the doubts with no more names than the state keeps. It returns nil if there are no doubts.
+func (d *Doubts) Shorten() *Doubts {
+	if d == nil || d.Count <= 0 {
+		return nil
+	}
+
+	short := &Doubts{Count: d.Count}
+	for _, m := range d.Named[:min(len(d.Named), NamedMax)] {
+		short.Named = append(short.Named, Doubt{Mailbox: Short(m.Mailbox), Messages: m.Messages})
+	}
+	return short
 }
 
 // Progress is a value of Copy.DataThrough, and the time at which it was recorded.

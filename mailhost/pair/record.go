@@ -40,6 +40,7 @@ type record struct {
 	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active.
 	Fingerprints fingerprints
 	Locations    [2]doveadm.Location
+	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 
 	// RemovingAt is the start of a push that removes mail from the server RemovingOn. It is zero after a push has succeeded.
 	RemovingAt time.Time
@@ -54,6 +55,7 @@ type record struct {
 
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // nothing is copied until an administrator decides
+	IsDeleted  bool // both servers have denied the user, and the files were gone on the one that was active then
 
 	Doubts   int // messages that the servers keep aside until an administrator decides
 	Accepted int // messages that they still keep aside after their loss was accepted

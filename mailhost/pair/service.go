@@ -165,6 +165,8 @@ func (p *Pair) attach(reached servers, records recordStore) {
 	p.servers, p.records = reached, records
 	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
 	p.filled = load[filledServers](records, filledFile)
+	p.damage = load[knownDamage](records, damageFile)
+	p.storedDamage = p.damage
 }
 
 // rolesFile has the last known roles.
@@ -218,7 +220,10 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	if !r.needsRefill() { // otherwise the next round answers
 		r.Switchover = roles.Switchover
 	}
-	if reportErr = p.Boundary.Report(ctx, r); reportErr == nil {
+
+	// A refill ends the evidence of a damage, so it must wait for the file as well as for the report.
+	storeErr := p.storeDamage()
+	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
 		p.reportedAt = r.madeAt
 	}
 	return r, reportErr
@@ -245,10 +250,11 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		if err := p.look(ctx, jobs); err != nil {
 			return err
 		}
+		if p.hasExceptions {
+			p.verifyLocations(ctx, jobs, current)
+		}
 	}
-	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
-		return a.markDenied(ctx, a.synchronize(ctx))
-	})
+	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronizeOrDeny)
 }
 
 // prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.

@@ -65,7 +65,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	if a.NeedsRefill && !a.mayRefill {
 		return errRefillPending
 	}
-	if a.pair.looksAtFiles && (!a.seen.isKnown() || a.isCheckDue(a.began)) {
+	if a.pair.looksAtFiles && (a.mustLocate || !a.seen.isKnown() || a.isCheckDue(a.began)) {
 		if err := a.locate(ctx); err != nil {
 			return err
 		}
@@ -125,7 +125,8 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	active, passive := a.active, a.passive
 	isNewActivation := a.Activation != a.round.activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
-	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
+	needsRepair := a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.Damage != Undamaged
+	isUnusual := isRetry || isNewActivation || isPassiveChanged || needsRepair || a.isReadingDue()
 	if err := a.deleteExpired(ctx); err != nil {
 		return err
 	}

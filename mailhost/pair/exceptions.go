@@ -1,0 +1,238 @@
+package pair
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// The trouble of a mailbox stays its own. A result has one time for the healthy mailboxes, and lists the others as exceptions,
+// each with its own time. A mailbox is an exception if it has failed, is damaged, was never copied, or is far behind.
+//
+// A disabled account is an exception that needs no repair. It is healthy as long as its files are those of its last copy.
+
+// Exception is a mailbox that is not complete up to the time of a Result.
+type Exception struct {
+	Mailbox    string
+	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
+	IsDisabled bool
+}
+
+// These errors mark the failure of a mailbox that no user can work with.
+var (
+	errDenied   = errors.New("both servers deny the user")
+	errUnusable = errors.New("the active server denies the user, or cannot read the mailbox")
+)
+
+// markUnused adds errDenied or errUnusable to the error of a job if it applies. The active server decides, because a user who
+// works there would miss mail in a failover. A user database that is down has another exit code, and proves nothing.
+func (a *account) markUnused(ctx context.Context, err error) error {
+	isNeverCopied := a.Activation == 0
+	mayBeUnused := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || err != nil && isNeverCopied
+	if !mayBeUnused {
+		return err
+	}
+
+	lookUp := func(s side) error {
+		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-u", "--", a.user}})
+		return answer
+	}
+	answer := lookUp(a.active)
+	isDenied := doveadm.HasExitCode(answer, doveadm.ExitUnknownUser)
+
+	switch {
+	case isDenied && doveadm.HasExitCode(lookUp(a.passive), doveadm.ExitUnknownUser):
+		return fmt.Errorf("%w: %w", errDenied, err)
+	case isDenied, answer == nil && isNeverCopied && a.isUnreadable(ctx):
+		return fmt.Errorf("%w: %w", errUnusable, err)
+	}
+	return err
+}
+
+// isUnreadable reports whether the active server answers that it cannot read the mailbox, as for a system user.
+func (a *account) isUnreadable(ctx context.Context) bool {
+	_, err := a.readStatus(ctx, a.active, "INBOX")
+	return errors.As(err, new(*doveadm.Outcome)) && ctx.Err() == nil
+}
+
+// synchronizeOrDeny is the work of a job. If a mere check fails, the mailbox keeps its fingerprints, because Dovecot cannot be
+// asked about a disabled account, and nothing else shows that it is still complete.
+func (a *account) synchronizeOrDeny(ctx context.Context) error {
+	// Record vanished files first, because the job may fail before it can compare anything, as on an empty mount point.
+	isRecorded := a.Passive == a.round.passive && a.Damage == Emptied
+	if a.hasVanished && !isRecorded {
+		a.Passive = a.round.passive
+		a.markDamage(Emptied)
+		if err := a.save(); err != nil {
+			return err
+		}
+	}
+
+	isCheck := a.seen.isKnown() && a.seen == a.Fingerprints
+	err := a.markUnused(ctx, a.synchronize(ctx))
+
+	isIntact := a.Damage == Undamaged && !a.IsStopped && !a.IsUnclaimed
+	if err != nil && isCheck && isIntact {
+		a.Fingerprints = a.seen
+	}
+	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
+		a.checkedAt = a.began
+	}
+	if errors.Is(err, errDenied) { // such a name gets no mail
+		a.verifiedAt = a.began
+	}
+
+	if isDeleted := a.findDeletion(err); isDeleted != a.IsDeleted {
+		a.IsDeleted = isDeleted
+		if saveErr := a.save(); saveErr != nil {
+			return saveErr
+		}
+	}
+	return err
+}
+
+// findDeletion returns the value of IsDeleted after a job. Files that are missing on the active server prove a deletion only
+// if the mailbox has a time. Otherwise that server may have lost them, or never got them, while it was passive.
+func (a *account) findDeletion(err error) bool {
+	if err == nil || a.seen.isKnown() {
+		return false
+	}
+	isGone := a.pair.looksAtFiles && a.Locations[a.active].Index != "" && a.seen[a.active] == 0
+	return a.IsDeleted || errors.Is(err, errDenied) && isGone && !a.Through.IsZero()
+}
+
+// isDeleted reports whether the user was deleted, and nothing shows that the name is in use again.
+func (j *job) isDeleted() bool {
+	isQuiet := j.isUnlisted && j.seen == j.deniedWith
+	return j.last.IsDeleted && errors.Is(j.err, errDenied) && isQuiet
+}
+
+// isDisabled reports whether the last job has failed only because the account is not in use.
+func (j *job) isDisabled() bool {
+	return errors.Is(j.err, errDenied) || j.isUnlisted && errors.Is(j.err, errUnusable)
+}
+
+// isUnchanged reports whether the fingerprints show that both servers still have the same mail.
+func (j *job) isUnchanged() bool {
+	isWatched := (j.err == nil || j.isDisabled()) && !j.isDoubted()
+	return isWatched && j.seen.isKnown() && j.seen == j.last.Fingerprints
+}
+
+// hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
+func (j *job) hasVanished(passive side) bool {
+	hadFiles := j.last.Fingerprints.isKnown() || j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves them away
+	hadMail := j.last.Folders[local].countMessages() > 0 && !j.last.IsDeleted
+	return hadFiles && hadMail && j.seen[passive.other()] != 0 && j.seen[passive] == 0
+}
+
+// findDamage returns how much of its old mail the passive mailbox is known to lack.
+func (j *job) findDamage(passive side) Damage {
+	switch {
+	case j.hasVanished(passive): // the jobs of a large server need minutes to record this
+		return Emptied
+	case j.last.Passive == passive:
+		return j.last.Damage
+	}
+	return Undamaged
+}
+
+const damageFile = "damage"
+
+// knownDamage makes the earlier times of all mailboxes unknown. A file keeps it, because their records still have those times.
+type knownDamage struct {
+	FoundAt   time.Time // when a mailbox last became damaged
+	Mailboxes []string  // those that were damaged in the last result, sorted
+}
+
+func (d knownDamage) has(user string) bool {
+	_, isFound := slices.BinarySearch(d.Mailboxes, user)
+	return isFound
+}
+
+// updateDamage notes which mailboxes are damaged now. The caller holds p.mu.
+func (p *Pair) updateDamage(passive side, now time.Time) {
+	found := knownDamage{FoundAt: p.damage.FoundAt}
+	for user, j := range p.jobs {
+		if j.findDamage(passive) == Undamaged {
+			continue
+		}
+		found.Mailboxes = append(found.Mailboxes, user)
+		if !p.damage.has(user) {
+			found.FoundAt = now
+		}
+	}
+	slices.Sort(found.Mailboxes)
+	p.damage = found
+}
+
+// storeDamage writes damageFile if it is out of date.
+func (p *Pair) storeDamage() error {
+	if p.damage.FoundAt.Equal(p.storedDamage.FoundAt) && slices.Equal(p.damage.Mailboxes, p.storedDamage.Mailboxes) {
+		return nil
+	}
+	if err := store(p.records, damageFile, p.damage); err != nil {
+		return fmt.Errorf("cannot record which mailboxes are damaged: %w", err)
+	}
+	p.storedDamage = p.damage
+	return nil
+}
+
+// divideMailboxes sets the time, the healthy mailboxes and the exceptions of a result. The caller holds p.mu.
+func (p *Pair) divideMailboxes(r *Result, passive side) {
+	if p.jobs == nil { // no round has listed the users yet
+		return
+	}
+	p.updateDamage(passive, r.madeAt)
+
+	times := map[string]time.Time{}
+	earliest, latest := r.madeAt, time.Time{}
+	for user, j := range p.jobs {
+		if j.isDeleted() { // it has no mail that a failover could miss
+			continue
+		}
+
+		// The cause of a damage, such as a restored snapshot, may have hit other mailboxes, whose jobs have not run yet.
+		through := j.last.Through
+		if p.damage.has(user) || through.Before(p.damage.FoundAt) {
+			through = time.Time{}
+		}
+		times[user] = through
+		earliest, latest = findEarlier(earliest, through), findLater(latest, through)
+	}
+
+	var healthyTimes []time.Time
+	for _, user := range slices.Sorted(maps.Keys(times)) {
+		j, through := p.jobs[user], times[user]
+		hasFailed := j.err != nil && !j.isUnchanged() || j.isDoubted()
+		isBehind := through.IsZero() || latest.Sub(through) > patience+j.pause
+		hasMoved := j.last.MovedAt.After(earliest) // its earlier mail may be in an exception, so it is not spared
+		through = p.limitToVerified(j, through, earliest)
+
+		switch {
+		case (hasFailed || isBehind) && hasMoved:
+			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: earliest, IsDisabled: j.isDisabled()})
+		case hasFailed || isBehind:
+			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: through, IsDisabled: j.isDisabled()})
+		case hasMoved:
+			healthyTimes = append(healthyTimes, through)
+		default:
+			healthyTimes, r.Healthy = append(healthyTimes, through), append(r.Healthy, user)
+		}
+	}
+	if len(healthyTimes) > 0 {
+		r.Through = slices.MinFunc(healthyTimes, time.Time.Compare)
+	}
+	p.hasExceptions = len(r.Exceptions) > 0
+
+	// A report names only the first exceptions, so those that need a repair come first.
+	rank := map[bool]int{true: 1}
+	slices.SortStableFunc(r.Exceptions, func(a, b Exception) int {
+		return cmp.Or(rank[a.IsDisabled]-rank[b.IsDisabled], a.Through.Compare(b.Through))
+	})
+}
