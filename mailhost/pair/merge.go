@@ -82,7 +82,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	for _, m := range before {
 		servers[m.place()]++
 	}
-	for _, m := range slices.Concat(before, after.with(func(m message) bool { return m.isRemoved })) {
+	byDoveadm := after.with(func(m message) bool { return m.isRemoved && m.isBefore(a.RemovedWhileActive) })
+	for _, m := range slices.Concat(before, byDoveadm) {
 		if m.side == a.passive && !m.isInFolder() && !isOld(m) {
 			isDeletedOnPassive[m.GUID] = true
 		}
