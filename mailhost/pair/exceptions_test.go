@@ -334,8 +334,9 @@ func TestDisabledAccountThatTheActiveServerNeverGotStaysAnException(t *testing.T
 func TestMailboxWithMailInDoubtIsNamedButHealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(api.NamedMax + 2)
+		p.records = recordDir(t.TempDir())
 		for _, j := range jobs[1:] {
-			j.account.Doubts = 3
+			j.account.pair, j.account.Doubts = p, 3
 		}
 
 		r := playRounds(t, p, jobs, testRound, findEqual)

@@ -84,7 +84,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	}
 	byDoveadm := after.with(func(m message) bool { return m.isRemoved && m.isBefore(a.RemovedWhileActive) })
 	for _, m := range slices.Concat(before, byDoveadm) {
-		if m.side == a.passive && !m.isInFolder() && !isOld(m) {
+		isOnlyOnPassive := m.side == a.passive && servers[m.place()] < 2
+		if isOnlyOnPassive && !m.isInFolder() && !isOld(m) {
 			isDeletedOnPassive[m.GUID] = true
 		}
 	}
