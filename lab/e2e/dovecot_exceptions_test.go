@@ -113,13 +113,17 @@ type exceptionSite struct {
 }
 
 func startExceptionSite(t *testing.T, flags ...string) *exceptionSite {
+	return startExceptionSiteWith(t, dovecotSite{}, flags...)
+}
+
+func startExceptionSiteWith(t *testing.T, site dovecotSite, flags ...string) *exceptionSite {
 	params := map[string]string{"failover-after": "2s", "replication-slack": "1s", "retry-schedule": "1s"}
 	s := &exceptionSite{boundary: startWithOptions(t, loopback.Options{Members: 1, Params: params})}
 
-	userdb := byVersion(userdb23+"userdb {\n driver = passwd-file\n args = username_format=at-%d DIR/domains\n}\n",
+	site.userdb = byVersion(userdb23+"userdb {\n driver = passwd-file\n args = username_format=at-%d DIR/domains\n}\n",
 		userdb24+"userdb domains {\n driver = passwd-file\n passwd_file_path = DIR/domains\n auth_username_format = at-%{user | domain}\n}\n")
 	for _, d := range []*syncPeer{&s.a, &s.b} {
-		d.shippedDovecot = startUnprepared(s.ctx, t, dovecotSite{userdb: userdb})
+		d.shippedDovecot = startUnprepared(s.ctx, t, site)
 		alias := fmt.Sprintf("at-alias.example::65534:65534::%s::userdb_user=%s\n", d.home(annAddress), annAddress)
 		writeText(t, filepath.Join(d.dir, "domains"), alias, 0o644)
 		d.addUsers(map[string]string{annAddress: "", bobAddress: ""})

@@ -64,6 +64,10 @@ func (a *account) isUnreadable(ctx context.Context) bool {
 // synchronizeOrDeny is the work of a job. If a mere check fails, the mailbox keeps its fingerprints, because Dovecot cannot be
 // asked about a disabled account, and nothing else shows that it is still complete.
 func (a *account) synchronizeOrDeny(ctx context.Context) error {
+	if err := a.finishRemoval(ctx); err != nil {
+		return err
+	}
+
 	// Record vanished files first, because the job may fail before it can compare anything, as on an empty mount point.
 	isRecorded := a.Passive == a.round.passive && a.Damage == Emptied
 	if a.hasVanished && !isRecorded {
@@ -88,29 +92,10 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 		a.verifiedAt = a.began
 	}
 
-	if isDeleted := a.findDeletion(err); isDeleted != a.IsDeleted {
-		a.IsDeleted = isDeleted
-		if saveErr := a.save(); saveErr != nil {
-			return saveErr
-		}
+	if failure := a.checkRemoval(ctx, err); failure != nil {
+		return failure
 	}
 	return err
-}
-
-// findDeletion returns the value of IsDeleted after a job. Files that are missing on the active server prove a deletion only
-// if the mailbox has a time. Otherwise that server may have lost them, or never got them, while it was passive.
-func (a *account) findDeletion(err error) bool {
-	if err == nil || a.seen.isKnown() {
-		return false
-	}
-	isGone := a.pair.looksAtFiles && a.Locations[a.active].Index != "" && a.seen[a.active] == 0
-	return a.IsDeleted || errors.Is(err, errDenied) && isGone && !a.Through.IsZero()
-}
-
-// isDeleted reports whether the user was deleted, and nothing shows that the name is in use again.
-func (j *job) isDeleted() bool {
-	isQuiet := j.isUnlisted && j.seen == j.deniedWith
-	return j.last.IsDeleted && errors.Is(j.err, errDenied) && isQuiet
 }
 
 // isDisabled reports whether the last job has failed only because the account is not in use.
@@ -127,7 +112,7 @@ func (j *job) isUnchanged() bool {
 // hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
 func (j *job) hasVanished(passive side) bool {
 	hadFiles := j.last.Fingerprints.isKnown() || j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves them away
-	hadMail := j.last.Folders[local].countMessages() > 0 && !j.last.IsDeleted
+	hadMail := j.last.Folders[local].countMessages() > 0 && j.last.Removal == nil
 	return hadFiles && hadMail && j.seen[passive.other()] != 0 && j.seen[passive] == 0
 }
 
@@ -193,10 +178,6 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 	times := map[string]time.Time{}
 	earliest, latest := r.madeAt, time.Time{}
 	for user, j := range p.jobs {
-		if j.isDeleted() { // it has no mail that a failover could miss
-			continue
-		}
-
 		// The cause of a damage, such as a restored snapshot, may have hit other mailboxes, whose jobs have not run yet.
 		through := j.last.Through
 		if p.damage.has(user) || through.Before(p.damage.FoundAt) {

@@ -115,7 +115,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 	for seen, isKept := range map[fingerprints]bool{{1, 1}: true, {0, 1}: true, {1, 0}: true, {0, 0}: false} {
 		p, jobs := newPairWithUsers(2)
 		p.attach(denyingServers{listed: []string{"user01"}}, recordDir(t.TempDir()))
-		p.looksAtFiles = true
+		p.looksAtFiles, p.filled = true, filledServers{true, true}
 		jobs[0].seen, jobs[0].err = seen, errDenied
 		jobs[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
@@ -289,44 +289,6 @@ func TestDamageIsNotNewAfterARestart(t *testing.T) {
 
 		if r := summarizeAfterRestart(t, records, damaged, record{Through: time.Now()}); len(r.Healthy) != 1 {
 			t.Errorf("the result is %+v", r)
-		}
-	})
-}
-
-// playWithMissingFiles runs rounds in which both servers deny an unlisted user, whose files are missing on the active one.
-func playWithMissingFiles(t *testing.T, through time.Time) (*Pair, Result) {
-	p, jobs := newPairWithUsers(1)
-	p.servers, p.records, p.looksAtFiles = denyingServers{exitCode: doveadm.ExitUnknownUser}, recordDir(t.TempDir()), true
-
-	j := jobs[0]
-	j.last = record{Activation: 1, Through: through, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-	j.last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
-	j.account.pair, j.account.record = p, j.last
-	j.isUnlisted, j.hadFiles, j.seen[local] = true, [2]bool{true, true}, 0
-	return p, playRounds(t, p, jobs, time.Minute, (*account).synchronizeOrDeny)
-}
-
-func TestDeletedUserIsNoExceptionUntilTheNameGetsMail(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p, r := playWithMissingFiles(t, time.Now())
-		if len(r.Exceptions) > 0 {
-			t.Errorf("the exceptions are %+v", r.Exceptions)
-		}
-		if r = p.summarize(Roles{Source: peer}, nil); len(r.Exceptions) > 0 {
-			t.Errorf("after a switch, the exceptions are %+v", r.Exceptions)
-		}
-
-		p.jobs["user00"].seen[local]++
-		if r = p.summarize(Roles{}, nil); len(r.Healthy)+len(r.Exceptions) != 1 {
-			t.Errorf("the result leaves out a mailbox that has new files: %+v", r)
-		}
-	})
-}
-
-func TestDisabledAccountThatTheActiveServerNeverGotStaysAnException(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		if _, r := playWithMissingFiles(t, time.Time{}); len(r.Exceptions) != 1 {
-			t.Errorf("the exceptions are %+v", r.Exceptions)
 		}
 	})
 }

@@ -52,7 +52,7 @@ const checkInterval = time.Hour
 
 func (a *account) isCheckDue(now time.Time) bool { return now.Sub(a.checkedAt) > checkInterval }
 
-// findPath asks a server where it keeps the "index" or the "mailbox" of a user's INBOX.
+// findPath asks a server for a directory of a user's INBOX, such as that of the "index" or the "mailbox".
 func (p *Pair) findPath(ctx context.Context, s side, user, kind string) (string, error) {
 	command := doveadm.Command{Name: "mailbox path", User: user, Args: []string{"-t", kind, "INBOX"}, IsFrequent: true}
 	path, err := p.servers.execute(ctx, s, command)
@@ -72,12 +72,12 @@ func (a *account) locate(ctx context.Context) error {
 			a.noteLocation(found.Mail)
 		}
 
-		if found != a.Locations[s] {
-			home, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-f", "home", "--", a.user}})
+		if found != a.Locations[s] || a.Storage[s].Owner == "" {
+			files, err := a.readStorage(ctx, s)
 			if err != nil {
 				return err
 			}
-			found.Home = strings.TrimSpace(string(home))
+			a.Storage[s], found.Home = files, files.Home
 		}
 		a.Locations[s] = found
 	}

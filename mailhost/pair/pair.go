@@ -69,6 +69,9 @@ type Pair struct {
 	hasExceptions        bool        // in the last result
 	storedUsers          []string    // the content of usersFile
 
+	removedMu sync.Mutex // protects removedFile
+	expiredAt time.Time  // when deleteRemoved was last started
+
 	mu   sync.Mutex
 	jobs map[string]*job // by user
 }
@@ -82,6 +85,9 @@ type round struct {
 	// zero, the round ends with the last job.
 	length time.Duration
 
+	lacksMostMailboxes bool // the active server seems to have lost most mailboxes
+	isPassiveFilled    bool
+
 	seen        fingerprints // of this mailbox, taken after began
 	hasVanished bool         // the files of the passive mailbox are missing
 	mayRefill   bool         // the boundary has got a report about the damage of this mailbox
@@ -91,16 +97,15 @@ type round struct {
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
-	account    account
-	seen       fingerprints // in the present round
-	hadFiles   [2]bool      // a look since the last successful job has found the mailbox on that server
-	isRunning  bool
-	startedAt  time.Time
-	endedAt    time.Time
-	pause      time.Duration // before the next job that no change of the fingerprints has caused
-	last       record        // that of the account when its last work ended
-	err        error
-	deniedWith fingerprints // those with which the last job that ended in errDenied has begun
+	account   account
+	seen      fingerprints // in the present round
+	hadFiles  [2]bool      // a look since the last successful job has found the mailbox on that server
+	isRunning bool
+	startedAt time.Time
+	endedAt   time.Time
+	pause     time.Duration // before the next job that no change of the fingerprints has caused
+	last      record        // that of the account when its last work ended
+	err       error
 
 	verifiedAt time.Time // the name led to last.Locations on the active server at this time
 	doubtedAt  time.Time // when that server last gave another answer, or none
@@ -178,7 +183,7 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	}
 
 	for user, j := range p.jobs {
-		if p.looksAtFiles && j.isGone() {
+		if p.looksAtFiles && p.filled == (filledServers{true, true}) && j.isGone() {
 			delete(p.jobs, user)
 			_ = p.records.remove(nameFile(user, recordSuffix)) // a later user of this name is another one
 		}
@@ -205,9 +210,12 @@ func (p *Pair) loadJob(user string) *job {
 
 // isGone reports whether a user is neither listed nor known, and has no mailbox any more on either server.
 func (j *job) isGone() bool {
+	if j.isRunning {
+		return false
+	}
 	wasLocated := j.last.Locations[local].Index != "" && j.last.Locations[peer].Index != ""
-	hasNoFiles := wasLocated && j.seen == fingerprints{}
-	return j.isUnlisted && j.isDisabled() && hasNoFiles && !j.isRunning
+	hasNoFiles := wasLocated && j.seen == fingerprints{} && j.account.seen == j.seen // a job has looked for what is left
+	return j.isUnlisted && j.isDisabled() && (j.last.IsRemoved || hasNoFiles)
 }
 
 // queues has the jobs that a round must start, by priority.
@@ -302,9 +310,6 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		j.verifiedAt = findLater(j.verifiedAt, j.account.verifiedAt)
 		if err == nil {
 			j.hadFiles = [2]bool{}
-		}
-		if errors.Is(err, errDenied) {
-			j.deniedWith = current.seen
 		}
 		j.isSlow = err != nil && (j.isSlow || j.endedAt.Sub(j.startedAt) > patience) && !j.isDisabled()
 		if j.isSlow && ctx.Err() != nil { // the roles have changed

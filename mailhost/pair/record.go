@@ -55,7 +55,11 @@ type record struct {
 
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // nothing is copied until an administrator decides
-	IsDeleted  bool // both servers have denied the user, and the files were gone on the one that was active then
+
+	Storage   [2]storage
+	LostAt    time.Time // when its job failed while the active server lacked most mailboxes; missing files prove no removal then
+	Removal   *removal  // the user was removed, and the passive mailbox is not put aside yet
+	IsRemoved bool      // that mailbox was put aside, and both servers have denied the name ever since
 
 	Doubts   int // messages that the servers keep aside until an administrator decides
 	Accepted int // messages that they still keep aside after their loss was accepted

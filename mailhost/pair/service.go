@@ -253,6 +253,12 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		if p.hasExceptions {
 			p.verifyLocations(ctx, jobs, current)
 		}
+
+		current.lacksMostMailboxes, current.isPassiveFilled = p.lacksMostMailboxes(jobs, current.active), p.filled[current.passive]
+		if time.Since(p.expiredAt) > checkInterval {
+			p.expiredAt = time.Now()
+			p.running.Go(func() { p.deleteRemoved(ctx) })
+		}
 	}
 	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronizeOrDeny)
 }

@@ -1,0 +1,136 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+	"mailraft/lab/page"
+)
+
+// formerFiles returns the files and directories of removed users in a home directory.
+func (d syncPeer) formerFiles(user string) []string {
+	inHome, _ := filepath.Glob(d.home(user) + "/*.mailraft-former-*")
+	below, _ := filepath.Glob(d.home(user) + "/*/*.mailraft-former-*")
+	return append(inHome, below...)
+}
+
+// removedList returns the path of the file in which the service lists the mailboxes of removed users.
+func (s *exceptionSite) removedList() string {
+	stateDir := strings.TrimSpace(s.a.run("doveconf", "-c", s.a.config(), "-hx", "state_dir"))
+	return filepath.Join(stateDir, "mailraft", "mailboxes", "removed")
+}
+
+// awaitListed waits until the service lists a mailbox of a removed user, and returns its path.
+func (s *exceptionSite) awaitListed() (path string) {
+	s.t.Helper()
+	list := s.removedList()
+	s.eventually("the mailbox is listed", func() error {
+		text, _ := os.ReadFile(list)
+		found := regexp.MustCompile(`"Path":"([^"]+)"`).FindSubmatch(text)
+		if found == nil {
+			return errNotYet
+		}
+		path = string(found[1])
+		return nil
+	})
+	return path
+}
+
+func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			s := startExceptionSiteWith(t, dovecotSite{format: format, hasOwnIndex: format == "maildir"})
+			s.a.doveadm("redirect \"bob@private.example\";\n", "sieve", "put", "-u", bobAddress, "-a", "forward")
+			s.a.doveadm("Subject: secret\n\n", "save", "-u", bobAddress)
+			s.awaitReplication("the message is copied", 0, hasOnlyTheAlias)
+			s.a.doveadm("", "expunge", "-u", bobAddress, "mailbox", "INBOX", "subject", "secret")
+			s.awaitReplication("its removal is copied", 0, hasOnlyTheAlias)
+			s.b.doveadm("redirect \"bob@private.example\";\n", "sieve", "put", "-u", bobAddress, "-a", "forward")
+			writeText(t, filepath.Join(s.b.home(bobAddress), "thesis.txt"), "no mail\n", 0o644)
+
+			s.disable(s.a, bobAddress)
+			s.disable(s.b, bobAddress)
+			runCommand(t, "rm", "-rf", s.a.home(bobAddress), s.a.indexDir(bobAddress))
+			path := s.awaitListed()
+			s.awaitReplication("the user is no exception", 0, hasOnlyTheAlias)
+
+			// The new owner comes after a restart of the service, and works on the server that had the old mail.
+			s.service.kill()
+			for _, d := range []syncPeer{s.a, s.b} {
+				d.addUsers(map[string]string{bobAddress: ""})
+			}
+			s.send("welcome", bobAddress)
+			s.service = s.a.startService(s.command)
+			s.awaitReplication("the new mailbox is copied", 0, hasOnlyTheAlias)
+			s.awaitHealthyCopy("DB2", "b")
+			s.expectSubjects(s.a, bobAddress, "welcome")
+			s.expectSubjects(s.b, bobAddress, "welcome")
+			if out := s.b.doveadm("", "search", "-u", bobAddress, "mailbox", "Mailraft//Removed/*"); out != "" {
+				t.Errorf("the hidden folders have mail: %s", out)
+			}
+			if out := s.b.doveadm("", "sieve", "list", "-u", bobAddress); out != "" {
+				t.Errorf("the new owner has the rules %q", out)
+			}
+
+			s.importFormerMail(format, path)
+			s.expectSubjects(s.a, annAddress, "old", "old")
+
+			s.expireRemoved()
+			if left := s.b.formerFiles(bobAddress); len(left) > 0 {
+				t.Errorf("after 30 days, these files are left: %q", left)
+			}
+			if _, err := os.Stat(filepath.Join(s.b.home(bobAddress), "thesis.txt")); err != nil {
+				t.Error(err)
+			}
+			s.expectSubjects(s.b, bobAddress, "welcome")
+		})
+	}
+}
+
+// importFormerMail gives the mail in a directory of copy b to Ann, as the guide says.
+func (s *exceptionSite) importFormerMail(format, path string) {
+	s.t.Helper()
+	copied := filepath.Join(s.a.dir, "former")
+	runCommand(s.t, "cp", "-a", path, copied)
+
+	command := page.Read(s.t, "dovecot").Replace("anna@example.org", annAddress, "maildir:/var/tmp/former", format+":"+copied,
+		"doveadm import", "doveadm -c "+s.a.config()+" import").Section("Remove a user")[0]
+	s.a.run("sh", "-ec", command)
+}
+
+// expireRemoved lets the time of the listed mailboxes pass, and waits until the list is empty.
+func (s *exceptionSite) expireRemoved() {
+	s.t.Helper()
+	s.service.kill()
+	list := s.removedList()
+	text, _ := os.ReadFile(list)
+	writeText(s.t, list, regexp.MustCompile(`"DeleteAt":"\d+`).ReplaceAllString(string(text), `"DeleteAt":"2020`), 0o600)
+
+	s.service = s.a.startService(s.command)
+	s.eventually("the list is empty", func() error {
+		text, _ := os.ReadFile(list)
+		return errorUnless(string(text) == "[]")
+	})
+}
+
+// The service creates an empty mailbox if the administrator deletes the files first, or if Dovecot has the user in its cache.
+func TestDovecotNoticesARemovalThatBeganWithTheFiles(t *testing.T) {
+	t.Parallel()
+	s := startExceptionSite(t)
+	runCommand(t, "rm", "-r", s.a.home(bobAddress))
+	s.awaitReplication("the mailbox is stopped", 0, func(r *api.Replication) bool { return r.Failures == 1 })
+	s.expectSubjects(s.b, bobAddress, "old")
+
+	s.disable(s.a, bobAddress)
+	s.disable(s.b, bobAddress)
+	s.awaitListed()
+	s.awaitReplication("the user is no exception", 0, hasOnlyTheAlias)
+}

@@ -1,0 +1,287 @@
+package pair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// An administrator who removes a user deletes the mail on the active server, but rarely on the passive one. A later owner of
+// the address would get that mail. So the service puts the passive mailbox aside, lists it, and deletes it after removedKeepTime.
+//
+// The passive mailbox may be the last copy of that mail. So a user counts as removed only if all of this is true:
+//
+//  1. Both servers deny the name.
+//  2. The mail is gone on the active server, which has had it.
+//  3. It has not vanished together with most other mailboxes, as it does with a disk.
+//  4. No name that is in use leads to the passive mailbox.
+//
+// Dovecot tells nothing about a name that it denies. So the record has the directories, and the system user who may move them.
+
+const (
+	removedKeepTime = 30 * 24 * time.Hour
+	// removedFile lists the mailboxes that were put aside.
+	removedFile = "removed"
+	// massLossTime is how long the mailboxes of one mass loss make the service distrust further missing ones.
+	massLossTime = 24 * time.Hour
+)
+
+// storage says where one server keeps the files of a user.
+type storage struct {
+	Owner string   // UID:GID; empty if the storage is unknown
+	Home  string   // has the Sieve scripts, and the mail that doveadm has removed
+	Paths []string // of the mail, the indexes and the control files of INBOX, with the mail first
+}
+
+// RemovedMailbox is the passive mailbox of a removed user.
+type RemovedMailbox struct {
+	User     string
+	Server   string // the name of its host
+	Path     string // the directory that has its mail now
+	DeleteAt time.Time
+}
+
+// removal has what the service needs to put a mailbox aside, and to delete it.
+type removal struct {
+	RemovedMailbox
+	Storage    storage
+	Side       side
+	Activation uint64 // in which that side was passive
+	Stamp      int64  // the start of the round that has seen the removal, in seconds; it ends the new name of each file
+}
+
+// ListRemoved returns the mailboxes of removed users that the service on this host keeps, the oldest first.
+func ListRemoved(ctx context.Context, s doveadm.Server) ([]RemovedMailbox, error) {
+	layout, err := dovecot.ReadLayout(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+
+	var all []RemovedMailbox
+	for _, r := range load[[]removal](findRecordDir(layout), removedFile) {
+		all = append(all, r.RemovedMailbox)
+	}
+	return all, nil
+}
+
+// readStorage asks a server for the files of the user.
+func (a *account) readStorage(ctx context.Context, s side) (found storage, err error) {
+	out, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"-f", "tab", "user", "--", a.user}})
+	if err != nil {
+		return found, err
+	}
+	fields := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
+		fields[name] = value
+	}
+	found.Home = fields["home"]
+
+	for _, kind := range []string{"dir", "alt-dir", "control", "index"} {
+		path, err := a.pair.findPath(ctx, s, a.user, kind)
+		if err != nil {
+			return found, nil // the next command reports why, and the next job asks again
+		}
+		found.Paths = append(found.Paths, path)
+	}
+
+	hasDirectories := found.Home != "" && found.Paths[0] != ""
+	if hasDirectories && fields["uid"] != "" && fields["gid"] != "" {
+		found.Owner = fields["uid"] + ":" + fields["gid"]
+	}
+	return found, nil
+}
+
+// runOnStorage runs an operation of our script as the owner of a user's files.
+func (p *Pair) runOnStorage(ctx context.Context, s side, files storage, operation string, stamp int64) (string, error) {
+	args := append([]string{operation, files.Owner, files.Home, fmt.Sprint(stamp)}, files.Paths...)
+	out, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args})
+	return strings.TrimSpace(string(out)), err
+}
+
+// lacksMostMailboxes reports whether the active server seems to have lost most mailboxes. Disabled accounts count too, because the
+// user database may have vanished with the same disk.
+func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	var intact, missing int
+	for _, j := range all {
+		hadMail := j.last.Folders[active].countMessages() > 0 && !j.last.Through.IsZero()
+		isOldLoss := !j.last.LostAt.IsZero() && time.Since(j.last.LostAt) > massLossTime
+		switch {
+		case !hadMail || isOldLoss:
+		case j.seen[active] == 0 || j.last.IsStopped:
+			missing++
+		default:
+			intact++
+		}
+	}
+	return missing > max(intact, 1)
+}
+
+// checkRemoval follows each job, and gets its error. It puts the passive mailbox aside if the user was removed.
+func (a *account) checkRemoval(ctx context.Context, jobErr error) error {
+	isDenied := errors.Is(jobErr, errDenied)
+	if a.IsRemoved && !isDenied {
+		a.IsRemoved = false
+		return a.save()
+	}
+
+	switch {
+	case jobErr == nil:
+		return a.setLostAt(time.Time{})
+	case a.lacksMostMailboxes && a.LostAt.IsZero():
+		return a.setLostAt(time.Now())
+	case !isDenied || !a.mayBeRemoved():
+		return nil
+	}
+
+	// A failure proves nothing. It is not reported either, because a disabled account causes no warning.
+	isGone, err := a.isMailGone(ctx)
+	switch {
+	case err != nil:
+		return nil
+	case !isGone:
+		return a.setLostAt(time.Time{})
+	case !a.LostAt.IsZero() || a.pair.isMailboxInUse(a.user, a.passive):
+		return nil
+	}
+	return a.beginRemoval(ctx)
+}
+
+func (a *account) setLostAt(at time.Time) error {
+	if at.Equal(a.LostAt) {
+		return nil
+	}
+	a.LostAt = at
+	return a.save()
+}
+
+// mayBeRemoved reports whether missing files could prove a removal. Without a time, the active server may have lost them, or never
+// got them, while it was passive. A passive server that is not filled may lack the volume that has the mailbox.
+func (a *account) mayBeRemoved() bool {
+	isLocated := a.Storage[local].Owner != "" && a.Storage[peer].Owner != ""
+	isUnchanged := a.seen.isKnown() && a.seen == a.Fingerprints
+	return a.pair.looksAtFiles && isLocated && !isUnchanged && !a.Through.IsZero() && a.isPassiveFilled
+}
+
+// isMailGone reports whether the directory of the mailbox was deleted on the active server. Our own commands create an empty one
+// while Dovecot still knows the user, for example from its cache.
+func (a *account) isMailGone(ctx context.Context) (bool, error) {
+	state, err := a.pair.runOnStorage(ctx, a.active, a.Storage[a.active], "inspect", 0)
+	hadMail := a.Folders[a.active].countMessages() > 0
+	return state == "missing" || state == "empty" && hadMail, err
+}
+
+// isMailboxInUse reports whether a name that is not denied leads into the files of a user on one side. Equal fingerprints
+// reveal a symbolic link.
+func (p *Pair) isMailboxInUse(user string, s side) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own := p.jobs[user]
+	isInside := func(path, dir string) bool { return dir != "" && strings.HasPrefix(path+"/", dir+"/") }
+
+	for _, j := range p.jobs {
+		if j == own || errors.Is(j.err, errDenied) {
+			continue
+		}
+		theirs, ours := j.last.Locations[s], own.last.Locations[s]
+		hasSameFiles := own.seen[s] != 0 && j.seen[s] == own.seen[s]
+		if hasSameFiles || isInside(theirs.Home, ours.Home) || isInside(theirs.Mail, ours.Mail) {
+			return true
+		}
+	}
+	return false
+}
+
+// beginRemoval records the decision first, so that it holds even if the name gets a new owner before the files have moved.
+func (a *account) beginRemoval(ctx context.Context) error {
+	if err := a.confirmRoles(ctx); err != nil {
+		return err
+	}
+
+	r := removal{Storage: a.Storage[a.passive], Side: a.passive, Activation: a.round.activation, Stamp: a.began.Unix()}
+	r.User = a.user
+	r.Server, _, _ = net.SplitHostPort(a.pair.Peer)
+	if a.passive == local {
+		r.Server, _ = os.Hostname()
+	}
+
+	a.Removal = &r
+	if err := a.save(); err != nil {
+		return err
+	}
+	return a.finishRemoval(ctx)
+}
+
+// finishRemoval puts the mailbox aside, lists it, and begins a new record. It does nothing unless a removal is under way.
+func (a *account) finishRemoval(ctx context.Context) error {
+	if a.Removal == nil {
+		return nil
+	}
+	r := *a.Removal
+
+	// After a failover, the mailbox may have the only copy of a new owner's mail.
+	if r.Activation != a.round.activation {
+		_, answer := a.pair.servers.execute(ctx, r.Side, doveadm.Command{Args: []string{"user", "-u", "--", a.user}})
+		if answer == nil {
+			a.pair.Logger.Warn("the name of a removed user is in use again, but its old mailbox may still be in place", "mailbox", a.user)
+			a.Removal = nil
+			return a.save()
+		}
+		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
+			return answer
+		}
+	}
+
+	var err error
+	if r.Path, err = a.pair.runOnStorage(ctx, r.Side, r.Storage, "retire", r.Stamp); err != nil {
+		return fmt.Errorf("the user was removed, but the mailbox cannot be put aside on %s: %w", r.Server, err)
+	}
+
+	if r.Path != "" {
+		r.DeleteAt = time.Now().Add(removedKeepTime)
+		a.pair.Logger.Warn("put the mailbox of a removed user aside", "mailbox", a.user, "server", r.Server, "path", r.Path)
+		if err := a.pair.changeRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
+			return err
+		}
+	}
+
+	a.record = record{IsRemoved: true, Through: time.Unix(r.Stamp, 0), Locations: a.Locations}
+	return a.save()
+}
+
+func (r removal) isSame(o removal) bool { return r.User == o.User && r.Stamp == o.Stamp }
+
+// changeRemoved rewrites removedFile.
+func (p *Pair) changeRemoved(change func([]removal) []removal) error {
+	p.removedMu.Lock()
+	defer p.removedMu.Unlock()
+	return store(p.records, removedFile, change(load[[]removal](p.records, removedFile)))
+}
+
+// deleteRemoved deletes the mailboxes whose time is over. If that fails for one, it stays in the list.
+func (p *Pair) deleteRemoved(ctx context.Context) {
+	for _, r := range load[[]removal](p.records, removedFile) {
+		if time.Now().Before(r.DeleteAt) {
+			continue
+		}
+
+		_, err := p.runOnStorage(ctx, r.Side, r.Storage, "erase", r.Stamp)
+		if err == nil {
+			err = p.changeRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
+		}
+		if err != nil {
+			p.Logger.Warn("cannot delete the mailbox of a removed user, will retry", "server", r.Server, "path", r.Path, "error", err)
+		}
+	}
+}
