@@ -311,3 +311,17 @@ func TestMailboxWithMailInDoubtIsNamedButHealthy(t *testing.T) {
 		}
 	})
 }
+
+func TestDisabledNameThatIsListedAgainIsNotJudgedByItsOldFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(1)
+		p.attach(denyingServers{listed: []string{"user00"}}, recordDir(t.TempDir()))
+		j := jobs[0]
+		j.last.Fingerprints, j.err, j.isUnlisted = j.seen, errDenied, true
+
+		_, _ = p.listJobs(t.Context())
+		if q := p.chooseJobs(jobs, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !j.last.Through.IsZero() {
+			t.Errorf("the mailbox has %d jobs, and counts as complete up to %v", len(q[background]), j.last.Through)
+		}
+	})
+}

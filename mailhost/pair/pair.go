@@ -172,17 +172,21 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 		}
 	}
 
-	for _, j := range p.jobs {
-		j.isUnlisted = true
-	}
+	isListed := make(map[string]bool, len(listed))
 	for _, user := range listed {
+		isListed[user] = true
 		if p.jobs[user] == nil {
 			p.jobs[user] = p.loadJob(user)
 		}
-		p.jobs[user].isUnlisted = false
 	}
 
 	for user, j := range p.jobs {
+		// A name that returns may have a new owner with another home, while the old files look unchanged.
+		if j.isUnlisted && isListed[user] && j.isDisabled() {
+			j.doubtedAt = time.Now()
+		}
+		j.isUnlisted = !isListed[user]
+
 		if p.looksAtFiles && p.filled == (filledServers{true, true}) && j.isGone() {
 			delete(p.jobs, user)
 			_ = p.records.remove(nameFile(user, recordSuffix)) // a later user of this name is another one
