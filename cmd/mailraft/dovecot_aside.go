@@ -20,12 +20,12 @@ import (
 func dovecotAsideCommand() *cli.Command {
 	help := "list the mailboxes that are stopped or have mail aside, or the messages of one\n" +
 		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
-		"Run it on the host of the service.\n\n" +
+		"It also lists the mailboxes of removed users. Run it on the host of the service.\n\n" +
 		example("mailraft dovecot aside anna@example.org")
 	return newCommand("aside [USER]", help, controlService(func(c *cli.Context, service pair.Control) error {
 		switch c.NArg() {
 		case 0:
-			return printAsideMailboxes(c, service)
+			return errors.Join(printAsideMailboxes(c, service), printRemovedMailboxes(c, service))
 		case 1:
 			return printAsideMessages(c, service, c.Args().First())
 		}
@@ -93,6 +93,20 @@ func printAsideMailboxes(c *cli.Context, service pair.Control) error {
 			copying = "stopped"
 		}
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, copying, m.Doubts, m.Accepted)
+	}
+	return table.Flush()
+}
+
+func printRemovedMailboxes(c *cli.Context, service pair.Control) error {
+	mailboxes := service.ListRemoved()
+	if len(mailboxes) == 0 {
+		return nil
+	}
+
+	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "\nREMOVED USER\tSERVER\tKEPT UNTIL\tPATH")
+	for _, m := range mailboxes {
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", m.User, m.Server, m.DeleteAt.Format(time.DateOnly), m.Path)
 	}
 	return table.Flush()
 }

@@ -26,17 +26,21 @@ func (s *exceptionSite) removedList() string {
 	return filepath.Join(stateDir, "mailraft", "mailboxes", "removed")
 }
 
-// awaitListed waits until the service lists a mailbox of a removed user, and returns its path.
+// runOnService runs a subcommand of "mailraft dovecot" on the host of the service.
+func (s *exceptionSite) runOnService(subcommand string, args ...string) string {
+	s.t.Helper()
+	return s.a.run(append([]string{exe, "dovecot", subcommand, "--dovecot-config", s.a.config()}, args...)...)
+}
+
+// awaitListed waits until Bob is listed as a removed user, and returns the path of his mailbox.
 func (s *exceptionSite) awaitListed() (path string) {
 	s.t.Helper()
-	list := s.removedList()
 	s.eventually("the mailbox is listed", func() error {
-		text, _ := os.ReadFile(list)
-		found := regexp.MustCompile(`"Path":"([^"]+)"`).FindSubmatch(text)
+		found := regexp.MustCompile(bobAddress + ` .* (/\S+)`).FindStringSubmatch(s.runOnService("aside"))
 		if found == nil {
 			return errNotYet
 		}
-		path = string(found[1])
+		path = found[1]
 		return nil
 	})
 	return path
@@ -116,8 +120,7 @@ func (s *exceptionSite) expireRemoved() {
 
 	s.service = s.a.startService(s.command)
 	s.eventually("the list is empty", func() error {
-		text, _ := os.ReadFile(list)
-		return errorUnless(string(text) == "[]")
+		return errorUnless(!strings.Contains(s.runOnService("aside"), bobAddress))
 	})
 }
 
@@ -133,4 +136,19 @@ func TestDovecotNoticesARemovalThatBeganWithTheFiles(t *testing.T) {
 	s.disable(s.b, bobAddress)
 	s.awaitListed()
 	s.awaitReplication("the user is no exception", 0, hasOnlyTheAlias)
+}
+
+func TestDovecotAcceptKeepsOldMailFromAnOwnerWhoCameUnnoticed(t *testing.T) {
+	t.Parallel()
+	s := startExceptionSite(t)
+	s.service.kill()
+	runCommand(t, "rm", "-r", s.a.home(bobAddress))
+	s.send("welcome", bobAddress)
+
+	s.service = s.a.startService(s.command)
+	s.awaitReplication("the mailbox is stopped", 0, func(r *api.Replication) bool { return r.Failures == 1 })
+	s.runOnService("accept", "--consent", bobAddress, bobAddress)
+	s.awaitReplication("the new mailbox is copied", 0, hasOnlyTheAlias)
+	s.expectSubjects(s.a, bobAddress, "welcome")
+	s.expectSubjects(s.b, bobAddress, "welcome")
 }

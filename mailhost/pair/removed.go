@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/dovecot"
 )
 
 // An administrator who removes a user deletes the mail on the active server, but rarely on the passive one. A later owner of
@@ -58,18 +57,12 @@ type removal struct {
 	Stamp      int64  // the start of the round that has seen the removal, in seconds; it ends the new name of each file
 }
 
-// ListRemoved returns the mailboxes of removed users that the service on this host keeps, the oldest first.
-func ListRemoved(ctx context.Context, s doveadm.Server) ([]RemovedMailbox, error) {
-	layout, err := dovecot.ReadLayout(ctx, s)
-	if err != nil {
-		return nil, err
+// ListRemoved returns the mailboxes of removed users that the service keeps, the oldest first.
+func (c Control) ListRemoved() (list []RemovedMailbox) {
+	for _, r := range load[[]removal](c.records, removedFile) {
+		list = append(list, r.RemovedMailbox)
 	}
-
-	var all []RemovedMailbox
-	for _, r := range load[[]removal](findRecordDir(layout), removedFile) {
-		all = append(all, r.RemovedMailbox)
-	}
-	return all, nil
+	return list
 }
 
 // readStorage asks a server for the files of the user.
