@@ -98,6 +98,17 @@ func TestMassLossStopsTheMailbox(t *testing.T) {
 	}
 }
 
+func TestEmptyVolumeStopsEvenASmallMailbox(t *testing.T) {
+	testFilledPair(t, 2, func(p filledPair) {
+		p.servers[local].loseVolume()
+
+		if r := p.runRounds(); !r.hasStop() {
+			p.t.Errorf("the mailbox is not stopped: %v", r.Failed)
+		}
+		p.expect(peer, "Work", 2)
+	})
+}
+
 func TestDoubtsNeverExpire(t *testing.T) {
 	testFilledPair(t, 40, func(p filledPair) {
 		p.loseFiles(2)

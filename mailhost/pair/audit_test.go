@@ -214,7 +214,7 @@ func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
 // noteLimits marks the letters that a coincidence since the last complete round may have hit.
 func (a *audit) noteLimits() {
 	for _, l := range a.lostFiles {
-		l.mayBeRemoved = l.mayBeRemoved || a.isInterrupted && len(a.deletedFolder) > 0
+		l.mayBeRemoved = l.mayBeRemoved || len(a.deletedFolder) > 0
 	}
 
 	// A merge unites a folder that was deleted and created again with its old self.

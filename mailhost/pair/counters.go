@@ -58,6 +58,7 @@ func (now status) mayHideLoss(was status) bool {
 // isBehind reports whether a folder has gone back behind an earlier status, or has lost its identity. No user can do that.
 func (now status) isBehind(was status) bool {
 	present := now.byGUID()
+	isAnyLeft := false
 	for _, old := range was {
 		f, exists := present[old.GUID]
 		if !exists && old.Name == "INBOX" && old.UIDNext > 1 {
@@ -66,6 +67,9 @@ func (now status) isBehind(was status) bool {
 		if exists && (f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq) {
 			return true
 		}
+		isAnyLeft = isAnyLeft || exists
 	}
-	return false
+
+	// Dovecot may replace an inbox that was never used, but not all other folders with it.
+	return !isAnyLeft && was.countShown() > 0
 }

@@ -20,8 +20,10 @@ type evidence struct {
 	isShown      [2]map[string]bool // by GUID: it is in one of the user's folders
 	// These have the GUIDs with a copy in Expunged that only one server has, or that both have. An old move has left its copy on both.
 	isJustDeleted, isExpungedOnBoth map[string]bool
-	hasTraceOnActive                map[string]bool // by GUID: that server has a copy of any age in Expunged or RemovedFolder
-	isAccountedFor                  bool            // by its counters, the active server has kept a copy of each message that has left a folder
+	// hasTraceOnActive has the GUIDs with a copy of any age in the active server's Expunged or RemovedFolder.
+	hasTraceOnActive map[string]bool
+	// isAccountedFor means that, by its counters, the active server has kept a copy of each message that has left a folder.
+	isAccountedFor bool
 	// onlyOnActive has the messages of the active server that the passive server lacks at their place.
 	onlyOnActive map[filing]bool
 	// repeatedIn has the latest activation in which the active server has got a message again.

@@ -162,7 +162,8 @@ func (a *account) describeMessages(ctx context.Context, messages copies, now fol
 				return nil, err
 			}
 			for _, r := range rows {
-				list = append(list, AsideMessage{Folder: target, Received: time.Unix(int64(r.Received), 0), From: r.From, Subject: r.Subject})
+				received := time.Unix(int64(r.Received), 0)
+				list = append(list, AsideMessage{Folder: target, Received: received, From: r.From, Subject: r.Subject})
 			}
 		}
 	}

@@ -39,7 +39,8 @@ type stoppedError struct{ user, reason string }
 // Error returns the reason and the remedy.
 func (e stoppedError) Error() string {
 	restore, accept := mail.ShellCommand("mailraft dovecot recover", e.user), mail.ShellCommand("mailraft dovecot accept", e.user)
-	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + restore + "; or, if the active server is right: " + accept
+	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + restore +
+		"; if the active server is right, or the address has a new owner: " + accept
 }
 
 // synchronize sets Through if the passive server has all that the active one had when the round began. It may return
