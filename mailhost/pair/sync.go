@@ -38,9 +38,9 @@ type stoppedError struct{ user, reason string }
 
 // Error returns the reason and the remedy.
 func (e stoppedError) Error() string {
-	restore, accept := mail.ShellCommand("mailraft dovecot recover", e.user), mail.ShellCommand("mailraft dovecot accept", e.user)
-	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + restore +
-		"; if the active server is right, or the address has a new owner: " + accept
+	remedy := mail.ShellCommand("mailraft dovecot recover", e.user)
+	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + remedy +
+		`; if the active server is right or the user is new, use "accept" instead`
 }
 
 // synchronize sets Through if the passive server has all that the active one had when the round began. It may return
