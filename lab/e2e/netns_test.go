@@ -33,7 +33,7 @@ func runInNamespace(t *testing.T) bool {
 		t.Skip("network namespaces require root")
 	}
 	cmd := exec.Command("unshare", "--net", "--mount", os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.count=1")
-	cmd.Args = append(cmd.Args, fmt.Sprint("-test.short=", testing.Short()))
+	cmd.Args = append(cmd.Args, fmt.Sprint("-test.short=", testing.Short()), "-dovecot24="+*dovecot24Tree)
 	cmd.Env = append(os.Environ(), mark+"=1")
 	out, err := cmd.CombinedOutput()
 	t.Logf("output from the namespace:\n%s", out)

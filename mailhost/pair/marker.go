@@ -29,8 +29,10 @@ func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 		activation++
 	}
 	args := []string{"announce", fmt.Sprint(firstBlock(activation, s)), fmt.Sprint(int(max(closed.Seconds(), 0)))}
-	_, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args})
-	return err
+	if _, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args}); err != nil {
+		return prependCause(p.checkDisksOf(ctx, s, roles.Source, noUser), err)
+	}
+	return nil
 }
 
 // marker is the content of the marker of a mailbox.

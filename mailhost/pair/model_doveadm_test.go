@@ -83,7 +83,7 @@ func (s *modelServer) runScript(args []string) []byte {
 		}
 		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return !isHidden(name) })
 		clear(s.home.deleted)
-	case "end-sessions", "rescan", "prune":
+	case "disks", "end-sessions", "rescan", "prune":
 	default:
 		panic("the model lacks the operation " + args[0])
 	}

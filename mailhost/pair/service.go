@@ -260,7 +260,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 			p.running.Go(func() { p.deleteRemoved(ctx) })
 		}
 	}
-	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronizeOrDeny)
+	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
+		return a.nameFullDisk(ctx, a.synchronizeOrDeny(ctx))
+	})
 }
 
 // prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.

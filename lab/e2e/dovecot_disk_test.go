@@ -1,0 +1,69 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// The disk of the passive server runs out of bytes or of inodes while users work. "mailraft status" must say so, and the
+// service must catch up by itself when there is room again.
+func TestDovecotSyncNamesAFullDisk(t *testing.T) {
+	t.Parallel()
+	if !runInNamespace(t) {
+		return
+	}
+	runCommand(t, "ip", "link", "set", "lo", "up")
+
+	for format, c := range map[string]struct{ fill, remedy string }{
+		"maildir": {fill: `i=0; while true >"$0/$i"; do i=$((i + 1)); done`, remedy: "free inodes"},
+		"mdbox":   {fill: `! cat /dev/zero >"$0/zeros"`, remedy: "free space"},
+	} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			p := startRandomPair(t, format, rand.New(rand.NewPCG(1, 1)))
+			disk := p.moveToSmallDisk(1)
+			p.settle()
+
+			ballast := filepath.Join(disk, "ballast")
+			runCommand(t, "mkdir", ballast)
+			runCommand(t, "sh", "-c", c.fill, ballast)
+			p.work()
+			host, _ := os.Hostname()
+			want := fmt.Sprintf("the disk %s of the passive server %s is full; %s there, and the copying resumes", disk, host, c.remedy)
+			p.eventually("the status names the full disk", func() error {
+				out, _ := p.Ask(p.ctx, p.Members[0], "status") // its exit code depends on the health
+				if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+					return fmt.Errorf("want %q:\n%s", want, out)
+				}
+				return nil
+			})
+			p.work()
+
+			runCommand(t, "rm", "-r", ballast)
+			if recovered := p.settle(); recovered > 0 {
+				t.Error("the full disk has needed an administrator")
+			}
+			p.audit()
+		})
+	}
+}
+
+// moveToSmallDisk gives the mail of a server a disk of its own, and returns its mount point.
+func (p *randomPair) moveToSmallDisk(server int) string {
+	dir := filepath.Join(p.servers[server].dir, "mail")
+	p.service.kill()
+	p.stop(server)
+
+	const move = `mv "$0" "$0.old"; mkdir "$0"; mount -t tmpfs -o size=80m,nr_inodes=2000 tmpfs "$0"; cp -a "$0.old/." "$0"`
+	runCommand(p.t, "sh", "-ec", move, dir)
+	p.t.Cleanup(func() { runCommand(p.t, "umount", "--lazy", dir) })
+
+	p.start(server)
+	return dir
+}
