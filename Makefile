@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -147,6 +147,11 @@ pair: | $(DOVECOT24)
 # Shares the kinds of faults between the two formats.
 pair-ci:
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED)
+
+# Lets users and administrators do 5,000 things without a fault, a quarter with each format and version of Dovecot. Requires root.
+routine: | $(DOVECOT24)
+	$(PAIR) -run TestPairInOrdinaryUse -pair-seed $(PAIRSEED) -routine-actions 1252
+	$(PAIR) -run TestPairInOrdinaryUse -pair-seed $(PAIRSEED)1 -routine-actions 1248 -dovecot24 $(DOVECOT24)
 
 # Plays random histories with the model of a pair and with real Dovecots, and compares the results. Requires root.
 REPLAYS ?= 4

@@ -23,7 +23,7 @@ import (
 )
 
 var (
-	pairSeed     = flag.Uint64("pair-seed", 1, "`number` from which TestPairUnderRandomFaults draws its faults")
+	pairSeed     = flag.Uint64("pair-seed", 1, "`number` from which the random tests of a pair draw their faults and actions")
 	pairEpisodes = flag.Int("pair-episodes", 7, "`number` of faults in TestPairUnderRandomFaults; 14 has each kind once")
 )
 

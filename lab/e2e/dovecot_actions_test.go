@@ -1,0 +1,561 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/textproto"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file has the actions of TestPairInOrdinaryUse. The actions on one mailbox follow each other, so that the test knows
+// what the mailbox must have. They do not wait for the service.
+
+// routineUser is a mailbox, and the record of what it should have.
+type routineUser struct {
+	name            string
+	active, passive syncPeer
+	random          *rand.Rand
+	session         *textproto.Conn // of IMAP; nil until an action needs it
+
+	folders    []string
+	letters    []filedLetter
+	copied     []filedLetter // the originals that the mail program has copied, and will expunge later
+	backedUp   []filedLetter // in the last backup of the active server
+	lastNumber int
+	story      []routineEvent
+}
+
+// filedLetter is a message in a folder. An action treats all copies in one folder alike.
+type filedLetter struct{ folder, subject string }
+
+type routineEvent struct {
+	at   time.Time
+	text string
+}
+
+func newRoutineUser(name string, active, passive syncPeer, random *rand.Rand) *routineUser {
+	return &routineUser{name: name, active: active, passive: passive, random: random, folders: []string{"INBOX"}}
+}
+
+type routineAction struct {
+	weight int
+	run    func(*routineUser) error
+}
+
+var routineMix = []routineAction{
+	{weight: 18, run: (*routineUser).receive},
+	{weight: 6, run: (*routineUser).appendLetter},
+	{weight: 8, run: (*routineUser).changeFlag},
+	{weight: 10, run: (*routineUser).moveLetter},
+	{weight: 5, run: (*routineUser).copyLetter},
+	{weight: 4, run: (*routineUser).expungeCopied},
+	{weight: 7, run: (*routineUser).deleteLetter},
+	{weight: 3, run: (*routineUser).deleteByPOP3},
+	{weight: 5, run: (*routineUser).createFolder},
+	{weight: 2, run: (*routineUser).renameFolder},
+	{weight: 2, run: (*routineUser).deleteFolder},
+	{weight: 2, run: (*routineUser).changeSubscription},
+
+	{weight: 4, run: (*routineUser).runExpunge},
+	{weight: 2, run: (*routineUser).runMove},
+	{weight: 2, run: (*routineUser).runUndelete},
+	{weight: 1, run: (*routineUser).runDeduplicate},
+	{weight: 2, run: (*routineUser).runSave},
+	{weight: 1, run: (*routineUser).runFlags},
+	{weight: 1, run: (*routineUser).runRename},
+	{weight: 1, run: (*routineUser).runDelete},
+	{weight: 4, run: (*routineUser).runMaintenance},
+	{weight: 1, run: (*routineUser).runBackup},
+	{weight: 1, run: (*routineUser).runImport},
+	{weight: 1, run: (*routineUser).runPassiveBackup},
+}
+
+// errNothingToDo means that the mailbox has nothing to which an action applies. Such an action does not count.
+var errNothingToDo = errors.New("there is nothing to do")
+
+// work runs some random actions.
+func (u *routineUser) work(count int) error {
+	defer u.logOut()
+
+	var lots []routineAction
+	for _, action := range routineMix {
+		lots = append(lots, slices.Repeat([]routineAction{action}, action.weight)...)
+	}
+
+	for count > 0 {
+		err := pickOne(u.random, lots).run(u)
+		if errors.Is(err, errNothingToDo) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		count--
+
+		// Most actions fall into a round. A longer pause lets a round find a quiet mailbox.
+		pause := time.Duration(u.random.IntN(300)) * time.Millisecond
+		if u.random.IntN(20) == 0 {
+			pause *= 10
+		}
+		time.Sleep(pause)
+	}
+	return nil
+}
+
+func pickOne[T any](random *rand.Rand, all []T) T { return all[random.IntN(len(all))] }
+
+func (u *routineUser) tell(text string) {
+	firstLine, _, _ := strings.Cut(text, "\r\n")
+	u.story = append(u.story, routineEvent{at: time.Now(), text: firstLine})
+}
+
+// tellStory returns the last commands before a time.
+func (u *routineUser) tellStory(before time.Time) string {
+	var lines []string
+	for _, e := range u.story {
+		if e.at.Before(before) {
+			lines = append(lines, e.at.Format("04:05.000 ")+e.text)
+		}
+	}
+	return strings.Join(lastOf(lines, 25), "\n")
+}
+
+// The record.
+
+// formatSubject returns subjects of equal length, because a search finds parts of words.
+func formatSubject(number int) string { return fmt.Sprintf("letter-%05d", number) }
+
+// addLetter records a new message, and returns its text.
+func (u *routineUser) addLetter(folder string) string {
+	u.lastNumber++
+	subject := formatSubject(u.lastNumber)
+	u.letters = append(u.letters, filedLetter{folder: folder, subject: subject})
+	return fmt.Sprintf("Message-ID: <%s@example.org>\r\nSubject: %[1]s\r\n\r\n%s", subject, strings.Repeat("Some text.\r\n", 100))
+}
+
+// withLetter calls an action with a random message and another folder, which may be its own.
+func (u *routineUser) withLetter(action func(l filedLetter, target string) error) error {
+	if len(u.letters) == 0 {
+		return errNothingToDo
+	}
+	return action(pickOne(u.random, u.letters), pickOne(u.random, u.folders))
+}
+
+func (u *routineUser) recordCopy(l filedLetter, target string) {
+	for _, other := range u.letters {
+		if other == l {
+			u.letters = append(u.letters, filedLetter{folder: target, subject: l.subject})
+		}
+	}
+}
+
+func (u *routineUser) recordDeletion(l filedLetter) {
+	u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other == l })
+}
+
+// routineFolders are few, so that users often give a folder the name of a former one.
+var routineFolders = []string{"Archive", "Archive/2026", "Work", "Work/Plans", "Work/Plans/Old", "Trash", "Lists", "Lists/Go"}
+
+func isWithin(folder, parent string) bool { return strings.HasPrefix(folder+"/", parent+"/") }
+
+// withRenaming calls an action with a folder and an unused name for it, and records the renaming.
+func (u *routineUser) withRenaming(action func(old, name string) error) error {
+	old, name := pickOne(u.random, u.folders), pickOne(u.random, routineFolders)
+	isUsed := slices.ContainsFunc(u.folders, func(folder string) bool { return isWithin(folder, name) })
+	if old == "INBOX" || isUsed || isWithin(name, old) {
+		return errNothingToDo
+	}
+
+	rename := func(folder *string) {
+		if isWithin(*folder, old) {
+			*folder = name + strings.TrimPrefix(*folder, old)
+		}
+	}
+	if err := action(old, name); err != nil {
+		if strings.Contains(err.Error(), "already exists") { // mdbox can keep the directory of a former parent
+			return errNothingToDo
+		}
+		return err
+	}
+	for i := range u.folders {
+		rename(&u.folders[i])
+	}
+	for i := range u.letters {
+		rename(&u.letters[i].folder)
+	}
+	return nil
+}
+
+// withDeletion calls an action with a folder, and records its deletion. Its subfolders stay.
+func (u *routineUser) withDeletion(action func(name string) error) error {
+	name := pickOne(u.random, u.folders)
+	if name == "INBOX" {
+		return errNothingToDo
+	}
+
+	u.folders = slices.DeleteFunc(u.folders, func(folder string) bool { return folder == name })
+	u.letters = slices.DeleteFunc(u.letters, func(l filedLetter) bool { return l.folder == name })
+	return action(name)
+}
+
+// The actions of the user.
+
+// send runs IMAP commands in the user's session, which stays open like that of a mail program. It returns the result of a search.
+func (u *routineUser) send(commands ...string) (found string, err error) {
+	if u.session == nil {
+		if u.session, err = textproto.Dial("tcp", u.active.shippedDovecot.imap); err != nil {
+			return "", err
+		}
+		commands = append([]string{"LOGIN " + u.name + " " + dovecotPassword}, commands...)
+	}
+
+	for _, command := range commands {
+		u.tell(command)
+		line, err := "", u.session.PrintfLine("x %s", command)
+		for err == nil && !strings.HasPrefix(line, "x ") {
+			if line, err = u.session.ReadLine(); strings.HasPrefix(line, "* SEARCH ") {
+				found = strings.ReplaceAll(strings.TrimPrefix(line, "* SEARCH "), " ", ",")
+			}
+		}
+		if !strings.HasPrefix(line, "x OK") {
+			return "", errors.Join(fmt.Errorf("%s: %s", command, line), err)
+		}
+	}
+	return found, nil
+}
+
+// sendAbout runs IMAP commands in the folder of a message. UIDS in a command stands for the message.
+func (u *routineUser) sendAbout(l filedLetter, commands ...string) error {
+	uids, err := u.send("SELECT "+l.folder, "UID SEARCH SUBJECT "+l.subject)
+	if err != nil {
+		return err
+	}
+	if uids == "" {
+		return fmt.Errorf("%s is missing in %s", l.subject, l.folder)
+	}
+
+	for _, command := range append(commands, "UNSELECT") {
+		if _, err := u.send(strings.ReplaceAll(command, "UIDS", uids)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (u *routineUser) logOut() {
+	if u.session != nil {
+		_, _ = u.send("LOGOUT") // all other commands have their replies
+		u.session.Close()
+		u.session = nil
+	}
+}
+
+// runDialogue sends commands of LMTP or POP3, which must all succeed.
+func runDialogue(addr string, commands ...string) error {
+	c, err := textproto.Dial("tcp", addr)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+
+	for i := 0; ; i++ {
+		line, err := c.ReadLine()
+		for err == nil && strings.HasPrefix(line, "250-") {
+			line, err = c.ReadLine()
+		}
+		if err != nil || strings.IndexAny(line, "+23") != 0 {
+			return errors.Join(fmt.Errorf("%s has answered %q", addr, line), err)
+		}
+		if i == len(commands) {
+			return nil
+		}
+		if err := c.PrintfLine("%s", commands[i]); err != nil {
+			return err
+		}
+	}
+}
+
+func (u *routineUser) receive() error {
+	text := u.addLetter("INBOX")
+	stamp := fmt.Sprintf("X-Mailraft-Id: %024d; %s\r\n", u.lastNumber, firstDelivery)
+	u.tell(fmt.Sprint("LMTP delivers letter ", u.lastNumber))
+	return runDialogue(u.active.lmtp, "LHLO mx", "MAIL FROM:<s@sender.example>", "RCPT TO:<"+u.name+">", "DATA", stamp+text+".")
+}
+
+func (u *routineUser) appendLetter() error {
+	folder := pickOne(u.random, u.folders)
+	text := u.addLetter(folder)
+	_, err := u.send(fmt.Sprintf("APPEND %s {%d+}\r\n%s", folder, len(text), text))
+	return err
+}
+
+var routineFlags = []string{`\Seen`, `\Flagged`, `\Answered`, "$Junk", "Later"}
+
+func (u *routineUser) changeFlag() error {
+	return u.withLetter(func(l filedLetter, _ string) error {
+		change := pickOne(u.random, []string{"+FLAGS ", "+FLAGS ", "-FLAGS "})
+		return u.sendAbout(l, "UID STORE UIDS "+change+pickOne(u.random, routineFlags))
+	})
+}
+
+func (u *routineUser) moveLetter() error {
+	return u.withLetter(func(l filedLetter, target string) error {
+		if target == l.folder {
+			return errNothingToDo
+		}
+		u.recordCopy(l, target)
+		u.recordDeletion(l)
+		return u.sendAbout(l, "UID MOVE UIDS "+target)
+	})
+}
+
+func (u *routineUser) copyLetter() error {
+	return u.withLetter(func(l filedLetter, target string) error {
+		u.recordCopy(l, target)
+		u.copied = append(u.copied, l)
+		return u.sendAbout(l, "UID COPY UIDS "+target)
+	})
+}
+
+// expungeCopied ends the move of a mail program that lacks the command MOVE.
+func (u *routineUser) expungeCopied() error {
+	for len(u.copied) > 0 {
+		l := u.copied[0]
+		if u.copied = u.copied[1:]; slices.Contains(u.letters, l) {
+			return u.expunge(l)
+		}
+	}
+	return errNothingToDo
+}
+
+func (u *routineUser) deleteLetter() error {
+	return u.withLetter(func(l filedLetter, _ string) error { return u.expunge(l) })
+}
+
+func (u *routineUser) expunge(l filedLetter) error {
+	u.recordDeletion(l)
+	return u.sendAbout(l, `UID STORE UIDS +FLAGS \Deleted`, "EXPUNGE")
+}
+
+// deleteByPOP3 deletes the first message of INBOX. The record has the messages of each folder in the order of their UIDs.
+func (u *routineUser) deleteByPOP3() error {
+	first := slices.IndexFunc(u.letters, func(l filedLetter) bool { return l.folder == "INBOX" })
+	if first < 0 {
+		return errNothingToDo
+	}
+
+	u.tell("POP3 deletes " + u.letters[first].subject)
+	u.letters = slices.Delete(u.letters, first, first+1)
+	return runDialogue(u.active.pop3, "USER "+u.name, "PASS "+dovecotPassword, "DELE 1", "QUIT")
+}
+
+func (u *routineUser) createFolder() error {
+	name := pickOne(u.random, routineFolders)
+	if slices.Contains(u.folders, name) {
+		return errNothingToDo
+	}
+
+	u.folders = append(u.folders, name)
+	_, err := u.send("CREATE " + name)
+	return err
+}
+
+func (u *routineUser) renameFolder() error {
+	return u.withRenaming(func(old, name string) error {
+		_, err := u.send("RENAME " + old + " " + name)
+		return err
+	})
+}
+
+func (u *routineUser) deleteFolder() error {
+	return u.withDeletion(func(name string) error {
+		_, err := u.send("DELETE " + name)
+		return err
+	})
+}
+
+func (u *routineUser) changeSubscription() error {
+	_, err := u.send(pickOne(u.random, []string{"SUBSCRIBE ", "SUBSCRIBE ", "UNSUBSCRIBE "}) + pickOne(u.random, u.folders))
+	return err
+}
+
+// The jobs of the administrator.
+
+// runOn runs a mail command of doveadm for the user on a server, and returns its output.
+func (u *routineUser) runOn(d syncPeer, input, name string, args ...string) (string, error) {
+	words := slices.Concat(strings.Fields(name), []string{"-u", u.name}, args)
+	u.tell("doveadm " + strings.Join(words, " "))
+
+	var messages strings.Builder
+	cmd := d.command(append([]string{"doveadm", "-c", d.config()}, words...)...)
+	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &messages
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("doveadm %q: %w: %s", words, err, &messages)
+	}
+	return string(out), nil
+}
+
+func (u *routineUser) run(name string, args ...string) error {
+	_, err := u.runOn(u.active, "", name, args...)
+	return err
+}
+
+// skipWithoutExpunged excuses a job that has run before Dovecot has created Expunged.
+func skipWithoutExpunged(err error) error {
+	if err != nil && strings.Contains(err.Error(), "Mailbox doesn't exist: "+expunged) {
+		return errNothingToDo
+	}
+	return err
+}
+
+func (u *routineUser) runExpunge() error {
+	return u.withLetter(func(l filedLetter, _ string) error {
+		switch u.random.IntN(4) {
+		case 0:
+			return skipWithoutExpunged(u.run("expunge", "mailbox", expunged, "all"))
+		case 1:
+			u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.subject == l.subject })
+			return u.run("expunge", "mailbox", "*", "subject", l.subject)
+		case 2:
+			if l.folder != "INBOX" {
+				u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.folder == l.folder })
+				return u.run("expunge", "mailbox", l.folder, "all")
+			}
+		}
+		u.recordDeletion(l)
+		return u.run("expunge", "mailbox", l.folder, "subject", l.subject)
+	})
+}
+
+func (u *routineUser) runMove() error {
+	return u.withLetter(func(l filedLetter, target string) error {
+		if target == l.folder {
+			return errNothingToDo
+		}
+		u.recordCopy(l, target)
+		u.recordDeletion(l)
+		return u.run("move", target, "mailbox", l.folder, "subject", l.subject)
+	})
+}
+
+// runUndelete brings a recently deleted message back, as a helpdesk does.
+func (u *routineUser) runUndelete() error {
+	number := u.lastNumber - u.random.IntN(20)
+	l := filedLetter{folder: "INBOX", subject: formatSubject(number)}
+	isShown := slices.ContainsFunc(u.letters, func(other filedLetter) bool { return other.subject == l.subject })
+	if isShown || number < 1 {
+		return errNothingToDo
+	}
+	if err := u.run("move", "INBOX", "mailbox", expunged, "subject", l.subject); err != nil {
+		return skipWithoutExpunged(err)
+	}
+
+	// The record does not say how many copies Expunged had.
+	found, err := u.runOn(u.active, "", "search", "mailbox", "INBOX", "subject", l.subject)
+	u.letters = append(u.letters, slices.Repeat([]filedLetter{l}, strings.Count(found, "\n"))...)
+	return err
+}
+
+func (u *routineUser) runDeduplicate() error {
+	return u.withLetter(func(chosen filedLetter, _ string) error {
+		isSeen := map[filedLetter]bool{}
+		u.letters = slices.DeleteFunc(u.letters, func(l filedLetter) bool {
+			isDuplicate := isSeen[l] && l.folder == chosen.folder
+			isSeen[l] = true
+			return isDuplicate
+		})
+		return u.run("deduplicate", "-m", "mailbox", chosen.folder)
+	})
+}
+
+func (u *routineUser) runSave() error {
+	folder := pickOne(u.random, u.folders)
+	_, err := u.runOn(u.active, u.addLetter(folder), "save", "-m", folder)
+	return err
+}
+
+func (u *routineUser) runFlags() error {
+	name := pickOne(u.random, []string{"flags add", "flags remove"})
+	return u.run(name, pickOne(u.random, routineFlags), "mailbox", pickOne(u.random, u.folders))
+}
+
+func (u *routineUser) runRename() error {
+	return u.withRenaming(func(old, name string) error { return u.run("mailbox rename", old, name) })
+}
+
+func (u *routineUser) runDelete() error {
+	return u.withDeletion(func(name string) error { return u.run("mailbox delete", name) })
+}
+
+// runMaintenance runs a job that changes no message.
+func (u *routineUser) runMaintenance() error {
+	switch u.random.IntN(4) {
+	case 0:
+		return u.run("purge")
+	case 1:
+		u.logOut() // Dovecot ends a session whose index it has rebuilt
+		return u.run("force-resync", pickOne(u.random, u.folders))
+	case 2:
+		return u.run("index", pickOne(u.random, u.folders))
+	}
+	return u.run("quota recalc")
+}
+
+func (u *routineUser) findBackupDir(d syncPeer) string {
+	return filepath.Join(d.dir, "mail", ".backup-"+u.name)
+}
+
+func (u *routineUser) backUp(d syncPeer) error {
+	if err := os.RemoveAll(u.findBackupDir(d)); err != nil {
+		return err
+	}
+	_, err := u.runOn(d, "", "backup", "maildir:"+u.findBackupDir(d))
+	return err
+}
+
+func (u *routineUser) runBackup() error {
+	u.backedUp = slices.Clone(u.letters)
+	return ignoreChangesDuringBackup(u.backUp(u.active))
+}
+
+func (u *routineUser) runPassiveBackup() error {
+	u.tell("the next command runs on the passive server")
+	if err := u.backUp(u.passive); err != nil {
+		u.tell(err.Error()) // the service can change or delete the folders that doveadm is reading
+	}
+	return nil
+}
+
+// ignoreChangesDuringBackup accepts the exit code with which doveadm says that the service has changed Expunged meanwhile.
+func ignoreChangesDuringBackup(err error) error {
+	if err != nil && strings.Contains(err.Error(), "exit status 2:") {
+		return nil
+	}
+	return err
+}
+
+// runImport restores a message of the last backup to its folder.
+func (u *routineUser) runImport() error {
+	if len(u.backedUp) == 0 {
+		return errNothingToDo
+	}
+
+	l := pickOne(u.random, u.backedUp)
+	if !slices.Contains(u.folders, l.folder) {
+		u.folders = append(u.folders, l.folder)
+	}
+	for _, other := range u.backedUp {
+		if other == l {
+			u.letters = append(u.letters, l)
+		}
+	}
+	return u.run("import", "maildir:"+u.findBackupDir(u.active), "", "mailbox", l.folder, "subject", l.subject)
+}

@@ -1,0 +1,153 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")
+
+// Users and the jobs of administrators change mailboxes quickly while the service runs, and nothing fails. The service must
+// never stop or refill a mailbox, and may warn once at most. In the end, both servers must have what the users expect.
+func TestPairInOrdinaryUse(t *testing.T) {
+	t.Parallel()
+	for n, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{format: format, settings: routineSettings()})
+			var users []*routineUser
+			for i, name := range []string{"ann", "bob", "cyd", "dan"} {
+				users = append(users, newRoutineUser(name, a, b, rand.New(rand.NewPCG(*pairSeed, uint64(10*n+i)))))
+			}
+			for _, d := range []syncPeer{a, b} {
+				d.addUsers(map[string]string{"bob": "", "cyd": "", "dan": ""}) // both servers have ann
+			}
+			service := a.startService(a.syncCommand(b))
+
+			var working sync.WaitGroup
+			for _, u := range users {
+				working.Go(func() {
+					if err := u.work(*routineActions / len(users)); err != nil {
+						t.Errorf("%s works: %v; before:\n%s", u.name, err, u.tellStory(time.Now()))
+					}
+				})
+			}
+			working.Wait()
+
+			for _, u := range users {
+				u.audit(service)
+			}
+			checkWarnings(t, service, users)
+		})
+	}
+}
+
+// routineSettings gives both formats the same names of folders, and gives "doveadm quota" something to count.
+func routineSettings() string {
+	return "namespace inbox {\n separator = /\n}\nmdbox_rotate_size = 20k\nmail_plugins = quota\n" + byVersion(
+		"plugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=100M\n}\n", "quota user {\n storage_size = 100M\n}\n")
+}
+
+// hasIntervened reports whether a log of the service tells of a stop or a refill.
+func hasIntervened(log string) bool {
+	return strings.Contains(log, "the mailbox is left alone") || strings.Contains(log, "will be filled again")
+}
+
+// checkWarnings prints each different warning of the service with the actions before it.
+func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
+	t.Helper()
+	log := service.readLog()
+	warnings := warningLine.FindAllString(log, -1)
+	t.Logf("seed %d: %d actions, %d warnings", *pairSeed, *routineActions, len(warnings))
+
+	isTold := map[string]bool{}
+	for _, warning := range warnings {
+		stamp, text, _ := strings.Cut(warning, " ")
+		if isTold[text] {
+			continue
+		}
+		isTold[text] = true
+
+		t.Log(warning)
+		at, err := time.Parse("2006-01-02T15:04:05.000Z0700", stamp)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, u := range users {
+			if strings.Contains(warning, "mailbox="+u.name) {
+				t.Logf("before:\n%s", u.tellStory(at))
+			}
+		}
+	}
+
+	if hasIntervened(log) {
+		t.Error("the service has stopped or refilled a mailbox")
+	}
+	if len(warnings) > 1 {
+		t.Errorf("the service has warned %d times, want once at most", len(warnings))
+	}
+}
+
+// audit checks that the active server has what the user expects, and waits until the passive one has the same.
+func (u *routineUser) audit(service *syncService) {
+	t := u.active.t
+	t.Helper()
+
+	var want, got []string
+	for _, l := range u.letters {
+		want = append(want, l.folder+"\t"+l.subject)
+	}
+	for _, row := range u.active.readTable("fetch", "-u", u.name, "mailbox hdr.subject", "all") {
+		if !strings.HasPrefix(row, expunged+"\t") {
+			got = append(got, row)
+		}
+	}
+	if slices.Sort(want); !slices.Equal(got, want) {
+		t.Errorf("%s has\n%q\nwant\n%q", u.name, got, want)
+	}
+
+	u.active.await("the passive server has the mailbox of "+u.name, func() error {
+		if hasIntervened(service.readLog()) {
+			return nil // checkWarnings reports that
+		}
+		onActive, onPassive := u.active.listState(u.name), u.passive.listState(u.name)
+		if slices.Equal(onActive, onPassive) {
+			return nil
+		}
+		time.Sleep(time.Second)
+		return fmt.Errorf("it has\n%q\ninstead of\n%q", onPassive, onActive)
+	})
+}
+
+// listState returns a line for each folder, subscription and message of a user.
+func (d syncPeer) listState(user string) (lines []string) {
+	for _, args := range [][]string{
+		{"mailbox", "status", "-u", user, "uidvalidity uidnext guid", "*"},
+		{"mailbox", "list", "-u", user, "-s"},
+		{"fetch", "-u", user, "mailbox uid hdr.subject flags", "all"},
+	} {
+		// A deleted parent of folders has no status, and the service may be changing the mailbox. Other errors leave a difference.
+		out, _ := d.command(slices.Concat([]string{"doveadm", "-c", d.config(), "-f", "tab"}, args)...).Output()
+		for line := range strings.Lines(strings.ReplaceAll(string(out), `\Recent`, "")) {
+			lines = append(lines, strings.Join(strings.Fields(line), " "))
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
+
+// readTable runs doveadm, and returns the sorted rows of its table, with a tab between the values.
+func (d syncPeer) readTable(args ...string) []string {
+	d.t.Helper()
+	out := d.doveadm("", append([]string{"-f", "tab"}, args...)...)
+	_, rows, _ := strings.Cut(out, "\n")
+	return slices.Sorted(strings.FieldsFuncSeq(rows, func(r rune) bool { return r == '\n' }))
+}
