@@ -27,7 +27,7 @@ type routineUser struct {
 	folders    []string
 	letters    []filedLetter
 	copied     []filedLetter // the originals that the mail program has copied, and will expunge later
-	backedUp   []filedLetter // in the last backup of the active server
+	hasBackup  bool          // of the active server
 	lastNumber int
 	story      []routineEvent
 }
@@ -449,19 +449,16 @@ func (u *routineUser) runMove() error {
 // runUndelete brings a recently deleted message back, as a helpdesk does.
 func (u *routineUser) runUndelete() error {
 	number := u.lastNumber - u.random.IntN(20)
-	l := filedLetter{folder: "INBOX", subject: formatSubject(number)}
-	isShown := slices.ContainsFunc(u.letters, func(other filedLetter) bool { return other.subject == l.subject })
+	subject := formatSubject(number)
+	isShown := slices.ContainsFunc(u.letters, func(l filedLetter) bool { return l.subject == subject })
 	if isShown || number < 1 {
 		return errNothingToDo
 	}
-	if err := u.run("move", "INBOX", "mailbox", expunged, "subject", l.subject); err != nil {
+
+	if err := u.run("move", "INBOX", "mailbox", expunged, "subject", subject); err != nil {
 		return skipWithoutExpunged(err)
 	}
-
-	// The record does not say how many copies Expunged had.
-	found, err := u.runOn(u.active, "", "search", "mailbox", "INBOX", "subject", l.subject)
-	u.letters = append(u.letters, slices.Repeat([]filedLetter{l}, strings.Count(found, "\n"))...)
-	return err
+	return u.recordArrivals(subject)
 }
 
 func (u *routineUser) runDeduplicate() error {
@@ -513,16 +510,22 @@ func (u *routineUser) findBackupDir(d syncPeer) string {
 	return filepath.Join(d.dir, "mail", ".backup-"+u.name)
 }
 
+// backUp updates the backup of a server. If doveadm cannot do that, as after some changes of folders, it begins a new one.
 func (u *routineUser) backUp(d syncPeer) error {
-	if err := os.RemoveAll(u.findBackupDir(d)); err != nil {
+	dir := u.findBackupDir(d)
+	if _, err := u.runOn(d, "", "backup", "maildir:"+dir); err == nil {
+		return nil
+	}
+
+	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
-	_, err := u.runOn(d, "", "backup", "maildir:"+u.findBackupDir(d))
+	_, err := u.runOn(d, "", "backup", "maildir:"+dir)
 	return err
 }
 
 func (u *routineUser) runBackup() error {
-	u.backedUp = slices.Clone(u.letters)
+	u.hasBackup = true
 	return ignoreChangesDuringBackup(u.backUp(u.active))
 }
 
@@ -542,20 +545,33 @@ func ignoreChangesDuringBackup(err error) error {
 	return err
 }
 
-// runImport restores a message of the last backup to its folder.
+// runImport restores the copies of a message that the last backup has.
 func (u *routineUser) runImport() error {
-	if len(u.backedUp) == 0 {
+	if !u.hasBackup {
 		return errNothingToDo
 	}
+	return u.withLetter(func(l filedLetter, _ string) error {
+		err := u.run("import", "maildir:"+u.findBackupDir(u.active), "", "subject", l.subject, "not", "mailbox", expunged)
+		return errors.Join(err, u.recordArrivals(l.subject))
+	})
+}
 
-	l := pickOne(u.random, u.backedUp)
-	if !slices.Contains(u.folders, l.folder) {
-		u.folders = append(u.folders, l.folder)
-	}
-	for _, other := range u.backedUp {
-		if other == l {
-			u.letters = append(u.letters, l)
+// recordArrivals records the further copies of a message that a job has stored. The record does not know what its source had.
+func (u *routineUser) recordArrivals(subject string) error {
+	out, err := u.runOn(u.active, "", "-f flow fetch", "mailbox", "subject", subject, "not", "mailbox", expunged)
+	known := slices.Clone(u.letters)
+
+	for line := range strings.Lines(out) {
+		l := filedLetter{folder: strings.TrimSpace(strings.TrimPrefix(line, "mailbox=")), subject: subject}
+		if i := slices.Index(known, l); i >= 0 {
+			known = slices.Delete(known, i, i+1)
+			continue
+		}
+
+		u.letters = append(u.letters, l)
+		if !slices.Contains(u.folders, l.folder) {
+			u.folders = append(u.folders, l.folder)
 		}
 	}
-	return u.run("import", "maildir:"+u.findBackupDir(u.active), "", "mailbox", l.folder, "subject", l.subject)
+	return err
 }

@@ -151,3 +151,21 @@ func (d syncPeer) readTable(args ...string) []string {
 	_, rows, _ := strings.Cut(out, "\n")
 	return slices.Sorted(strings.FieldsFuncSeq(rows, func(r rune) bool { return r == '\n' }))
 }
+
+// With mdbox, "doveadm force-resync" discards the log from which a synchronization learns of deletions and of changed flags.
+func TestDovecotSyncCopiesChangesFromBeforeARebuiltIndex(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
+	for n := 1; n <= 4; n++ {
+		a.save("INBOX", n, firstDelivery, "\ntext\n")
+	}
+	a.imap("CREATE Filed", "SELECT INBOX", `STORE 4 +FLAGS (\Flagged Later)`)
+	a.mustSync(b)
+
+	a.imap("SELECT INBOX", `STORE 3 +FLAGS \Seen`, `STORE 4 -FLAGS (\Flagged Later)`, "MOVE 2 Filed", `STORE 1 +FLAGS \Deleted`, "CLOSE")
+	a.doveadm("", "force-resync", "-u", "ann", "INBOX")
+	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
+		t.Errorf("want no warning, got %v:\n%s", err, out)
+	}
+	b.expectVisible("2 Filed", `3 INBOX \Seen`, "4 INBOX")
+}

@@ -55,6 +55,9 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		if err := a.deleteStaleFolders(ctx, before); err != nil {
 			return err
 		}
+		if err := a.removeStaleMessages(ctx, before[passive]); err != nil {
+			return err
+		}
 	}
 	state, err := a.runSync(ctx, active, !isFull && len(recent) < shortPushMax, flags...)
 	if err != nil {
@@ -67,8 +70,8 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	if err := a.renewReplaced(ctx, before[active], after[active]); err != nil {
 		return err
 	}
-	if after[active].countUnexplained(before[active]) > 0 || after[active].isBehind(before[active]) {
-		return errVanished
+	if err := a.checkNothingVanished(ctx, before[active], after); err != nil {
+		return err
 	}
 	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
 	if isThorough || !hasSameShape || state == "" {
@@ -105,6 +108,26 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return a.readClaim(ctx, recent.has(isDelivered))
 	}
 	return nil
+}
+
+// checkNothingVanished returns errVanished if the active server may have lost mail since its status before. The counters also
+// suggest a loss after each "doveadm expunge", so the rules for damage decide.
+func (a *account) checkNothingVanished(ctx context.Context, before status, after folders) error {
+	if after[a.active].isBehind(before) {
+		return errVanished
+	}
+	if after[a.active].countUnexplained(before) <= 0 {
+		return nil
+	}
+	if a.NeedsMerge { // the merge is repeated, because it may have carried a loss in either direction
+		return errVanished
+	}
+
+	found, err := a.examine(ctx, after, false)
+	if found.isDamaged(a.active) || found.isDamaged(a.passive) || len(found.own) > 0 {
+		return errVanished
+	}
+	return err
 }
 
 // alignModSeqs raises HighestModSeq of the active folders that are far behind the passive ones, as after a copy of many
@@ -159,6 +182,61 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		}
 	}
 	return nil
+}
+
+// removeStaleMessages moves the messages of the passive server to RemovedFolder that have left their folder on the active one.
+// doveadm knows of such a change only from the log of the index, which "doveadm force-resync" discards. It would then take the
+// messages for new mail of the passive server, and give other UIDs to the rest of their folder.
+func (a *account) removeStaleMessages(ctx context.Context, passive status) error {
+	if a.NeedsMerge || passive.countMessages() == 0 { // a merge may have left new mail of the passive server behind
+		return nil
+	}
+	active, err := a.readStatus(ctx, a.active, a.pair.Patterns...)
+	if err != nil {
+		return err
+	}
+
+	current := active.byGUID()
+	for _, name := range passive.listNames() {
+		copied := passive[name]
+		source, exists := current[copied.GUID]
+		if !exists || copied.Messages == 0 || source.countLeftSince(copied) == 0 {
+			continue
+		}
+
+		stale, err := a.findStale(ctx, source, copied)
+		if err == nil && len(stale) > 0 {
+			err = a.confirmRoles(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		for _, q := range buildQueries(stale) {
+			if err := a.run(ctx, q.side, "expunge", q.terms...); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// findStale returns the messages of a passive folder whose UIDs have left its source on the active server.
+func (a *account) findStale(ctx context.Context, source, copied folder) (copies, error) {
+	onPassive, passiveErr := a.fetchFolders(ctx, []side{a.passive}, placeFields, copied.Name)
+	onActive, activeErr := a.fetchFolders(ctx, []side{a.active}, placeFields, source.Name)
+	now, err := a.readStatus(ctx, a.active, source.Name)
+	if err := errors.Join(passiveErr, activeErr, err); err != nil {
+		return nil, err
+	}
+	if now[source.Name].GUID != source.GUID {
+		return nil, nil // the user has renamed or deleted the folder, so its listing proves nothing
+	}
+
+	isPresent := map[place]bool{}
+	for _, m := range onActive {
+		isPresent[m.slot()] = true
+	}
+	return onPassive.with(func(m message) bool { return m.isBefore(source) && !isPresent[m.slot()] }), nil
 }
 
 // findReplaced returns the folders that have another GUID than those of the same name in an older status.
