@@ -13,7 +13,7 @@ import (
 const killAfterSync = `case " $* " in *" sync "*) /usr/bin/doveadm "$@"; kill -9 $PPID; exit;; esac`
 
 // A round has copied messages 2 and 3, and left no record. Then one server loses message 2, which must not count as deleted.
-// Server a is active. The service may repair the mailbox or leave it alone.
+// Server a is active. The service may repair the mailbox, keep the message aside, or stop.
 func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 	t.Parallel()
 	for name, crash := range map[string]func(a, b syncPeer) (intact syncPeer){
@@ -53,6 +53,9 @@ func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 			a.mustSync(b)
 			intact := crash(a, b)
 			t.Log(a.sync(b, ""))
+			if len(a.listAside()) > 0 {
+				a.decideWithService(b, "recover", "ann")
+			}
 			intact.expectVisible("1 INBOX", "2 INBOX", "3 INBOX")
 		})
 	}
@@ -63,7 +66,7 @@ func TestDovecotSyncUnitesFoldersWithGaps(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
-	a.imap("CREATE Expunged")
+	a.createFolder(expunged)
 	a.mustSync(b)
 	b.imap("CREATE Drafts")
 	b.save("Drafts", 2, "", "\ntext\n")
@@ -88,19 +91,16 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 			a.save("INBOX", 5, firstDelivery, "\ntext\n")
 			a.imap("CREATE Filed", "SELECT INBOX", "MOVE 4 Filed")
 			a.mustSync(b)
-			// A deletion on one server and an emptied copy on the other must not excuse the loss.
+			// A deletion on one server and the trace of a move on the other must not excuse the loss.
 			b.imap("SELECT INBOX", `STORE 2 +FLAGS Label`, `STORE 3 +FLAGS \Deleted`, "CLOSE")
-			a.imap("SELECT Expunged", `STORE 1 +FLAGS \Deleted`, "CLOSE")
 			a.save("INBOX", 3, firstDelivery, "\ntext\n")
 			const loseOnce = `case " $* " in *" sync "*) mkdir %s/once && rm $(grep -rlx 'Subject: 1' %s/Maildir/new %[2]s/Maildir/cur);; esac`
 			out, err := a.sync(b, fmt.Sprintf(loseOnce, t.TempDir(), map[string]syncPeer{"active": a, "passive": b}[loser].home("ann")))
-			if isStopped := strings.Contains(out, "dovecot recover"); isStopped != (loser == "active") {
-				t.Fatalf("the mailbox is stopped: %t; %v: %s", isStopped, err, out)
+			if isInDoubt := strings.Contains(out, doubtWarning); err != nil || isInDoubt != (loser == "active") {
+				t.Fatalf("the message is in doubt: %t; %v: %s", isInDoubt, err, out)
 			}
 			if loser == "active" {
-				service := a.startService(a.syncCommand(b))
-				a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
-				service.kill()
+				a.decideWithService(b, "recover", "ann")
 			}
 			a.mustSync(b)
 			a.expectVisible("1 INBOX", "2 INBOX Label", "3 INBOX", "5 Filed")
@@ -126,7 +126,8 @@ func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 			}
 			a.loseFile("ann", "1")
 			a.imap("SELECT Filed")
-			t.Log(a.sync(b, ""))
+			a.expectDoubt(b)
+			a.decideWithService(b, "recover", "ann")
 			b.expectVisible("1 Filed")
 		})
 	}
@@ -139,7 +140,7 @@ func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a, b := startSyncPair(t, dovecotSite{})
-			a.imap("CREATE Expunged")
+			a.createFolder(expunged)
 			a.mustSync(b)
 			a.save("Work", 1, firstDelivery, "\ntext\n")
 			a.save("Work", 2, firstDelivery, "\ntext\n")
@@ -157,7 +158,7 @@ func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
 func TestDovecotSyncMergesAMessageThatReturnsToAReplacedFolder(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
-	a.imap("CREATE Expunged")
+	a.createFolder(expunged)
 	a.save("Work", 1, firstDelivery, "\ntext\n")
 	a.mustSync(b)
 	a.imap("SELECT Work", "MOVE 1 INBOX")

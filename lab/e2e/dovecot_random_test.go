@@ -28,7 +28,7 @@ var (
 )
 
 // Users work on a pair of real Dovecots while the service runs, and faults hit either server. After each fault, the test does
-// only what "mailraft status" advises. Then it checks the promises of docs/dovecot.md:
+// only recover the mailboxes that "mailraft dovecot aside" lists. Then it checks the promises of docs/dovecot.md:
 //
 //   - Each message that no user has deleted, and that an undamaged server or the Safety Net had, is in a folder on both servers.
 //   - Damage on the passive server has changed nothing on the active one.
@@ -367,11 +367,7 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 		return err
 	}
 	p.letters[m.number].isOptional = true
-	if err := deletes.apply(c, uid); err != nil || action != 10 {
-		return err
-	}
-	_, err = readFolder(c, expunged, false) // the user empties it
-	return errors.Join(err, deletes.apply(c, imap.UIDSet{{Start: 1}}))
+	return deletes.apply(c, uid)
 }
 
 // listed is a message in a folder.
@@ -389,7 +385,17 @@ func (p *randomPair) list(server int) (all []listed) {
 		all, err = p.tryToList(server, func(uidName, uint64) {})
 		return err
 	})
-	return all
+	return leaveOutTraces(all)
+}
+
+// leaveOutTraces leaves out the copies in Expunged that the service may destroy at any time, because the message has another one.
+func leaveOutTraces(all []listed) []listed {
+	return slices.DeleteFunc(slices.Clone(all), func(m listed) bool {
+		replaces := func(other listed) bool {
+			return other.number == m.number && (other.folder != expunged || other.uid > m.uid)
+		}
+		return m.folder == expunged && slices.ContainsFunc(all, replaces)
+	})
 }
 
 // listWithoutTwins lists the active server. If a user has just moved two twins into one folder, it lets a round put one away first.
@@ -475,7 +481,7 @@ func (p *randomPair) checkUIDs() {
 
 // settle waits until the passive server is reported complete, and returns how many mailboxes it had to recover for that.
 func (p *randomPair) settle() (recovered int) {
-	passive := 1 - p.active
+	passive, host := 1-p.active, syncPeer{p.servers[0]}
 	for _, server := range []int{0, 1} {
 		if p.isDamaged[server] {
 			p.list(server)
@@ -486,13 +492,12 @@ func (p *randomPair) settle() (recovered int) {
 	now := mail.At(time.Now())
 	p.eventually("the passive server is complete", func() error {
 		c := p.readCopy("DB2", p.names[passive])
-		for _, f := range c.Replication.Failed {
-			if strings.Contains(f.Error, "mailraft dovecot recover "+f.Mailbox) {
-				// The report may be older than a recovery, and then the command refuses.
-				out, err := p.servers[0].command(exe, "dovecot", "recover", "--dovecot-config", p.servers[0].config(), f.Mailbox).CombinedOutput()
-				p.t.Logf("%s: %s: %v", f.Error, out, err)
-				recovered++
-			}
+		for _, row := range host.listAside() {
+			// The list may be older than a recovery, and then the command refuses.
+			out, err := host.decide("recover", strings.Fields(row)[0])
+			p.t.Logf("%s: %s: %v; the report has %+v", row, out, err, c.Replication.Failed)
+			recovered++
+			now = mail.At(time.Now())
 		}
 		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unfilled || c.Replication.Exceptions != nil {
 			return fmt.Errorf("%w: %+v", errNotYet, c.Replication)

@@ -69,13 +69,14 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	for name, c := range map[string]struct {
 		damage    func(a, b syncPeer)
 		isStopped bool
+		isInDoubt bool
 		want      []string
 	}{
 		"passive loses a file":    {damage: func(_, b syncPeer) { b.loseFile("ann", "2") }, want: all},
 		"passive loses its disk":  {damage: func(_, b syncPeer) { os.RemoveAll(b.home("ann")) }, want: all},
 		"passive is changed":      {damage: func(_, b syncPeer) { b.doveadm("", "flags", "add", "-u", "ann", `\Seen`, "all") }, want: all},
 		"active loses its disk":   {damage: func(a, _ syncPeer) { os.RemoveAll(a.home("ann")) }, isStopped: true, want: all},
-		"active loses filed mail": {damage: func(a, _ syncPeer) { a.loseFile("ann", "1") }, isStopped: true, want: all},
+		"active loses filed mail": {damage: func(a, _ syncPeer) { a.loseFile("ann", "1") }, isInDoubt: true, want: all},
 		"unused passive has mail": {damage: func(_, b syncPeer) { b.save("INBOX", 9, "", "\ntext\n") }, isStopped: true, want: withStray},
 		"used passive is damaged": {isStopped: true, want: withStray, damage: func(_, b syncPeer) {
 			b.markUsed()
@@ -109,17 +110,19 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			b.save("Old", 9, "", "\ntext\n")
 			a.imap("DELETE Old")
 		}},
-		"user deletes mail and empties Expunged": {want: all[:1], damage: func(a, _ syncPeer) {
-			a.imap("SELECT INBOX", `STORE 1:* +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE 1:* +FLAGS \Deleted`, "CLOSE")
+		"user deletes mail, and administrator empties Expunged": {want: all[:1], damage: func(a, _ syncPeer) {
+			a.imap("SELECT INBOX", `STORE 1:* +FLAGS \Deleted`, "CLOSE")
+			a.doveadm("", "expunge", "-u", "ann", "mailbox", "Expunged", "all")
 		}},
-		"passive loses a file, and its user has emptied Expunged of new mail": {want: all, damage: func(_, b syncPeer) {
+		"passive loses a file, and its user has deleted new mail": {want: all, damage: func(_, b syncPeer) {
 			b.imap() // raises the UIDs, as a delivery would
 			b.save("INBOX", 9, "", "\ntext\n")
-			b.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE * +FLAGS \Deleted`, "CLOSE")
+			b.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE")
 			b.loseFile("ann", "2")
 		}},
-		"user deletes mail and then Expunged": {want: all[:2], damage: func(a, _ syncPeer) {
-			a.imap("SELECT INBOX", `STORE 2 +FLAGS \Deleted`, "CLOSE", "DELETE Expunged")
+		"user deletes mail, and administrator deletes Expunged": {want: all[:2], damage: func(a, _ syncPeer) {
+			a.imap("SELECT INBOX", `STORE 2 +FLAGS \Deleted`, "CLOSE")
+			a.doveadm("", "mailbox", "delete", "-u", "ann", "Expunged")
 		}},
 		"user deletes a folder and creates it again": {want: []string{"2 Old", "3 INBOX"}, damage: func(a, _ syncPeer) {
 			a.imap("DELETE Old", "CREATE Old", "SELECT INBOX", "MOVE 1 Old")
@@ -142,17 +145,21 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			c.damage(a, b)
 			onA, onB := a.listVisible(), b.listVisible()
 			if c.isStopped {
-				if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
-					t.Fatalf("the mailbox is not named: %v\n%s", err, out)
-				}
-				a.expectVisible(onA...)
+				a.expectStop(b)
 				b.expectVisible(onB...)
+			}
+			if c.isInDoubt {
+				a.expectDoubt(b)
+			}
+			if c.isStopped || c.isInDoubt {
+				a.expectVisible(onA...)
 				service := a.startService(a.syncCommand(b))
 				command := page.Read(t, "dovecot").Replace("# on mbx1", "", "mailraft ", exe+" ", "anna@example.org", "--dovecot-config "+a.config()+" ann")
 				a.run(strings.Fields(command.Section("Repair a damaged mailbox")[0])...)
 				service.kill()
 			}
 			a.mustSync(b)
+			a.expectAside()
 			a.expectVisible(c.want...)
 			b.expectVisible(c.want...)
 		})
@@ -167,14 +174,11 @@ func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	a.mustSync(b)
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
 	loser := fmt.Sprintf(`case " $* " in *" sync "*) rm -f $(grep -rlx 'Subject: 1' %s/Maildir/new %[1]s/Maildir/cur);; esac`, a.home("ann"))
-	if out, err := a.sync(b, loser); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
-		t.Fatalf("the mailbox is not named: %v\n%s", err, out)
+	if out, err := a.sync(b, loser); err != nil || !strings.Contains(out, doubtWarning) {
+		t.Fatalf("want a warning, got %v:\n%s", err, out)
 	}
-	if kept := b.doveadm("", "fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/mail"); !strings.Contains(kept, ": 1") {
-		t.Errorf("the passive server has kept %q", kept)
-	}
-	a.startService(a.syncCommand(b))
-	a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
+	a.expectAside("ann goes on 1 0")
+	a.decideWithService(b, "recover", "ann")
 	a.expectVisible("1 INBOX", "2 INBOX")
 }
 
@@ -196,13 +200,8 @@ func TestDovecotSyncRecoversMailBeyondTheQuota(t *testing.T) {
 	os.RemoveAll(a.home("ann"))
 	a.save("INBOX", 3, "", body)
 	a.save("INBOX", 4, "", body)
-	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
-		t.Fatalf("the mailbox is not named: %v\n%s", err, out)
-	}
-	service := a.startService(a.syncCommand(b))
-	a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
-	service.kill()
-	a.mustSync(b)
+	a.expectStop(b)
+	a.decideWithService(b, "recover", "ann")
 	for _, d := range []syncPeer{a, b} {
 		d.expectVisible("1 INBOX", "2 INBOX", "3 INBOX", "4 INBOX")
 		var usedKB int
@@ -227,8 +226,18 @@ func TestDovecotSyncLimitsDeletedMail(t *testing.T) {
 			t.Errorf("Expunged has %q, want the last three messages", kept)
 		}
 	}
-	if count := strings.Count(b.doveadm("", "search", "-u", "ann", "mailbox", "Mailraft//Removed/mail"), "\n"); count != 3 {
-		t.Errorf("the synchronization keeps %d messages, want 3", count)
+
+	for n := 11; n <= 15; n++ {
+		a.save("INBOX", n, firstDelivery, "\n"+strings.Repeat("30 kB of text\n", 2000))
+		a.mustSync(b)
+		a.doveadm("", "expunge", "-u", "ann", "mailbox", "INBOX", "all")
+	}
+	a.mustSync(b)
+	for _, d := range []syncPeer{a, b} {
+		kept := d.readTable("fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/mail")
+		if !slices.Equal(kept, []string{"13", "14", "15"}) {
+			t.Errorf("the hidden folder has %q, want the last three messages that doveadm has removed", kept)
+		}
 	}
 }
 
@@ -313,7 +322,7 @@ func TestDovecotSyncSkipsNamesThatAreNoFolders(t *testing.T) {
 	}
 }
 
-func TestDovecotSyncStopsIfAParentFolderIsLost(t *testing.T) {
+func TestDovecotSyncKeepsTheMailOfALostParentFolder(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("Work", 1, "", "\ntext\n")
@@ -321,9 +330,8 @@ func TestDovecotSyncStopsIfAParentFolderIsLost(t *testing.T) {
 	a.mustSync(b)
 
 	runCommand(t, "rm", "-r", filepath.Join(a.home("ann"), "Maildir", ".Work"))
-	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "the active server has lost 1 messages") {
-		t.Errorf("want a stop, got %v:\n%s", err, out)
-	}
+	a.expectDoubt(b)
+	a.decideWithService(b, "recover", "ann")
 	b.expectVisible("1 Work", "2 Work.Sub")
 }
 
@@ -404,7 +412,7 @@ func TestDovecotSyncKeepsAReplacedFolderNew(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
 	readValidity := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "uidvalidity", "Work") }
-	a.imap("CREATE Expunged")
+	a.createFolder(expunged)
 	a.save("Work", 1, firstDelivery, "\ntext\n")
 	a.mustSync(b)
 	a.imap("DELETE Work", "CREATE Work", "SELECT Work")
@@ -552,13 +560,17 @@ func (d syncPeer) syncCommand(peer syncPeer) []string {
 func (d syncPeer) save(folder string, n int, stamp, rest string) {
 	d.t.Helper()
 	if folder != "INBOX" {
-		_ = d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "ann", folder).Run() // it may exist
+		d.createFolder(folder)
 	}
 	text := fmt.Sprintf("Subject: %d\n%s", n, rest)
 	if stamp != "" {
 		text = fmt.Sprintf("X-Mailraft-Id: %024d; %s\n%s", n, stamp, text)
 	}
 	d.doveadm(text, "save", "-u", "ann", "-m", folder)
+}
+
+func (d syncPeer) createFolder(name string) {
+	_ = d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "ann", name).Run() // it may exist
 }
 
 // restoreAfter copies the disks of this server, calls change, and restores the copy.

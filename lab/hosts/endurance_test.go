@@ -168,13 +168,12 @@ func (e *endurance) damageIndexOfPassiveMailbox() {
 	e.damage("a passive mailbox lost its index", servers[1-e.active].host, "rm "+maildir+"dovecot.index.log && rm -f "+maildir+"dovecot.index")
 }
 
-// loseFileOfActiveMailbox also does what status then advises.
+// loseFileOfActiveMailbox also recovers the message, which the passive server keeps aside.
 func (e *endurance) loseFileOfActiveMailbox() {
 	u := e.users.all[2]
 	e.damage("an active mailbox lost a file and was recovered", servers[e.active].host, e.removeFile(u))
-	remedy := "mailraft dovecot recover " + u.address
-	e.await("status names the remedy", "host1", "mailraft status | tr -s ' \\n' ' ' | grep '"+remedy+"'")
-	e.typeCommand("host1", remedy)
+	e.await("the message is kept aside", "host1", "mailraft dovecot aside | grep '^"+u.address+" '")
+	e.typeCommand("host1", "mailraft dovecot recover "+u.address)
 }
 
 // removeFile returns the command that deletes the file of a message that both servers have, and that the user keeps.

@@ -1,0 +1,330 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// These tests let the active server lose mail, and use the commands with which an administrator decides about it.
+
+const doubtWarning = "the passive one keeps them aside"
+
+func TestDovecotSyncKeepsASmallLossAsideAndGoesOn(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{format: format, settings: "mdbox_rotate_size = 1k\n"})
+			body := "\n" + strings.Repeat("Each message fills a file of mdbox.\n", 30)
+			for n, folder := range []string{"INBOX", "INBOX", "INBOX", "Work"} {
+				a.save(folder, n+1, firstDelivery, body)
+			}
+			a.imap("SELECT Work", `STORE 1 +FLAGS \Flagged`)
+			a.mustSync(b)
+
+			// The message that the user deletes meanwhile must stay deleted.
+			a.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE")
+			a.loseFile("ann", "(1|4)")
+			a.doveadm("", "force-resync", "-u", "ann", "INBOX") // otherwise mdbox can hide the loss for a day
+			a.expectDoubt(b)
+
+			a.save("INBOX", 5, firstDelivery, body)
+			a.imap("RENAME Work Done")
+			a.mustSync(b)
+			b.expectVisible("2 INBOX", "5 INBOX")
+			a.expectAside("ann goes on 2 0")
+
+			service := a.startService(a.syncCommand(b))
+			listed := a.mustDecide("aside", "ann")
+			for _, line := range []string{`in doubt +"INBOX" .* "1"`, `in doubt +"Done" .* "4"`} {
+				if !regexp.MustCompile(line).MatchString(listed) {
+					t.Errorf("the list lacks %s:\n%s", line, listed)
+				}
+			}
+			a.mustDecide("recover", "ann")
+			service.kill()
+
+			a.mustSync(b)
+			for _, d := range []syncPeer{a, b} {
+				d.expectVisible("1 INBOX", "2 INBOX", `4 Done \Flagged`, "5 INBOX")
+			}
+			a.expectAside()
+		})
+	}
+}
+
+// Each round loses only a few of 24 messages, but the third loss makes them more than half.
+func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
+	t.Parallel()
+	for _, decision := range []string{"recover", "accept"} {
+		t.Run(decision, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{})
+			all := a.appendMany(10, 24)
+			a.mustSync(b)
+
+			for _, subjects := range []string{"1[0-4]", "1[5-9]"} {
+				a.loseFile("ann", subjects)
+				a.imap("SELECT INBOX")
+				a.expectDoubt(b)
+			}
+			a.loseFile("ann", "2[0-4]")
+			a.imap("SELECT INBOX")
+			a.expectStop(b)
+			a.expectAside("ann stopped 10 0")
+			b.expectVisible(all[10:]...)
+
+			service := a.startService(a.syncCommand(b))
+			want, wantAside := all, []string(nil)
+			if decision == "accept" {
+				if out, err := a.decide("accept", "ann"); err == nil || !strings.Contains(out, "lacks 15 messages") {
+					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
+				}
+				a.expectAside("ann stopped 10 0")
+				a.mustDecide("accept", "--consent", "ann", "ann")
+				want, wantAside = all[15:], []string{"ann goes on 0 15"}
+			} else {
+				a.mustDecide("recover", "ann")
+			}
+			service.kill()
+
+			a.mustSync(b)
+			a.expectVisible(want...)
+			b.expectVisible(want...)
+			a.expectAside(wantAside...)
+		})
+	}
+}
+
+// The loss is much less than half of the mailbox.
+func TestDovecotSyncStopsAtMoreThanAHundredLostMessages(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	all := a.appendMany(100, 250)
+	a.mustSync(b)
+
+	a.loseFile("ann", "(1..|200)")
+	a.imap("SELECT INBOX")
+	a.expectStop(b)
+	b.expectVisible(all...)
+}
+
+// More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.
+func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
+	t.Parallel()
+	a, b := startPairWithQuota(t)
+	body := "\n" + strings.Repeat("30 kB of text\n", 2000)
+	for n := 1; n <= 5; n += 2 {
+		a.save("INBOX", n, firstDelivery, body)
+		a.save("INBOX", n+1, firstDelivery, body)
+		a.mustSync(b)
+		a.loseFile("ann", "[1-6]")
+		a.imap("SELECT INBOX")
+		a.expectDoubt(b)
+	}
+	a.syncAfterDays(b, 400)
+	a.expectAside("ann goes on 6 0")
+
+	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	a.syncAfterDays(b, 29)
+	a.expectAside("ann goes on 0 6")
+
+	a.syncAfterDays(b, 31)
+	a.expectAside()
+	if kept := b.readTable("fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/*"); len(kept) > 0 {
+		t.Errorf("the passive server still has %q", kept)
+	}
+}
+
+func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	os.RemoveAll(a.home("ann"))
+	a.save("INBOX", 2, firstDelivery, "\ntext\n")
+	a.expectStop(b)
+
+	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	b.expectVisible("2 INBOX")
+
+	a.decideWithService(b, "recover", "--accepted", "ann")
+	b.expectVisible("1 Work", "2 INBOX")
+	a.expectAside()
+}
+
+// A refill renames the Maildir of the passive server, and deletes it after a week. Here that is the home, with the hidden folders.
+func TestDovecotSyncKeepsMailAsideOverARefillOfTheHome(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{settings: byVersion("mail_location = maildir:~/\n", "mail_path = ~/\n")})
+	for n := 1; n <= 3; n++ {
+		a.save("INBOX", n, firstDelivery, "\ntext\n")
+	}
+	a.mustSync(b)
+	const lose = `rm $(grep -rlx "Subject: $1" "$0/new" "$0/cur")`
+	runCommand(t, "sh", "-c", lose, a.home("ann"), "1")
+	a.imap("SELECT INBOX")
+	a.expectDoubt(b)
+
+	runCommand(t, "sh", "-c", lose, b.home("ann"), "2")
+	b.doveadm("", "force-resync", "-u", "ann", "INBOX")
+	a.mustSync(b)
+	old, _ := filepath.Glob(b.home("ann") + ".mailraft-*")
+	if len(old) != 1 {
+		t.Fatalf("the refill has left %q, want one directory", old)
+	}
+	os.RemoveAll(old[0])
+
+	a.decideWithService(b, "recover", "ann")
+	b.expectVisible("1 INBOX", "2 INBOX", "3 INBOX")
+}
+
+// The server that keeps the mail aside is the active one when the administrator decides.
+func TestDovecotSyncRecoversMailAsideAfterAFailover(t *testing.T) {
+	t.Parallel()
+	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
+	a, user := syncPeer{p.servers[0]}, p.users[0]
+	number := len(p.letters)
+	p.letters[number] = &randomLetter{user: user}
+	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatLetter(number)), formatLetter(number)))
+	p.settle()
+
+	a.loseFile(user, fmt.Sprintf("letter #%d", number))
+	a.runIMAP(user, "SELECT Filed")
+	p.awaitReport("DB2", "b") // a doubt does not hold the report back
+	p.eventually("the status names the mailbox", func() error {
+		if out, _ := p.Ask(p.ctx, p.Members[0], "status"); !strings.Contains(out, user) { // its exit code depends on the health
+			return fmt.Errorf("%w: %s", errNotYet, out)
+		}
+		return nil
+	})
+
+	p.failOver(func(int) {})
+	if recovered := p.settle(); recovered == 0 {
+		t.Error("nothing was left to recover")
+	}
+	p.audit()
+	if !slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == number && m.folder == "Filed" }) {
+		t.Errorf("#%d has not returned to its folder: %v", number, p.list(1))
+	}
+}
+
+// A cron job deletes most of the mailbox. The declaration excuses no other folder.
+func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.appendMany(10, 20)
+	a.imap("CREATE Junk", "SELECT INBOX", "MOVE 3:* Junk")
+	a.mustSync(b)
+	a.mustDecide("cleaned", "Junk")
+
+	junk := filepath.Join(a.home("ann"), "Maildir", ".Junk")
+	runCommand(t, "find", junk+"/cur", junk+"/new", "-type", "f", "-delete")
+	a.imap("SELECT Junk")
+	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
+		t.Errorf("want no warning, got %v:\n%s", err, out)
+	}
+	b.expectVisible("10 INBOX", "11 INBOX")
+	a.expectAside()
+
+	a.loseFile("ann", "10")
+	a.imap("SELECT INBOX")
+	a.expectDoubt(b)
+	a.expectAside("ann goes on 1 0")
+}
+
+// appendMany stores messages with rising numbers in INBOX, and returns them as listVisible does.
+func (d syncPeer) appendMany(first, count int) (visible []string) {
+	d.t.Helper()
+	command := "APPEND INBOX"
+	for n := first; n < first+count; n++ {
+		text := fmt.Sprintf("Subject: %d\r\n\r\ntext\r\n", n)
+		command += fmt.Sprintf(" {%d+}\r\n%s", len(text), text)
+		visible = append(visible, fmt.Sprint(n, " INBOX"))
+	}
+	d.imap(command)
+	return visible
+}
+
+// expectDoubt runs a round, which must warn of a small loss, and succeed.
+func (d syncPeer) expectDoubt(peer syncPeer) {
+	d.t.Helper()
+	if out, err := d.sync(peer, ""); err != nil || !strings.Contains(out, doubtWarning) {
+		d.t.Fatalf("want a warning, got %v:\n%s", err, out)
+	}
+}
+
+// expectStop runs a round, which must stop the mailbox.
+func (d syncPeer) expectStop(peer syncPeer) {
+	d.t.Helper()
+	if out, err := d.sync(peer, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
+		d.t.Fatalf("want a stop, got %v:\n%s", err, out)
+	}
+}
+
+// decide runs a command of "mailraft dovecot" on this server.
+func (d syncPeer) decide(command string, args ...string) (string, error) {
+	out, err := d.command(append([]string{exe, "dovecot", command, "--dovecot-config", d.config()}, args...)...).CombinedOutput()
+	return string(out), err
+}
+
+func (d syncPeer) mustDecide(command string, args ...string) string {
+	d.t.Helper()
+	out, err := d.decide(command, args...)
+	if err != nil {
+		d.t.Fatalf("dovecot %s %q: %v:\n%s", command, args, err, out)
+	}
+	return out
+}
+
+// decideWithService runs the service for the time of a command, and then one more round.
+func (d syncPeer) decideWithService(peer syncPeer, command string, args ...string) {
+	d.t.Helper()
+	service := d.startService(d.syncCommand(peer))
+	d.mustDecide(command, args...)
+	service.kill()
+	d.mustSync(peer)
+}
+
+// listAside returns the rows of "mailraft dovecot aside", with single spaces.
+func (d syncPeer) listAside() (rows []string) {
+	d.t.Helper()
+	_, table, _ := strings.Cut(d.mustDecide("aside"), "\n")
+	for line := range strings.Lines(table) {
+		rows = append(rows, strings.Join(strings.Fields(line), " "))
+	}
+	return rows
+}
+
+func (d syncPeer) expectAside(want ...string) {
+	d.t.Helper()
+	if got := d.listAside(); !slices.Equal(got, want) {
+		d.t.Errorf("dovecot aside lists %q, want %q", got, want)
+	}
+}
+
+// syncAfterDays runs the daily work as if all messages were some days old. A second round counts what is left.
+func (d syncPeer) syncAfterDays(peer syncPeer, days int) {
+	d.t.Helper()
+	const forgetLastExpiry = `sed -i 's/"ExpiredAt":"[^"]*"/"ExpiredAt":null/' $(find "$0" -name ann.json)`
+	runCommand(d.t, "sh", "-ec", forgetLastExpiry, d.dir)
+
+	const makeOlder = `for word; do
+		shift
+		if [ "$last" = savedbefore ] && [ "${word%%h}" -lt %d ]; then word=2037-01-01; fi
+		set -- "$@" "$word"
+		last=$word
+	done`
+	if out, err := d.sync(peer, fmt.Sprintf(makeOlder, 24*days)); err != nil {
+		d.t.Fatalf("dovecot sync: %v:\n%s", err, out)
+	}
+	d.mustSync(peer)
+}
