@@ -416,6 +416,14 @@ func skipWithoutExpunged(err error) error {
 	return err
 }
 
+// ignoreDeletedParents excuses a job for all folders. doveadm complains of a listed name that is no folder, but goes on.
+func ignoreDeletedParents(err error) error {
+	if err != nil && strings.Contains(err.Error(), "Mailbox doesn't exist: ") {
+		return nil
+	}
+	return err
+}
+
 func (u *routineUser) runExpunge() error {
 	return u.withLetter(func(l filedLetter, _ string) error {
 		switch u.random.IntN(4) {
@@ -423,7 +431,7 @@ func (u *routineUser) runExpunge() error {
 			return skipWithoutExpunged(u.run("expunge", "mailbox", expunged, "all"))
 		case 1:
 			u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.subject == l.subject })
-			return u.run("expunge", "mailbox", "*", "subject", l.subject)
+			return ignoreDeletedParents(u.run("expunge", "mailbox", "*", "subject", l.subject))
 		case 2:
 			if l.folder != "INBOX" {
 				u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.folder == l.folder })
@@ -552,7 +560,7 @@ func (u *routineUser) runImport() error {
 	}
 	return u.withLetter(func(l filedLetter, _ string) error {
 		err := u.run("import", "maildir:"+u.findBackupDir(u.active), "", "subject", l.subject, "not", "mailbox", expunged)
-		return errors.Join(err, u.recordArrivals(l.subject))
+		return errors.Join(ignoreDeletedParents(err), u.recordArrivals(l.subject))
 	})
 }
 

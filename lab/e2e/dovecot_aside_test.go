@@ -22,11 +22,13 @@ func TestDovecotSyncKeepsASmallLossAsideAndGoesOn(t *testing.T) {
 	for _, format := range []string{"maildir", "mdbox"} {
 		t.Run(format, func(t *testing.T) {
 			t.Parallel()
-			a, b := startSyncPair(t, dovecotSite{format: format, settings: "mdbox_rotate_size = 1k\n"})
+			settings := "mdbox_rotate_size = 1k\nnamespace inbox {\n separator = .\n}\n"
+			a, b := startSyncPair(t, dovecotSite{format: format, settings: settings})
 			body := "\n" + strings.Repeat("Each message fills a file of mdbox.\n", 30)
 			for n, folder := range []string{"INBOX", "INBOX", "INBOX", "Work"} {
 				a.save(folder, n+1, firstDelivery, body)
 			}
+			a.imap("CREATE Old", "CREATE Old.Sub", "DELETE Old") // doveadm goes on listing the parent
 			a.imap("SELECT Work", `STORE 1 +FLAGS \Flagged`)
 			a.mustSync(b)
 
@@ -129,6 +131,7 @@ func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 		a.loseFile("ann", "[1-6]")
 		a.imap("SELECT INBOX")
 		a.expectDoubt(b)
+		a.doveadm("", "quota", "recalc", "-u", "ann")
 	}
 	a.syncAfterDays(b, 400)
 	a.expectAside("ann goes on 6 0")
@@ -147,6 +150,7 @@ func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
+	a.save("INBOX", 0, firstDelivery, "\ntext\n")
 	a.save("Work", 1, firstDelivery, "\ntext\n")
 	a.mustSync(b)
 	os.RemoveAll(a.home("ann"))
@@ -157,7 +161,7 @@ func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 	b.expectVisible("2 INBOX")
 
 	a.decideWithService(b, "recover", "--accepted", "ann")
-	b.expectVisible("1 Work", "2 INBOX")
+	b.expectVisible("0 INBOX", "1 Work", "2 INBOX")
 	a.expectAside()
 }
 

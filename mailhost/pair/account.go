@@ -199,27 +199,30 @@ func readTable[T any](ctx context.Context, a *account, s side, c doveadm.Command
 	return rows, nil
 }
 
+// readFolders returns the status of the user's folders. While another process writes to a Maildir, Dovecot can print too low
+// a HighestModSeq once. So a counter must have fallen in two readings.
 func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 	for _, s := range bothSides {
-		if all[s], err = a.readStatus(ctx, s, a.pair.Patterns...); err != nil {
+		all[s], err = a.readStatus(ctx, s, a.pair.Patterns...)
+		if err == nil && all[s].isBehind(a.Folders[s]) {
+			all[s], err = a.readStatus(ctx, s, a.pair.Patterns...)
+		}
+		if err != nil {
 			return all, err
 		}
 	}
 	return all, nil
 }
 
-// readAllFolders sets a.hidden, and returns the status of the user's folders, which is read later.
+// readAllFolders sets a.hidden, and returns the status of the user's folders, which is read later. One command cannot do both,
+// because doveadm ignores other patterns beside "*".
 func (a *account) readAllFolders(ctx context.Context) (own folders, err error) {
 	for _, s := range bothSides {
-		if own[s], err = a.readStatus(ctx, s, append([]string{dovecot.RemovedPrefix + "*"}, a.pair.Patterns...)...); err != nil {
+		if a.hidden[s], err = a.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
 			return own, err
 		}
-
-		a.hidden[s] = maps.Clone(own[s])
-		maps.DeleteFunc(a.hidden[s], func(name string, _ folder) bool { return !isHidden(name) })
-		maps.DeleteFunc(own[s], func(name string, _ folder) bool { return isHidden(name) })
 	}
-	return own, nil
+	return a.readFolders(ctx)
 }
 
 // isHidden reports whether a folder is in the namespace that only doveadm knows.
@@ -330,16 +333,13 @@ const uidsMax = 1000
 // buildQueries returns queries that select the messages. Each is about one folder.
 func buildQueries(messages []message) (queries []query) {
 	type key struct {
-		side      side
-		kind, box string
+		side       side
+		name, guid string
 	}
 	var keys []key
 	uids := map[key][]string{}
 	for _, m := range messages {
-		k := key{side: m.side, kind: "mailbox-guid", box: m.FolderGUID}
-		if isHidden(m.Folder) { // doveadm does not find a hidden folder by its GUID
-			k.kind, k.box = "mailbox", m.Folder
-		}
+		k := key{side: m.side, name: m.Folder, guid: m.FolderGUID}
 		if uids[k] == nil {
 			keys = append(keys, k)
 		}
@@ -347,8 +347,11 @@ func buildQueries(messages []message) (queries []query) {
 	}
 
 	for _, k := range keys {
+		// Without the name, doveadm would open all folders, and fail at a deleted parent. Without the GUID, it could find a
+		// later folder of that name.
 		for some := range slices.Chunk(uids[k], uidsMax) {
-			queries = append(queries, query{side: k.side, terms: []string{k.kind, k.box, "uid", strings.Join(some, ",")}})
+			terms := []string{"mailbox", k.name, "mailbox-guid", k.guid, "uid", strings.Join(some, ",")}
+			queries = append(queries, query{side: k.side, terms: terms})
 		}
 	}
 	return queries
@@ -357,6 +360,9 @@ func buildQueries(messages []message) (queries []query) {
 // after returns the query as arguments of doveadm, after another argument. That argument is never
 // read as an option, because users choose the names of folders and keywords.
 func (q query) after(argument string) []string { return append([]string{"--", argument}, q.terms...) }
+
+// alone returns the query as the only arguments of doveadm.
+func (q query) alone() []string { return append([]string{"--"}, q.terms...) }
 
 // addFlags adds flags and keywords, which are separated by spaces.
 func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {

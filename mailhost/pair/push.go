@@ -212,7 +212,7 @@ func (a *account) removeStaleMessages(ctx context.Context, passive status) error
 			return err
 		}
 		for _, q := range buildQueries(stale) {
-			if err := a.run(ctx, q.side, "expunge", q.terms...); err != nil {
+			if err := a.run(ctx, q.side, "expunge", q.alone()...); err != nil {
 				return err
 			}
 		}

@@ -182,7 +182,7 @@ func (a *account) destroyTraces(ctx context.Context, s side, known status, trace
 // destroy removes messages without keeping a copy.
 func (a *account) destroy(ctx context.Context, messages copies) error {
 	for _, q := range buildQueries(messages) {
-		if err := a.run(ctx, q.side, keepNothing[a.pair.Version]+"expunge", q.terms...); err != nil {
+		if err := a.run(ctx, q.side, keepNothing[a.pair.Version]+"expunge", q.alone()...); err != nil {
 			return err
 		}
 	}
