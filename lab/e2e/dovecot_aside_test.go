@@ -127,6 +127,7 @@ func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 	for n := 1; n <= 5; n += 2 {
 		a.save("INBOX", n, firstDelivery, body)
 		a.save("INBOX", n+1, firstDelivery, body)
+		a.imap("SELECT INBOX") // Dovecot can miss the loss of a file that no session has seen
 		a.mustSync(b)
 		a.loseFile("ann", "[1-6]")
 		a.imap("SELECT INBOX")
