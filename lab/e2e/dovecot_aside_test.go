@@ -200,6 +200,7 @@ func TestDovecotSyncRecoversMailAsideAfterAFailover(t *testing.T) {
 	number := len(p.letters)
 	p.letters[number] = &randomLetter{user: user}
 	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatLetter(number)), formatLetter(number)))
+	a.runIMAP(user, "SELECT Filed") // Dovecot can miss the loss of a file that no session has seen
 	p.settle()
 
 	a.loseFile(user, fmt.Sprintf("letter #%d", number))

@@ -121,6 +121,7 @@ func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 			}
 			a.save("Old", 2, firstDelivery, "\ntext\n")
 			a.imap("DELETE Old", "CREATE Filed", "SELECT INBOX", "MOVE 1 Filed")
+			a.imap("SELECT Filed") // Dovecot can miss the loss of a file that no session has seen
 			for range rounds.after {
 				a.mustSync(b)
 			}
