@@ -67,7 +67,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	if err != nil {
 		return err
 	}
-	if err := a.renewReplaced(ctx, before[active], after[active]); err != nil {
+	if err := a.renewReplaced(ctx, before[active], after); err != nil {
 		return err
 	}
 	if err := a.checkNothingVanished(ctx, before[active], after); err != nil {
@@ -251,9 +251,10 @@ func (now status) findReplaced(was status) (replaced []folder) {
 
 // renewReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
 // direction then gives the old UIDVALIDITY to the new folder, whose UIDs begin at 1. So that folder gets a new identity.
-func (a *account) renewReplaced(ctx context.Context, before, after status) (err error) {
-	for _, f := range after.findReplaced(before) {
-		if f.UIDValidity == before[f.Name].UIDValidity {
+// The status of a Maildir may not show this yet. But the old folder on the passive server has then got the GUID of the new one.
+func (a *account) renewReplaced(ctx context.Context, before status, after folders) (err error) {
+	for _, f := range after[a.active].findReplaced(before) {
+		if f.UIDValidity == before[f.Name].UIDValidity || after[a.passive][f.Name].GUID == f.GUID {
 			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
 			failure := a.run(ctx, a.active, "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
 			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
