@@ -317,11 +317,12 @@ func (d syncPeer) expectAside(want ...string) {
 	}
 }
 
-// syncAfterDays runs the daily work as if all messages were some days old. A second round counts what is left.
+// syncAfterDays runs the daily work as if the messages of the peer were some days older. A test can change only the commands on
+// the host of the service, so the peer runs that round. A second round counts what is left.
 func (d syncPeer) syncAfterDays(peer syncPeer, days int) {
 	d.t.Helper()
-	const forgetLastExpiry = `sed -i 's/"ExpiredAt":"[^"]*"/"ExpiredAt":null/' $(find "$0" -name ann.json)`
-	runCommand(d.t, "sh", "-ec", forgetLastExpiry, d.dir)
+	const forgetLastExpiry = `s/"ExpiredAt":"[^"]*"/"ExpiredAt":null/`
+	runCommand(d.t, "find", peer.dir, "-name", "ann.json", "-exec", "sed", "-i", forgetLastExpiry, "{}", "+")
 
 	const makeOlder = `for word; do
 		shift
@@ -329,7 +330,7 @@ func (d syncPeer) syncAfterDays(peer syncPeer, days int) {
 		set -- "$@" "$word"
 		last=$word
 	done`
-	if out, err := d.sync(peer, fmt.Sprintf(makeOlder, 24*days)); err != nil {
+	if out, err := peer.sync(d, fmt.Sprintf(makeOlder, 24*days)); err != nil {
 		d.t.Fatalf("dovecot sync: %v:\n%s", err, out)
 	}
 	d.mustSync(peer)
