@@ -251,10 +251,19 @@ func (now status) findReplaced(was status) (replaced []folder) {
 
 // renewReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
 // direction then gives the old UIDVALIDITY to the new folder, whose UIDs begin at 1. So that folder gets a new identity.
-// The status of a Maildir may not show this yet. But the old folder on the passive server has then got the GUID of the new one.
+//
+// doveadm also gives the GUID of the new folder to a passive folder of that name, with all its old mail. The passive folder
+// has then used more UIDs than its source. This shows the case also if the user has renamed the old folder.
 func (a *account) renewReplaced(ctx context.Context, before status, after folders) (err error) {
-	for _, f := range after[a.active].findReplaced(before) {
-		if f.UIDValidity == before[f.Name].UIDValidity || after[a.passive][f.Name].GUID == f.GUID {
+	existed, copied := before.byGUID(), after[a.passive].byGUID()
+	for _, name := range after[a.active].listNames() {
+		f := after[a.active][name]
+		old, isNameOld := before[name]
+		_, isOld := existed[f.GUID]
+
+		hasOldValidity := isNameOld && old.GUID != f.GUID && old.UIDValidity == f.UIDValidity
+		hasOldMail := !isOld && name != "INBOX" && copied[f.GUID].UIDNext > f.UIDNext
+		if hasOldValidity || hasOldMail {
 			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
 			failure := a.run(ctx, a.active, "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
 			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
