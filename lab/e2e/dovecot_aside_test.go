@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"mailraft/lab/page"
 )
 
 // These tests let the active server lose mail, and use the commands with which an administrator decides about it.
@@ -45,7 +47,7 @@ func TestDovecotSyncKeepsASmallLossAsideAndGoesOn(t *testing.T) {
 			a.expectAside("ann goes on 2 0")
 
 			service := a.startService(a.syncCommand(b))
-			listed := a.mustDecide("aside", "ann")
+			listed := a.followGuide("aside")
 			for _, line := range []string{`in doubt +"INBOX" .* "1"`, `in doubt +"Done" .* "4"`} {
 				if !regexp.MustCompile(line).MatchString(listed) {
 					t.Errorf("the list lacks %s:\n%s", line, listed)
@@ -91,7 +93,7 @@ func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
 					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
 				}
 				a.expectAside("ann stopped 10 0")
-				a.mustDecide("accept", "--consent", "ann", "ann")
+				a.followGuide("accept")
 				want, wantAside = all[15:], []string{"ann goes on 0 15"}
 			} else {
 				a.mustDecide("recover", "ann")
@@ -230,7 +232,7 @@ func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
 	a.appendMany(10, 20)
 	a.imap("CREATE Junk", "SELECT INBOX", "MOVE 3:* Junk")
 	a.mustSync(b)
-	a.mustDecide("cleaned", "Junk")
+	a.followGuide("cleaned")
 
 	junk := filepath.Join(a.home("ann"), "Maildir", ".Junk")
 	runCommand(t, "find", junk+"/cur", junk+"/new", "-type", "f", "-delete")
@@ -287,6 +289,22 @@ func (d syncPeer) mustDecide(command string, args ...string) string {
 	out, err := d.decide(command, args...)
 	if err != nil {
 		d.t.Fatalf("dovecot %s %q: %v:\n%s", command, args, err, out)
+	}
+	return out
+}
+
+// followGuide runs the examples of a command that the guide has for a damaged mailbox, and returns their output.
+func (d syncPeer) followGuide(command string) (out string) {
+	d.t.Helper()
+	blocks := page.Read(d.t, "dovecot").Replace("anna@example.org", "ann").Section("Repair a damaged mailbox")
+	for line := range strings.Lines(strings.Join(blocks, "")) {
+		if args, isExample := strings.CutPrefix(line, "mailraft dovecot "+command); isExample {
+			out += d.mustDecide(command, strings.Fields(args)...)
+		}
+	}
+
+	if out == "" {
+		d.t.Fatalf("the guide has no example of %s", command)
 	}
 	return out
 }

@@ -13,8 +13,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"mailraft/lab/page"
 )
 
 // The older deliveries are on server a, and the newer ones on b. Both have created their folders independently.
@@ -154,8 +152,7 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			if c.isStopped || c.isInDoubt {
 				a.expectVisible(onA...)
 				service := a.startService(a.syncCommand(b))
-				command := page.Read(t, "dovecot").Replace("# on mbx1", "", "mailraft ", exe+" ", "anna@example.org", "--dovecot-config "+a.config()+" ann")
-				a.run(strings.Fields(command.Section("Repair a damaged mailbox")[0])...)
+				a.followGuide("recover")
 				service.kill()
 			}
 			a.mustSync(b)
