@@ -39,7 +39,7 @@ func (h *host) disconnect() error {
 	if err := h.runSystemctl("disable", "--now", haproxyService, SyncService); err != nil {
 		return err
 	}
-	h.printf("removing %s, and the last line of %s\n", h.setup.Dir, h.setup.Config)
+	h.printf("removing %s, the last line of %s, and our lines in a global ACL file\n", h.setup.Dir, h.setup.Config)
 	restart := []string{"disable", "--now", "dovecot"}
 	if isActive {
 		restart = []string{"restart", "dovecot"}
@@ -55,8 +55,8 @@ func (h *host) disconnect() error {
 This host no longer uses mailraft. These data are left:
   %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
   %s: records of the synchronization
-  in each mailbox: the folder %s with deleted mail, which now counts for the quota
-  in and beside each home: mailraft-used, mailraft-removed, and NAME.mailraft-TIME after a repair
+  in each mailbox: the folder %s with deleted mail, which users now see, which counts for the quota, and which never expires
+  in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
 	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile))

@@ -83,7 +83,7 @@ func (s *mailSite) judgeByPrograms(when string, d *shippedDovecot) {
 		}
 		folders := []string{"INBOX"}
 		if u == s.users[18] { // the second server has created its own folders for the other users
-			folders = append(folders, "Sent", expunged)
+			folders = append(folders, "Sent")
 		}
 		known := u.programs.listFiles("imap/INBOX")
 		u.programs.fetch(d, folders...)

@@ -143,11 +143,11 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 	for _, c := range []struct{ protocol, name, want string }{
 		{"doveadm", "doveadm_password", "their-secret"},
 		{"doveadm", "mail_plugins", "quota lazy_expunge"},
-		{"imap", "mail_plugins", "quota imap_quota lazy_expunge"},
+		{"imap", "mail_plugins", "quota imap_quota lazy_expunge acl"},
 		{"imap", "plugin/lazy_expunge", "INBOX.Expunged"},
 		{"imap", "plugin/quota_rule2", "INBOX.Trash:storage=+100M"},
 		{"imap", "plugin/quota_rule3", "INBOX.Expunged:ignore"},
-		{"lmtp", "mail_plugins", "quota lazy_expunge sieve"},
+		{"lmtp", "mail_plugins", "quota lazy_expunge acl sieve"},
 		{"lmtp", "plugin/sieve_before", d.dir + "/mailraft/mailraft.sieve"},
 		{"lmtp", "plugin/sieve_before2", d.dir + "/etc/spam.sieve"},
 		{"lda", "plugin/sieve_before", d.dir + "/etc/spam.sieve"},

@@ -96,6 +96,9 @@ func (s sharingSite) start(t *testing.T) syncPeer {
 	}
 
 	d := startSyncPeer(t, dovecotSite{settings: settings, format: s.format})
+	writeText(t, filepath.Join(d.dir, "acl"), "Public/* anyone lrwstipk\nPublic anyone lrk\n* user=mailraft lr\n", 0o644)
+	d.mustSetUp() // adds its rules to that file
+
 	if s.isHidden { // the setup would refuse this
 		d.addSettings("namespace shared {\n hidden = yes\n}\nnamespace public {\n hidden = yes\n}\nnamespace virtual {\n hidden = yes\n}\n")
 	}
@@ -103,7 +106,6 @@ func (s sharingSite) start(t *testing.T) syncPeer {
 	view := filepath.Join(d.dir, "mail", "virtual", "All")
 	runCommand(t, "install", "-d", "-o", "65534", filepath.Dir(view), view)
 	writeText(t, filepath.Join(view, "dovecot-virtual"), "*\nShared/bob/*\nShared/bob\nPublic/*\n  all\n", 0o644)
-	writeText(t, filepath.Join(d.dir, "acl"), "Public/* anyone lrwstipk\nPublic anyone lrk\n* user=mailraft lr\n", 0o644)
 	return d
 }
 

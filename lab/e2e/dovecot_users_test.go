@@ -26,7 +26,7 @@ const (
 	discardsList rule = `if header :contains "Subject" "list" { discard; }`
 )
 
-// expunged is the folder in which Dovecot keeps deleted mail. Users do not look into it.
+// expunged is the folder in which Dovecot keeps deleted mail. Only doveadm and the master user can read it.
 const expunged = "Expunged"
 
 // mailUser is a user, and the record of what the user should have.

@@ -121,7 +121,6 @@ func startAskedSite(t *testing.T) *askedSite {
 	d.writePrograms()
 	d.start()
 	s.wantOutput(s.Block("doveadm pw"), "")
-	s.run("echo 'Team/* anyone lri' >> " + d.dir + "/etc/mailraft-acl")
 	s.cli("database", "add", "DB2", "--copy", "a=lmtp://localhost:"+portOf(t, d.addr))
 	s.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
 	s.wantOutput(s.Block("--imap"), "imap=")

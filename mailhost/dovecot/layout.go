@@ -41,6 +41,7 @@ type Layout struct {
 	HasShared    bool        // there is a shared namespace
 	foreign      []string    // how the names of shared and public folders begin
 	namespaces   []namespace // all but the one with INBOX, and disabled ones
+	views        []namespace // those that show the folders of a user, also disabled ones; the one with INBOX is the first
 }
 
 // namespace is a namespace of Dovecot (RFC 2342).
@@ -104,8 +105,13 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	home := cmp.Or(findLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(home, ":")
 
+	l.views = []namespace{{section: l.inbox, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, home)
+		isSecondName := n.kind == personal && !n.hasOwnLocation && n.section != l.inbox
+		if isSecondName || n.kind == shared {
+			l.views = append(l.views, n)
+		}
 		if n.kind == shared || n.kind == public { // also a disabled one, because the user database may enable it
 			l.foreign = append(l.foreign, prefixEnd.ReplaceAllString(n.prefix, ""))
 		}

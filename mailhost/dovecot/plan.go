@@ -1,6 +1,7 @@
 package dovecot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,18 +34,19 @@ type File struct {
 	Old, New string
 	Mode     fs.FileMode // of a new file
 	exists   bool
+	original string // the file of which this is a copy, with the same owner and mode; or empty
 }
 
 func (p *Plan) addFile(path, text string, mode fs.FileMode) {
-	old, err := os.ReadFile(path)
-	if string(old) != text {
-		p.Files = append(p.Files, File{
-			Path:   path,
-			Old:    string(old),
-			New:    text,
-			Mode:   mode,
-			exists: !errors.Is(err, fs.ErrNotExist),
-		})
+	p.add(File{Path: path, New: text, Mode: mode})
+}
+
+// add adds a change, unless the file has the new text already.
+func (p *Plan) add(f File) {
+	old, err := os.ReadFile(f.Path)
+	f.Old, f.exists = string(old), !errors.Is(err, fs.ErrNotExist)
+	if f.Old != f.New {
+		p.Files = append(p.Files, f)
 	}
 }
 
@@ -113,13 +115,13 @@ func (f File) write(text string) error {
 	defer syscall.Umask(syscall.Umask(0o022)) // mail users must be able to read the files
 	path, mode := f.Path, f.Mode
 	uid, gid := os.Getuid(), os.Getgid()
-	if info, err := os.Stat(path); err == nil {
+	if info, err := os.Stat(cmp.Or(f.original, path)); err == nil {
 		owner := info.Sys().(*syscall.Stat_t)
 		mode = info.Mode()
 		uid, gid = int(owner.Uid), int(owner.Gid)
-		if path, err = filepath.EvalSymlinks(path); err != nil {
-			return err
-		}
+	}
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

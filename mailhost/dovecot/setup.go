@@ -13,6 +13,7 @@ import (
 	"os/user"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"text/template"
@@ -142,11 +143,13 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 type additions struct {
 	*Setup
 	sieveAdditions
+	lockAdditions
 	Doveadm                    string
 	Namespace                  string // the namespace with INBOX
 	EnableLMTP, SetAutoexpunge bool
 	Listeners                  []listener
 	Readers                    []reader
+	Logins                     []login
 	// MailUser is the setting mail_uid. Dovecot lets a system user look only at mailboxes for which the user database names
 	// its uid, so this user needs a socket of its own. Lookup has the option of doveadm for that socket.
 	MailUser, Lookup string
@@ -155,7 +158,6 @@ type additions struct {
 	// Only the servers of a pair need these.
 	Agent         string // this program, unless the host runs the service
 	AgentPort     int
-	Logins        []login
 	RemovedPrefix string
 
 	// Only a server behind HAProxy needs these.
@@ -188,7 +190,7 @@ type quotaRule struct{ Name, Folder string }
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: RemovedPrefix}
 	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx),
-		a.checkHiddenNamespaces(), a.checkSieve())
+		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve())
 	if err != nil {
 		return nil, err
 	}
@@ -199,15 +201,16 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
 	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
 	p.addFile(filepath.Join(s.Dir, optionsFile), string(options)+"\n", 0o644)
+	for _, f := range a.aclFiles { // before the settings that name them
+		p.add(f)
+	}
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
 	for _, dir := range s.listProgramDirs() {
 		p.addFile(filepath.Join(dir, sieveProgram), a.render(sieveProgram), 0o755)
 	}
 	p.addFile(filepath.Join(s.Dir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
-	if s.DoveadmPort != 0 {
-		p.addFile(filepath.Join(s.Dir, doveadm.MailboxScript), a.render(doveadm.MailboxScript), 0o755)
-	}
+	p.addFile(filepath.Join(s.Dir, doveadm.MailboxScript), a.render(doveadm.MailboxScript), 0o755)
 
 	secret := ""
 	if s.Secret != "" && !s.HasOwnSecret {
@@ -221,6 +224,9 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 // Remove takes our settings out of Dovecot's configuration, and deletes our scripts. The caller must restart Dovecot.
 func (s *Setup) Remove() error {
 	if err := (File{Path: s.Config}).write(s.ownText); err != nil {
+		return err
+	}
+	if err := s.removeRules(); err != nil {
 		return err
 	}
 
@@ -251,6 +257,26 @@ func (a *additions) render(name string) string {
 		panic(err) // the embedded template is wrong
 	}
 	return text.String()
+}
+
+// ListNamespaces returns the names of the site's namespaces in their order for a protocol. Dovecot 2.4 moves a namespace to the
+// end if a section for a protocol names it, so such a section must name all. The order matters, because mail programs create
+// folders in the first personal namespace, and the quota counts only the first of two names for the same folders.
+func (a *additions) ListNamespaces(protocol string) (names []string) {
+	for _, s := range a.own {
+		sections := s.sections
+		if len(sections) > 0 && sections[0] == "protocol "+protocol {
+			sections = sections[1:]
+		}
+		if len(sections) == 0 {
+			continue
+		}
+
+		if name, isNamespace := strings.CutPrefix(sections[0], "namespace "); isNamespace {
+			names = append(slices.DeleteFunc(names, func(other string) bool { return other == name }), name)
+		}
+	}
+	return names
 }
 
 func (a *additions) findPrograms(ctx context.Context) error {
@@ -358,7 +384,7 @@ func (a *additions) addExpunged() error {
 	return nil
 }
 
-// addPair adds the agent and the script for logins to a server of a pair. It refuses a server on which a pair cannot work.
+// addPair adds the agent to a server of a pair. It refuses a server on which a pair cannot work.
 func (a *additions) addPair(ctx context.Context) (err error) {
 	if a.DoveadmPort == 0 {
 		return nil
@@ -367,6 +393,19 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 		return err
 	}
 
+	if a.RunsService {
+		return nil
+	}
+	a.AgentPort = a.DoveadmPort + 1
+	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
+		return fmt.Errorf("a pair also needs the port after --doveadm-port: %w", err)
+	}
+	a.Agent, err = os.Executable()
+	return err
+}
+
+// addLogins lets Dovecot run our script after each login.
+func (a *additions) addLogins() error {
 	script := filepath.Join(a.Dir, doveadm.MailboxScript)
 	for _, service := range []string{"imap", "pop3"} {
 		executable := cmp.Or(a.own.get("", "service "+service+"/executable"), service)
@@ -381,16 +420,7 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 				"let that service begin with: executable = script-login -d %s", service, ownHook, script)
 		}
 	}
-
-	if a.RunsService {
-		return nil
-	}
-	a.AgentPort = a.DoveadmPort + 1
-	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
-		return fmt.Errorf("a pair also needs the port after --doveadm-port: %w", err)
-	}
-	a.Agent, err = os.Executable()
-	return err
+	return nil
 }
 
 // programOptions matches the options in the executable of a service. A word that remains names a post-login service.

@@ -54,14 +54,12 @@ func (a *additions) checkUserList(ctx context.Context) error {
 
 // checkSomeUsers looks up a sample of the listed users, because the user database can override our settings.
 func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
-	const sampleMax = 10
 	prefix := regexp.QuoteMeta("namespace/" + a.nameInbox() + "/prefix")
 	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
 
 	var denied []string
-	count := min(len(users), sampleMax)
-	for i := range count {
-		user := users[i*len(users)/count]
+	sample := sampleUsers(users)
+	for _, user := range sample {
 		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user) // the service reports other failures
 		if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 			denied = append(denied, user)
@@ -72,11 +70,20 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 		}
 	}
 
-	if len(denied) > count/2 {
+	if len(denied) > len(sample)/2 {
 		a.addNote("Dovecot lists users that it does not know, such as %s. Their mail is not copied. "+
 			"Unless they are disabled, let the list have the names with which users log in.", denied[0])
 	}
 	return nil
+}
+
+// sampleUsers returns up to ten users, from all parts of a list.
+func sampleUsers(users []string) (sample []string) {
+	count := min(len(users), 10)
+	for i := range count {
+		sample = append(sample, users[i*len(users)/count])
+	}
+	return sample
 }
 
 // explainUserList adds the remedy to an error. It shows the settings for the kinds of database that the site has.

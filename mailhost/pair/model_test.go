@@ -161,13 +161,18 @@ func (s *modelServer) setFlag(folder string, uid number, flag string, isSet bool
 	f.modSeq++
 }
 
-// claim raises the UIDs of all folders at the first use in an activation, as the script mailraft-mailbox does.
+// claim creates Expunged, and raises the UIDs of all folders at the first use in an activation, as the script mailraft-mailbox does.
 func (s *modelServer) claim(block number) {
 	if block == 0 || s.home.marked >= block && s.home.isRaised {
 		return
 	}
 	block = max(block, s.home.marked)
 	s.home.marked, s.home.isRaised = block, len(s.listOwn()) > 0
+
+	s.openFolder(mail.ExpungedFolder)
+	if !s.home.isRaised {
+		return
+	}
 
 	for _, name := range s.listOwn() {
 		f := s.home.folders[name]

@@ -1,0 +1,271 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"mailraft/internal/mail"
+)
+
+// The folder for deleted mail is the evidence that a message was deleted and not lost, and it does not count for the quota.
+// So users must neither see nor change it. This file locks it with Dovecot's plugin acl. Three rules hold:
+//
+//  1. The lock applies to the protocols that act for users, including those that run their Sieve rules, and never to doveadm.
+//     The plugin lazy_expunge and autoexpunge ignore it.
+//  2. Where the site has ACLs, we only take rights away. Where it has none, all other folders stay as open as they were, and
+//     no file dovecot-acl is read. A site can have ACLs in one protocol, and none in another.
+//  3. The master user of the members may read the folder. Our login script puts it into a group for that.
+//
+// No ACL keeps a user from renaming a folder to a name that is free, so the login script also creates the folder.
+
+var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
+
+// lockAdditions are the values for the templates that concern the lock.
+type lockAdditions struct {
+	Locks       []lock   // empty: the folder is not locked
+	LockedNames []string // all names under which a user could reach such a folder; only Dovecot 2.3 needs them
+	// DoveadmACL replaces the site's setting acl for doveadm, if that names a file that gets our rules.
+	DoveadmACL string
+
+	aclFiles []File
+}
+
+// lock has the settings for one protocol.
+type lock struct {
+	Protocol   string
+	LoadPlugin bool
+	HasOwnACL  bool // the site has ACLs in this protocol; in Dovecot 2.4, each namespace says so
+
+	ACL string // the setting acl of Dovecot 2.3; empty: it stays
+
+	Namespaces []lockedNamespace // of Dovecot 2.4
+	// IgnoresOwnACL says that the site has ACL settings of Dovecot 2.4 that must stay without effect when we load the plugin.
+	IgnoresOwnACL bool
+}
+
+// lockedNamespace is a namespace that shows the user's own folders.
+type lockedNamespace struct {
+	Name      string
+	HasOwnACL bool
+}
+
+// addLock adds the lock. If the site's settings prevent that, it refuses a pair, whose rules rely on the lock. A single
+// server only gets a note.
+func (a *additions) addLock(ctx context.Context) error {
+	usesExpunged := slices.ContainsFunc(a.Readers, func(r reader) bool { return r.Folder == a.Expunged })
+	if !usesExpunged {
+		return nil
+	}
+
+	obstacle := errors.Join(a.addLogins(), a.checkACLSettings(), a.checkACLFields(ctx))
+	switch {
+	case obstacle != nil:
+	case a.Version == "2.3":
+		obstacle = a.lockByFiles()
+	default:
+		obstacle = a.lockBySettings()
+	}
+
+	if obstacle != nil && a.DoveadmPort != 0 {
+		return fmt.Errorf("a pair must keep users out of the folder %s, but %w", a.Expunged, obstacle)
+	}
+	if obstacle != nil {
+		a.lockAdditions, a.Logins = lockAdditions{}, nil
+		a.addNote("Users can see and change the folder %s, because %v. Then run this command again.", a.Expunged, obstacle)
+	}
+	return nil
+}
+
+// checkACLSettings returns an error if the lock would break the site, or if we cannot tell where the site has ACLs.
+func (a *additions) checkACLSettings() error {
+	for _, s := range a.own {
+		if s.name == "mail_full_filesystem_access" && s.value == "yes" {
+			return errors.New("mail_full_filesystem_access rules out ACLs; turn it off")
+		}
+
+		isConditional := len(s.sections) > 0 && otherFilter.MatchString(s.sections[0])
+		if isConditional && s.concernsACL() {
+			return fmt.Errorf(`"%s" has settings for ACLs; set them outside of it, or in a section such as "protocol imap"`, s.sections[0])
+		}
+
+		matchesPrefix := s.value != "" && strings.HasPrefix(a.Prefix, strings.TrimSuffix(s.value, "*"))
+		if strings.HasPrefix(s.name, "acl_ignore_namespace") && matchesPrefix {
+			return fmt.Errorf("%s turns ACLs off for %s; remove that setting", s.name, a.inbox)
+		}
+	}
+	return nil
+}
+
+// otherFilter matches the sections whose settings apply under another condition than one protocol.
+var otherFilter = regexp.MustCompile(`^(protocol !|local|remote)`)
+
+func (s setting) concernsACL() bool {
+	loadsPlugin := s.name == "mail_plugins" && hasWord(s.value, "acl")
+	return s.isACLRule() || loadsPlugin || s.name == "acl" || strings.HasPrefix(s.name, "acl_")
+}
+
+// isACLRule reports whether a setting belongs to a section of Dovecot 2.4 such as "acl anyone".
+func (s setting) isACLRule() bool {
+	return slices.ContainsFunc(s.sections, func(section string) bool { return strings.HasPrefix(section, "acl ") })
+}
+
+// checkACLFields returns an error if the user database turns ACLs on. We would take the site for one without ACLs.
+func (a *additions) checkACLFields(ctx context.Context) error {
+	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
+	for _, user := range sampleUsers(users) {
+		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
+		if field := aclField.FindSubmatch(fields); field != nil {
+			return fmt.Errorf("the user database gives %s the field %s; set it in the configuration instead", user, field[1])
+		}
+	}
+	return nil
+}
+
+var aclField = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access)\t`)
+
+// lockBySettings adds the lock to Dovecot 2.4, which has its ACLs among its settings, and turns them on for each namespace.
+// These settings do not reach into a shared namespace, so the login script also gives the folder an ACL file.
+func (a *additions) lockBySettings() error {
+	hasRules := slices.ContainsFunc(a.own, setting.isACLRule)
+	hasDriver := slices.ContainsFunc(a.own, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
+	if hasRules && !a.own.lists("imap", "mail_plugins", "acl") { // they would take effect, or else LIST would show the folder
+		return errors.New("you have ACL rules that IMAP does not use; load the plugin acl for imap, or remove the rules")
+	}
+	if path := a.own.get("imap", "acl_global_path"); path != "" {
+		a.addNote("A line of %s that matches %s lets users into that folder. Move such lines into your settings.", path, a.Expunged)
+	}
+
+	if a.DoveadmPort != 0 && a.own.lists("imap", "mail_plugins", "imap_acl") && !a.own.lists("doveadm", "mail_plugins", "acl") {
+		a.addNote("A pair cannot copy a folder whose ACL a user has changed, unless doveadm has the plugin acl. Load it there too.")
+	}
+
+	var unprotected []string
+	for _, protocol := range lockedProtocols {
+		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl")}
+		l.IgnoresOwnACL = (hasRules || hasDriver) && l.LoadPlugin
+
+		for _, n := range a.views {
+			hasACL := !l.LoadPlugin && cmp.Or(a.own.get(protocol, n.section+"/acl_driver"), a.own.get(protocol, "acl_driver")) != ""
+			switch {
+			case n.kind == personal:
+				l.Namespaces = append(l.Namespaces, lockedNamespace{Name: strings.TrimPrefix(n.section, "namespace "), HasOwnACL: hasACL})
+			case !hasACL && protocol != "pop3":
+				unprotected = append(unprotected, protocol)
+			}
+		}
+		a.Locks = append(a.Locks, l)
+	}
+
+	if len(unprotected) > 0 {
+		a.addNote("A shared namespace has no ACLs in %s, so users can reach all folders through it, including %s. "+
+			"Load the plugin acl there, and set acl_driver.", strings.Join(slices.Compact(unprotected), ", "), a.Expunged)
+	}
+	return nil
+}
+
+// lockByFiles adds the lock to Dovecot 2.3, which reads one global ACL file. If the site has one, our rules go into it,
+// so that the site's later changes still take effect at once.
+func (a *additions) lockByFiles() error {
+	for _, n := range a.views {
+		a.LockedNames = append(a.LockedNames, ownerVariable.ReplaceAllString(n.prefix, "*")+mail.ExpungedFolder)
+	}
+	rules := a.render("acl")
+	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
+	texts := map[string]string{}
+
+	for _, protocol := range lockedProtocols {
+		site := a.findGlobalACL(protocol)
+		siteRules, err := site.readRules()
+		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl"), HasOwnACL: site.isOn}
+
+		switch {
+		case !site.isOn:
+			l.ACL, texts[openPath] = "vfile:"+openPath, a.render("acl-open")+rules
+		case site.path == "":
+			l.ACL, texts[ownPath] = "vfile:"+ownPath+site.options, rules
+		case errors.Is(err, fs.ErrNotExist):
+			texts[site.path] = rules + createdRemark
+		case err != nil:
+			return fmt.Errorf("mailraft cannot add rules to your global ACLs: %w; let the setting acl name one file for all users", err)
+		default:
+			texts[site.path] = rules + siteRules
+		}
+		a.Locks = append(a.Locks, l)
+	}
+
+	for _, path := range slices.Sorted(maps.Keys(texts)) {
+		a.aclFiles = append(a.aclFiles, File{Path: path, New: texts[path], Mode: 0o644})
+	}
+
+	// Our rules would also keep the service out of the folder.
+	if site := a.findGlobalACL("doveadm"); site.isOn && texts[site.path] != "" {
+		siteRules := strings.TrimPrefix(texts[site.path], rules)
+		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, original: site.path}
+		a.DoveadmACL, a.aclFiles = "vfile:"+copied.Path+site.options, append(a.aclFiles, copied)
+		a.addNote("doveadm reads a copy of %s. Run this command again after you change that file.", site.path)
+	}
+	return nil
+}
+
+// ownerVariable matches a variable in the prefix of a namespace, such as %%u.
+var ownerVariable = regexp.MustCompile(`%+(\{[^}]*\}|[^a-z]*[a-z])`)
+
+// globalACL is the site's setting acl of Dovecot 2.3, such as "vfile:/etc/dovecot/acl:cache_secs=300".
+type globalACL struct {
+	isOn    bool   // the plugin is loaded, and has this setting
+	path    string // may be empty
+	options string // empty, or with its colon
+}
+
+func (s *Setup) findGlobalACL(protocol string) globalACL {
+	value := s.own.get(protocol, "plugin/acl")
+	_, rest, _ := strings.Cut(value, ":")
+	path, _, _ := strings.Cut(rest, ":")
+	return globalACL{isOn: value != "" && s.own.lists(protocol, "mail_plugins", "acl"), path: path, options: rest[len(path):]}
+}
+
+// readRules returns the text of the file without our rules.
+func (g globalACL) readRules() (string, error) {
+	if strings.Contains(g.path, "%") {
+		return "", fmt.Errorf("%s differs by user", g.path)
+	}
+	text, err := os.ReadFile(g.path)
+	return ourRules.ReplaceAllString(string(text), ""), err
+}
+
+// ourRules matches the text of the template "acl".
+var ourRules = regexp.MustCompile(`(?ms)^# Begin of the rules of mailraft.*?^# End of the rules of mailraft\.\n`)
+
+// createdRemark marks a global ACL file that the site has named, but did not have.
+const createdRemark = "# mailraft has created this file. You can add rules of your own.\n"
+
+// removeRules takes our rules out of the site's global ACL files.
+func (s *Setup) removeRules() error {
+	for _, protocol := range lockedProtocols {
+		path := s.findGlobalACL(protocol).path
+		text, _ := os.ReadFile(path) // most sites have none
+		if !ourRules.Match(text) {
+			continue
+		}
+
+		var err error
+		if rest := ourRules.ReplaceAllString(string(text), ""); rest == createdRemark {
+			err = os.Remove(path)
+		} else {
+			err = File{Path: path}.write(rest)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
