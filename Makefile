@@ -109,7 +109,7 @@ GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|Te
 GUARDS := $(GUARDS)|TestDovecotSyncPutsTwinsAway|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator
 # The scenarios with the settings of real sites, which differ between the versions of Dovecot.
 SITE_SETTINGS = TestDovecotTakesNoSharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
-SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair
+SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair|TestDovecotLocks
 
 scenarios:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 15m -run '$(GUARDS)|$(SITE_SETTINGS)' ./e2e
