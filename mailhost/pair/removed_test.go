@@ -93,6 +93,9 @@ func (s *removalSite) takeFingerprints(_ context.Context, on side, all []doveadm
 }
 
 func (s *removalSite) execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
+	if c.IsScript && c.Args[0] == "disks" {
+		return nil, nil // none is full
+	}
 	if c.IsScript {
 		return s.runScript(on, c.Args[0], c.Args[2])
 	}
