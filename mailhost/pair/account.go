@@ -231,7 +231,7 @@ func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.Removed
 // readStatus returns the folders that match some patterns.
 func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
 	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
-	args := append([]string{fields}, patterns...)
+	args := append([]string{"--", fields}, patterns...)              // the name of a folder can begin with a dash
 	command := doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox " + fields, IsFrequent: true}
 	command.SkipsNonFolders = true // if such a name was a folder with mail, it is judged like any folder that is gone
 	rows, err := readTable[folder](ctx, a, s, command)
