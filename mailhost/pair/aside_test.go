@@ -43,7 +43,7 @@ func (p filledPair) loseFiles(count int) {
 }
 
 func (p filledPair) ask(wanted request) answer {
-	_ = store(p, nameFile(modelUser, requestSuffix), wanted) // fails only in a round
+	p.storeRequest(wanted)
 	p.runRounds()
 	return load[answer](p, nameFile(modelUser, answerSuffix))
 }

@@ -2,6 +2,7 @@ package pair
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/url"
@@ -89,26 +90,40 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 		return answer{}, fmt.Errorf(`no mailbox %s is stopped or has mail aside; use a name that "mailraft dovecot aside" shows`, user)
 	}
 
-	// A request that stayed behind would decide about the next damage too.
-	requestFile, answerFile := nameFile(user, requestSuffix), nameFile(user, answerSuffix)
-	removeFiles := func() { _, _ = c.records.remove(requestFile), c.records.remove(answerFile) }
-	removeFiles()
-	defer removeFiles()
-	if err := store(c.records, requestFile, wanted); err != nil {
+	id := rand.Text()
+	if err := store(c.records, nameFile(user, requestSuffix), pendingRequest{ID: id, Wanted: wanted}); err != nil {
 		return answer{}, err
 	}
+	defer c.removeRequest(user, id)
 
-	for awaitsDecision() && load[*answer](c.records, answerFile) == nil { // a stop can also end by itself
+	for {
+		// The service writes the answer before it records the end of a stop, so the answer is read last.
+		isPending, isNeeded := loadRequest(c.records, user).ID == id, awaitsDecision()
+		result := load[answer](c.records, nameFile(user, answerSuffix))
+
+		switch {
+		case result.ID == id && result.Failure != "":
+			return result, fmt.Errorf("mailbox %s: %s", user, result.Failure)
+		case result.ID == id:
+			return result, nil
+		case !isPending:
+			return answer{}, fmt.Errorf("another command about the mailbox %s has replaced this one; repeat it afterwards", user)
+		case !isNeeded: // a stop can also end by itself
+			return answer{}, nil
+		}
+
 		if !await.Sleep(ctx, time.Second/2) {
 			return answer{}, errors.New(`interrupted; "mailraft dovecot aside" shows what is left to do`)
 		}
 	}
+}
 
-	result := load[answer](c.records, answerFile)
-	if result.Failure != "" {
-		return result, fmt.Errorf("mailbox %s: %s", user, result.Failure)
+// removeRequest removes the files of a request, unless another one has replaced it. A request without an answer would decide
+// about the next damage too.
+func (c Control) removeRequest(user, id string) {
+	if loadRequest(c.records, user).ID == id && c.records.remove(nameFile(user, requestSuffix)) == nil {
+		_ = c.records.remove(nameFile(user, answerSuffix)) // the next answer replaces it
 	}
-	return result, nil
 }
 
 // CleanedFolders returns the folders in which a message that vanishes counts as deleted.

@@ -391,7 +391,7 @@ func (h *history) settle() {
 func (h *history) decide() {
 	ask := func(wanted request) {
 		h.tell("the administrator asks for %d", wanted)
-		_ = store(h, nameFile(modelUser, requestSuffix), wanted) // fails only in a round
+		h.storeRequest(wanted)
 	}
 
 	if h.random.IntN(3) > 0 {
@@ -403,6 +403,11 @@ func (h *history) decide() {
 		h.runRound()
 	}
 	ask(recoverAccepted)
+}
+
+func (h *history) storeRequest(wanted request) {
+	pending := pendingRequest{ID: fmt.Sprint(wanted, " after event ", len(h.story)), Wanted: wanted}
+	_ = store(h, nameFile(modelUser, requestSuffix), pending) // fails only in a round
 }
 
 // runRoundWith runs a round, and lets something happen before one of its steps.

@@ -3,13 +3,12 @@ package pair
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"slices"
 	"time"
 )
 
 // An administrator decides about mail that was kept aside, and about a stopped mailbox. The command creates a file with a
-// request (command.go), and the service replaces it by an answer. So only one process changes mailboxes.
+// request (command.go), and the service adds a file with the answer. So only one process changes mailboxes.
 const requestSuffix, answerSuffix = ".request", ".answer"
 
 // request is what an administrator wants the service to do with a mailbox.
@@ -22,8 +21,21 @@ const (
 	listMissing
 )
 
+// pendingRequest is the content of the file. An administrator can interrupt a command and give another one while the service
+// still works on the first. So each request has an ID, which its answer repeats.
+type pendingRequest struct {
+	ID     string
+	Wanted request
+}
+
+// loadRequest returns the request about a mailbox. Its ID is empty if there is none, or if the file cannot be read.
+func loadRequest(records recordStore, user string) pendingRequest {
+	return load[pendingRequest](records, nameFile(user, requestSuffix))
+}
+
 // answer is the result of a request.
 type answer struct {
+	ID       string
 	Count    int            // of the messages that it concerns
 	Messages []AsideMessage // only for listMissing
 	Failure  string
@@ -41,18 +53,30 @@ type AsideMessage struct {
 // awaitsDecision reports whether a request can have any effect.
 func (r *record) awaitsDecision() bool { return r.IsStopped || r.Doubts > 0 || r.Accepted > 0 }
 
-func (a *account) hasRequest() bool {
+// findRequest returns the request that has no answer yet, and reports whether there is one.
+func (a *account) findRequest() (pendingRequest, bool) {
 	if !a.awaitsDecision() {
-		return false
+		return pendingRequest{}, false
 	}
-	_, err := a.pair.records.read(nameFile(a.user, requestSuffix))
-	return !errors.Is(err, fs.ErrNotExist)
+
+	// The command removes the request before the answer, so the answer is read first.
+	answered := load[answer](a.pair.records, nameFile(a.user, answerSuffix))
+	pending := loadRequest(a.pair.records, a.user)
+	return pending, pending.ID != "" && pending.ID != answered.ID
 }
 
-// answerRequest carries out a request. Its error ends the job.
+func (a *account) hasRequest() bool {
+	_, exists := a.findRequest()
+	return exists
+}
+
+// answerRequest carries out a request, if there is one. Its error ends the job.
 func (a *account) answerRequest(ctx context.Context) (err error) {
-	records := a.pair.records
-	wanted := load[request](records, nameFile(a.user, requestSuffix))
+	pending, exists := a.findRequest()
+	if !exists {
+		return nil
+	}
+	wanted := pending.Wanted
 
 	// The end of a stop puts the passive mailbox aside, so the boundary must first know that it is incomplete.
 	endsStop := a.IsStopped && (wanted == recoverMissing || wanted == acceptLoss)
@@ -60,7 +84,7 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 		return a.scheduleRefill(SetBack)
 	}
 
-	var result answer
+	result := answer{ID: pending.ID}
 	switch wanted {
 	case recoverMissing:
 		result.Count, err = a.recoverMail(ctx)
@@ -71,6 +95,20 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	case listMissing:
 		result.Messages, err = a.listMissing(ctx)
 	}
+	return a.storeAnswer(ctx, result, err)
+}
+
+// refuseRequest answers a request with the error of a job that cannot get as far as carrying it out. It returns that error.
+func (a *account) refuseRequest(ctx context.Context, err error) error {
+	pending, exists := a.findRequest()
+	if !exists {
+		return err
+	}
+	return a.storeAnswer(ctx, answer{ID: pending.ID}, err)
+}
+
+// storeAnswer ends a request. err is the error of the work on it, which storeAnswer returns together with its own.
+func (a *account) storeAnswer(ctx context.Context, result answer, err error) error {
 	if ctx.Err() != nil {
 		return err // the request stays, and the next round continues
 	}
@@ -78,7 +116,7 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	if err != nil {
 		result.Failure = err.Error()
 	}
-	return errors.Join(err, store(records, nameFile(a.user, answerSuffix), result), records.remove(nameFile(a.user, requestSuffix)))
+	return errors.Join(err, store(a.pair.records, nameFile(a.user, answerSuffix), result))
 }
 
 // recoverMail gives the user all mail that is in doubt, or that only the passive side of a stopped mailbox has.

@@ -52,16 +52,14 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	}
 	if a.NotedIn != a.round.activation {
 		if err := a.noteRemoved(ctx); err != nil {
-			return err
+			return a.refuseRequest(ctx, err)
 		}
 	}
 	if a.FirstActivation == 0 {
 		a.FirstActivation = a.round.activation
 	}
-	if a.hasRequest() {
-		if err := a.answerRequest(ctx); err != nil {
-			return err
-		}
+	if err := a.answerRequest(ctx); err != nil {
+		return err
 	}
 	if a.NeedsRefill && !a.mayRefill {
 		return errRefillPending

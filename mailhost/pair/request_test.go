@@ -1,0 +1,77 @@
+package pair
+
+import (
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// The administrator interrupts a slow listing, and asks for a recovery.
+func TestRequestDuringTheWorkOnAnotherOneIsCarriedOut(t *testing.T) {
+	for step := range 20 {
+		testFilledPair(t, 5, func(p filledPair) {
+			p.loseFiles(2)
+			p.runRounds()
+
+			p.storeRequest(listMissing)
+			ask := sync.OnceFunc(func() { p.storeRequest(recoverMissing) })
+			p.runRoundWith(step, ask)
+			ask() // the round may have fewer steps
+
+			p.runRounds()
+			p.expect(local, "Work", 5)
+		})
+	}
+}
+
+func TestUnreadableRequestRecoversNothing(t *testing.T) {
+	testFilledPair(t, 5, func(p filledPair) {
+		p.loseFiles(2)
+		p.runRounds()
+
+		p.files[nameFile(modelUser, requestSuffix)] = nil
+		p.runRounds()
+		p.expect(local, "Work", 3)
+	})
+}
+
+func TestCommandTakesOnlyTheAnswerToItsOwnRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRemovalSite(t)
+		s.storeRecord("kim", func(r *record) { r.Doubts = 1 })
+		control := Control{records: s.records.(recordDir)}
+
+		accepted := make(chan error, 1)
+		go func() {
+			_, err := control.Accept(t.Context(), "kim")
+			accepted <- err
+		}()
+		synctest.Wait()
+
+		s.mustStore(nameFile("kim", requestSuffix), pendingRequest{ID: "other", Wanted: listMissing})
+		s.mustStore(nameFile("kim", answerSuffix), answer{ID: "other"})
+		if err := <-accepted; err == nil || !strings.Contains(err.Error(), "another command") {
+			t.Errorf("the command has ended with %v", err)
+		}
+		if loadRequest(s.records, "kim").ID != "other" {
+			t.Error("the command has removed the request of the other one")
+		}
+	})
+}
+
+// The first job of an activation fails before it gets to the request.
+func TestRequestAboutADisabledAccountGetsAnAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRemovalSite(t)
+		s.missing = nil
+		s.storeRecord("kim", func(r *record) { r.Doubts = 1 })
+		s.mustStore(nameFile("kim", requestSuffix), pendingRequest{ID: "first", Wanted: listMissing})
+
+		s.play(time.Minute)
+		if got := load[answer](s.records, nameFile("kim", answerSuffix)); got.ID != "first" || got.Failure == "" {
+			t.Errorf("the answer is %+v, want a failure", got)
+		}
+	})
+}
