@@ -139,16 +139,31 @@ func (a *account) checkRemoval(ctx context.Context, jobErr error) error {
 	}
 
 	// A failure proves nothing. It is not reported either, because a disabled account causes no warning.
-	isGone, err := a.isMailGone(ctx)
+	isGone, err := a.isMailGone(ctx, a.active)
 	switch {
 	case err != nil:
 		return nil
 	case !isGone:
-		return a.setLostAt(time.Time{})
+		return errors.Join(a.setLostAt(time.Time{}), a.checkPassiveFiles(ctx))
 	case !a.LostAt.IsZero() || a.pair.isMailboxInUse(a.user, a.passive):
 		return nil
 	}
 	return a.beginRemoval(ctx)
+}
+
+// checkPassiveFiles records that the passive server has lost the mail of a disabled account, which no job can copy again. After a
+// switch, that loss would pass for a removal, and the last copy would be deleted. hasVanished misses the loss if the service has no
+// earlier fingerprints, or if the active server has lost its indexes.
+func (a *account) checkPassiveFiles(ctx context.Context) error {
+	if a.seen[a.passive] != 0 {
+		return nil
+	}
+	if isGone, err := a.isMailGone(ctx, a.passive); err != nil || !isGone {
+		return nil // the next job asks again
+	}
+
+	a.markDamage(Emptied)
+	return a.save()
 }
 
 func (a *account) setLostAt(at time.Time) error {
@@ -167,11 +182,11 @@ func (a *account) mayBeRemoved() bool {
 	return a.pair.looksAtFiles && isLocated && !isUnchanged && !a.Through.IsZero() && a.isPassiveFilled
 }
 
-// isMailGone reports whether the directory of the mailbox was deleted on the active server. Our own commands create an empty one
+// isMailGone reports whether the directory of the mailbox was deleted on a server. Our own commands create an empty one
 // while Dovecot still knows the user, for example from its cache.
-func (a *account) isMailGone(ctx context.Context) (bool, error) {
-	state, err := a.pair.runOnStorage(ctx, a.active, a.Storage[a.active], "inspect", 0)
-	hadMail := a.Folders[a.active].countMessages() > 0
+func (a *account) isMailGone(ctx context.Context, s side) (bool, error) {
+	state, err := a.pair.runOnStorage(ctx, s, a.Storage[s], "inspect", 0)
+	hadMail := a.Folders[s].countMessages() > 0
 	return state == "missing" || state == "empty" && hadMail, err
 }
 

@@ -20,9 +20,10 @@ type removalSite struct {
 	activation uint64
 	users      []string
 	denied     [2][]string // by side
-	missing    []string    // users without files on the local server
-	lookupCode int         // exit code for a denied user
-	isReadOnly bool        // the script cannot move files
+	missing    []string    // users without files on the server missingOn
+	missingOn  side
+	lookupCode int  // exit code for a denied user
+	isReadOnly bool // the script cannot move files
 
 	lock    sync.Mutex
 	retired []string // the homes that the script has put aside
@@ -84,7 +85,7 @@ func (s *removalSite) checkPeer(context.Context) error { return nil }
 func (s *removalSite) takeFingerprints(_ context.Context, on side, all []doveadm.Location) (found []doveadm.Fingerprint, _ error) {
 	for _, l := range all {
 		fingerprint := doveadm.Fingerprint(slices.Index(s.users, l.Index) + 1)
-		if on == local && slices.Contains(s.missing, l.Index) {
+		if on == s.missingOn && slices.Contains(s.missing, l.Index) {
 			fingerprint = 0
 		}
 		found = append(found, fingerprint)
@@ -122,7 +123,7 @@ func (s *removalSite) runScript(on side, operation, home string) ([]byte, error)
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	switch {
-	case operation == "inspect" && on == local && slices.Contains(s.missing, home):
+	case operation == "inspect" && on == s.missingOn && slices.Contains(s.missing, home):
 		return []byte("missing\n"), nil
 	case operation == "retire" && s.isReadOnly:
 		return nil, &doveadm.Outcome{Failure: "permission denied"}
@@ -178,6 +179,11 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 		},
 		"another name is a link to the mailbox": func(s *removalSite) {
 			s.storeRecord("ann", func(r *record) { r.Locations[peer].Index = "kim" })
+		},
+		"the server has lost the files while it was passive": func(s *removalSite) {
+			s.missingOn = peer
+			s.play(time.Minute)
+			s.missingOn = local // as after a switch
 		},
 		"a volume with the user database is not mounted": func(s *removalSite) {
 			s.denied, s.missing = [2][]string{s.users, s.users}, s.users
