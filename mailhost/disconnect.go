@@ -114,12 +114,20 @@ func (h *host) removeCopy() error {
 	if err != nil {
 		return err
 	}
-	if err := checkDisabledAccounts(h.Database.Name, h.Database.FindCopy(own)); err != nil {
+	if err := errors.Join(checkDoubts(h.Database.Doubts), checkDisabledAccounts(h.Database.Name, h.Database.FindCopy(own))); err != nil {
 		return err
 	}
 
 	h.printf("removing copy %s of %s\n", own, h.Database.Name)
 	return h.runProgram("mailraft", "database", "copy", "remove", h.Database.Name, own)
+}
+
+// checkDoubts returns an error if mail is kept aside. That is its last copy, and only the service can return it to the user.
+func checkDoubts(d *api.Doubts) error {
+	if d == nil {
+		return nil
+	}
+	return fmt.Errorf("first decide about the %s; then repeat this command", api.DescribeDoubts(d))
 }
 
 // checkDisabledAccounts returns an error if the passive copy may be the only one with some mail of a disabled account. No

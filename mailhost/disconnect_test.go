@@ -18,3 +18,14 @@ func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
 		t.Errorf("want a refusal that names the account, got %v", err)
 	}
 }
+
+func TestDisconnectNamesMailThatIsKeptAside(t *testing.T) {
+	if err := checkDoubts(nil); err != nil {
+		t.Errorf("a database without doubts is refused: %v", err)
+	}
+
+	doubts := &api.Doubts{Count: 1, Named: []api.Doubt{{Mailbox: "carl", Messages: 2}}}
+	if err := checkDoubts(doubts); err == nil || !strings.Contains(err.Error(), "carl") {
+		t.Errorf("want a refusal that names the mailbox, got %v", err)
+	}
+}
