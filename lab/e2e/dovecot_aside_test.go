@@ -121,6 +121,22 @@ func TestDovecotSyncStopsAtMoreThanAHundredLostMessages(t *testing.T) {
 	b.expectVisible(all...)
 }
 
+// The loss in the shared folder alone would pass for a colleague's deletion.
+func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
+	t.Parallel()
+	a, b := startPairWithSharedFolder(t)
+	all := a.appendMany(10, 12)
+	a.imap("SELECT INBOX", "SELECT Team") // Dovecot can miss the loss of a file that no session has seen
+	a.mustSync(b)
+
+	a.loseFile("ann", "(1|[12].)")
+	a.imap("SELECT INBOX", "SELECT Team")
+	a.expectStop(b)
+
+	a.decideWithService(b, "recover", "ann")
+	a.expectVisible(append([]string{"1 Team"}, all...)...)
+}
+
 // More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.
 func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 	t.Parallel()

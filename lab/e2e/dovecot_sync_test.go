@@ -281,18 +281,24 @@ func TestDovecotRaisesAgainAfterAMerge(t *testing.T) {
 	}
 }
 
-// Another user's deletion in a shared folder leaves no copy, but is no damage.
-func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
-	t.Parallel()
+// startPairWithSharedFolder starts two servers that have message 1 in the folder Team, which Ann shares with Bob.
+func startPairWithSharedFolder(t *testing.T) (a, b syncPeer) {
 	shared := byVersion("mail_plugins = acl\nplugin {\n acl = vfile\n}\n", "mail_plugins = acl\nacl_driver = vfile\n") +
 		"namespace others {\n type = shared\n list = children\n separator = .\n" + byVersion(" prefix = Users.%%u.\n location = maildir:%%h/Maildir\n}\n",
 		" prefix = Users.$user.\n mail_driver = maildir\n mail_path = %{owner_home}/Maildir\n}\n")
-	a, b := startSyncPair(t, dovecotSite{settings: shared})
+	a, b = startSyncPair(t, dovecotSite{settings: shared})
 	a.addUsers(map[string]string{"bob": ""})
 	b.addUsers(map[string]string{"bob": ""})
 	a.save("Team", 1, firstDelivery, "\ntext\n")
 	a.doveadm("", "acl", "set", "-u", "ann", "Team", "user=bob", "lookup", "read", "write-deleted", "expunge")
 	a.mustSync(b)
+	return a, b
+}
+
+// Another user's deletion in a shared folder leaves no copy, but is no damage.
+func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
+	t.Parallel()
+	a, b := startPairWithSharedFolder(t)
 	a.runIMAP("bob", "SELECT Users.ann.Team", `STORE 1 +FLAGS \Deleted`, "CLOSE")
 	a.imap("RENAME Team Crew")
 	a.mustSync(b)

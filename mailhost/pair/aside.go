@@ -174,7 +174,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 		left := f[a.passive].byGUID()[guid].countLeftSince(recorded[guid])
 
 		isConcerned := left > 0 || lost.has(isInFolder)
-		if isConcerned && (slices.Contains(cleaned, name) || a.isShared(ctx, name)) {
+		if isConcerned && a.isLossExpected(ctx, name, cleaned) {
 			lost = lost.without(isInFolder)
 			removed += int(left)
 		}
@@ -186,6 +186,12 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 		return lost.without(isRemoved)
 	}
 	return lost
+}
+
+// isLossExpected reports whether mail may vanish from a folder without a trace. Sharing is no excuse in a stopped mailbox, because
+// the damage has probably hit that folder too, and the end of the stop puts the passive mailbox aside.
+func (a *account) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
+	return slices.Contains(cleaned, name) || !a.IsStopped && a.isShared(ctx, name)
 }
 
 // isShared reports whether the user shares a folder with others. Dovecot keeps no copy if another user deletes mail there.
