@@ -1,0 +1,52 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+// The setup adds a script to each login, for the lock on deleted mail. These tests check that logins still work as before.
+
+// startLoginSite starts a Dovecot as it is before the setup. Its user database has Ann, with further fields.
+func startLoginSite(t *testing.T, settings, fields string) syncPeer {
+	d := syncPeer{startUnprepared(limitScenario(t), t, dovecotSite{settings: settings})}
+	d.addUsers(map[string]string{"ann": ""})
+	d.editFile("users", "::\n", "::"+fields+"\n")
+	return d
+}
+
+// editFile replaces a text in a file of Dovecot, and restarts it.
+func (d syncPeer) editFile(name, old, text string) {
+	content, err := os.ReadFile(d.dir + "/" + name)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	writeText(d.t, d.dir+"/"+name, strings.Replace(string(content), old, text, 1), 0o644)
+
+	d.kill()
+	d.launch()
+	d.awaitPort(d.shippedDovecot.imap)
+}
+
+func makePublicNamespace(name, disabled string) string {
+	location := byVersion("location = maildir:DIR/mail/"+name, "mail_driver = maildir\nmail_path = DIR/mail/"+name)
+	return "namespace " + name + " {\ntype = public\nprefix = " + name + ".\ndisabled = " + disabled + "\n" + location + "\n}\n"
+}
+
+func TestDovecotLocksAndKeepsTheFieldsOfTheUserDatabase(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, makePublicNamespace("team", "yes")+makePublicNamespace("board", "no"),
+		"userdb_namespace/team/disabled=no userdb_namespace/board/disabled=yes userdb_a/remark=it's;$(false)")
+	d.setUpSingle()
+
+	replies := lockedSite{}.try(d, "ann", "NAMESPACE", "CREATE Old", "RENAME Old Expunged")
+	if !strings.Contains(replies[0], "team.") || strings.Contains(replies[0], "board.") {
+		t.Errorf("Ann should have only the public namespace of the team:%s", replies[0])
+	}
+	if isOK(replies[2]) {
+		t.Error("the script has not created the folder")
+	}
+}
