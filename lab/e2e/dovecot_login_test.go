@@ -50,3 +50,29 @@ func TestDovecotLocksAndKeepsTheFieldsOfTheUserDatabase(t *testing.T) {
 		t.Error("the script has not created the folder")
 	}
 }
+
+func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
+	t.Parallel()
+	reuse := "process_limit = 1\n" + byVersion("service_count", "restart_request_count") + " = 100\n"
+
+	for name, site := range map[string]struct {
+		settings string
+		isLocked bool
+	}{
+		"one client at a time":  {settings: reuse, isLocked: true},
+		"several clients":       {settings: reuse + "client_limit = 5\n"},
+		"a service with a user": {settings: reuse + "client_limit = 5\nuser = nobody\n", isLocked: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := startLoginSite(t, "service imap {\n"+site.settings+"}\n", "")
+			out := d.setUpSingle()
+			if warns := strings.Contains(out, "Users can see and change"); warns == site.isLocked {
+				t.Errorf("the setup prints:\n%s", out)
+			}
+
+			for range 3 {
+				d.imap("SELECT INBOX")
+			}
+		})
+	}
+}

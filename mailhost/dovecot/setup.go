@@ -181,7 +181,10 @@ type reader struct {
 }
 
 // login is a service that runs our script after each login.
-type login struct{ Service, Executable, User string }
+type login struct {
+	Service, Executable, User string
+	EndsAfterSession          bool // the site reuses the processes, and we turn that off
+}
 
 // quotaRule exempts a folder from the quota.
 type quotaRule struct{ Name, Folder string }
@@ -414,12 +417,35 @@ func (a *additions) addLogins() error {
 		switch {
 		case !a.own.serves(service):
 		case !hasHook:
-			a.Logins = append(a.Logins, login{Service: service, Executable: executable, User: a.own.get("", "service "+service+"/user")})
+			if err := a.addLogin(service, executable); err != nil {
+				return err
+			}
 		case !hasWord(hookScripts, script) || !hasWord(hookScripts, "-d"):
 			return fmt.Errorf("%s has the post-login service %s, and can have only one; "+
 				"let that service begin with: executable = script-login -d %s", service, ownHook, script)
 		}
 	}
+	return nil
+}
+
+// addLogin adds our script to a service that has no post-login service. A process gives up root in its first session, and
+// afterwards it reaches the script only as the user of the service.
+func (a *additions) addLogin(service, executable string) error {
+	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
+	l := login{Service: service, Executable: executable, User: get("user")}
+
+	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
+	l.EndsAfterSession = sessions != "1" && l.User == ""
+	if l.EndsAfterSession && get("client_limit") != "1" {
+		return fmt.Errorf("a process of %s serves several clients, and could not reach our login script; "+
+			"set user in that service to the owner of the mail", service)
+	}
+	if l.EndsAfterSession {
+		a.addNote("Each session of %s now gets a new process, because a used one could not reach our login script. "+
+			"To reuse them, set user in that service to the owner of the mail, and run this command again.", service)
+	}
+
+	a.Logins = append(a.Logins, l)
 	return nil
 }
 
