@@ -18,7 +18,7 @@ func startLoginSite(t *testing.T, settings, fields string) syncPeer {
 	return d
 }
 
-// editFile replaces a text in a file of Dovecot, and restarts it.
+// editFile replaces a text in a file of Dovecot, and restarts Dovecot.
 func (d syncPeer) editFile(name, old, text string) {
 	content, err := os.ReadFile(d.dir + "/" + name)
 	if err != nil {
@@ -74,5 +74,43 @@ func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
 				d.imap("SELECT INBOX")
 			}
 		})
+	}
+}
+
+func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"service imap {\nuser = nobody\n}\n", "protocol imap {\nmail_uid = nobody\nmail_gid = nogroup\n}\n"} {
+		d := startLoginSite(t, settings, "")
+		d.editFile("users", ":65534:65534:", ":::")
+
+		if out := d.setUpSingle(); !strings.Contains(out, "set mail_uid and mail_gid globally") {
+			t.Errorf("the setup does not name the remedy:\n%s", out)
+		}
+		d.imap("SELECT INBOX")
+
+		d.editFile("dovecot.conf", "ssl = no\n", "ssl = no\nmail_uid = nobody\nmail_gid = nogroup\n")
+		if out := d.setUpSingle(); strings.Contains(out, "Users can see and change") {
+			t.Errorf("the remedy does not help:\n%s", out)
+		}
+		d.kill() // the setup does not wait for its reload
+		d.launch()
+		d.awaitPort(d.lmtp)
+		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
+			t.Error("the script has not created the folder")
+		}
+	}
+}
+
+// Dovecot passes the names of fields through a script in lower case. Only in version 2.4, they then name another section.
+func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, makePublicNamespace("Board", "no"), "userdb_namespace/Board/disabled=yes")
+
+	out := d.setUpSingle()
+	if warns := strings.Contains(out, "name that section in lower case"); warns != (*dovecot24Tree != "") {
+		t.Errorf("the setup prints:\n%s", out)
+	}
+	if reply := (lockedSite{}).try(d, "ann", "NAMESPACE")[0]; strings.Contains(reply, "Board.") {
+		t.Errorf("Ann has got the namespace of the board:%s", reply)
 	}
 }

@@ -66,7 +66,7 @@ func (a *additions) addLock(ctx context.Context) error {
 		return nil
 	}
 
-	obstacle := errors.Join(a.addLogins(), a.checkACLSettings(), a.checkACLFields(ctx))
+	obstacle := errors.Join(a.addLogins(), a.checkACLSettings(), a.checkUserFields(ctx))
 	switch {
 	case obstacle != nil:
 	case a.Version == "2.3":
@@ -118,19 +118,40 @@ func (s setting) isACLRule() bool {
 	return slices.ContainsFunc(s.sections, func(section string) bool { return strings.HasPrefix(section, "acl ") })
 }
 
-// checkACLFields returns an error if the user database turns ACLs on. We would take the site for one without ACLs.
-func (a *additions) checkACLFields(ctx context.Context) error {
+// checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
+// It also does so if logins would not work as before with our script.
+func (a *additions) checkUserFields(ctx context.Context) error {
+	hasUID := a.own.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
 	for _, user := range sampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
+		hasUID = hasUID || uidField.Match(fields)
+
 		if field := aclField.FindSubmatch(fields); field != nil {
 			return fmt.Errorf("the user database gives %s the field %s; set it in the configuration instead", user, field[1])
+		}
+		if field := capitalField.FindSubmatch(fields); field != nil && a.Version == "2.4" {
+			return fmt.Errorf("the user database gives %s the field %s, which Dovecot loses in a login script; "+
+				"name that section in lower case", user, field[1])
+		}
+	}
+
+	// The login script gets neither the settings of a protocol nor the user of its service, and refuses to run as root.
+	for _, l := range a.Logins {
+		hasOwnUID := l.User != "" || a.own.get(l.Service, "mail_uid") != ""
+		if hasOwnUID && !hasUID {
+			return fmt.Errorf("our login script would not know the owner of the mail in %s; set mail_uid and mail_gid globally", l.Service)
 		}
 	}
 	return nil
 }
 
-var aclField = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access)\t`)
+// These match lines of "doveadm user".
+var (
+	aclField     = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access)\t`)
+	capitalField = regexp.MustCompile(`(?m)^([^\t\n]*/[^\t\n]*[A-Z][^\t\n]*)\t`)
+	uidField     = regexp.MustCompile(`(?m)^uid\t\w`)
+)
 
 // lockBySettings adds the lock to Dovecot 2.4, which has its ACLs among its settings, and turns them on for each namespace.
 // These settings do not reach into a shared namespace, so the login script also gives the folder an ACL file.
