@@ -114,3 +114,20 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 		t.Errorf("Ann has got the namespace of the board:%s", reply)
 	}
 }
+
+// An administrator who turns sharing on may forget to run the setup again.
+func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, "namespace inbox {\nseparator = /\n}\n", "")
+	d.addUsers(map[string]string{"bob": ""})
+	d.setUpSingle()
+
+	acl := byVersion("mail_plugins = acl\nplugin {\nacl = vfile\n}\n", "mail_plugins = acl\nacl_driver = vfile\n")
+	shared := strings.Replace(byVersion(lockedShared23, lockedShared24), "FORMAT", "maildir", 1)
+	d.editFile("dovecot.conf", "!include_try mailraft/", acl+shared+"!include_try mailraft/")
+	d.imap("CREATE Private")
+
+	if reply := (lockedSite{separator: "/"}).try(d, "bob", "SELECT Shared/ann/Private")[0]; isOK(reply) {
+		t.Error("Bob can read a folder that Ann has not shared")
+	}
+}

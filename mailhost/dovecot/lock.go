@@ -33,6 +33,9 @@ var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
 type lockAdditions struct {
 	Locks       []lock   // empty: the folder is not locked
 	LockedNames []string // all names under which a user could reach such a folder; only Dovecot 2.3 needs them
+	// OpenNames match the shared and public folders that Dovecot 2.3 opens to all users where the site has no ACLs. A namespace
+	// that the site adds later stays closed until the next setup, because our settings override the ACLs that come with it.
+	OpenNames []string
 	// DoveadmACL replaces the site's setting acl for doveadm, if that names a file that gets our rules.
 	DoveadmACL string
 
@@ -119,7 +122,7 @@ func (s setting) isACLRule() bool {
 }
 
 // checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
-// It also does so if logins would not work as before with our script.
+// It also does so if that database adds namespaces, or if logins would not work as before with our script.
 func (a *additions) checkUserFields(ctx context.Context) error {
 	hasUID := a.own.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
@@ -148,7 +151,7 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 
 // These match lines of "doveadm user".
 var (
-	aclField     = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access)\t`)
+	aclField     = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access|namespace)\t`)
 	capitalField = regexp.MustCompile(`(?m)^([^\t\n]*/[^\t\n]*[A-Z][^\t\n]*)\t`)
 	uidField     = regexp.MustCompile(`(?m)^uid\t\w`)
 )
@@ -199,6 +202,10 @@ func (a *additions) lockByFiles() error {
 	for _, n := range a.views {
 		a.LockedNames = append(a.LockedNames, ownerVariable.ReplaceAllString(n.prefix, "*")+mail.ExpungedFolder)
 	}
+	for _, prefix := range a.foreign {
+		a.OpenNames = append(a.OpenNames, prefix+"*")
+	}
+
 	rules := a.render("acl")
 	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
 	texts := map[string]string{}
