@@ -25,7 +25,11 @@ func (d syncPeer) editFile(name, old, text string) {
 		d.t.Fatal(err)
 	}
 	writeText(d.t, d.dir+"/"+name, strings.Replace(string(content), old, text, 1), 0o644)
+	d.startAnew()
+}
 
+// startAnew restarts Dovecot. Unlike after a reload, the next login is sure to get the present settings.
+func (d syncPeer) startAnew() {
 	d.kill()
 	d.launch()
 	d.awaitPort(d.shippedDovecot.imap)
@@ -92,9 +96,7 @@ func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
 		if out := d.setUpSingle(); strings.Contains(out, "Users can see and change") {
 			t.Errorf("the remedy does not help:\n%s", out)
 		}
-		d.kill() // the setup does not wait for its reload
-		d.launch()
-		d.awaitPort(d.lmtp)
+		d.startAnew()
 		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
 			t.Error("the script has not created the folder")
 		}
@@ -129,5 +131,29 @@ func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
 
 	if reply := (lockedSite{separator: "/"}).try(d, "bob", "SELECT Shared/ann/Private")[0]; isOK(reply) {
 		t.Error("Bob can read a folder that Ann has not shared")
+	}
+}
+
+func TestDovecotLocksThroughThePostLoginServiceOfTheSite(t *testing.T) {
+	t.Parallel()
+	const theirs = "service theirs {\nexecutable = script-login /usr/bin/env\nunix_listener theirs {\n}\n}\n"
+	d := startLoginSite(t, "service imap {\nexecutable = imap theirs\n}\n"+theirs, "")
+
+	remedy := "script-login -d " + d.dir + "/mailraft/mailraft-mailbox"
+	if out := d.setUpSingle(); !strings.Contains(out, remedy) {
+		t.Fatalf("the setup does not name the remedy:\n%s", out)
+	}
+	d.editFile("dovecot.conf", "script-login", remedy)
+	d.setUpSingle()
+	d.startAnew()
+	if reply := (lockedSite{}).try(d, "ann", "SELECT Expunged")[0]; isOK(reply) {
+		t.Error("Ann can open the folder")
+	}
+
+	// The way back must not take away a script that the site's own settings name. Removing needs the Dovecot of this host.
+	if *dovecot24Tree == "" {
+		d.removeSetup()
+		d.startAnew()
+		d.imap("SELECT Expunged")
 	}
 }

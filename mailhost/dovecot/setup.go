@@ -238,8 +238,23 @@ func (s *Setup) Remove() error {
 			return err
 		}
 	}
-	return os.RemoveAll(s.Dir)
+	if err := os.RemoveAll(s.Dir); err != nil {
+		return err
+	}
+
+	// If the site has added our script to a post-login service of its own, each login would fail without that file.
+	script := filepath.Join(s.Dir, doveadm.MailboxScript)
+	if slices.ContainsFunc(s.own.find("service*/executable"), func(e setting) bool { return hasWord(e.value, script) }) {
+		return File{Path: script, Mode: 0o755}.write(idleLoginScript)
+	}
+	return nil
 }
+
+// idleLoginScript only continues the login. Unlike sh, bash passes on all fields of the user database.
+const idleLoginScript = `#!/bin/bash
+# mailraft was removed. Take this script out of your post-login service, and then delete its directory.
+exec "$@"
+`
 
 // Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
 func (s *Setup) Sendmail(ctx context.Context) string {
