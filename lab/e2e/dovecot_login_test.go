@@ -157,3 +157,20 @@ func TestDovecotLocksThroughThePostLoginServiceOfTheSite(t *testing.T) {
 		d.imap("SELECT Expunged")
 	}
 }
+
+// Rules that stay in the site's file would also apply to doveadm, and so hide deleted mail from the check for duplicates.
+func TestDovecotLocksNoLongerAfterAnObstacleAppears(t *testing.T) {
+	t.Parallel()
+	if *dovecot24Tree != "" {
+		t.Skip("Dovecot 2.4 has its ACLs among its settings")
+	}
+	d := startLoginSite(t, "mail_plugins = acl\nplugin {\nacl = vfile:DIR/acl\n}\n", "")
+	writeText(t, d.dir+"/acl", siteRules, 0o644)
+	d.setUpSingle()
+
+	d.editFile("users", "::\n", "::userdb_mail_plugins=acl\n")
+	d.setUpSingle()
+	if rules, _ := os.ReadFile(d.dir + "/acl"); string(rules) != siteRules {
+		t.Errorf("the site's ACL file is:\n%s", rules)
+	}
+}

@@ -82,7 +82,7 @@ func (a *additions) addLock(ctx context.Context) error {
 		return fmt.Errorf("a pair must keep users out of the folder %s, but %w", a.Expunged, obstacle)
 	}
 	if obstacle != nil {
-		a.lockAdditions, a.Logins = lockAdditions{}, nil
+		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.listFilesWithoutRules()}, nil
 		a.addNote("Users can see and change the folder %s, because %v. Then run this command again.", a.Expunged, obstacle)
 	}
 	return nil
@@ -276,20 +276,27 @@ var ourRules = regexp.MustCompile(`(?ms)^# Begin of the rules of mailraft.*?^# E
 // createdRemark marks a global ACL file that the site has named, but did not have.
 const createdRemark = "# mailraft has created this file. You can add rules of your own.\n"
 
-// removeRules takes our rules out of the site's global ACL files.
-func (s *Setup) removeRules() error {
+// listFilesWithoutRules returns the site's global ACL files that have our rules, with their text without these.
+func (s *Setup) listFilesWithoutRules() (files []File) {
 	for _, protocol := range lockedProtocols {
 		path := s.findGlobalACL(protocol).path
 		text, _ := os.ReadFile(path) // most sites have none
-		if !ourRules.Match(text) {
-			continue
+		isListed := slices.ContainsFunc(files, func(f File) bool { return f.Path == path })
+		if ourRules.Match(text) && !isListed {
+			files = append(files, File{Path: path, New: ourRules.ReplaceAllString(string(text), "")})
 		}
+	}
+	return files
+}
 
+// removeRules takes our rules out of the site's global ACL files.
+func (s *Setup) removeRules() error {
+	for _, f := range s.listFilesWithoutRules() {
 		var err error
-		if rest := ourRules.ReplaceAllString(string(text), ""); rest == createdRemark {
-			err = os.Remove(path)
+		if f.New == createdRemark {
+			err = os.Remove(f.Path)
 		} else {
-			err = File{Path: path}.write(rest)
+			err = f.write(f.New)
 		}
 		if err != nil {
 			return err
