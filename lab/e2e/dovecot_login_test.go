@@ -174,3 +174,12 @@ func TestDovecotLocksNoLongerAfterAnObstacleAppears(t *testing.T) {
 		t.Errorf("the site's ACL file is:\n%s", rules)
 	}
 }
+
+func TestDovecotLocksAndKeepsAPublicNamespaceOfOneProtocol(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, "protocol imap {\n"+makePublicNamespace("team", "no")+"}\n", "")
+	d.imap("CREATE team.News")
+
+	d.setUpSingle()
+	d.imap("SELECT team.News", "CREATE team.More")
+}

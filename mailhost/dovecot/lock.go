@@ -202,9 +202,7 @@ func (a *additions) lockByFiles() error {
 	for _, n := range a.views {
 		a.LockedNames = append(a.LockedNames, ownerVariable.ReplaceAllString(n.prefix, "*")+mail.ExpungedFolder)
 	}
-	for _, prefix := range a.foreign {
-		a.OpenNames = append(a.OpenNames, prefix+"*")
-	}
+	a.OpenNames = a.listForeignPatterns()
 
 	rules := a.render("acl")
 	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
@@ -242,6 +240,21 @@ func (a *additions) lockByFiles() error {
 		a.addNote("doveadm reads a copy of %s. Run this command again after you change that file.", site.path)
 	}
 	return nil
+}
+
+// listForeignPatterns returns a pattern for each shared or public namespace, also for one in a section such as "protocol imap".
+func (s *Setup) listForeignPatterns() (patterns []string) {
+	isForeign := map[string]bool{}
+	for _, kind := range slices.Concat(s.own.find("namespace*/type"), s.own.find("*/namespace*/type")) {
+		isForeign[kind.nameSection()] = isForeign[kind.nameSection()] || kind.value != "private"
+	}
+
+	for _, prefix := range slices.Concat(s.own.find("namespace*/prefix"), s.own.find("*/namespace*/prefix")) {
+		if isForeign[prefix.nameSection()] {
+			patterns = append(patterns, prefixEnd.ReplaceAllString(prefix.value, "")+"*")
+		}
+	}
+	return patterns
 }
 
 // ownerVariable matches a variable in the prefix of a namespace, such as %%u.
