@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -31,8 +32,24 @@ func (d syncPeer) editFile(name, old, text string) {
 // startAnew restarts Dovecot. Unlike after a reload, the next login is sure to get the present settings.
 func (d syncPeer) startAnew() {
 	d.kill()
+	d.await("the killed processes have closed the port", func() error {
+		c, err := net.Dial("tcp", d.shippedDovecot.imap)
+		if err != nil {
+			return nil
+		}
+		c.Close()
+		return errNotYet
+	})
+
 	d.launch()
 	d.awaitPort(d.shippedDovecot.imap)
+}
+
+// setUpAndRestart sets up a single server, and returns the output. A login could fail while Dovecot only reloads.
+func (d syncPeer) setUpAndRestart() string {
+	out := d.setUpSingle()
+	d.startAnew()
+	return out
 }
 
 func makePublicNamespace(name, disabled string) string {
@@ -44,7 +61,7 @@ func TestDovecotLocksAndKeepsTheFieldsOfTheUserDatabase(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, makePublicNamespace("team", "yes")+makePublicNamespace("board", "no"),
 		"userdb_namespace/team/disabled=no userdb_namespace/board/disabled=yes userdb_a/remark=it's;$(false)")
-	d.setUpSingle()
+	d.setUpAndRestart()
 
 	replies := lockedSite{}.try(d, "ann", "NAMESPACE", "CREATE Old", "RENAME Old Expunged")
 	if !strings.Contains(replies[0], "team.") || strings.Contains(replies[0], "board.") {
@@ -69,7 +86,7 @@ func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := startLoginSite(t, "service imap {\n"+site.settings+"}\n", "")
-			out := d.setUpSingle()
+			out := d.setUpAndRestart()
 			if warns := strings.Contains(out, "Users can see and change"); warns == site.isLocked {
 				t.Errorf("the setup prints:\n%s", out)
 			}
@@ -87,16 +104,15 @@ func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
 		d := startLoginSite(t, settings, "")
 		d.editFile("users", ":65534:65534:", ":::")
 
-		if out := d.setUpSingle(); !strings.Contains(out, "set mail_uid and mail_gid globally") {
+		if out := d.setUpAndRestart(); !strings.Contains(out, "set mail_uid and mail_gid globally") {
 			t.Errorf("the setup does not name the remedy:\n%s", out)
 		}
 		d.imap("SELECT INBOX")
 
 		d.editFile("dovecot.conf", "ssl = no\n", "ssl = no\nmail_uid = nobody\nmail_gid = nogroup\n")
-		if out := d.setUpSingle(); strings.Contains(out, "Users can see and change") {
+		if out := d.setUpAndRestart(); strings.Contains(out, "Users can see and change") {
 			t.Errorf("the remedy does not help:\n%s", out)
 		}
-		d.startAnew()
 		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
 			t.Error("the script has not created the folder")
 		}
@@ -108,7 +124,7 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, makePublicNamespace("Board", "no"), "userdb_namespace/Board/disabled=yes")
 
-	out := d.setUpSingle()
+	out := d.setUpAndRestart()
 	if warns := strings.Contains(out, "name that section in lower case"); warns != (*dovecot24Tree != "") {
 		t.Errorf("the setup prints:\n%s", out)
 	}
@@ -122,7 +138,7 @@ func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, "namespace inbox {\nseparator = /\n}\n", "")
 	d.addUsers(map[string]string{"bob": ""})
-	d.setUpSingle()
+	d.setUpAndRestart()
 
 	acl := byVersion("mail_plugins = acl\nplugin {\nacl = vfile\n}\n", "mail_plugins = acl\nacl_driver = vfile\n")
 	shared := strings.Replace(byVersion(lockedShared23, lockedShared24), "FORMAT", "maildir", 1)
@@ -140,12 +156,11 @@ func TestDovecotLocksThroughThePostLoginServiceOfTheSite(t *testing.T) {
 	d := startLoginSite(t, "service imap {\nexecutable = imap theirs\n}\n"+theirs, "")
 
 	remedy := "script-login -d " + d.dir + "/mailraft/mailraft-mailbox"
-	if out := d.setUpSingle(); !strings.Contains(out, remedy) {
+	if out := d.setUpAndRestart(); !strings.Contains(out, remedy) {
 		t.Fatalf("the setup does not name the remedy:\n%s", out)
 	}
 	d.editFile("dovecot.conf", "script-login", remedy)
-	d.setUpSingle()
-	d.startAnew()
+	d.setUpAndRestart()
 	if reply := (lockedSite{}).try(d, "ann", "SELECT Expunged")[0]; isOK(reply) {
 		t.Error("Ann can open the folder")
 	}
@@ -166,10 +181,10 @@ func TestDovecotLocksNoLongerAfterAnObstacleAppears(t *testing.T) {
 	}
 	d := startLoginSite(t, "mail_plugins = acl\nplugin {\nacl = vfile:DIR/acl\n}\n", "")
 	writeText(t, d.dir+"/acl", siteRules, 0o644)
-	d.setUpSingle()
+	d.setUpAndRestart()
 
 	d.editFile("users", "::\n", "::userdb_mail_plugins=acl\n")
-	d.setUpSingle()
+	d.setUpAndRestart()
 	if rules, _ := os.ReadFile(d.dir + "/acl"); string(rules) != siteRules {
 		t.Errorf("the site's ACL file is:\n%s", rules)
 	}
@@ -180,6 +195,6 @@ func TestDovecotLocksAndKeepsAPublicNamespaceOfOneProtocol(t *testing.T) {
 	d := startLoginSite(t, "protocol imap {\n"+makePublicNamespace("team", "no")+"}\n", "")
 	d.imap("CREATE team.News")
 
-	d.setUpSingle()
+	d.setUpAndRestart()
 	d.imap("SELECT team.News", "CREATE team.More")
 }
