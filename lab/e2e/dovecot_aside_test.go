@@ -126,7 +126,7 @@ func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
 	t.Parallel()
 	a, b := startPairWithSharedFolder(t)
 	all := a.appendMany(10, 12)
-	a.imap("SELECT INBOX", "SELECT Team") // Dovecot can miss the loss of a file that no session has seen
+	a.imap("SELECT Team")
 	a.mustSync(b)
 
 	a.loseFile("ann", "(1|[12].)")
@@ -274,7 +274,7 @@ func (d syncPeer) appendMany(first, count int) (visible []string) {
 		command += fmt.Sprintf(" {%d+}\r\n%s", len(text), text)
 		visible = append(visible, fmt.Sprint(n, " INBOX"))
 	}
-	d.imap(command)
+	d.imap(command, "SELECT INBOX") // Dovecot can miss the loss of a file that no session has seen
 	return visible
 }
 

@@ -22,6 +22,16 @@ func (a *account) markDamage(d Damage) {
 	a.Damage, a.Through = max(a.Damage, d), time.Time{}
 }
 
+// logPassiveDamage tells what is wrong with the passive mailbox, because its refill hides that.
+func (a *account) logPassiveDamage(found findings) {
+	lost := found.lost[a.passive]
+	fields := []any{"mailbox", a.user, "set_back", found.isSetBack[a.passive], "missing", len(lost)}
+	if len(lost) > 0 {
+		fields = append(fields, "first_folder", lost[0].Folder, "first_uid", lost[0].UID)
+	}
+	a.pair.Logger.Info("found damage on the passive server", fields...)
+}
+
 func (a *account) scheduleRefill(d Damage) error {
 	a.markDamage(d)
 	a.NeedsRefill = true

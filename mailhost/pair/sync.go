@@ -216,6 +216,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case isUsed && marker.block > 0 && a.countStrayUse() > strayUsesMax:
 		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
 	case isPassiveDamaged && !a.NeedsRefill:
+		a.logPassiveDamage(found)
 		return f, a.scheduleRefill(SetBack)
 	}
 
