@@ -205,7 +205,9 @@ func (s *modelServer) newMessage(letter int, stamp mail.Stamp) modelMessage {
 
 func (s *modelServer) logIn() { s.claim(s.block) }
 
+// act does one thing in a session of its own.
 func (s *modelServer) act(a action) {
+	s.logIn()
 	switch a.kind {
 	case writes:
 		s.store(a.target, s.newMessage(a.letter, mail.Stamp{}))
