@@ -48,7 +48,7 @@ var controls = []control{
 	// The rules of a pair of Dovecots.
 	{build.Edit{File: "mailhost/pair/damage.go", Old: "{ return e.isOld(m) }", New: "{ return false }"},
 		[]string{"TestJudgeTellsLossFromDeletion"}, "a lost file passes for a deletion"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(lost) > 0 && !isSmallDoubt:", New: "case false:"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: " && !a.isMassLoss(len(lost))", New: ""},
 		[]string{"TestMassLossStopsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.keepDoubts(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
