@@ -3,13 +3,16 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/lab/page"
 )
 
@@ -84,6 +87,12 @@ func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
 				t.Errorf("the new owner has the rules %q", out)
 			}
 
+			// A failover sends mail again, but only that of the new owner may be stored.
+			s.a.deliverAgain(bobAddress, "former", time.Now().Add(-time.Hour))
+			s.a.deliverAgain(bobAddress, "present", time.Now())
+			s.expectSubjects(s.a, bobAddress, "present", "welcome")
+			s.awaitReplication("the resent message is copied", 0, hasOnlyTheAlias)
+
 			s.importFormerMail(format, path)
 			s.expectSubjects(s.a, annAddress, "old", "old")
 
@@ -94,9 +103,17 @@ func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
 			if _, err := os.Stat(filepath.Join(s.b.home(bobAddress), "thesis.txt")); err != nil {
 				t.Error(err)
 			}
-			s.expectSubjects(s.b, bobAddress, "welcome")
+			s.b.deliverAgain(bobAddress, "former", time.Now().Add(-time.Hour))
+			s.expectSubjects(s.b, bobAddress, "present", "welcome")
 		})
 	}
+}
+
+// deliverAgain delivers a message as the Safety Net does, which the boundary has accepted at some time.
+func (d syncPeer) deliverAgain(user, subject string, accepted time.Time) {
+	d.t.Helper()
+	stamp := mail.Stamp{ID: mail.NewID(mail.At(accepted), 1, 0), Activation: 1, Repeated: true}
+	deliverTo(d.t, d.lmtp, user, fmt.Sprintf("%sSubject: %s\r\n\r\ntext\r\n", stamp.Field(), subject))
 }
 
 // importFormerMail gives the mail in a directory of copy b to Ann, as the guide says.

@@ -251,6 +251,14 @@ func (a *account) finishRemoval(ctx context.Context) error {
 		}
 	}
 
+	// Either server may get the former owner's mail again from the Safety Net.
+	note := doveadm.Command{IsScript: true, Args: []string{"note-removal", a.user, fmt.Sprint(r.Stamp)}}
+	for _, s := range bothSides {
+		if _, err := a.pair.servers.execute(ctx, s, note); err != nil {
+			return fmt.Errorf("the user was removed, but that cannot be recorded: %w", err)
+		}
+	}
+
 	var err error
 	if r.Path, err = a.pair.runOnStorage(ctx, r.Side, r.Storage, "retire", r.Stamp); err != nil {
 		return fmt.Errorf("the user was removed, but the mailbox cannot be put aside on %s: %w", r.Server, err)
