@@ -169,3 +169,17 @@ func TestDovecotSyncCopiesChangesFromBeforeARebuiltIndex(t *testing.T) {
 	}
 	b.expectVisible("2 Filed", `3 INBOX \Seen`, "4 INBOX")
 }
+
+// doveadm cannot follow each renaming. It then leaves the passive folder under a wrong name, such as Go-temp-1.
+func TestDovecotSyncFollowsAFolderBelowItsFormerName(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
+	a.save("Lists", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+
+	a.imap("RENAME Lists Other", "RENAME Other Lists/Go", "CREATE Lists/Go/Go")
+	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
+		t.Errorf("want no warning, got %v:\n%s", err, out)
+	}
+	b.expectVisible("1 Lists/Go")
+}

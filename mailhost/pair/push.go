@@ -184,6 +184,41 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 	return nil
 }
 
+// renameStrayFolders gives the passive folders the names that they have on the active server. doveadm cannot follow a folder that
+// the user has moved below its former name. It leaves a temporary name, which no later push corrects.
+func (a *account) renameStrayFolders(ctx context.Context) error {
+	if a.NeedsMerge { // the user may have renamed the folder on the passive server
+		return nil
+	}
+	f, err := a.readFolders(ctx)
+	if err != nil {
+		return err
+	}
+
+	wanted := f[a.active].byGUID()
+	for _, name := range f[a.passive].listNames() {
+		stray, exists := f[a.passive][name] // a subfolder has moved with its parent
+		source, hasSource := wanted[stray.GUID]
+		_, isNameTaken := f[a.passive][source.Name]
+		if !exists || !hasSource || isNameTaken || name == "INBOX" {
+			continue
+		}
+
+		if err := a.confirmRoles(ctx); err != nil {
+			return err
+		}
+		// doveadm may have left an empty directory with that name. If it stays in the way, the renaming reports that.
+		_ = a.run(ctx, a.passive, "mailbox delete", "-e", "--", source.Name) // -e: only if it has no mail
+		if err := a.run(ctx, a.passive, "mailbox rename", "--", name, source.Name); err != nil {
+			return err
+		}
+		if f[a.passive], err = a.readStatus(ctx, a.passive, a.pair.Patterns...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // removeStaleMessages moves the messages of the passive server to RemovedFolder that have left their folder on the active one.
 // doveadm knows of such a change only from the log of the index, which "doveadm force-resync" discards. It would then take the
 // messages for new mail of the passive server, and give other UIDs to the rest of their folder.

@@ -73,6 +73,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	for attempt := 1; attempt <= syncAttempts; attempt++ {
 		if err = a.attempt(ctx, attempt > 1); errors.Is(err, errDiffers) {
 			differences++
+			err = errors.Join(err, a.renameStrayFolders(ctx))
 		}
 		if err == nil || err == errRefillPending || errors.As(err, new(stoppedError)) || ctx.Err() != nil {
 			break
