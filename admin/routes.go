@@ -50,6 +50,7 @@ var routes = []route{
 	changeRoute("POST /v1/databases", planDatabase),
 	orderRoute("POST /v1/databases/{name}/activate", activateCopy),
 	changeRoute("POST /v1/mailbox-hosts/{host}/{op}", planMailboxHost, ops.Vacate, ops.Return, ops.Resume),
+	orderRoute("POST /v1/databases/{name}/server", recordServerReport),
 	reportRoute,
 	rolesRoute,
 

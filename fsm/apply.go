@@ -89,6 +89,7 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
 	command.KindHandOver:      handler(queue.HandOver),
 	command.KindActivate:      handler(failover.Activate),
 	command.KindHealth:        handler(failover.Health),
+	command.KindServer:        handler(failover.Server),
 	command.KindRequestAdd:    handler(safetynet.RequestAdd),
 	command.KindAdvance:       handler(safetynet.Advance),
 	command.KindDelays:        handler(queue.Delays),

@@ -87,5 +87,9 @@ func (f *FSM) LastWork() uint64 { return f.lastWork.Load() }
 
 // isRoutine reports whether members propose entries of a kind even if nothing happens.
 func isRoutine(kind command.Kind) bool {
-	return kind == command.KindTick || kind == command.KindHealth || kind == command.KindMailCounts
+	switch kind {
+	case command.KindTick, command.KindHealth, command.KindMailCounts, command.KindServer:
+		return true
+	}
+	return false
 }

@@ -30,6 +30,10 @@ type Database struct {
 	Automatic  int       // automatic activations in the hour before State.Now
 	Suspended  bool      // no copy is activated automatically
 	Copies     []Copy    // the first one that is healthy is activated if the active one is dead
+
+	// Serving names a passive copy that serves users while the active one answers, but serves none. It is usually empty.
+	Serving    string
+	UsersError string // why the active copy serves no user
 }
 
 // Copy is one copy of a database.

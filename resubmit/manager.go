@@ -190,7 +190,7 @@ func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *
 
 // chooseActivation returns the activation that replaces a dead active copy. If that is
 // not possible, it returns nil and the reason. It returns neither if the active copy is
-// not dead.
+// not dead. A copy that serves no user is replaced like a dead one, but only by the copy that does.
 func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -200,16 +200,18 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		return nil, Stuck{}
 	}
 	activeVotes := m.countVotes(s, d.Name, active, now)
-	if !activeVotes.dead {
+	servesNobody := !activeVotes.dead && d.Serving != ""
+	if !activeVotes.dead && !servesNobody {
 		return nil, Stuck{}
 	}
+
 	var best *Copy
 	var obstacles []string
 	for i := range d.Copies {
 		c := &d.Copies[i]
 		found := m.countVotes(s, d.Name, c, now)
 		switch {
-		case c.Name == d.Active:
+		case c.Name == d.Active, servesNobody && c.Name != d.Serving:
 		case c.Suspended:
 			obstacles = append(obstacles, c.Name+": automatic activation is suspended")
 		case c.Unfilled:
@@ -222,6 +224,7 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 			best = c
 		}
 	}
+
 	next := d.nextActivation(s.FailoverAfter)
 	switch {
 	case d.Suspended:
@@ -237,16 +240,20 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 			ActivationPending: true,
 		}
 	}
-	fault := "does not answer"
-	if activeVotes.storesNothing {
-		fault = "answers, but stores nothing"
+
+	fault := "does not answer: " + activeVotes.text
+	switch {
+	case servesNobody:
+		fault = "answers, but serves no user: " + d.UsersError
+	case activeVotes.storesNothing:
+		fault = "answers, but stores nothing: " + activeVotes.text
 	}
 	return &Activation{
 		Database:   d.Name,
 		From:       d.Active,
 		Activation: d.Activation,
 		Copy:       best.Name,
-		Reason:     fmt.Sprintf("copy %s %s: %s", d.Active, fault, activeVotes.text),
+		Reason:     fmt.Sprintf("copy %s %s", d.Active, fault),
 	}, Stuck{}
 }
 

@@ -27,8 +27,13 @@ type Action struct {
 	Effect  string `json:"effect,omitempty"` // what follows from it
 }
 
-// Answers are the answers to the three questions that matter to the users of the boundary.
+// Answers are the answers to the questions that matter to the users of the boundary. Only a site whose servers report
+// has the first two.
 type Answers struct {
+	// Can users read their mail, and on which server?
+	Readable StatusAnswer `json:"readable,omitzero"`
+	// Would a failover work now?
+	Failover StatusAnswer `json:"failover,omitzero"`
 	// Do the members accept mail?
 	Accepted StatusAnswer `json:"accepted"`
 	// Is mail for the mailbox databases delivered?
@@ -37,7 +42,7 @@ type Answers struct {
 	Protected StatusAnswer `json:"protected"`
 }
 
-// StatusAnswer is the answer to one of the three questions of the status.
+// StatusAnswer is the answer to one of the questions of the status.
 type StatusAnswer struct {
 	Value string    `json:"value"`          // ok, warn, no or none
 	Short string    `json:"short"`          // the answer in a few words, such as "Yes", "Yes, but" or "Not yet"
@@ -47,15 +52,30 @@ type StatusAnswer struct {
 
 // NamedAnswer is an answer with the name of its question.
 type NamedAnswer struct {
-	Name string
+	Name     string
+	Question string
 	StatusAnswer
 }
 
 // List returns the answers in their order.
-func (a *Answers) List() []NamedAnswer {
+func (a *Answers) List() []NamedAnswer { return append(a.ListForSite(), a.ListForMail()...) }
+
+// ListForSite returns the answers that only a site with reporting servers has, or none.
+func (a *Answers) ListForSite() []NamedAnswer {
+	if a.Readable.Value == "" {
+		return nil
+	}
 	return []NamedAnswer{
-		{Name: "accepted", StatusAnswer: a.Accepted},
-		{Name: "delivered", StatusAnswer: a.Delivered},
-		{Name: "protected", StatusAnswer: a.Protected},
+		{Name: "readable", Question: "Can users read their mail?", StatusAnswer: a.Readable},
+		{Name: "failover", Question: "Would a failover work now?", StatusAnswer: a.Failover},
+	}
+}
+
+// ListForMail returns the answers that each boundary has.
+func (a *Answers) ListForMail() []NamedAnswer {
+	return []NamedAnswer{
+		{Name: "accepted", Question: "Is mail accepted?", StatusAnswer: a.Accepted},
+		{Name: "delivered", Question: "Is mail delivered?", StatusAnswer: a.Delivered},
+		{Name: "protected", Question: "Is mail protected?", StatusAnswer: a.Protected},
 	}
 }

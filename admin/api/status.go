@@ -26,6 +26,7 @@ type Status struct {
 	Flow        Flow          `json:"flow"`
 	Suspensions []string      `json:"suspended_queues"`
 	Databases   []Database    `json:"databases"`
+	Servers     []Server      `json:"servers,omitempty"` // the servers of a site behind Postfix, by database and copy
 	Requests    RequestsInfo  `json:"requests"`
 	SafetyNet   SafetyNetInfo `json:"safetynet"`
 	// The reasons by keys that stay the same while a problem lasts, although its counts and ages change.

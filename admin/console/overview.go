@@ -37,8 +37,7 @@ const overviewPage = "overview"
 // answer is the answer to one of the three questions: is mail accepted, delivered, protected?
 type answer struct {
 	api.NamedAnswer
-	Question string
-	Since    *timeText
+	Since *timeText
 }
 
 // How long the parts of the overview are used again. The status is read each second.
@@ -59,7 +58,7 @@ func (r *pageRequest) loadOverview() (view, error) {
 		Data:     &o,
 	}
 	for _, a := range st.Answers.List() {
-		o.Answers = append(o.Answers, answer{NamedAnswer: a, Question: "Is mail " + a.Name + "?", Since: r.Age(a.Since)})
+		o.Answers = append(o.Answers, answer{NamedAnswer: a, Since: r.Age(a.Since)})
 	}
 	o.Summary = summarize(r.moment, o.Answers)
 	if r.members.isHelpdesk() {

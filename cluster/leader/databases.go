@@ -78,6 +78,8 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 		Automatic:  d.CountFailovers(now.Add(-automaticTime)),
 		Suspended:  d.Suspended != nil || v.Settings().Boundary.Restored.Suspended(),
 	}
+	out.Serving, out.UsersError = failover.FindServingCopy(v.Tables, d, now)
+
 	known := map[string]tables.CopyRecord{}
 	for _, r := range v.Health(d.Name) {
 		known[r.Copy] = r

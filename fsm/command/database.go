@@ -76,3 +76,11 @@ type CopyHealth struct {
 
 	StoresNothing bool `cbor:"6,keyasint,omitempty"` // it answers, but does not store a test message
 }
+
+// ServerReport records what the server of a copy has found about its own programs. Each server sends it every few seconds.
+type ServerReport struct {
+	Database string              `cbor:"1,keyasint"`
+	Copy     string              `cbor:"2,keyasint"`
+	Member   mail.MemberID       `cbor:"3,keyasint"` // the member on the server's host
+	Report   tables.ServerReport `cbor:"4,keyasint"`
+}

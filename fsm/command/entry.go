@@ -68,6 +68,7 @@ const (
 	KindRecipients    Kind = 45 // RecipientAnswers: record which recipients mailbox servers know
 	KindMailCounts    Kind = 46 // MailCounts: record how much mail a member has handled
 	KindPurge         Kind = 47 // Purge: an operator deletes messages from the Safety Net
+	KindServer        Kind = 48 // ServerReport: record what a server has found about its programs
 )
 
 // KindSkippable marks kinds that a member may skip if it does not know them. Any

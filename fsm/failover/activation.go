@@ -46,6 +46,9 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	// request into account.
 	margin := next.Lag.Std() + safetynet.Slack(t.Params(), *next)
 	next.DataThrough = min(r.Start.Add(margin), t.Now())
+	if c.Auto && t.HealthOf(d, d.Active).Healthy { // checkAutomatic allows this only if the copy serves no user
+		d.UnservedAt = t.Now()
+	}
 	d.Active, d.Activation = next.Name, r.Activation
 	d.Since, d.Switchover = t.Now(), 0
 	d.Request, d.MissingFrom = r.ID, 0
@@ -103,6 +106,7 @@ func CheckActivation(d tables.Database, c command.Activate, now mail.Time) *mail
 
 // checkAutomatic refuses an automatic activation unless it is still allowed and necessary.
 func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.Reply {
+	serving, _ := FindServingCopy(t.Tables, d, t.Now())
 	switch {
 	case c.Term != t.At.Term:
 		return mail.Replyf(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
@@ -117,7 +121,7 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 		return mail.Replyf(450, "4.3.2", "copy %s of %s is not filled yet", c.Copy, d.Name)
 	case !t.HealthOf(d, c.Copy).Healthy:
 		return mail.Replyf(450, "4.3.2", "copy %s of %s was not seen healthy", c.Copy, d.Name)
-	case t.HealthOf(d, d.Active).Healthy:
+	case t.HealthOf(d, d.Active).Healthy && serving != c.Copy:
 		return mail.Replyf(450, "4.3.2", "the active copy %s of %s is healthy", d.Active, d.Name)
 	}
 	return nil

@@ -41,6 +41,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 	dropOldHealth(t, e.Database)
+	dropOldServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
 		if e.ReplicationOf(name).HealthyDigest == 0 { // otherwise the command has not removed it
 			t.PutHealthyMailboxes(e.Name, name, nil)
@@ -142,6 +143,7 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 		t.DeleteSuspension(queue)
 	}
 	t.PutHealth(d.Name, nil)
+	t.PutServers(d.Name, nil)
 	for _, c := range d.Copies {
 		t.PutHealthyMailboxes(d.Name, c.Name, nil)
 	}

@@ -52,6 +52,9 @@ type Database struct {
 
 	// Doubts comes from the reports of the replication. It belongs to no single copy, so that it outlasts a failover.
 	Doubts *Doubts `cbor:"22,keyasint,omitempty"`
+
+	// UnservedAt is the time of the last failover from a copy that answered, but served no user.
+	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`
 }
 
 // failoversMax limits Database.Failovers. More would not lengthen the pause between two failovers.

@@ -54,6 +54,7 @@ const (
 	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
 	tabRemoved      = 'D' // name in lower case: last activation number of a removed database
 	tabHealth       = 'H' // name in lower case: health of a database's copies
+	tabServer       = 'W' // name in lower case: last reports of a database's servers
 	tabHealthy      = 'Y' // database in lower case, copy: its healthy mailboxes, if others are exceptions
 	tabPeer         = 'F' // name in lower case: API clients
 	tabTerm         = 'T' // number: how a term of the boundary began

@@ -1,0 +1,119 @@
+package tables
+
+import "mailraft/internal/mail"
+
+// A server is a host that has a member, a copy of a database, and the programs that users reach: Postfix, HAProxy and
+// Dovecot. Only a program on that host can try them all, so each server has a service that reports what it finds. The
+// reports are replicated because a failover can depend on them, and because each member must notice a silent server.
+
+// ServerRecord is the last report of the server of one copy.
+type ServerRecord struct {
+	Copy     string        `cbor:"1,keyasint"`
+	Addr     string        `cbor:"2,keyasint"` // of the copy when the server reported
+	Member   mail.MemberID `cbor:"3,keyasint"` // the member on that host
+	Reported mail.Time     `cbor:"4,keyasint"`
+	Report   ServerReport  `cbor:"5,keyasint"`
+	// UsersSince is the time since which the server has reported the same value of Users without a gap.
+	UsersSince mail.Time `cbor:"6,keyasint,omitempty"`
+}
+
+// ServerReport is what a server has found about its own programs. It has no passwords, and no values of settings.
+type ServerReport struct {
+	Findings []Finding `cbor:"1,keyasint,omitempty" json:"findings,omitempty"`
+	// whether the Dovecot of this host, asked directly, can serve users; missing if the server knows no user to try
+	Users      UserService `cbor:"2,keyasint,omitempty" json:"users,omitempty"`
+	UsersError string      `cbor:"3,keyasint,omitempty" json:"users_error,omitempty"` // why the last tried user has failed
+	DiskFree   int64       `cbor:"4,keyasint,omitempty" json:"disk_free,omitempty"`   // bytes on the disk with the mailboxes
+	DiskTotal  int64       `cbor:"5,keyasint,omitempty" json:"disk_total,omitempty"`  // size of that disk in bytes; missing if unknown
+	Queued     int         `cbor:"6,keyasint,omitempty" json:"queued,omitempty"`      // messages in the queue of Postfix
+	HasPostfix bool        `cbor:"7,keyasint,omitempty" json:"has_postfix,omitempty"` // mail reaches the members through Postfix
+	// the last comparison with the other server; missing if this server has not made one since its service started
+	Comparison *Comparison `cbor:"8,keyasint,omitempty" json:"comparison,omitempty"`
+}
+
+// UserService says whether a Dovecot can serve users.
+type UserService string
+
+// The results of trying some users.
+const (
+	UsersUntried UserService = ""
+	UsersServed  UserService = "served" // at least one user has succeeded
+	UsersFailed  UserService = "failed" // all tried users have failed
+)
+
+// Finding is a fault that a server has found. The members choose the remedy by its kind, so a report cannot advise a command.
+type Finding struct {
+	Kind   FindingKind `cbor:"1,keyasint" json:"kind"`
+	Detail string      `cbor:"2,keyasint,omitempty" json:"detail,omitempty"` // such as the port and the error
+}
+
+// FindingKind names a fault of a server. A report has at most one finding of each kind.
+type FindingKind string
+
+// The faults that a server can find.
+const (
+	FindingPostfixDown         FindingKind = "postfix-down"         // Postfix does not greet on one of its ports
+	FindingPostfixBypass       FindingKind = "postfix-bypass"       // Postfix no longer passes the mail for mailboxes to the members
+	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mail for mailboxes piles up in the queue of Postfix
+	FindingProxyDown           FindingKind = "proxy-down"           // our HAProxy does not answer on a port for mail programs
+	FindingProxyMisleads       FindingKind = "proxy-misleads"       // HAProxy answers, but does not lead to the active Dovecot
+	FindingDovecotPort         FindingKind = "dovecot-port"         // the Dovecot of this host does not greet on one of its ports
+	FindingDovecotSettings     FindingKind = "dovecot-settings"     // Dovecot has lost our settings, or they no longer fit its own
+	FindingRehearsal           FindingKind = "rehearsal"            // the rehearsal after a change of Dovecot's settings has failed
+	FindingCertificateExpiring FindingKind = "certificate-expiring" // the certificate of a port is about to expire
+	FindingCertificateExpired  FindingKind = "certificate-expired"  // it has expired, or is not valid yet
+	FindingFirewallRestored    FindingKind = "firewall-restored"    // our table of nftables was missing, and the service has loaded it
+	FindingFirewallMissing     FindingKind = "firewall-missing"     // that table is missing, and cannot be loaded
+	FindingDiskLow             FindingKind = "disk-low"             // the disk with the mailboxes will soon be full
+	FindingDiskUnusable        FindingKind = "disk-unusable"        // that disk is full or read-only, or does not answer
+	FindingUncompared          FindingKind = "uncompared"           // the other server does not answer, so the two cannot be compared
+)
+
+// Comparison has the lasting differences between the two servers that no administrator has accepted.
+type Comparison struct {
+	At    mail.Time `cbor:"1,keyasint" json:"at"`
+	Count int       `cbor:"2,keyasint,omitempty" json:"count"`
+	First []string  `cbor:"3,keyasint,omitempty" json:"first,omitempty"` // names of the first differences, without their values
+}
+
+// Limits of a ServerReport.
+const (
+	FindingsMax    = 20
+	DifferencesMax = 3 // in Comparison.First
+)
+
+// Shorten returns the report with no more text than the state keeps.
+func (r ServerReport) Shorten() ServerReport {
+	short := r
+	short.UsersError = Short(r.UsersError)
+
+	short.Findings = nil
+	for _, f := range r.Findings[:min(len(r.Findings), FindingsMax)] {
+		short.Findings = append(short.Findings, Finding{Kind: FindingKind(Short(string(f.Kind))), Detail: Short(f.Detail)})
+	}
+
+	if c := r.Comparison; c != nil {
+		short.Comparison = &Comparison{At: c.At, Count: c.Count}
+		for _, name := range c.First[:min(len(c.First), DifferencesMax)] {
+			short.Comparison.First = append(short.Comparison.First, Short(name))
+		}
+	}
+	return short
+}
+
+// Servers returns the records of the servers of a database, by name of the copy. A database whose servers have never
+// reported has none.
+func (t Tables) Servers(database string) (records []ServerRecord) {
+	t.Load(Tab(tabServer).Name(database), &records)
+	return records
+}
+
+// PutServers replaces the records of the servers of a database.
+func (t *Tx) PutServers(database string, records []ServerRecord) {
+	k := Tab(tabServer).Name(database)
+	if len(records) == 0 {
+		t.Delete(k)
+		return
+	}
+	t.Put(k, records)
+}
