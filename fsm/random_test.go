@@ -414,6 +414,7 @@ func (w *world) databases() {
 		}
 		w.do(command.KindHealth, command.Health{Term: w.term - w.rng.Uint64N(5)/4, Copies: []command.CopyHealth{{Database: name, Copy: c.Name, Addr: c.Addr, Healthy: w.chance(2)},
 			{Database: "db1", Copy: "a", Addr: "maildir:/x", Healthy: w.chance(2)}}})
+		w.do(command.KindServer, command.ServerReport{Database: name, Copy: c.Name, Report: tables.ServerReport{Users: tables.UsersServed}})
 	}
 	v := w.f.View()
 	d, _ := v.Database(name)

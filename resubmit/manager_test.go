@@ -47,6 +47,18 @@ var deadCopyTests = []failoverTest{
 			sleep(3 * time.Second)
 		}
 	}, "", ""},
+	{"the active copy serves no user", copies("b", "c"), func(b *testBoundary) {
+		sleep(time.Minute)
+		b.set(func(d *Database) {
+			d.Serving = "c"
+			b.onActivate = func(d *Database) { d.Serving = "" }
+		})
+		sleep(time.Minute)
+	}, "1m0s a>c", ""},
+	{"only an unfilled copy serves users", []Copy{{Name: "b", Unfilled: true}}, func(b *testBoundary) {
+		b.set(func(d *Database) { d.Serving = "b" })
+		sleep(time.Hour)
+	}, "", noOther + "b: it is new or was emptied, and is not filled yet"},
 	{"the active copy gets another address", copies("b"), func(b *testBoundary) {
 		b.stop("a")
 		sleep(failoverAfter - 2*time.Second)

@@ -1,0 +1,58 @@
+package admintest
+
+import (
+	"testing"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// NewSite returns a healthy site behind Postfix. M1 is on the server of the active copy a of DB1, M2 on that of copy b,
+// and the third member is a witness.
+func NewSite(t *testing.T) *Boundary {
+	t.Helper()
+	b := NewShape(t, 1, 1, Witness)
+	b.Must(command.KindDatabase, command.DatabaseChange{
+		Op:     ops.Put,
+		Name:   "DB1",
+		Copies: []tables.Copy{{Name: "b", Addr: "lmtp://127.0.0.2:24"}},
+	})
+	b.SetHealth("DB1", "a", true)
+	b.SetHealth("DB1", "b", true)
+
+	b.ReportReplication(command.DatabaseChange{})
+	b.ReportServer("a", HealthyServer())
+	b.ReportServer("b", HealthyServer())
+	return b
+}
+
+// HealthyServer returns the report of a server that has found nothing, or only the given faults.
+func HealthyServer(faults ...api.FindingKind) api.ServerReport {
+	r := api.ServerReport{Users: api.UsersServed, DiskFree: 80 << 30, DiskTotal: 200 << 30, Queued: 3, HasPostfix: true}
+	for _, kind := range faults {
+		r.Findings = append(r.Findings, api.Finding{Kind: kind, Detail: "a detail"})
+	}
+	return r
+}
+
+// ReportServer sends the report of the server of copy a or b in a boundary from NewSite.
+func (b *Boundary) ReportServer(copy string, r api.ServerReport) {
+	b.t.Helper()
+	member := map[string]mail.MemberID{"a": M1, "b": M2}[copy]
+	b.Must(command.KindServer, command.ServerReport{Database: "DB1", Copy: copy, Member: member, Report: r})
+}
+
+// ReportReplication reports a run that has filled the passive copy of a boundary from NewSite. c may have its failures.
+func (b *Boundary) ReportReplication(c command.DatabaseChange) {
+	b.t.Helper()
+	v := b.View()
+	d, _ := v.Database("DB1")
+	v.Close()
+
+	passive := map[string]string{"a": "b", "b": "a"}[d.Active]
+	c.Op, c.Name, c.Copies = ops.Report, d.Name, []tables.Copy{{Name: passive, DataThrough: b.Now}}
+	b.Must(command.KindDatabase, c)
+}

@@ -1,0 +1,118 @@
+package leader
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// reportUsers lets the servers of the copies a and b report in turn, five seconds apart. Each letter is one report:
+// s for served, f for failed, u for untried, and - for none.
+func reportUsers(b *admintest.Boundary, ofA, ofB string) {
+	results := map[byte]api.UserService{'s': api.UsersServed, 'f': api.UsersFailed, 'u': api.UsersUntried}
+	report := func(copy string, letter byte) {
+		b.Pass(5 * time.Second)
+		if users, isSent := results[letter]; isSent {
+			b.ReportServer(copy, api.ServerReport{Users: users})
+		}
+	}
+	for i := range len(ofA) {
+		report("a", ofA[i])
+		report("b", ofB[i])
+	}
+}
+
+// findServing returns the copy to which the leader would move DB1 because the active one serves no user.
+func findServing(b *admintest.Boundary) string {
+	v := b.View()
+	defer v.Close()
+	d, _ := v.Database("DB1")
+	return databaseOf(v, d, b.Now).Serving
+}
+
+// failOver proposes an automatic activation of a copy of DB1, and returns the refusal or nil.
+func failOver(b *admintest.Boundary, copy string) *mail.Reply {
+	v := b.View()
+	d, _ := v.Database("DB1")
+	v.Close()
+	c := command.Activate{Database: d.Name, Copy: copy, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
+	answer, _ := b.Propose(context.Background(), command.KindActivate, c) // it fails only without a quorum
+	return answer.Refused
+}
+
+func TestCopyThatServesNoUserIsLeftOnlyWithProof(t *testing.T) {
+	for _, tt := range []struct {
+		name, ofA, ofB string
+		isLeft         bool
+	}{
+		{name: "the active server fails for failover-after", ofA: "ffff", ofB: "ssss", isLeft: true},
+		{name: "it fails for less", ofA: "sfff", ofB: "ssss"},
+		{name: "it serves a user in between", ofA: "fffsfff", ofB: "sssssss"},
+		{name: "it knows no user to try", ofA: "uuuuu", ofB: "sssss"},
+		{name: "its reports have a gap", ofA: "ff-----ff", ofB: "sssssssss"},
+		{name: "its reports have ended", ofA: "ffff-----", ofB: "sssssssss"},
+		{name: "the passive server knows no user to try", ofA: "fffff", ofB: "uuuuu"},
+		{name: "it has not reported since", ofA: "ffff", ofB: "s---"},
+		{name: "a common user database fails", ofA: "fffff", ofB: "sffff"},
+		{name: "a common user database returns", ofA: "ffffffff", ofB: "ffffffss"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.NewSite(t)
+			reportUsers(b, tt.ofA, tt.ofB)
+
+			if got := findServing(b); (got == "b") != tt.isLeft {
+				t.Errorf("the leader would activate %q", got)
+			}
+			if refusal := failOver(b, "b"); (refusal == nil) != tt.isLeft {
+				t.Errorf("the refusal of the activation is %v", refusal)
+			}
+		})
+	}
+}
+
+func TestFindingsCauseNoFailover(t *testing.T) {
+	b := admintest.NewSite(t)
+	for range 10 {
+		b.Pass(10 * time.Second)
+		b.ReportServer("a", admintest.HealthyServer(api.FindingCertificateExpired, api.FindingProxyDown, api.FindingRehearsal))
+		b.ReportServer("b", admintest.HealthyServer())
+	}
+	if failOver(b, "b") == nil {
+		t.Error("copy b was activated")
+	}
+}
+
+func TestPlannedSwitchCausesNoFailover(t *testing.T) {
+	b := admintest.NewSite(t)
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(2 * time.Minute)})
+	reportUsers(b, "ffffff", "ssssss")
+	if failOver(b, "b") == nil {
+		t.Error("copy b was activated")
+	}
+}
+
+func TestCopyThatServesNoUserIsLeftOnceAnHour(t *testing.T) {
+	b := admintest.NewSite(t)
+	reportUsers(b, "ffff", "ssss")
+	if refusal := failOver(b, "b"); refusal != nil {
+		t.Fatal(refusal)
+	}
+
+	b.Pass(50 * time.Minute)
+	reportUsers(b, "ssssss", "ffffff")
+	if failOver(b, "a") == nil {
+		t.Fatal("the database has moved back within an hour")
+	}
+
+	b.Pass(10 * time.Minute)
+	reportUsers(b, "ssssss", "ffffff")
+	if refusal := failOver(b, "a"); refusal != nil {
+		t.Errorf("after an hour: %v", refusal)
+	}
+}
