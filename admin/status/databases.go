@@ -160,9 +160,10 @@ func (j *judgement) judgeCopies(d *api.Database) {
 				remedies: adviseLive(d, c),
 			})
 		}
-		if !c.IsDead() {
+		if !c.IsDead() || j.isExplainedByServer(d, c) {
 			continue
 		}
+
 		var p problem
 		which := "copy"
 		if c.Name == d.Active {
@@ -181,6 +182,18 @@ func (j *judgement) judgeCopies(d *api.Database) {
 		p.text = fmt.Sprintf("%s has been dead for %s: %s", subject, j.formatAge(c.Health.Since), c.Health.Error)
 		j.add(p)
 	}
+}
+
+// isExplainedByServer reports whether a dead copy belongs to a site, where the problem of its server or member stands for it.
+func (j *judgement) isExplainedByServer(d *api.Database, c api.DatabaseCopy) bool {
+	x := j.findServer(d, c.Name)
+	switch {
+	case x == nil:
+		return false
+	case storesNothing(c):
+		return x.Users == api.UsersFailed || x.Has(api.FindingDiskUnusable)
+	}
+	return !x.Active || !x.isAway // the problem of a member does not say that the mail of a database waits
 }
 
 // judgeActivation reports what delays or prevents the automatic activation of another copy.

@@ -13,7 +13,7 @@ import (
 )
 
 // This file turns the facts of a status into what an administrator needs during an outage: a headline,
-// the answers to three questions (is mail accepted, delivered, protected?), and commands that help.
+// the answers to a few questions (is mail accepted, delivered, protected?), and commands that help.
 // The judge... methods of the other files each add the problems of one subject. report then ranks them.
 
 // problem is a fault of the boundary with its remedies.
@@ -28,6 +28,7 @@ type problem struct {
 	lastResort []remedy  // remedies that may lose mail
 
 	accepted, delivered, protected api.StatusAnswer // empty unless the problem changes the answer
+	readable                       api.StatusAnswer // only ranks the problem; site.go gives this answer
 }
 
 // health returns the health of a boundary that has only this problem.
@@ -68,6 +69,7 @@ type facts struct {
 	filling     map[mail.MemberID]bool             // these new members still fetch the delivered mail of their shard
 	suspensions []tables.Suspension                // operators have suspended these queues
 	waiting     map[string]int                     // it counts the active messages of each database
+	siteRecords map[string]siteRecords             // by database; it lacks those whose servers do not report
 	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
 }
 
@@ -77,6 +79,7 @@ type judgement struct {
 	*api.Status                // the status has the other facts, and gets the verdict
 	self        api.MemberInfo // the member that replies; empty if the state does not have it yet
 	shards      []api.Shard
+	sites       []*site
 	now         mail.Time
 	problems    []problem
 }
@@ -84,7 +87,9 @@ type judgement struct {
 // judge sets the health of the boundary, the reasons for it, the headline, the answers and the remedies.
 func judge(st *api.Status, f facts) {
 	j := judgement{facts: f, Status: st, self: st.Self(), shards: st.Shards(), now: st.Now()}
+	j.sites = j.describeSites()
 	base := j.describeAnswers()
+
 	switch {
 	case st.Boundary.Opened:
 		j.judgeQuorum()
@@ -92,12 +97,13 @@ func judge(st *api.Status, f facts) {
 		j.limitToOwnView()
 	case f.reports[st.Member.ID].SetBack: // it has put its damaged state aside
 		text := st.Member.Name + " accepts and delivers no mail until it has the state again. Ask another member."
-		unknown := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
-		base = api.Answers{Accepted: unknown, Delivered: unknown, Protected: unknown}
-		j.add(problem{critical: true, text: text, accepted: unknown, delivered: unknown, protected: unknown})
+		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
+		base = api.Answers{Accepted: notHere, Delivered: notHere, Protected: notHere}
+		j.add(problem{critical: true, text: text, accepted: notHere, delivered: notHere, protected: notHere})
 	default:
 		base = j.judgeSetup()
 	}
+
 	j.judgeMembers()
 	j.judgeReports()
 	j.judgeSettings()
@@ -108,8 +114,12 @@ func judge(st *api.Status, f facts) {
 		j.judgeBoundary()
 		j.judgeStranded()
 		j.judgeShards()
+		j.judgeSites()
 		j.judgeMail()
 	}
+
+	j.answerForSites(&base)
+	j.judgeReadiness(base.Failover)
 	j.report(base)
 }
 
@@ -171,15 +181,17 @@ func (j *judgement) report(base api.Answers) {
 	}
 	st.Actions = j.chooseActions()
 	st.Warnings = j.findWarnings()
+	st.Servers = j.listServers()
+
 	if len(j.problems) == 0 {
 		st.Health = api.HealthName(api.Healthy)
-		st.Headline = api.Headline{Value: api.ValueOK, Text: describeHealthy(st)}
+		st.Headline = api.Headline{Value: api.ValueOK, Text: j.describeFailovers() + describeHealthy(st)}
 		return
 	}
 	worst := j.problems[0]
 	st.Health = api.HealthName(worst.health())
 	st.Headline.Value = severities[max(worst.severity(), slices.Index(severities, api.ValueWarn))]
-	headline := cmp.Or(worst.headline, sentence(worst.text))
+	headline := j.describeFailovers() + cmp.Or(worst.headline, sentence(worst.text))
 	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // replies of servers may have several lines
 }
 
@@ -222,7 +234,7 @@ func severityOf(a api.StatusAnswer) int { return slices.Index(severities, a.Valu
 
 // severity returns the index in severities of the worst answer, which is the best value if the problem changes none.
 func (p *problem) severity() int {
-	return max(0, severityOf(p.accepted), severityOf(p.delivered), severityOf(p.protected))
+	return max(0, severityOf(p.accepted), severityOf(p.delivered), severityOf(p.protected), severityOf(p.readable))
 }
 
 // worsen replaces the answer a with the answer by, if by is worse.

@@ -202,6 +202,9 @@ func (j *judgement) judgeDestinations() {
 		}
 		p.remedies = []remedy{seeWaiting}
 		if d := j.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
+			if j.explainsDelivery(d) {
+				continue
+			}
 			p.critical = true
 			p.stopped = []string{d.Name}
 			p.since = u.Since

@@ -8,7 +8,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// memory lets the status say for how long each of its three answers (is mail accepted, delivered, protected?)
+// memory lets the status say for how long each of its answers (is mail accepted, delivered, protected?)
 // has held. The replicated state records this only for some problems, so the member remembers its last answers.
 // After a start of the member, the time is unknown (zero) until an answer changes.
 type memory struct {
@@ -26,6 +26,8 @@ func (m *memory) complete(answers *api.Answers, now mail.Time) {
 		}
 		a.Since = cmp.Or(a.Since, last.Since)
 	}
+	setSince(&answers.Readable, m.last.Readable)
+	setSince(&answers.Failover, m.last.Failover)
 	setSince(&answers.Accepted, m.last.Accepted)
 	setSince(&answers.Delivered, m.last.Delivered)
 	setSince(&answers.Protected, m.last.Protected)

@@ -19,6 +19,7 @@ var monitorTexts = []string{
 	"MemberStatus.Name", "MemberStatus.Version", "MemberStatus.Role", "MemberStatus.LeaderName", "Certificate.File",
 	"Pressure.Level", "Resource.Name", "Resource.Level", "MemberInfo.Name", "MemberInfo.State", "MemberInfo.Role",
 	"Database.Name", "Database.Active", "Copy.Name",
+	"Server.Name", "Server.Database", "Server.Copy", "Condition.Value", "Condition.Short",
 }
 
 // ForMonitor returns what the role monitor may see of a status.

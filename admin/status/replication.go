@@ -26,7 +26,8 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	show := advise("See how complete copy "+c.Name+" is", "mailraft database show", d.Name)
 	repair := advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
 		"journalctl -u mailraft-dovecot")
-	if r.Failures > 0 {
+	isExplained := j.explainsReplication(d)
+	if r.Failures > 0 && !isExplained {
 		j.add(problem{
 			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
 			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(j.now)),
@@ -44,7 +45,8 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		})
 	}
 	isBehind := r.Behind.Std() > time.Minute
-	if r.Waiting > 0 && !r.Unfilled && (isBehind || r.NeedsRepair()) {
+	isSlow := r.Waiting > 0 && (isBehind || r.NeedsRepair())
+	if isSlow && !r.Unfilled && !isExplained {
 		key := fmt.Sprintf("database %s: the replication to copy %s is slow", d.Name, c.Name)
 		text := key
 		if isBehind {

@@ -101,6 +101,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
 		day:         r.day.countDay(v),
+		siteRecords: findSiteRecords(v),
 		largest:     findLargestClients(v, reports),
 	})
 	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values

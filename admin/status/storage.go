@@ -30,9 +30,10 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 	active := d.ActiveCopy()
 	isLasting := j.now.Sub(s.Since) >= suspicionMin && j.waiting[d.Name] > 0
 	isSerious := isSuspected && (isLasting || s.TestRefused)
-	if !isSerious || active.IsDead() { // judgeCopies reports a dead copy
+	if !isSerious || active.IsDead() || j.explainsDelivery(d) { // these are problems of their own
 		return
 	}
+
 	p := problem{
 		key:      fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
 		text:     fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text),

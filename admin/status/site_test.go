@@ -1,0 +1,232 @@
+package status
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
+)
+
+type siteFault func(*admintest.Boundary)
+
+func find(copy string, kinds ...api.FindingKind) siteFault {
+	return func(b *admintest.Boundary) { b.ReportServer(copy, admintest.HealthyServer(kinds...)) }
+}
+
+func failUsers(copy string, kinds ...api.FindingKind) siteFault {
+	return func(b *admintest.Boundary) {
+		r := admintest.HealthyServer(kinds...)
+		r.Users, r.UsersError = api.UsersFailed, "the lookup has failed"
+		b.ReportServer(copy, r)
+	}
+}
+
+func stopDovecot(copy string) siteFault {
+	return func(b *admintest.Boundary) { b.SetHealth("DB1", copy, false) }
+}
+
+func differ(copy string, count int, first ...string) siteFault {
+	return func(b *admintest.Boundary) {
+		b.Pass(time.Second)
+		r := admintest.HealthyServer()
+		r.Comparison = &api.Comparison{At: b.Now, Count: count, First: first}
+		b.ReportServer(copy, r)
+	}
+}
+
+func failReplication(b *admintest.Boundary) {
+	b.ReportReplication(command.DatabaseChange{Failures: 1, Failed: []api.FailedMailbox{{Mailbox: "*", Error: "no answer"}}})
+}
+
+func stopSecondMember(b *admintest.Boundary) {
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1})
+}
+
+func silenceSecondServer(b *admintest.Boundary) {
+	b.Pass(silenceMax + time.Second)
+	b.ReportReplication(command.DatabaseChange{})
+	find("a")(b)
+}
+
+func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
+	for _, tt := range []struct {
+		name               string
+		faults             []siteFault
+		health             string
+		reason             string // its beginning
+		remedy             string // the host and the command
+		readable, failover string
+	}{
+		{
+			name: "Postfix is stopped", faults: []siteFault{find("a", api.FindingPostfixDown, api.FindingPostfixBacklog)},
+			health: "degraded", reason: "m1: Postfix does not greet", remedy: "m1 systemctl restart postfix",
+			readable: "Yes, on m1", failover: "Yes, to m2",
+		}, {
+			name: "the second Postfix is stopped", faults: []siteFault{find("b", api.FindingPostfixDown)},
+			health: "degraded", reason: "m2: Postfix does not greet", remedy: "m2 systemctl restart postfix",
+			readable: "Yes, on m1", failover: "No",
+		}, {
+			name: "Postfix passes mailraft by", faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
+			health: "critical", reason: "m2: Postfix no longer passes", remedy: "m2 mailraft host connect",
+			readable: "Yes, on m1", failover: "Yes, but",
+		}, {
+			name: "HAProxy is stopped", faults: []siteFault{find("b", api.FindingProxyDown)},
+			health: "degraded", reason: "m2: HAProxy does not answer", remedy: "m2 systemctl restart mailraft-haproxy",
+			readable: "Yes, but only through m1", failover: "No",
+		}, {
+			name:   "the active Dovecot is stopped",
+			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), find("b", api.FindingProxyMisleads), failReplication},
+			health: "critical", reason: "m1: Dovecot does not answer", remedy: "m1 systemctl restart dovecot",
+			readable: "No", failover: "Yes, but",
+		}, {
+			name:   "the passive Dovecot has lost our settings",
+			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), find("a", api.FindingUncompared), failReplication},
+			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "m2 mailraft host connect",
+			readable: "Yes, on m1", failover: "No",
+		}, {
+			name: "the active user database is dead", faults: []siteFault{failUsers("a", api.FindingPostfixBacklog), failReplication},
+			health: "critical", reason: "m1: Dovecot can serve no user", remedy: "m1 systemctl restart mariadb",
+			readable: "No", failover: "Yes, but",
+		}, {
+			name: "the passive certificate has expired", faults: []siteFault{find("b", api.FindingCertificateExpired)},
+			health: "degraded", reason: "m2: a certificate is not valid", remedy: "m2 systemctl reload postfix dovecot",
+			readable: "Yes, on m1", failover: "No",
+		}, {
+			name: "the passive disk is full", faults: []siteFault{find("b", api.FindingDiskUnusable), failReplication},
+			health: "degraded", reason: "m2: the disk with Dovecot's mailboxes", remedy: "m2 df -h",
+			readable: "Yes, on m1", failover: "No",
+		}, {
+			name: "the servers cannot reach each other", faults: []siteFault{find("a", api.FindingUncompared), find("b", api.FindingUncompared)},
+			health: "degraded", reason: "m1: its settings and users cannot be compared", remedy: "m1 mailraft host compare",
+			readable: "Yes, on m1", failover: "Yes, but",
+		}, {
+			name: "the servers differ", faults: []siteFault{differ("a", 0), differ("b", 3, "user carl@example.org")},
+			health: "degraded", reason: "the servers m1 and m2 differ: user carl@example.org, and 2 more", remedy: " mailraft host compare",
+			readable: "Yes, on m1", failover: "Yes, but",
+		}, {
+			name: "a service is silent", faults: []siteFault{find("b", api.FindingDiskLow), silenceSecondServer},
+			health: "degraded", reason: "m2: the service mailraft-host has not reported", remedy: "m2 systemctl restart mailraft-host",
+			readable: "Yes, on m1", failover: "Unknown",
+		}, {
+			name: "the second host is down", faults: []siteFault{silenceSecondServer, stopSecondMember, stopDovecot("b"), failReplication},
+			health: "degraded", reason: "2 of 3 voters are up", remedy: "mx2.test systemctl restart mailraft",
+			readable: "Yes, but only through m1", failover: "No",
+		}, {
+			name: "a newer service finds something else", faults: []siteFault{find("a", "novel")},
+			health: "degraded", reason: "m1: novel: a detail", remedy: "m1 journalctl",
+			readable: "Yes, on m1", failover: "Yes, to m2",
+		},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.NewSite(t)
+			for _, fault := range tt.faults {
+				fault(b)
+			}
+
+			st := currentStatus(t, b)
+			if len(st.Reasons) != 1 || !strings.HasPrefix(st.Reasons[0], tt.reason) {
+				t.Fatalf("the problems are %q, want only %q", st.Reasons, tt.reason)
+			}
+			if st.Health != tt.health {
+				t.Errorf("the health is %s, want %s", st.Health, tt.health)
+			}
+			if got := st.Actions[0].Host + " " + st.Actions[0].Command; !strings.HasPrefix(got, tt.remedy) {
+				t.Errorf("the remedy is %q, want %q", got, tt.remedy)
+			}
+			if got := st.Answers.Readable.Short; got != tt.readable {
+				t.Errorf("readable: %q, want %q", got, tt.readable)
+			}
+			if got := st.Answers.Failover.Short; got != tt.failover {
+				t.Errorf("failover: %q, want %q", got, tt.failover)
+			}
+		})
+	}
+}
+
+func TestEachFindingEndsTheHealthOfASite(t *testing.T) {
+	for kind := range faults {
+		for _, copy := range []string{"a", "b"} {
+			b := admintest.NewSite(t)
+			find(copy, kind)(b)
+			if st := currentStatus(t, b); len(st.Reasons) != 1 || len(st.Actions) == 0 {
+				t.Errorf("%s on %s: the problems %q have the remedies %v", kind, copy, st.Reasons, st.Actions)
+			}
+
+			find(copy)(b)
+			if st := currentStatus(t, b); st.Health != "healthy" {
+				t.Errorf("%s on %s has left %q", kind, copy, st.Reasons)
+			}
+		}
+	}
+}
+
+func TestSiteWithoutPostfixAndHAProxyIsCritical(t *testing.T) {
+	b := admintest.NewSite(t)
+	find("a", api.FindingPostfixDown, api.FindingProxyDown)(b)
+	find("b", api.FindingPostfixDown, api.FindingProxyDown)(b)
+
+	st := currentStatus(t, b)
+	if st.Health != "critical" {
+		t.Errorf("the health is %s", st.Health)
+	}
+	if got := st.Answers.Accepted.Short; got != "No" {
+		t.Errorf("accepted: %q", got)
+	}
+	if got := st.Answers.Readable.Short; got != "No" {
+		t.Errorf("readable: %q", got)
+	}
+}
+
+func TestNewerComparisonEndsADifference(t *testing.T) {
+	b := admintest.NewSite(t)
+	differ("a", 1, "Postfix mynetworks")(b)
+	differ("b", 0)(b)
+	if st := currentStatus(t, b); st.Health != "healthy" {
+		t.Errorf("the problems are %q", st.Reasons)
+	}
+}
+
+func TestServerThatHasNeverReportedIsAProblem(t *testing.T) {
+	b := admintest.NewSite(t)
+	moved := []tables.Copy{{Name: "b", Addr: "lmtp://127.0.0.3:24"}}
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB1", Copies: moved})
+
+	st := currentStatus(t, b)
+	if !slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Host == "127.0.0.3" && a.Command == connectHost }) {
+		t.Errorf("the remedies are %v", st.Actions)
+	}
+}
+
+func TestSiteWithOneServerIsNotHealthy(t *testing.T) {
+	b := admintest.NewSite(t)
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB1", RemoveCopies: []string{"b"}})
+
+	want := []string{"a failover would not work: DB1 has no second server."}
+	if st := currentStatus(t, b); !slices.Equal(st.Reasons, want) {
+		t.Errorf("the problems are %q, want %q", st.Reasons, want)
+	}
+}
+
+func TestHeadlineSaysWhereUsersAreAfterAFailover(t *testing.T) {
+	b := admintest.NewSite(t)
+	stopDovecot("a")(b)
+	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
+
+	want := "Users are on m2 after a failover 0s ago. m1: Dovecot does not answer."
+	if got := currentStatus(t, b).Headline.Text; got != want {
+		t.Errorf("the headline is %q, want %q", got, want)
+	}
+}
+
+func TestBoundaryWithoutReportingServersHasThreeAnswers(t *testing.T) {
+	st := currentStatus(t, admintest.New(t))
+	if n := len(st.Answers.List()); n != 3 {
+		t.Errorf("%d answers", n)
+	}
+}
