@@ -55,9 +55,7 @@ func addToSite(t *testing.T, release, keptHost string) {
 	if packages == "" {
 		return
 	}
-	a := &administrator{t: t, hasWitness: true}
-	t.Cleanup(a.printLogs)
-	s := &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}
+	s := newSite(t)
 	s.build()
 	settings := s.readSettings()
 	s.probe("host1", "before")
@@ -95,6 +93,12 @@ func addToSite(t *testing.T, release, keptHost string) {
 
 // site is two servers with Postfix and Dovecot.
 type site struct{ *mailboxes }
+
+func newSite(t *testing.T) *site {
+	a := &administrator{t: t, hasWitness: true}
+	t.Cleanup(a.printLogs)
+	return &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}
+}
 
 func (s *site) build() {
 	script, err := os.ReadFile("testdata/site.sh")

@@ -1,0 +1,393 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+)
+
+// The programs of a site with MariaDB and fail2ban break one at a time, on the active and on the passive server. The status
+// must name each fault once, and its remedy must end it. "make watchdog" runs these tests.
+func TestWatchdogOnDebian12(t *testing.T) { watchSite(t, "bookworm") }
+func TestWatchdogOnDebian13(t *testing.T) { watchSite(t, "trixie") }
+
+// quickInterval replaces the minute between two checks, except in the first fault.
+const quickInterval = 6 * time.Second
+
+func watchSite(t *testing.T, release string) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+	s := newSite(t)
+	s.buildWithMariaDB()
+	copyPackage(t, packages+"/this", allHosts...)
+	s.followPage()
+
+	s.step("both servers stop Postfix and HAProxy", s.stopEntrances)
+	s.quickenChecks()
+	s.step("the probes log few lines", s.countLogLines)
+	s.step("no alarm", s.doOrdinaryThings)
+	s.step("MariaDB stops on the active server", s.stopActiveDatabase)
+	s.step("a difference is accepted", s.acceptDifference)
+	s.step("a reboot", s.rebootPassiveServer)
+
+	s.moveMailToSmallDisks()
+	for _, f := range siteFaults {
+		s.step(f.name+" on the passive server", func() { s.provoke(f, s.findServer(false)) })
+		if !f.isOnlyPassive {
+			s.step(f.name+" on the active server", func() { s.provoke(f, s.findServer(true)) })
+		}
+	}
+	s.step("fail2ban has banned no address", s.checkBans)
+}
+
+// siteFault is one way to break a server.
+type siteFault struct {
+	name          string
+	cause         string                     // a command
+	causeFunc     func(s *site, host string) // replaces cause
+	problem       string                     // a regular expression; HOST stands for the server
+	repair        string                     // what the administrator must do before the printed remedy
+	repairFunc    func(s *site, host string) // replaces repair
+	endsByItself  bool
+	isOnlyPassive bool // the servers are alike in it, or another step covers the active one
+}
+
+const (
+	dovecotLMTP = "lmtp:unix:private/dovecot-lmtp"
+	day         = 24 * time.Hour
+	differences = "the servers host1 and host2 differ: "
+)
+
+var siteFaults = []siteFault{
+	{name: "Postfix stops", cause: "systemctl stop postfix", problem: "HOST: Postfix does not greet"},
+	{name: "an installer resets the transport", cause: "postconf virtual_transport=" + dovecotLMTP + " && postfix reload",
+		problem: "HOST: Postfix no longer passes"},
+	{name: "a table passes mailraft by", cause: "postconf transport_maps=inline:{example.org=" + dovecotLMTP + "} && postfix reload",
+		problem: "HOST: Postfix no longer passes.*example.org", repair: "postconf -X transport_maps"},
+	{name: "mail piles up in Postfix",
+		cause: `nft 'table inet own { chain out { type filter hook output priority 0; meta skuid postfix tcp dport 2525 reject; }; }'
+			for i in $(seq 20); do echo Subject: waits | sendmail anna@example.org; done`,
+		problem: "HOST: mail for mailboxes piles up in Postfix", repair: "nft delete table inet own"},
+	{name: "HAProxy stops", cause: "systemctl stop mailraft-haproxy", problem: "HOST: HAProxy does not answer"},
+	{name: "HAProxy leads to the wrong server",
+		cause:   `sed -i 's/1:+/X:+/; s/2:+/1:+/; s/X:+/2:+/' /etc/mailraft/haproxy.cfg && systemctl restart mailraft-haproxy`,
+		problem: "HOST: HAProxy does not lead to the active Dovecot"},
+	{name: "POP3 does not start", cause: "chmod -x /usr/lib/dovecot/pop3-login && doveadm reload",
+		problem: "HOST: Dovecot does not greet", repair: "chmod +x /usr/lib/dovecot/pop3-login"},
+	{name: "a certificate expires soon", problem: "HOST: a certificate expires soon",
+		causeFunc:  func(s *site, host string) { s.installCertificate(host, 3*day, sharedName); s.reloadPrograms(host) },
+		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
+	{name: "a certificate has expired", problem: "HOST: a certificate is not valid",
+		causeFunc:  func(s *site, host string) { s.installCertificate(host, -day, sharedName); s.reloadPrograms(host) },
+		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
+	{name: "the firewall is flushed", cause: "nft -f /etc/nftables.conf", problem: "HOST: the firewall .* nftables", endsByItself: true},
+	{name: "the firewall cannot be loaded", cause: "echo broken >/etc/mailraft/firewall.nft && nft delete table inet mailraft",
+		problem: "HOST: the firewall table of mailraft is missing"},
+	{name: "the disk is nearly full", cause: "fallocate -l $(($(df -B1 --output=avail /var/vmail | tail -n 1) - 2000000)) /var/vmail/filler",
+		problem: "HOST: the disk with Dovecot's mailboxes is nearly full", repair: "rm /var/vmail/filler"},
+	{name: "the disk is full", cause: "! cat /dev/zero >/var/vmail/filler",
+		problem: "HOST: the disk with Dovecot's mailboxes stores nothing", repair: "rm /var/vmail/filler"},
+	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: the service mailraft-host has not reported"},
+	{name: "MariaDB stops", cause: "systemctl stop mariadb", problem: "HOST: Dovecot can serve no user", isOnlyPassive: true},
+	{name: "a setting disables our scripts", cause: "chmod 600 /etc/dovecot/local.conf && chmod 700 /usr/bin/doveadm",
+		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 644 /etc/dovecot/local.conf && chmod 755 /usr/bin/doveadm"},
+	{name: "a setting and a user differ", isOnlyPassive: true,
+		cause: `postconf message_size_limit=20000000 && mariadb mail -e "insert into users values ('new@example.org', 'secret', '1G')"
+			systemctl reload mailraft-host`,
+		problem: differences + ".*message_size_limit.*new@example.org",
+		repair:  `postconf -X message_size_limit && mariadb mail -e "delete from users where name = 'new@example.org'"`},
+	{name: "a quota differs", isOnlyPassive: true,
+		cause:   `mariadb mail -e "update users set quota = '2G' where name = 'bert@example.org'" && systemctl reload mailraft-host`,
+		problem: differences + "quota of bert@example.org", repair: `mariadb mail -e "update users set quota = '1G' where name = 'bert@example.org'"`},
+	{name: "a certificate lacks a name", isOnlyPassive: true, problem: differences + ".*" + sharedName,
+		causeFunc: func(s *site, host string) {
+			s.installCertificate(host, 89*day)
+			s.typeCommand(host, "systemctl reload postfix dovecot mailraft-host")
+		},
+		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName); s.reloadPrograms(host) }},
+	{name: "Dovecot stops", cause: "systemctl stop dovecot", problem: "HOST: Dovecot does not answer"},
+	{name: "an installer rewrites dovecot.conf", cause: "sed -i /mailraft/d /etc/dovecot/dovecot.conf; systemctl restart dovecot; true",
+		problem: "HOST: Dovecot lacks the settings of mailraft"},
+}
+
+// step runs a part of the test that begins and ends with a healthy site. After a failure, later parts would prove nothing.
+func (s *site) step(name string, run func()) {
+	whole := s.t
+	isPassed := whole.Run(name, func(t *testing.T) {
+		s.t = t
+		run()
+		s.awaitHealthy()
+	})
+
+	s.t = whole
+	if !isPassed {
+		for _, host := range s.mailboxHosts() {
+			whole.Logf("%s:\n%s", host, s.readLog(host, "mailraft-host"))
+		}
+		whole.FailNow()
+	}
+}
+
+func (s *site) buildWithMariaDB() {
+	script, err := os.ReadFile("testdata/mariadb.sh")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	s.build()
+	for _, host := range s.mailboxHosts() {
+		s.installPackages(host, "mariadb-server", "dovecot-mysql", "postfix-mysql", "fail2ban", "python3-systemd", "nftables")
+		s.installCertificate(host, 89*day, sharedName)
+		debianHosts(s.t, string(script), "run", host, "--", "sh")
+		s.typeCommand(host, "echo Subject: old | sendmail root; test $(doveadm user '*' | wc -l) = 7")
+	}
+}
+
+// sharedName is the name that mail programs use for both servers.
+const sharedName = "imap.example.org"
+
+// installCertificate gives Postfix and Dovecot a certificate for 90 days, of which some time is left.
+func (s *site) installCertificate(host string, left time.Duration, names ...string) {
+	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader) // fails only without randomness
+	end := time.Now().Add(left)
+	template := &x509.Certificate{DNSNames: append(names, host+".example.org"), NotBefore: end.Add(-90 * day), NotAfter: end}
+	template.Subject.CommonName = host + ".example.org"
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	keyBytes, _ := x509.MarshalPKCS8PrivateKey(key) // the type of the key is supported
+	s.writeFile(host, "/etc/ssl/private/ssl-cert-snakeoil.key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyBytes})))
+	s.writeFile(host, "/etc/ssl/certs/ssl-cert-snakeoil.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})))
+}
+
+func (s *site) reloadPrograms(host string) { s.typeCommand(host, "systemctl reload postfix dovecot") }
+
+func (s *site) quickenChecks() {
+	for _, host := range s.mailboxHosts() {
+		s.writeFile(host, "/etc/mailraft/host.env", fmt.Sprintf("OPTIONS=--every %s\n", quickInterval))
+		s.typeCommand(host, "systemctl restart mailraft-host")
+	}
+}
+
+// moveMailToSmallDisks puts the mailboxes on disks that a test can fill. They do not survive a reboot.
+func (s *site) moveMailToSmallDisks() {
+	s.awaitDelivery()
+	s.typeCommand("host1", "systemctl stop mailraft-dovecot")
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "mount -t tmpfs -o size=200M none /mnt && cp -a /var/vmail/. /mnt && mount --bind /mnt /var/vmail && "+
+			"systemctl restart dovecot")
+	}
+	s.typeCommand("host1", "systemctl start mailraft-dovecot")
+	s.awaitHealthy()
+}
+
+// readStatus returns the status as the witness sees it, on which no program is broken.
+func (s *site) readStatus() (st api.Status, err error) {
+	out, _ := tryDebianHosts("", "run", "host3", "--", "mailraft", "status", "-o", "json") // the exit code is the health
+	if err := json.Unmarshal([]byte(out), &st); err != nil {
+		return st, fmt.Errorf("read the status: %w\n%s", err, out)
+	}
+	return st, nil
+}
+
+// awaitStatus waits for at most three minutes until the status meets a condition, and returns it.
+func (s *site) awaitStatus(what string, isMet func(api.Status) bool) (st api.Status) {
+	s.t.Helper()
+	began := time.Now()
+	retry(s.t, func() (err error) {
+		if st, err = s.readStatus(); err == nil && !isMet(st) {
+			time.Sleep(time.Second)
+			return fmt.Errorf("want %s; the status is %q with %q", what, st.Headline.Text, st.Reasons)
+		}
+		return err
+	})
+	s.t.Logf("%5.1fs  %s %q", time.Since(began).Seconds(), st.Headline.Text, st.Reasons)
+	return st
+}
+
+// awaitProblem waits until the status has just one problem, which must match a regular expression.
+func (s *site) awaitProblem(pattern string) api.Status {
+	s.t.Helper()
+	problem := regexp.MustCompile("^" + pattern)
+	return s.awaitStatus("only the problem "+pattern, func(st api.Status) bool {
+		return len(st.Reasons) == 1 && problem.MatchString(st.Reasons[0])
+	})
+}
+
+func (s *site) findServer(isActive bool) string {
+	st := s.awaitStatus("two servers", func(st api.Status) bool { return len(st.Servers) == 2 })
+	return st.Servers[slices.IndexFunc(st.Servers, func(x api.Server) bool { return x.Active == isActive })].Name
+}
+
+// provoke breaks a server, and repairs it with the first remedy of the status.
+func (s *site) provoke(f siteFault, host string) {
+	run := func(command string, function func(*site, string)) {
+		if function != nil {
+			function(s, host)
+		} else if command != "" {
+			s.typeCommand(host, command)
+		}
+	}
+
+	run(f.cause, f.causeFunc)
+	st := s.awaitProblem(strings.ReplaceAll(f.problem, "HOST", host))
+	if f.endsByItself {
+		s.checkStranger(host)
+		return
+	}
+
+	run(f.repair, f.repairFunc)
+	s.applyRemedy(st.Actions[0], host)
+}
+
+// applyRemedy runs a remedy on its host. One that names no host runs on the given one.
+func (s *site) applyRemedy(a api.Action, host string) {
+	if a.Host != "" && a.Host != host {
+		s.t.Fatalf("the remedy %q is for %s, want %s", a.Command, a.Host, host)
+	}
+	s.typeCommand(host, a.Command)
+}
+
+// stopEntrances stops all that users and senders reach. The checks have their usual intervals.
+func (s *site) stopEntrances() {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "systemctl stop postfix mailraft-haproxy")
+	}
+	st := s.awaitStatus("four problems", func(st api.Status) bool { return len(st.Reasons) == 4 })
+	if st.Answers.Readable.Value != api.ValueNo || st.Answers.Accepted.Value != api.ValueNo {
+		s.t.Errorf("the answers are %+v", st.Answers)
+	}
+	s.typeCommand("host3", "mailraft check; test $? = 2")
+
+	for _, a := range st.Actions {
+		s.typeCommand(a.Host, a.Command)
+	}
+}
+
+// stayHealthy fails if the status has a problem within a time in which the servers repeat all but the hourly checks.
+func (s *site) stayHealthy() {
+	s.t.Helper()
+	for end := time.Now().Add(12 * quickInterval); time.Now().Before(end); time.Sleep(2 * time.Second) {
+		if st, err := s.readStatus(); err != nil || len(st.Reasons) > 0 {
+			s.t.Fatalf("the status has the problems %q: %v", st.Reasons, err)
+		}
+	}
+}
+
+// linesMax limits the lines that the probes add to the logs of one server in an hour.
+const linesMax = 700
+
+// countLogLines prints the figures of docs/behind-postfix.md. The probes must not log in.
+func (s *site) countLogLines() {
+	s.awaitHealthy()
+	began := time.Now()
+	s.stayHealthy()
+	intervals := time.Since(began).Seconds() / quickInterval.Seconds()
+
+	for _, host := range s.mailboxHosts() {
+		log := debianHosts(s.t, "", "run", host, "--", "journalctl", "--no-pager", "--quiet", fmt.Sprint("--since=@", began.Unix()))
+		count := func(pattern string) float64 {
+			return float64(len(regexp.MustCompile(pattern).FindAllString(log, -1))) * 60 / intervals
+		}
+		postfix, dovecot, own := count(` postfix\S*\[`), count(`-login: `), count(` haproxy\[`)
+		s.t.Logf("%s logs in an hour: Postfix %.0f lines, Dovecot %.0f, HAProxy %.0f", host, postfix, dovecot, own)
+		if postfix+dovecot+own > linesMax {
+			s.t.Errorf("%s logs too much:\n%s", host, log)
+		}
+		if count(`-login: Log(in|ged in)`) > 0 {
+			s.t.Errorf("a probe has logged in on %s:\n%s", host, log)
+		}
+	}
+}
+
+// doOrdinaryThings does what an administrator does on any day.
+func (s *site) doOrdinaryThings() {
+	for _, host := range []string{"host2", "host1"} {
+		s.installCertificate(host, 89*day, sharedName)
+		s.reloadPrograms(host)
+		s.typeCommand(host, `mariadb mail -e "insert into users values ('emil@example.org', 'secret', '1G')"`)
+		s.typeCommand(host, "echo '# a note' >>/etc/dovecot/local.conf && systemctl reload mailraft-host")
+	}
+	s.stayHealthy()
+
+	for i, block := range s.Section("Test a failover") {
+		s.play("host1", block)
+		s.awaitActive([]string{"b", "a"}[i])
+	}
+	s.awaitHealthy()
+	s.stayHealthy()
+}
+
+// stopActiveDatabase lets the users move once, but not back within the hour.
+func (s *site) stopActiveDatabase() {
+	s.typeCommand("host1", "systemctl stop mariadb")
+	s.awaitActive("b")
+	s.awaitLogin("host1")
+	s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org --header 'Subject: no-database'")
+	s.awaitDelivery()
+	s.typeCommand("host2", "test $(doveadm search -u anna@example.org mailbox INBOX subject no-database | wc -l) = 1")
+
+	st := s.awaitProblem("host1: Dovecot can serve no user")
+	if !strings.HasPrefix(st.Headline.Text, "Users are on host2 after a failover") {
+		s.t.Errorf("the headline is %q", st.Headline.Text)
+	}
+	s.applyRemedy(st.Actions[0], "host1")
+	s.awaitHealthy()
+
+	s.typeCommand("host2", "systemctl stop mariadb")
+	s.awaitProblem("host2: Dovecot can serve no user")
+	time.Sleep(time.Minute) // twice failover-after
+	s.applyRemedy(s.awaitProblem("host2: Dovecot can serve no user").Actions[0], "host2")
+	s.awaitHealthy()
+	s.awaitActive("b")
+}
+
+func (s *site) acceptDifference() {
+	s.typeCommand("host2", "postconf smtpd_client_connection_count_limit=20 && systemctl reload mailraft-host")
+	s.awaitProblem(differences + "Postfix smtpd_client_connection_count_limit")
+	blocks := s.Section("Keep the servers equal")
+	if out := s.typeCommand("host1", "! "+blocks[0]); strings.Contains(out, "sql-password") {
+		s.t.Error("the comparison shows a password")
+	}
+	s.play("host1", blocks[1])
+}
+
+// rebootPassiveServer cuts the power for two minutes.
+func (s *site) rebootPassiveServer() {
+	host := s.findServer(false)
+	debianHosts(s.t, "", "kill", host)
+	time.Sleep(2 * time.Minute)
+	if st, err := s.readStatus(); err != nil || st.Answers.Failover.Value != api.ValueNo {
+		s.t.Errorf("the answers are %+v: %v", st.Answers, err)
+	}
+
+	debianHosts(s.t, "", "start", host)
+	s.addIPv6(host)
+	s.awaitHealthy()
+	s.stayHealthy()
+}
+
+func (s *site) checkBans() {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, `fail2ban-client status dovecot && ! grep ' Ban ' /var/log/fail2ban.log`)
+	}
+}
