@@ -270,9 +270,9 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 
 	canServe := func(x *server) bool { return x.isPassive() && x.Behind != nil && !x.Silent && !x.stopsReplication() }
 	if other := s.find(canServe); other != nil && len(p.stopped) > 0 {
-		p.remedies = append(p.remedies,
-			advise("If no failover follows, move the users to "+other.Name, "mailraft database activate", s.Name, "--copy", other.Copy, "--force").
-				withEffect("Mail that this server lacks is sent again."))
+		label := "If no failover follows, move the users to " + other.Name
+		activate := advise(label, "mailraft database activate", s.Name, "--copy", other.Copy, "--force")
+		p.remedies = append(p.remedies, activate.withEffect("Mail that this server lacks is sent again."))
 	}
 }
 

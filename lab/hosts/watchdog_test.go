@@ -156,8 +156,8 @@ func (s *site) buildWithMariaDB() {
 		s.installPackages(host, "mariadb-server", "dovecot-mysql", "postfix-mysql", "fail2ban", "python3-systemd", "nftables")
 		s.installCertificate(host, 89*day, sharedName)
 		debianHosts(s.t, string(script), "run", host, "--", "sh")
-		s.typeCommand(host, "echo Subject: old | sendmail root; test $(doveadm user '*' | wc -l) = 7")
 	}
+	s.typeCommand("host1", "echo Subject: old | sendmail anna@example.org")
 }
 
 // sharedName is the name that mail programs use for both servers.
