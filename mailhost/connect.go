@@ -2,6 +2,7 @@ package mailhost
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -32,7 +33,39 @@ func (h *host) connect() error {
 		return errors.New("no database has one copy on this host and one on that of another member; " +
 			`add it with the addresses that "mailraft boundary members" shows`)
 	}
-	return runSteps(h.checkIMAPAddresses, h.findTransports, h.protect, h.connectMember, h.connectUsers, h.connectPostfix)
+	if err := h.checkIMAPAddresses(); err != nil {
+		return err
+	}
+
+	// findTransports asks Dovecot. If that has lost the settings of an earlier run, it first needs them back.
+	wasConnected := len(h.setup.Moved) > 0
+	if wasConnected && h.checkRecipients(nil) != nil {
+		return h.pauseService(h.protect, h.connectMember, h.connectUsers, h.findTransports, h.save, h.connectPostfix)
+	}
+
+	if err := h.findTransports(); err != nil {
+		return err
+	}
+	return h.pauseService(h.protect, h.connectMember, h.connectUsers, h.connectPostfix)
+}
+
+// pauseService runs steps while the service of this host is stopped, because it would report their restarts as faults. After
+// a failure, it starts the service only if an earlier run has enabled it.
+func (h *host) pauseService(steps ...func() error) error {
+	wasEnabled := h.runProgram("systemctl", "is-enabled", hostService) == nil
+	if wasEnabled {
+		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", hostService) })
+	}
+	err := runSteps(steps...)
+
+	h.ctx = context.WithoutCancel(h.ctx) // an interrupted command must not leave the server unwatched
+	switch {
+	case err == nil:
+		return errors.Join(h.runSystemctl("enable", hostService), h.runSystemctl("restart", hostService))
+	case wasEnabled:
+		return errors.Join(err, h.runSystemctl("start", hostService))
+	}
+	return err
 }
 
 // checkIMAPAddresses returns an error if the members would reach HAProxy, and so perhaps another copy, when they ask a copy.

@@ -33,6 +33,11 @@ func (h *host) disconnect() error {
 	case isActive:
 		steps = []func() error{h.disconnectPostfix, h.awaitDelivery}
 	}
+
+	// The service would report the next steps as faults, and would load the firewall again.
+	if err := h.runSystemctl("disable", "--now", hostService); err != nil {
+		return err
+	}
 	if err := runSteps(steps...); err != nil {
 		return err
 	}
@@ -59,7 +64,7 @@ This host no longer uses mailraft. These data are left:
   in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
-	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile))
+	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile), os.RemoveAll(hostStateDir))
 }
 
 // retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.

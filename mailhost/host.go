@@ -75,10 +75,7 @@ type host struct {
 	status api.Status
 	member *config.Draft
 	setup  *dovecot.Setup
-	saved  struct {
-		Allow   []string         `json:"allow,omitempty"`
-		Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
-	}
+	saved  savedHost
 
 	SMTPPort, HTTPPort string
 	Ports              []dovecot.UserPort
@@ -92,6 +89,24 @@ type host struct {
 	MovedBy int
 }
 
+// savedHost is the content of hostFile.
+type savedHost struct {
+	Allow   []string         `json:"allow,omitempty"`
+	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
+}
+
+// readSavedHost returns what earlier commands have saved, or the zero value if there were none.
+func readSavedHost() (saved savedHost, err error) {
+	text, err := os.ReadFile(hostFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return saved, nil
+	}
+	if err := cmp.Or(err, json.Unmarshal(text, &saved)); err != nil {
+		return saved, fmt.Errorf("read %s: %w", hostFile, err)
+	}
+	return saved, nil
+}
+
 // mailboxServer is a host with a member, and with a copy of the database.
 type mailboxServer struct{ Copy, Addr string }
 
@@ -102,10 +117,8 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) (err error
 		return errors.New("this command needs root, systemd and the package of mailraft")
 	}
 
-	if text, err := os.ReadFile(hostFile); !errors.Is(err, fs.ErrNotExist) {
-		if err := cmp.Or(err, json.Unmarshal(text, &h.saved)); err != nil {
-			return fmt.Errorf("read %s: %w", hostFile, err)
-		}
+	if h.saved, err = readSavedHost(); err != nil {
+		return err
 	}
 	if h.status, err = h.ReadStatus(); err != nil && !h.HasConsent {
 		return err
@@ -175,7 +188,10 @@ func (h *host) protect() error {
 }
 
 // findDatabase finds the first database with a copy on this host, or else the last one, and its copies on the hosts of members.
-func (h *host) findDatabase() {
+func (h *host) findDatabase() { h.findDatabaseOf(h.member.Values.Name) }
+
+// findDatabaseOf is findDatabase for a caller that has not read the configuration of the member.
+func (h *host) findDatabaseOf(member string) {
 	for _, db := range h.status.Databases {
 		h.Database, h.Servers, h.hasOwnCopy = db, nil, false
 		for _, c := range db.Copies {
@@ -187,7 +203,7 @@ func (h *host) findDatabase() {
 			for _, m := range h.status.Members {
 				switch addr, _, _ := net.SplitHostPort(m.Address); {
 				case !slices.Contains(addrs, addr):
-				case m.Name == h.member.Values.Name:
+				case m.Name == member:
 					h.Servers, h.hasOwnCopy = slices.Insert(h.Servers, 0, mailboxServer{Copy: c.Name, Addr: addr}), true
 				default:
 					h.Servers = append(h.Servers, mailboxServer{Copy: c.Name, Addr: addr})

@@ -2,7 +2,12 @@ package main
 
 import (
 	"context"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
 
+	"mailraft/admin/api"
 	"mailraft/mailhost"
 
 	"github.com/urfave/cli/v2"
@@ -22,7 +27,7 @@ func hostCommand() *cli.Command {
 		newCommand("connect",
 			"let mail and mail programs reach the active Dovecot\n"+
 				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+
-				"and ManageSieve. It restarts the member, Postfix and Dovecot.\n\n"+
+				"and ManageSieve. It restarts the member, Postfix and Dovecot, and starts a service that checks them.\n\n"+
 				example("mailraft host connect --dry-run"),
 			onHost(mailhost.Connect), dryRun),
 		newCommand("disconnect",
@@ -32,7 +37,38 @@ func hostCommand() *cli.Command {
 				example("mailraft host disconnect"),
 			onHost(mailhost.Disconnect),
 			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere")),
+		hide(newCommand("serve",
+			"try what users use on this server, and report to its member\n"+
+				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+
+				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
+				example("mailraft host serve"),
+			serveHost,
+			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two runs of a check; slower checks take multiples of it"})),
 	)
+}
+
+func serveHost(c *cli.Context) error {
+	if err := noArguments.check(c); err != nil {
+		return err
+	}
+	if c.Duration("every") < time.Second {
+		return usageError("--every must be at least 1s")
+	}
+
+	hangup := make(chan os.Signal, 1)
+	signal.Notify(hangup, syscall.SIGHUP)
+	defer signal.Stop(hangup)
+
+	member := api.NewClient(socketPath(""))
+	member.Administrator = "mailraft-host.service"
+	defer member.Close()
+
+	return mailhost.Serve(c.Context, mailhost.ServiceOptions{
+		Every:  c.Duration("every"),
+		Member: member,
+		Reload: hangup,
+		Logger: newLogger("host", "info", false),
+	})
 }
 
 // onHost returns an action that calls run with the flags, and with a way to ask the member.

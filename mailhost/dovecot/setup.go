@@ -36,6 +36,12 @@ var templates embed.FS
 // our settings extend lists such as mail_plugins.
 const includeLine = "!include_try mailraft/mailraft.conf # keep this line last; after other changes, run: mailraft dovecot setup\n"
 
+// includePattern matches includeLine, also if an editor has changed its comment.
+var includePattern = regexp.MustCompile(`(?m)^[ \t]*!include_try mailraft/mailraft\.conf\b.*\n?`)
+
+// temporaryPrefix begins the names of our temporary files.
+const temporaryPrefix = ".mailraft"
+
 // Options are the choices of the administrator. Setup remembers them for its next run.
 type Options struct {
 	LMTPPort        int    `json:"lmtp_port"`
@@ -73,6 +79,7 @@ type Setup struct {
 	HasOwnSecret bool
 
 	isFirstRun bool
+	skipsUsers bool     // Plan does not ask the user database, whose failure is no fault of the settings
 	ownText    string   // the administrator's text of Config, without includeLine
 	own        settings // the administrator's settings, as they are without our files
 	current    settings // with the files of an earlier setup
@@ -116,27 +123,35 @@ func (s *Setup) ListLMTPPorts() (ports []string) {
 	return ports
 }
 
-// readOwnSettings reads the settings without includeLine. The temporary file is beside the main one,
-// because includes are relative.
+// readOwnSettings reads the settings without includeLine.
 func (s *Setup) readOwnSettings(ctx context.Context) error {
 	text, err := os.ReadFile(s.Config)
 	if err != nil {
 		return err
 	}
-	s.ownText = strings.TrimSuffix(strings.ReplaceAll(string(text), includeLine, ""), "\n") + "\n"
-	f, err := os.CreateTemp(filepath.Dir(s.Config), ".mailraft")
+	s.ownText = strings.TrimSuffix(includePattern.ReplaceAllString(string(text), ""), "\n") + "\n"
+
+	return s.withConfig(s.ownText, func(path string) (err error) {
+		services, _ := doveadm.RunProgram(ctx, "doveconf", "-c", path, "-a", "service") // ListUserPorts notices a failure
+		s.ownServices = parseSettings(services)
+		s.own, err = readSettings(ctx, path)
+		return err
+	})
+}
+
+// withConfig calls read with a temporary main file that has a text. It is beside the real one, because includes are relative.
+func (s *Setup) withConfig(text string, read func(path string) error) error {
+	f, err := os.CreateTemp(filepath.Dir(s.Config), temporaryPrefix)
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name())
-	_, err = f.WriteString(s.ownText)
+
+	_, err = f.WriteString(text)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	services, _ := doveadm.RunProgram(ctx, "doveconf", "-c", f.Name(), "-a", "service") // ListUserPorts notices a failure
-	s.ownServices = parseSettings(services)
-	s.own, err = readSettings(ctx, f.Name())
-	return err
+	return read(f.Name())
 }
 
 // additions are the values for the templates: what the administrator's settings lack.
@@ -352,7 +367,9 @@ func (a *additions) addListeners() error {
 
 // checkPort returns an error if a port is in use, unless by a listener of Dovecot that matches a pattern.
 func (a *additions) checkPort(pattern string, port int) error {
-	if _, isOpen := a.current.findWith(pattern, strconv.Itoa(port)); isOpen {
+	// If includeLine was removed, Dovecot keeps our ports until it reloads.
+	ours, _ := os.ReadFile(filepath.Join(a.Dir, "mailraft.conf")) // there is none before the first run
+	if _, isOpen := slices.Concat(a.current, parseSettings(string(ours))).findWith(pattern, strconv.Itoa(port)); isOpen {
 		return nil
 	}
 	return checkPortFree(a.Listen, strconv.Itoa(port))

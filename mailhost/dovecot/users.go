@@ -36,6 +36,10 @@ func (a *additions) checkUserList(ctx context.Context) error {
 		return a.explainUserList(cause)
 	}
 
+	if a.skipsUsers {
+		return nil
+	}
+
 	isRunning, err := a.isRunning(ctx)
 	if err != nil {
 		return err

@@ -114,7 +114,6 @@ func (all Settings) findAgent(ctx context.Context, transport string) agent {
 	name, _, _ := strings.Cut(transport, ":")
 	// An unknown service stores nothing. Without a name, postconf would sleep for a second before it fails.
 	entry, _ := program.Run(ctx, "", "postconf", "-M", cmp.Or(name, "none")+"/unix")
-	const commandColumn = 7
 	switch words := strings.Fields(entry); {
 	case len(words) <= commandColumn:
 		return otherAgent
@@ -178,10 +177,13 @@ func (all Settings) checkTables(ctx context.Context, users []string) error {
 	}
 	slices.Sort(keys)
 	input := strings.Join(slices.Compact(keys), "\n") + "\n"
+	isHarmless := map[string]bool{} // by transport, because most rows name the same one
 	for _, table := range tableName.FindAllString(all["transport_maps"]+" "+all["mailbox_transport_maps"], -1) {
 		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if it finds nothing
 		for row := range strings.Lines(rows) {
-			if key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t"); all.findAgent(ctx, transport) != otherAgent {
+			key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t")
+			isHarmless[transport] = isHarmless[transport] || all.findAgent(ctx, transport) == otherAgent
+			if !isHarmless[transport] {
 				return fmt.Errorf("the table %s sends the mail of %s past mailraft, to %s; "+
 					"remove such entries, and set virtual_transport to that value", table, key, transport)
 			}

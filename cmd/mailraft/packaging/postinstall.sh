@@ -42,6 +42,11 @@ if is_running mailraft-dovecot; then
 	systemctl restart --no-block mailraft-dovecot
 	echo "mailraft: the synchronization of Dovecot restarts with the new version."
 fi
+if is_running mailraft-host; then
+	other_service=running
+	systemctl restart --no-block mailraft-host
+	echo "mailraft: the checks of this server restart with the new version."
+fi
 if is_running mailraft-console; then
 	other_service=running
 	systemctl restart --no-block mailraft-console

@@ -1,0 +1,181 @@
+package dovecot
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// The update of an installer can rewrite the files of Dovecot, and an edit can override our settings. This file lets a service
+// find that out. It changes no setting.
+
+// CheckSetup returns an error if Dovecot lacks settings that "mailraft host connect" would give it now. Comments and the text
+// of our scripts do not count, because they differ between versions of mailraft.
+func CheckSetup(ctx context.Context, server doveadm.Server) error {
+	s, err := NewSetup(ctx, server)
+	if err != nil {
+		return hideSettings(err)
+	}
+
+	text, _ := os.ReadFile(s.Config) // NewSetup has read it
+	if !includePattern.Match(text) {
+		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
+	}
+	if s.isFirstRun {
+		return fmt.Errorf("%s is missing", filepath.Join(s.Dir, optionsFile))
+	}
+
+	ports, err := s.ListUserPorts(ctx)
+	if err != nil {
+		return err
+	}
+	if !reflect.DeepEqual(ports, s.Moved) {
+		return errors.New("the ports for mail programs have changed")
+	}
+
+	s.skipsUsers = true
+	plan, err := s.Plan(ctx)
+	if err != nil {
+		return hideSettings(err)
+	}
+	for _, f := range plan.Files {
+		if err := s.checkFile(ctx, f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkFile returns an error if a planned change of a file would change what Dovecot does.
+func (s *Setup) checkFile(ctx context.Context, f File) error {
+	var wanted, present settings
+	switch {
+	case !f.exists:
+		return fmt.Errorf("%s is missing", f.Path)
+	case f.Path == s.Config:
+		// Lines follow ours. They do no harm if the settings are the same as with our line at the end.
+		err := s.withConfig(f.New, func(path string) (err error) {
+			wanted, err = readSettings(ctx, path)
+			return err
+		})
+		if err != nil {
+			return hideSettings(err)
+		}
+		present = s.current
+	case filepath.Ext(f.Path) == ".conf":
+		wanted, present = parseSettings(f.New), parseSettings(f.Old)
+	}
+
+	if name := findDifference(wanted, present); name != "" {
+		return fmt.Errorf("the setting %s in %s does not fit", name, f.Path)
+	}
+	return nil
+}
+
+// findDifference returns the name of a setting that only one list has, or that has another value there. It is empty if there is none.
+func findDifference(a, b settings) string {
+	for _, s := range slices.Concat(a, b) {
+		isSame := func(other setting) bool {
+			return other.name == s.name && other.value == s.value && slices.Equal(other.sections, s.sections)
+		}
+		if !slices.ContainsFunc(a, isSame) || !slices.ContainsFunc(b, isSame) {
+			return s.name
+		}
+	}
+	return ""
+}
+
+var configErrorPlace = regexp.MustCompile(`Error in configuration file ([^\s:]+(?: line \d+)?)`)
+
+// IsConfigError reports whether a program of Dovecot has failed because it cannot read the settings. Its exit code does not tell.
+func IsConfigError(err error) bool { return err != nil && configErrorPlace.MatchString(err.Error()) }
+
+// hideSettings keeps only the place of an error in the settings, because doveconf may quote a password.
+func hideSettings(err error) error {
+	if place := configErrorPlace.FindStringSubmatch(err.Error()); place != nil {
+		return fmt.Errorf(`"doveconf -n" finds an error in %s`, place[1])
+	}
+	return err
+}
+
+// DigestConfig returns a text that changes with the effective settings, and with each file in the directory of the configuration.
+func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
+	_, config, err := findInstallation(ctx, s)
+	if err != nil {
+		return "", hideSettings(err)
+	}
+	effective, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-nP")
+	if err != nil {
+		return "", hideSettings(err)
+	}
+
+	digest := sha256.New()
+	fmt.Fprintln(digest, effective)
+	err = fs.WalkDir(os.DirFS(filepath.Dir(config)), ".", func(name string, _ fs.DirEntry, _ error) error {
+		info, err := os.Stat(filepath.Join(filepath.Dir(config), name))
+		if err != nil || strings.HasPrefix(info.Name(), temporaryPrefix) {
+			return nil // a file that is missing changes the digest too
+		}
+
+		owner := info.Sys().(*syscall.Stat_t)
+		fmt.Fprintln(digest, name, info.Mode(), owner.Uid, owner.Gid)
+		if !info.IsDir() { // our temporary files change the time of a directory
+			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())
+		}
+		return nil
+	})
+	return fmt.Sprintf("%x", digest.Sum(nil)), err
+}
+
+// ReadLMTPPorts returns the ports on which Dovecot serves LMTP, or none if its settings cannot be read.
+func ReadLMTPPorts(ctx context.Context, s doveadm.Server) []string {
+	args := []string{"-n"}
+	if s.Config != "" {
+		args = append(args, "-c", s.Config)
+	}
+	out, _ := doveadm.RunProgram(ctx, "doveconf", args...)
+	return (&Setup{current: parseSettings(out)}).ListLMTPPorts()
+}
+
+// Instance says where a Dovecot has its files. Its methods run no program, so they also work while the settings have an error.
+type Instance struct{ ownDir, baseDir string }
+
+// FindInstance returns the places of a Dovecot's files, or the zero value and an error.
+func FindInstance(ctx context.Context, s doveadm.Server) (i Instance, err error) {
+	if _, s.Config, err = findInstallation(ctx, s); err != nil {
+		return Instance{}, err
+	}
+	if i.baseDir, err = s.ReadSetting(ctx, "base_dir"); err != nil {
+		return Instance{}, err
+	}
+	i.ownDir = s.OwnDir()
+	return i, nil
+}
+
+// ListMovedPorts returns the ports that HAProxy has taken over.
+func (i Instance) ListMovedPorts() []UserPort {
+	var o Options
+	text, _ := os.ReadFile(filepath.Join(i.ownDir, optionsFile)) // CheckSetup reports a missing file
+	_ = json.Unmarshal(text, &o)
+	return o.Moved
+}
+
+// IsRunning reports whether the master process of Dovecot exists.
+func (i Instance) IsRunning() bool {
+	text, _ := os.ReadFile(filepath.Join(i.baseDir, "master.pid"))
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	return err == nil && syscall.Kill(pid, 0) == nil
+}

@@ -1,0 +1,92 @@
+package mailhost
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"os"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/watchdog"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// Only a program on a server can try all that its users use. This file has the service that "mailraft host connect" starts
+// on each server for that. It must also start while the member or Dovecot is down, because it restores the firewall.
+
+const (
+	hostService  = "mailraft-host"
+	hostStateDir = "/var/lib/mailraft-host"
+	proxySocket  = "/run/mailraft-haproxy/stats.sock" // files/haproxy.cfg opens it
+
+	// settleTime is the time after an activation in which HAProxy may still lead users to the former server.
+	settleTime = 5 * time.Second
+)
+
+// ServiceOptions are what Serve needs from the command line.
+type ServiceOptions struct {
+	Every  time.Duration    // the usual time between two runs of a check
+	Member *api.Client      // of the member on this host
+	Reload <-chan os.Signal // runs all checks at once
+	Logger hclog.Logger
+}
+
+// Serve runs the service of this server until the context ends.
+func Serve(ctx context.Context, o ServiceOptions) error {
+	if os.Geteuid() != 0 {
+		return errors.New("this command needs root")
+	}
+	saved, err := readSavedHost()
+	if err != nil {
+		return err
+	}
+	if _, err := os.Stat(haproxyFile); err != nil {
+		return ConfigError{errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)}
+	}
+
+	w := &watchdog.Watchdog{
+		Every:        o.Every,
+		Postfix:      saved.Postfix,
+		Logger:       o.Logger,
+		StateDir:     hostStateDir,
+		FirewallFile: firewallFile,
+		ProxySocket:  proxySocket,
+		Locate:       o.locate,
+		Send:         o.sendReport,
+	}
+	w.Run(ctx, o.Reload)
+	return nil
+}
+
+// locate asks the member of this host for the place of this server in the boundary.
+func (o ServiceOptions) locate(ctx context.Context) (watchdog.Site, error) {
+	h := &host{ctx: ctx}
+	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &h.status); err != nil {
+		return watchdog.Site{}, err
+	}
+	if h.findDatabaseOf(h.status.Member.Name); !h.hasOwnCopy {
+		return watchdog.Site{}, errors.New("no database has a copy on this host")
+	}
+
+	db, own := h.Database, h.Servers[0]
+	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
+	areUsersMoving := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime
+	for _, s := range h.Servers {
+		if s.Copy == db.Active && !areUsersMoving {
+			site.ActiveAddr = s.Addr
+		}
+	}
+
+	for _, s := range h.status.Servers {
+		if s.Database == db.Name && s.Active {
+			site.IsActiveFaulty = s.Silent || s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
+		}
+	}
+	return site, nil
+}
+
+func (o ServiceOptions) sendReport(ctx context.Context, database string, order api.ServerOrder) error {
+	return o.Member.Post(ctx, "/v1/databases/"+url.PathEscape(database)+"/server", nil, order, new(api.Change))
+}

@@ -1,0 +1,113 @@
+package watchdog
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"mailraft/admin/api"
+
+	"github.com/dustin/go-humanize"
+)
+
+// Only the user database knows where the mailboxes are. So this file looks at the disks of the users that have worked.
+
+const (
+	diskTimeout = 3 * time.Second
+
+	// A disk is low if less than a twentieth is free, unless that is still much.
+	lowShare    = 20
+	ampleBytes  = 20 << 30
+	ampleInodes = 1_000_000
+
+	// A full disk is rarely at zero, because Dovecot removes a message that it could not finish.
+	fullBytes  = 1 << 20
+	fullInodes = 10
+
+	readOnlyFlag = 1 // ST_RDONLY in statfs(2)
+)
+
+// disk describes the file system of a directory.
+type disk struct {
+	dir                string
+	freeBytes, bytes   uint64
+	freeInodes, inodes uint64 // Btrfs reports no inodes
+	isReadOnly         bool
+}
+
+// checkDisks reports the first disk with a fault, or else measures the one with the least room.
+func (w *Watchdog) checkDisks(ctx context.Context, _ turn) (found []api.Finding) {
+	w.mu.Lock()
+	dirs := w.mailDirs
+	w.mu.Unlock()
+
+	var shown disk
+	for _, dir := range dirs {
+		d, err := w.readDisk(ctx, "check", dir)
+		found = d.judge()
+		if err != nil {
+			found = newFinding(api.FindingDiskUnusable, "%s: %v", dir, err)
+		}
+
+		if len(found) > 0 || shown.bytes == 0 || d.freeBytes < shown.freeBytes {
+			shown = d
+		}
+		if len(found) > 0 {
+			break
+		}
+	}
+
+	w.measure(func(r *api.ServerReport) { r.DiskFree, r.DiskTotal = int64(shown.freeBytes), int64(shown.bytes) })
+	return found
+}
+
+func (d disk) judge() []api.Finding {
+	hasBytes, hasInodes := d.bytes > 0, d.inodes > 0
+	switch {
+	case d.isReadOnly:
+		return newFinding(api.FindingDiskUnusable, "%s is read-only", d.dir)
+	case hasBytes && d.freeBytes < fullBytes:
+		return newFinding(api.FindingDiskUnusable, "%s is full", d.dir)
+	case hasInodes && d.freeInodes < fullInodes:
+		return newFinding(api.FindingDiskUnusable, "%s has no free inodes", d.dir)
+	case d.freeBytes < min(d.bytes/lowShare, ampleBytes):
+		return newFinding(api.FindingDiskLow, "%s has %s of %s free", d.dir, humanize.Bytes(d.freeBytes), humanize.Bytes(d.bytes))
+	case d.freeInodes < min(d.inodes/lowShare, ampleInodes):
+		return newFinding(api.FindingDiskLow, "%s has %d of %d inodes free", d.dir, d.freeInodes, d.inodes)
+	}
+	return nil
+}
+
+// readDisk describes the disk on which a directory is, or would be created. Each caller has its own name, so that it does
+// not take the other's call for one that hangs.
+func (w *Watchdog) readDisk(ctx context.Context, caller, dir string) (disk, error) {
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	defer cancel()
+	return await(ctx, &w.guard, caller+" "+dir, func() (disk, error) { return statDisk(dir) })
+}
+
+func statDisk(dir string) (disk, error) {
+	var s syscall.Statfs_t
+	err := syscall.Stat(dir, new(syscall.Stat_t)) // a file system that has shut down still answers statfs
+	if err == nil {
+		err = syscall.Statfs(dir, &s)
+	}
+
+	// A new user has no directory yet, and NFS may keep root out of a home.
+	isHidden := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR)
+	if parent := filepath.Dir(dir); isHidden && parent != dir {
+		return statDisk(parent)
+	}
+
+	return disk{
+		dir:        dir,
+		freeBytes:  s.Bavail * uint64(s.Bsize),
+		bytes:      s.Blocks * uint64(s.Bsize),
+		freeInodes: s.Ffree,
+		inodes:     s.Files,
+		isReadOnly: s.Flags&readOnlyFlag != 0,
+	}, err
+}

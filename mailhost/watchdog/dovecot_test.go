@@ -1,0 +1,147 @@
+package watchdog
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/dovecot"
+)
+
+// expect fails unless there is exactly one finding, which has this kind and text. An empty kind expects none.
+func expect(t *testing.T, situation string, found []api.Finding, kind api.FindingKind, text string) {
+	t.Helper()
+	found = mergeKinds(found)
+	isExpected := len(found) == 1 && found[0].Kind == kind && strings.Contains(found[0].Detail, text)
+	if kind == "" && len(found) > 0 || kind != "" && !isExpected {
+		t.Errorf("%s: found %v; want %q with %q", situation, found, kind, text)
+	}
+}
+
+func TestEachFaultOfThePortsNamesItsProgram(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	site := Site{OwnAddr: "127.0.0.1", ActiveAddr: "127.0.0.1"}
+	s.Locate = func(context.Context) (Site, error) { return site, nil }
+	c := &portCheck{Watchdog: s.Watchdog, settings: &settingsCheck{Watchdog: s.Watchdog}}
+	try := func() []api.Finding { return c.tryProxy(t.Context(), turn{}) }
+
+	expect(t, "no HAProxy", try(), api.FindingProxyDown, "connection refused")
+
+	stop := s.startProxy("127.0.0.2", dovecot.MovedBy)
+	expect(t, "HAProxy leads to another Dovecot", try(), api.FindingProxyMisleads, "127.0.0.2 instead of 127.0.0.1")
+	site.ActiveAddr = ""
+	expect(t, "the users move", try(), "", "")
+	site.ActiveAddr = site.OwnAddr
+	stop()
+
+	stop = s.startProxy("127.0.0.1", 50000)
+	expect(t, "HAProxy leads nowhere", try(), api.FindingProxyMisleads, "although the active Dovecot greets")
+	stop()
+
+	s.startProxy("127.0.0.1", dovecot.MovedBy)
+	expect(t, "all works", try(), "", "")
+
+	must(t, os.Rename(s.ProxySocket, s.ProxySocket+".away"))
+	expect(t, "another program has the ports", try(), api.FindingProxyDown, "another program")
+	must(t, os.Rename(s.ProxySocket+".away", s.ProxySocket))
+
+	s.write("cert.pem", newCertificate(t, time.Now().AddDate(0, 0, 3)))
+	_, err := s.Dovecot.Doveadm(t.Context(), "reload")
+	must(t, err)
+	allPorts := fmt.Sprintf("Dovecot on ports %d, %d, %d, %d: expires on", s.ports[0], s.ports[1], s.ports[2], s.ports[3])
+	eventually(t, "each port shows the new certificate", func() bool { return strings.Contains(fmt.Sprint(try()), allPorts) })
+
+	site.OwnAddr = "127.0.0.2"
+	expect(t, "the certificate of the other server", try(), "", "")
+	expect(t, "the passive Dovecot", c.tryPassiveDovecot(t.Context(), turn{}), api.FindingCertificateExpiring, allPorts)
+
+	site.OwnAddr = site.ActiveAddr
+	s.stopDovecot()
+	expect(t, "Dovecot is stopped", try(), "", "")
+
+	s.write("run/master.pid", fmt.Sprint(os.Getpid()))
+	expect(t, "Dovecot runs without its ports", try(), api.FindingDovecotPort, fmt.Sprint(s.ports[0]+dovecot.MovedBy))
+	site.OwnAddr = "127.0.0.2"
+	expect(t, "the other Dovecot runs without its ports", try(), "", "")
+	c.refusedSince = time.Now().Add(-time.Hour)
+	expect(t, "only this server is refused", try(), api.FindingProxyMisleads, "cannot reach 127.0.0.1")
+}
+
+func TestOnlyEditsThatDefeatOurSettingsAreFound(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	c := &settingsCheck{Watchdog: s.Watchdog}
+	const main, ours = "etc/dovecot.conf", "etc/mailraft/mailraft.conf"
+	original := s.read(main)
+	try := func() []api.Finding { return c.run(t.Context(), turn{}) }
+	expect(t, "after the setup", try(), "", "")
+
+	s.write(ours, "# Another version has written this.\n"+s.read(ours))
+	s.write(main, original+"# a comment\nmail_max_userip_connections = 20\n")
+	expect(t, "harmless edits", try(), "", "")
+
+	for text, want := range map[string]string{
+		strings.Replace(original, "!include_try", "#!include_try", 1):      "no longer includes",
+		original + "haproxy_trusted_networks = 192.0.2.1\n":                "haproxy_trusted_networks",
+		"mail_plugins = quota\nplugin {\n quota = maildir\n}\n" + original: "quota_rule2",
+	} {
+		s.write(main, text)
+		expect(t, want, try(), api.FindingDovecotSettings, want)
+		s.setUp()
+		expect(t, "the remedy for "+want, try(), "", "")
+
+		s.write(main, original)
+		s.setUp()
+	}
+
+	s.write(main, original+"hunter2 hunter2\n")
+	if found := try(); len(found) != 1 || strings.Contains(found[0].Detail, "hunter2") {
+		t.Errorf("an invalid line gives %v", found)
+	}
+}
+
+func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	p := newUserProbe(s.Watchdog)
+	reach := func(situation string, want api.UserService) {
+		t.Helper()
+		eventually(t, fmt.Sprintf("users are %q because %s", want, situation), func() bool {
+			got, _ := p.try(t.Context())
+			return got == want
+		})
+	}
+
+	reach("all works", api.UsersServed)
+	log := s.read("log")
+	reach("all still works", api.UsersServed)
+	if _, err := os.Stat(filepath.Join(s.dir, "home")); err == nil || s.read("log") != log {
+		t.Errorf("the lookups have left traces:\n%s", s.read("log"))
+	}
+	if want := filepath.Join(s.dir, "home/anna/Maildir"); len(s.mailDirs) != 2 || s.mailDirs[0] != want {
+		t.Errorf("the mail is in %v; want %s first", s.mailDirs, want)
+	}
+
+	config := s.read("etc/dovecot.conf")
+	s.write("etc/dovecot.conf", config+"nonsense\n")
+	if got, err := p.try(t.Context()); got == api.UsersFailed {
+		t.Errorf("an edit that Dovecot has not read lets users fail: %v", err)
+	}
+	s.write("etc/dovecot.conf", config)
+
+	s.write("passwords", "unreadable")
+	must(t, os.Chmod(filepath.Join(s.dir, "passwords"), 0))
+	reach("the passdb is dead", api.UsersFailed)
+	must(t, os.Chmod(filepath.Join(s.dir, "passwords"), 0o644))
+	s.setUsers()
+	reach("the database is empty", api.UsersFailed)
+	s.setUsers("carl")
+	reach("there is a new user", api.UsersServed)
+
+	s.stopDovecot()
+	p = newUserProbe(s.Watchdog)
+	reach("Dovecot is stopped while the service starts", api.UsersFailed)
+}

@@ -1,0 +1,221 @@
+package watchdog
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"math/big"
+	mathrand "math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// This file runs a private Dovecot and HAProxy, because only the real programs show what their answers look like.
+
+const dovecotConfig = `base_dir = DIR/run
+state_dir = DIR/state
+log_path = DIR/log
+protocols = imap pop3 sieve
+listen = 127.0.0.1
+ssl_cert = <DIR/cert.pem
+ssl_key = <DIR/cert.pem
+mail_location = maildir:~/Maildir
+namespace inbox {
+  inbox = yes
+}
+passdb {
+  driver = passwd-file
+  args = DIR/passwords
+}
+userdb {
+  driver = passwd-file
+  args = DIR/users
+}
+service imap-login {
+  inet_listener imap {
+    port = %d
+  }
+  inet_listener imaps {
+    port = %d
+  }
+}
+service pop3-login {
+  inet_listener pop3 {
+    port = %d
+  }
+  inet_listener pop3s {
+    port = 0
+  }
+}
+service managesieve-login {
+  inet_listener sieve {
+    port = %d
+  }
+}
+`
+
+// server is a private Dovecot with our settings, and the watchdog for it.
+type server struct {
+	*Watchdog
+	t           *testing.T
+	dir         string
+	ports       []int // of IMAP, IMAP with TLS, POP3 and ManageSieve
+	stopDovecot func()
+}
+
+func startServer(t *testing.T, expiry time.Time) *server {
+	version, _ := exec.Command("dovecot", "--version").Output()
+	if _, err := exec.LookPath("haproxy"); err != nil || !strings.HasPrefix(string(version), "2.3") || os.Geteuid() != 0 || testing.Short() {
+		t.Skip("this test needs root, Dovecot 2.3 and HAProxy") // "go test ./..." must work with Go alone
+	}
+
+	dir, err := os.MkdirTemp("", "watchdog") // the path of a socket must be short, and other users must reach it
+	must(t, err)
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	must(t, os.Chmod(dir, 0o755))
+
+	s := &server{t: t, dir: dir}
+	s.Watchdog = &Watchdog{
+		Every:       time.Minute,
+		Dovecot:     doveadm.Server{Config: filepath.Join(dir, "etc/dovecot.conf")},
+		Logger:      hclog.NewNullLogger(),
+		StateDir:    dir,
+		ProxySocket: filepath.Join(dir, "stats"),
+	}
+	for range 4 {
+		s.ports = append(s.ports, findPort())
+	}
+
+	s.write("cert.pem", newCertificate(t, expiry))
+	s.setUsers("anna", "ben")
+	s.write("etc/dovecot.conf", strings.ReplaceAll(fmt.Sprintf(dovecotConfig, s.ports[0], s.ports[1], s.ports[2], s.ports[3]), "DIR", dir))
+	s.setUp()
+	s.stopDovecot = s.start(s.ports[0]+dovecot.MovedBy, "dovecot", "-F", "-c", s.Dovecot.Config)
+	return s
+}
+
+// setUp changes Dovecot as "mailraft host connect" does.
+func (s *server) setUp() {
+	setup, err := dovecot.NewSetup(s.t.Context(), s.Dovecot)
+	must(s.t, err)
+	if len(setup.Moved) == 0 {
+		setup.LMTPPort, setup.Listen = findPort(), "127.0.0.1"
+	}
+	setup.Proxies = []string{"127.0.0.1"}
+	setup.Moved, err = setup.ListUserPorts(s.t.Context())
+	must(s.t, err)
+
+	plan, err := setup.Plan(s.t.Context())
+	must(s.t, err)
+	must(s.t, plan.Apply(s.t.Context()))
+}
+
+// startProxy starts an HAProxy that leads to an address, or to a port there that is distance higher than its own.
+func (s *server) startProxy(addr string, distance int) (stop func()) {
+	config := "global\n stats socket " + s.ProxySocket + " mode 600 level operator\n" +
+		"defaults\n timeout connect 1s\n timeout client 1m\n timeout server 1m\n retries 0\nlisten users\n mode tcp\n"
+	for _, port := range s.ports {
+		config += fmt.Sprintf(" bind 127.0.0.1:%d\n", port)
+	}
+	s.write("haproxy.cfg", config+fmt.Sprintf(" server a %s:+%d send-proxy-v2\n", addr, distance))
+	return s.start(s.ports[3], "haproxy", "-db", "-f", filepath.Join(s.dir, "haproxy.cfg"))
+}
+
+// start runs a program, and waits until it listens on a port.
+func (s *server) start(port int, words ...string) (stop func()) {
+	cmd := exec.Command(words[0], words[1:]...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	must(s.t, cmd.Start())
+	stop = func() {
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		_ = cmd.Wait()
+	}
+	s.t.Cleanup(stop)
+
+	eventually(s.t, words[0]+" listens", func() bool {
+		conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", port))
+		return err == nil && conn.Close() == nil
+	})
+	return stop
+}
+
+func (s *server) setUsers(names ...string) {
+	var text string
+	for _, name := range names {
+		text += fmt.Sprintf("%s:{PLAIN}secret:65534:65534::%s/home/%[1]s\n", name, s.dir)
+	}
+	s.write("users", text)
+	s.write("passwords", text)
+}
+
+func (s *server) write(name, text string) {
+	path := filepath.Join(s.dir, name)
+	must(s.t, os.MkdirAll(filepath.Dir(path), 0o755))
+	must(s.t, os.WriteFile(path, []byte(text), 0o644))
+}
+
+func (s *server) read(name string) string {
+	text, err := os.ReadFile(filepath.Join(s.dir, name))
+	must(s.t, err)
+	return string(text)
+}
+
+// findPort returns a free port whose moved ports are free too.
+func findPort() int {
+	isFree := func(port int) bool {
+		l, err := net.Listen("tcp", fmt.Sprint(":", port))
+		return err == nil && l.Close() == nil
+	}
+	for {
+		if port := 2000 + mathrand.IntN(7000); isFree(port) && isFree(port+dovecot.MovedBy) && isFree(port+dovecot.DirectBy) {
+			return port
+		}
+	}
+}
+
+// newCertificate returns a certificate for 90 days and its key, as PEM.
+func newCertificate(t *testing.T, expiry time.Time) string {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	must(t, err)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: expiry.AddDate(0, 0, -90), NotAfter: expiry}
+	template.Subject.CommonName = "mail.example.org"
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	must(t, err)
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	must(t, err)
+
+	encode := func(kind string, der []byte) string {
+		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+	}
+	return encode("PRIVATE KEY", private) + encode("CERTIFICATE", certificate)
+}
+
+func eventually(t *testing.T, goal string, isReached func() bool) {
+	t.Helper()
+	for end := time.Now().Add(30 * time.Second); !isReached(); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("waited in vain until " + goal)
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

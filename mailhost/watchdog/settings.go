@@ -1,0 +1,177 @@
+package watchdog
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/dovecot"
+)
+
+// Installers rewrite the files of Dovecot, and administrators change one server and forget the other. This file notices such
+// changes. Its checks are expensive, so they run only after a change, or rarely.
+
+const (
+	settingsFile  = "settings.json"
+	rehearsalFile = "rehearsal.json"
+
+	// These are multiples of Watchdog.Every.
+	rehearsalIntervals  = 24 * 60
+	comparisonIntervals = 60
+	retryIntervals      = 5
+)
+
+// settingsCheck finds out whether Dovecot still has our settings. Other checks ask it too.
+type settingsCheck struct {
+	*Watchdog
+
+	checking sync.Mutex
+	digest   string // of the configuration that has the result loss
+	loss     error
+
+	layoutMu sync.Mutex
+	instance dovecot.Instance
+}
+
+func (c *settingsCheck) run(ctx context.Context, t turn) []api.Finding {
+	// The first failure may have had a passing cause.
+	c.checking.Lock()
+	if c.loss != nil && (t.isForced || !t.isConfirmed) {
+		c.digest = ""
+	}
+	c.checking.Unlock()
+
+	if err := c.findLoss(ctx); err != nil {
+		return newFinding(api.FindingDovecotSettings, "%s", firstLine(err))
+	}
+	return nil
+}
+
+// findLoss returns an error if Dovecot lacks our settings. A configuration that has passed once stays good, also for a
+// version of mailraft that would write other files.
+func (c *settingsCheck) findLoss(ctx context.Context) error {
+	c.checking.Lock()
+	defer c.checking.Unlock()
+
+	digest, err := dovecot.DigestConfig(ctx, c.Dovecot)
+	if err != nil {
+		return err
+	}
+	if digest == c.digest {
+		return c.loss
+	}
+
+	var passed string
+	if c.load(settingsFile, &passed); digest == passed {
+		c.digest, c.loss = digest, nil
+		return nil
+	}
+
+	c.digest, c.loss = digest, dovecot.CheckSetup(ctx, c.Dovecot)
+	if c.loss == nil {
+		c.save(ctx, settingsFile, digest)
+	}
+	return c.loss
+}
+
+// findInstance returns where Dovecot has its files. It keeps the answer, because doveconf gives none after a wrong edit.
+func (c *settingsCheck) findInstance(ctx context.Context) dovecot.Instance {
+	c.layoutMu.Lock()
+	defer c.layoutMu.Unlock()
+
+	if c.instance == (dovecot.Instance{}) {
+		c.instance, _ = dovecot.FindInstance(ctx, c.Dovecot) // findLoss reports the failure
+	}
+	return c.instance
+}
+
+func (c *settingsCheck) listPorts(ctx context.Context) []dovecot.UserPort {
+	return c.findInstance(ctx).ListMovedPorts()
+}
+
+func (c *settingsCheck) isRunning(ctx context.Context) bool { return c.findInstance(ctx).IsRunning() }
+
+// rehearsalCheck repeats the rehearsal of the setup after a change, and daily.
+type rehearsalCheck struct {
+	*Watchdog
+	settings *settingsCheck
+
+	last    rehearsal
+	failure error
+}
+
+type rehearsal struct {
+	Digest string    `json:"digest"` // of Dovecot's configuration
+	At     time.Time `json:"at"`
+}
+
+func (c *rehearsalCheck) run(ctx context.Context, t turn) []api.Finding {
+	if t.number == 0 {
+		c.load(rehearsalFile, &c.last)
+	}
+	if !c.servesUsers() || c.settings.findLoss(ctx) != nil {
+		return nil // the rehearsal would fail for a cause that is reported already
+	}
+	digest, _ := dovecot.DigestConfig(ctx, c.Dovecot) // it has just worked
+
+	if digest != c.last.Digest || c.isDue(t, c.last.At, rehearsalIntervals, c.failure) {
+		c.failure = c.Rehearse(ctx)
+		c.last = rehearsal{Digest: digest, At: time.Now()}
+
+		// A failed rehearsal must run again after a restart.
+		passed := c.last
+		if c.failure != nil {
+			passed = rehearsal{}
+		}
+		c.save(ctx, rehearsalFile, passed)
+	}
+
+	if c.failure != nil {
+		return newFinding(api.FindingRehearsal, "%s", firstLine(c.failure))
+	}
+	return nil
+}
+
+// comparisonCheck compares the two servers.
+type comparisonCheck struct {
+	*Watchdog
+
+	compared time.Time
+	isEqual  bool
+	failure  error
+}
+
+func (c *comparisonCheck) run(ctx context.Context, t turn) []api.Finding {
+	if t.number == 0 || !c.servesUsers() {
+		return nil // the programs may still be starting, or the list of users is missing for a cause that is reported already
+	}
+
+	intervals := comparisonIntervals
+	if !c.isEqual {
+		intervals = retryIntervals
+	}
+
+	if c.isDue(t, c.compared, intervals, c.failure) {
+		var comparison api.Comparison
+		comparison, c.isEqual, c.failure = c.Compare(ctx)
+		c.compared = time.Now()
+		if c.failure == nil {
+			c.measure(func(r *api.ServerReport) { r.Comparison = &comparison })
+		}
+	}
+
+	if c.failure != nil {
+		return newFinding(api.FindingUncompared, "%s", firstLine(c.failure))
+	}
+	return nil
+}
+
+// isDue reports whether an expensive check must run, which has last run at some time with some result.
+func (w *Watchdog) isDue(t turn, last time.Time, intervals int, failure error) bool {
+	if failure != nil {
+		intervals = retryIntervals
+	}
+	needsConfirmation := failure != nil && !t.isConfirmed
+	return t.isForced || needsConfirmation || time.Since(last) >= time.Duration(intervals)*w.Every
+}

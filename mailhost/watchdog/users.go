@@ -1,0 +1,291 @@
+package watchdog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// A Dovecot with a dead user database still greets. So this file looks up users, as Dovecot does for a login or a delivery.
+// Its result can cause a failover. It therefore says "failed" only if no user works, and "untried" while it is not sure.
+
+const (
+	usersFile    = "users.json"
+	usersTimeout = 15 * time.Second // for all lookups before one report
+	searchTime   = 5 * time.Second  // after which no further user is tried before that report
+	knownMax     = 3
+	// errorsMin is the number of further users whose lookups must fail too, until the fault is not that of single accounts.
+	errorsMin = 5
+	// learnEvery is the time between two tries to find more users, or to use a passdb that has answered no lookup.
+	learnEvery = time.Hour
+)
+
+type userProbe struct {
+	*Watchdog
+	memory, saved userMemory
+
+	// These describe the search for a user who works, after all known ones have failed.
+	listed, pending []string
+	errorCount      int
+	hasFailed       bool
+
+	learned      time.Time
+	passdbMisses int
+	passdbPaused time.Time
+}
+
+// userMemory survives a restart, because a Dovecot whose database is dead lists no users.
+type userMemory struct {
+	Known     []knownUser `json:"known"`      // these users have worked
+	HasPassdb bool        `json:"has_passdb"` // the passdb has answered a lookup
+}
+
+type knownUser struct {
+	Name string `json:"name"`
+	Dir  string `json:"dir"` // has the mail; empty if unknown
+}
+
+func newUserProbe(w *Watchdog) *userProbe {
+	p := &userProbe{Watchdog: w}
+	w.load(usersFile, &p.memory)
+	w.load(usersFile, &p.saved)
+	p.publishDirs()
+	return p
+}
+
+// try reports whether Dovecot can serve a user. With UsersFailed, it also returns the reason.
+func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
+	limited, cancel := context.WithTimeout(ctx, usersTimeout)
+	defer cancel()
+
+	service, err := p.tryKnownThenOthers(limited)
+	if service == api.UsersServed {
+		p.listed, p.pending, p.errorCount, p.hasFailed = nil, nil, 0, false
+		p.learnUsers(limited)
+	}
+
+	// An error in Dovecot's files stops doveadm, while Dovecot goes on with the settings that it has read before.
+	if dovecot.IsConfigError(err) {
+		service = api.UsersUntried
+	}
+
+	if !reflect.DeepEqual(p.memory, p.saved) {
+		p.saved = userMemory{Known: slices.Clone(p.memory.Known), HasPassdb: p.memory.HasPassdb}
+		p.publishDirs()
+		p.save(ctx, usersFile, p.saved)
+	}
+	return service, err
+}
+
+func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
+	var failure error // of a known user who still exists
+	var denied []string
+	defer func() {
+		if len(denied) < len(p.memory.Known) { // the last names stay, because an emptied database may be filled again
+			p.memory.Known = slices.DeleteFunc(p.memory.Known, func(u knownUser) bool { return slices.Contains(denied, u.Name) })
+		}
+	}()
+
+	for _, u := range slices.Clone(p.memory.Known) {
+		err := p.tryUser(ctx, u.Name)
+		switch {
+		case err == nil:
+			return api.UsersServed, nil
+		case ctx.Err() != nil:
+			return api.UsersFailed, err
+		case isDenied(err):
+			denied = append(denied, u.Name)
+		default:
+			failure = err
+		}
+	}
+
+	users, err := p.listUsers(ctx)
+	switch {
+	case err == nil:
+		return p.search(ctx, users, failure != nil)
+	case failure != nil:
+		return api.UsersFailed, failure
+	case len(p.memory.Known) > 0:
+		return api.UsersFailed, err
+	}
+	return api.UsersUntried, nil
+}
+
+// search tries the listed users in random order. Most of them may be disabled, so the search can span many reports.
+// hasKnownError says that the lookup of a known user has ended with an error, instead of a denial.
+func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bool) (api.UserService, error) {
+	slices.Sort(users)
+	if !slices.Equal(users, p.listed) {
+		p.listed, p.pending, p.errorCount, p.hasFailed = users, nil, 0, false
+	}
+	if len(p.pending) == 0 {
+		p.pending = shuffle(users)
+	}
+
+	began := time.Now()
+	for tried := 1; ; tried++ {
+		err := p.tryUser(ctx, p.pending[0])
+		if err == nil {
+			return api.UsersServed, nil
+		}
+		p.pending = p.pending[1:]
+		if !isDenied(err) {
+			p.errorCount++
+		}
+
+		// After the verdict, a few lookups for each report are enough, because Dovecot may log each failure.
+		isGeneralFault := hasKnownError && p.errorCount >= errorsMin
+		p.hasFailed = p.hasFailed || isGeneralFault || len(p.pending) == 0
+		isLate := time.Since(began) > searchTime || ctx.Err() != nil
+		hasTriedEnough := tried >= errorsMin || len(p.pending) == 0
+		switch {
+		case p.hasFailed && (hasTriedEnough || isLate):
+			return api.UsersFailed, err
+		case isLate:
+			return api.UsersUntried, nil
+		}
+	}
+}
+
+// learnUsers looks for further users who work, so that the failure of one account starts no search.
+func (p *userProbe) learnUsers(ctx context.Context) {
+	if len(p.memory.Known) >= knownMax || time.Since(p.learned) < learnEvery {
+		return
+	}
+	p.learned = time.Now()
+
+	users, _ := p.listUsers(ctx) // one user has worked, and that is enough for now
+	for _, name := range shuffle(users)[:min(len(users), 2*knownMax)] {
+		if len(p.memory.Known) < knownMax {
+			_ = p.tryUser(ctx, name)
+		}
+	}
+}
+
+// tryUser looks up a user, and remembers one who works.
+func (p *userProbe) tryUser(ctx context.Context, name string) error {
+	if strings.ContainsAny(name, "*?") {
+		return &doveadm.Outcome{Failure: "doveadm takes the name of a user for a pattern", ExitCode: doveadm.ExitUnknownUser}
+	}
+
+	fields, err := p.askDovecot(ctx, "-f", "tab", "user", "--", name)
+	if isDenied(err) {
+		return &doveadm.Outcome{Failure: "the user database does not know " + name, ExitCode: doveadm.ExitUnknownUser}
+	}
+	if err != nil {
+		return err
+	}
+	if err := p.tryPassdb(ctx, name); err != nil {
+		return err
+	}
+
+	u := knownUser{Name: name, Dir: findMailDir(string(fields))}
+	if u.Dir != "" {
+		if _, err := p.readDisk(ctx, "user", u.Dir); err != nil {
+			return fmt.Errorf("%s: %w", u.Dir, err)
+		}
+	}
+
+	// The next try begins with this user, unless the passdb may know another one better.
+	others := slices.DeleteFunc(p.memory.Known, func(other knownUser) bool { return other.Name == name })
+	others = others[:min(len(others), knownMax-1)]
+	if p.passdbMisses > 0 {
+		p.memory.Known = append(others, u)
+	} else {
+		p.memory.Known = slices.Insert(others, 0, u)
+	}
+	return nil
+}
+
+// tryPassdb returns an error if a passdb fails that has answered before. Others, such as PAM, answer only with a password.
+// An unknown user is no failure, because some queries find a user only by the password.
+func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
+	if time.Since(p.passdbPaused) < learnEvery {
+		return nil
+	}
+
+	_, err := p.askDovecot(ctx, "auth", "lookup", "--", name)
+	if err == nil {
+		p.memory.HasPassdb, p.passdbMisses = true, 0
+		return nil
+	}
+	isUnsupported := strings.Contains(err.Error(), "support credentials lookups") // the exit code is that of any failure
+	if p.memory.HasPassdb && !isUnsupported && !isDenied(err) {
+		return err
+	}
+
+	// Dovecot may log each lookup that it cannot answer.
+	if p.passdbMisses++; p.passdbMisses >= 2*knownMax {
+		p.memory.HasPassdb, p.passdbMisses, p.passdbPaused = false, 0, time.Now()
+	}
+	return nil
+}
+
+func (p *userProbe) listUsers(ctx context.Context) ([]string, error) {
+	return doveadm.ParseUsers(p.askDovecot(ctx, doveadm.UserList.Args...))
+}
+
+func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, error) {
+	out, err := await(ctx, &p.guard, "doveadm", func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
+	if err != nil && ctx.Err() != nil || errors.Is(err, errNoAnswer) {
+		return nil, fmt.Errorf("look up a user: %w", errNoAnswer)
+	}
+	return out, err
+}
+
+// publishDirs tells the check of the disks where the mail is.
+func (p *userProbe) publishDirs() {
+	var dirs []string
+	for _, u := range p.memory.Known {
+		if u.Dir != "" {
+			dirs = append(dirs, u.Dir)
+		}
+	}
+	slices.Sort(dirs)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mailDirs = dirs
+}
+
+// findMailDir returns the directory with the mail, from the output of "doveadm user". It is empty if the user has none.
+func findMailDir(output string) string {
+	fields := map[string]string{}
+	for line := range strings.Lines(output) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), "\t")
+		fields[name] = value
+	}
+
+	// Dovecot 2.3 prints a location such as maildir:~/Maildir:LAYOUT=fs.
+	dir := fields["mail_path"]
+	if _, location, hasFormat := strings.Cut(fields["mail"], ":"); hasFormat {
+		dir, _, _ = strings.Cut(location, ":")
+	}
+
+	if !filepath.IsAbs(dir) {
+		dir = filepath.Join(fields["home"], strings.TrimPrefix(dir, "~"))
+	}
+	if !filepath.IsAbs(dir) {
+		return ""
+	}
+	return dir
+}
+
+func isDenied(err error) bool { return doveadm.HasExitCode(err, doveadm.ExitUnknownUser) }
+
+func shuffle(users []string) []string {
+	mixed := slices.Clone(users)
+	rand.Shuffle(len(mixed), func(i, j int) { mixed[i], mixed[j] = mixed[j], mixed[i] })
+	return mixed
+}

@@ -1,0 +1,258 @@
+// Package watchdog tries what users use on one server: Postfix, HAProxy, Dovecot, the firewall and the disk. It reports its
+// findings to the member of this host, which judges them.
+//
+// It changes nothing but our own table of the firewall. It never logs in, opens no user's mailbox, and sends no mail.
+package watchdog
+
+import (
+	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/files"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/postfix"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+const (
+	// reportEvery does not depend on Watchdog.Every, because the members need these reports to decide about a failover.
+	reportEvery   = 10 * time.Second
+	memberTimeout = 5 * time.Second
+)
+
+// Watchdog is the service of one server. Set its exported fields, and call Run once.
+type Watchdog struct {
+	Every   time.Duration    // the usual time between two runs of a check; all slower checks take multiples of it
+	Postfix postfix.Settings // the parameters that must lead to the members; empty if no Postfix is in front of them
+	Dovecot doveadm.Server
+	Logger  hclog.Logger
+
+	StateDir     string // keeps the names of some users, and which settings were checked
+	FirewallFile string
+	ProxySocket  string // the stats socket of our HAProxy
+
+	// Locate asks the member of this host for the place of this server in the boundary.
+	Locate func(context.Context) (Site, error)
+	// Send gives a report to that member.
+	Send func(ctx context.Context, database string, order api.ServerOrder) error
+	// Rehearse tries a delivery to a mailbox of our own. It may be nil.
+	Rehearse func(context.Context) error
+	// Compare compares this server with the other one. It may be nil.
+	Compare func(context.Context) (c api.Comparison, isEqual bool, err error)
+
+	guard  guard
+	checks []*check
+
+	mu       sync.Mutex
+	measured api.ServerReport // has no findings, because the checks keep them
+	mailDirs []string         // of the users that have worked
+}
+
+// Site is the place of this server in the boundary.
+type Site struct {
+	Database, Copy string
+	OwnAddr        string // the IP address of this server
+	ActiveAddr     string // the IP address of the active server; empty while the users move, or if no server is active
+	// IsActiveFaulty is set if the active server itself reports that its Dovecot does not work.
+	IsActiveFaulty bool
+}
+
+func (s Site) isActive() bool { return s.ActiveAddr != "" && s.ActiveAddr == s.OwnAddr }
+
+// Run checks and reports until the context ends. Each signal from reload runs all checks at once.
+func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
+	w.checks = w.listChecks()
+	users := newUserProbe(w)
+
+	var running sync.WaitGroup
+	defer running.Wait()
+	running.Go(func() { w.keepReporting(ctx, users.try) })
+	for _, c := range w.checks {
+		running.Go(func() { w.repeat(ctx, c) })
+	}
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-reload:
+			for _, c := range w.checks {
+				c.force()
+			}
+		}
+	}
+}
+
+func (w *Watchdog) listChecks() []*check {
+	settings := &settingsCheck{Watchdog: w}
+	ports := &portCheck{Watchdog: w, settings: settings}
+	walls := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
+	walls.isUrgent = true
+
+	checks := []*check{
+		walls,
+		newCheck(api.FindingDovecotSettings, settings.run),
+		newCheck(api.FindingProxyDown, ports.tryProxy),
+		newCheck(api.FindingDovecotPort, ports.tryPassiveDovecot),
+		newCheck(api.FindingDiskUnusable, w.checkDisks),
+	}
+	if len(w.Postfix) > 0 {
+		p := &postfixCheck{Watchdog: w}
+		checks = append(checks,
+			newCheck(api.FindingPostfixDown, p.tryListeners),
+			newCheck(api.FindingPostfixBypass, p.findBypass),
+			newCheck(api.FindingPostfixBacklog, p.findBacklog))
+	}
+	if w.Rehearse != nil {
+		checks = append(checks, newSlowCheck(api.FindingRehearsal, (&rehearsalCheck{Watchdog: w, settings: settings}).run))
+	}
+	if w.Compare != nil {
+		checks = append(checks, newSlowCheck(api.FindingUncompared, (&comparisonCheck{Watchdog: w}).run))
+	}
+	return checks
+}
+
+// keepReporting tries the users before each report. It never repeats a report, because an old one could cause a failover.
+func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Context) (api.UserService, error)) {
+	ticker := time.NewTicker(reportEvery)
+	defer ticker.Stop()
+
+	hasFailed := false
+	for {
+		service, failure := tryUsers(ctx)
+		if ctx.Err() != nil {
+			return // the failure is our own doing
+		}
+		w.recordUsers(service, failure)
+
+		err := w.sendReport(ctx)
+		if err != nil && !hasFailed && ctx.Err() == nil {
+			w.Logger.Warn("cannot report to the member of this host, will keep trying", "error", err)
+		}
+		if err == nil && hasFailed {
+			w.Logger.Info("the member of this host accepts reports again")
+		}
+		hasFailed = err != nil
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+	}
+}
+
+func (w *Watchdog) recordUsers(service api.UserService, failure error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	hasFailed := w.measured.Users == api.UsersFailed
+	w.measured.Users, w.measured.UsersError = service, ""
+	if service == api.UsersFailed {
+		w.measured.UsersError = failure.Error()
+	}
+
+	if service == api.UsersFailed && !hasFailed {
+		w.Logger.Warn("Dovecot serves no user", "error", failure)
+	}
+	if service == api.UsersServed && hasFailed {
+		w.Logger.Info("Dovecot serves users again")
+	}
+}
+
+func (w *Watchdog) sendReport(ctx context.Context) error {
+	site, err := w.locate(ctx)
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	defer cancel()
+	return w.Send(ctx, site.Database, api.ServerOrder{Copy: site.Copy, ServerReport: w.buildReport()})
+}
+
+func (w *Watchdog) locate(ctx context.Context) (Site, error) {
+	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	defer cancel()
+	return w.Locate(ctx)
+}
+
+// causes lists for some kinds of finding the faults that explain it.
+var causes = map[api.FindingKind][]api.FindingKind{
+	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
+	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingDiskUnusable},
+}
+
+// buildReport returns the measurements, and one finding of each kind that no other finding explains.
+func (w *Watchdog) buildReport() api.ServerReport {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	var all []api.Finding
+	for _, c := range w.checks {
+		all = append(all, c.confirmed...)
+	}
+
+	report := w.measured
+	report.HasPostfix = len(w.Postfix) > 0
+	for _, f := range mergeKinds(all) {
+		isCause := func(other api.Finding) bool { return slices.Contains(causes[f.Kind], other.Kind) }
+		if !slices.ContainsFunc(all, isCause) {
+			report.Findings = append(report.Findings, f)
+		}
+	}
+	return report
+}
+
+// mergeKinds joins the details of findings that have the same kind.
+func mergeKinds(all []api.Finding) (merged []api.Finding) {
+	for _, f := range all {
+		i := slices.IndexFunc(merged, func(other api.Finding) bool { return other.Kind == f.Kind })
+		if i < 0 {
+			merged = append(merged, f)
+		} else if merged[i].Detail != f.Detail {
+			merged[i].Detail += "; " + f.Detail
+		}
+	}
+	return merged
+}
+
+// measure changes the numbers of the next reports.
+func (w *Watchdog) measure(change func(*api.ServerReport)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	change(&w.measured)
+}
+
+// servesUsers reports whether a user has worked in the last try.
+func (w *Watchdog) servesUsers() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.measured.Users == api.UsersServed
+}
+
+// load reads what save has written. A missing or damaged file only means that some work is repeated.
+func (w *Watchdog) load(name string, value any) {
+	text, _ := os.ReadFile(filepath.Join(w.StateDir, name))
+	_ = json.Unmarshal(text, value)
+}
+
+// save keeps a value for the next start. It does not wait long, because the disk may be the one that hangs.
+func (w *Watchdog) save(ctx context.Context, name string, value any) {
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	defer cancel()
+
+	text, _ := json.Marshal(value) // strings and times cannot fail
+	path := filepath.Join(w.StateDir, name)
+	_, err := await(ctx, &w.guard, path, func() (struct{}, error) { return struct{}{}, files.WriteFile(path, text) })
+	if err != nil {
+		w.Logger.Warn("cannot save the state of the checks", "file", path, "error", err)
+	}
+}
