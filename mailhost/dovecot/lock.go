@@ -124,6 +124,10 @@ func (s setting) isACLRule() bool {
 // checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
 // It also does so if that database adds namespaces, or if logins would not work as before with our script.
 func (a *additions) checkUserFields(ctx context.Context) error {
+	if a.skipsUsers {
+		return nil
+	}
+
 	hasUID := a.own.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
 	for _, user := range sampleUsers(users) {

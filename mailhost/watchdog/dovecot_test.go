@@ -145,3 +145,38 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 	p = newUserProbe(s.Watchdog)
 	reach("Dovecot is stopped while the service starts", api.UsersFailed)
 }
+
+func TestRehearsalRunsAfterAChangeAndAfterAFailure(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	s.measured.Users = api.UsersServed
+
+	var runs int
+	var failure error
+	s.Rehearse = func(context.Context) error { runs++; return failure }
+	start := func() *rehearsalCheck {
+		return &rehearsalCheck{Watchdog: s.Watchdog, settings: &settingsCheck{Watchdog: s.Watchdog}}
+	}
+	c := start()
+	expectRuns := func(situation string, why turn, want int) {
+		t.Helper()
+		runs = 0
+		if found := c.run(t.Context(), why); runs != want || (len(found) > 0) != (failure != nil) {
+			t.Errorf("%s: %d rehearsals with the findings %v; want %d", situation, runs, found, want)
+		}
+	}
+
+	expectRuns("the first start", turn{}, 1)
+	c = start()
+	expectRuns("a restart", turn{}, 0)
+
+	failure = errNoAnswer
+	must(t, os.Chmod(s.Dovecot.Config, 0o600))
+	expectRuns("another mode of a file", turn{number: 1}, 1)
+	expectRuns("the confirmation", turn{number: 2}, 1)
+	expectRuns("soon after the confirmation", turn{number: 3, isConfirmed: true}, 0)
+	c = start()
+	expectRuns("a restart after a failure", turn{}, 1)
+
+	failure = nil
+	expectRuns("a reload", turn{number: 1, isConfirmed: true, isForced: true}, 1)
+}

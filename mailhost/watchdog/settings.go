@@ -30,7 +30,7 @@ type settingsCheck struct {
 	digest   string // of the configuration that has the result loss
 	loss     error
 
-	layoutMu sync.Mutex
+	finding  sync.Mutex
 	instance dovecot.Instance
 }
 
@@ -69,6 +69,9 @@ func (c *settingsCheck) findLoss(ctx context.Context) error {
 	}
 
 	c.digest, c.loss = digest, dovecot.CheckSetup(ctx, c.Dovecot)
+	if ctx.Err() != nil {
+		c.digest = ""
+	}
 	if c.loss == nil {
 		c.save(ctx, settingsFile, digest)
 	}
@@ -77,8 +80,8 @@ func (c *settingsCheck) findLoss(ctx context.Context) error {
 
 // findInstance returns where Dovecot has its files. It keeps the answer, because doveconf gives none after a wrong edit.
 func (c *settingsCheck) findInstance(ctx context.Context) dovecot.Instance {
-	c.layoutMu.Lock()
-	defer c.layoutMu.Unlock()
+	c.finding.Lock()
+	defer c.finding.Unlock()
 
 	if c.instance == (dovecot.Instance{}) {
 		c.instance, _ = dovecot.FindInstance(ctx, c.Dovecot) // findLoss reports the failure

@@ -34,6 +34,8 @@ type userProbe struct {
 	*Watchdog
 	memory, saved userMemory
 
+	denied []string // the known users whom the database has denied in this try
+
 	// These describe the search for a user who works, after all known ones have failed.
 	listed, pending []string
 	errorCount      int
@@ -71,6 +73,7 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 	service, err := p.tryKnownThenOthers(limited)
 	if service == api.UsersServed {
 		p.listed, p.pending, p.errorCount, p.hasFailed = nil, nil, 0, false
+		p.forgetDenied()
 		p.learnUsers(limited)
 	}
 
@@ -79,8 +82,11 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 		service = api.UsersUntried
 	}
 
-	if !reflect.DeepEqual(p.memory, p.saved) {
-		p.saved = userMemory{Known: slices.Clone(p.memory.Known), HasPassdb: p.memory.HasPassdb}
+	// The order of the users changes often, and is not worth a write.
+	byName := func(a, b knownUser) int { return strings.Compare(a.Name, b.Name) }
+	sorted := userMemory{Known: slices.SortedFunc(slices.Values(p.memory.Known), byName), HasPassdb: p.memory.HasPassdb}
+	if !reflect.DeepEqual(sorted, p.saved) {
+		p.saved = sorted
 		p.publishDirs()
 		p.save(ctx, usersFile, p.saved)
 	}
@@ -89,22 +95,17 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
 	var failure error // of a known user who still exists
-	var denied []string
-	defer func() {
-		if len(denied) < len(p.memory.Known) { // the last names stay, because an emptied database may be filled again
-			p.memory.Known = slices.DeleteFunc(p.memory.Known, func(u knownUser) bool { return slices.Contains(denied, u.Name) })
-		}
-	}()
-
-	for _, u := range slices.Clone(p.memory.Known) {
+	p.denied = nil
+	for i, u := range slices.Clone(p.memory.Known) {
 		err := p.tryUser(ctx, u.Name)
 		switch {
 		case err == nil:
 			return api.UsersServed, nil
 		case ctx.Err() != nil:
+			p.memory.Known = slices.Concat(p.memory.Known[i+1:], p.memory.Known[:i+1]) // the next try begins with another user
 			return api.UsersFailed, err
 		case isDenied(err):
-			denied = append(denied, u.Name)
+			p.denied = append(p.denied, u.Name)
 		default:
 			failure = err
 		}
@@ -155,6 +156,14 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 		case isLate:
 			return api.UsersUntried, nil
 		}
+	}
+}
+
+// forgetDenied forgets deleted users. It runs only after another one has worked, because an emptied database may be filled again.
+func (p *userProbe) forgetDenied() {
+	others := slices.DeleteFunc(slices.Clone(p.memory.Known), func(u knownUser) bool { return slices.Contains(p.denied, u.Name) })
+	if len(others) > 0 {
+		p.memory.Known = others
 	}
 }
 
@@ -237,8 +246,9 @@ func (p *userProbe) listUsers(ctx context.Context) ([]string, error) {
 }
 
 func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, error) {
-	out, err := await(ctx, &p.guard, "doveadm", func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
-	if err != nil && ctx.Err() != nil || errors.Is(err, errNoAnswer) {
+	out, err := await(ctx, &p.guard, strings.Join(args, " "), func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
+	isInterrupted := err != nil && ctx.Err() != nil
+	if isInterrupted || errors.Is(err, errNoAnswer) {
 		return nil, fmt.Errorf("look up a user: %w", errNoAnswer)
 	}
 	return out, err

@@ -124,11 +124,18 @@ func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Cont
 	ticker := time.NewTicker(reportEvery)
 	defer ticker.Stop()
 
-	hasFailed := false
+	var hasFailed, haveUsersFailed bool
 	for {
 		service, failure := tryUsers(ctx)
 		if ctx.Err() != nil {
 			return // the failure is our own doing
+		}
+
+		// A single failure may be a restart of Dovecot or of its database.
+		isFirstFailure := service == api.UsersFailed && !haveUsersFailed
+		haveUsersFailed = service == api.UsersFailed
+		if isFirstFailure {
+			service = api.UsersUntried
 		}
 		w.recordUsers(service, failure)
 

@@ -1,0 +1,92 @@
+package postfix
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// addServices adds lines to the master.cf of useConfig.
+func addServices(t *testing.T, lines string) {
+	path := filepath.Join(os.Getenv("MAIL_CONFIG"), "master.cf")
+	if err := os.WriteFile(path, []byte(masterFile+lines), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	_ = os.Chtimes(path, time.Time{}, time.Unix(1, 0)) // Postfix waits for seconds if a file is new
+}
+
+func TestOnlyPublicListenersAreListed(t *testing.T) {
+	const services = `25 inet n - n - 1 postscreen
+465 inet n - n - - smtpd -o smtpd_tls_wrappermode=yes
+192.0.2.7:587 inet n - n - - smtpd
+  -o { smtpd_upstream_proxy_protocol = haproxy }
+127.0.0.1:10025 inet n - n - - smtpd
+628 inet n - n - - qmqpd
+`
+	own := Listener{Host: "192.0.2.7", Port: 587, IsBehindProxy: true}
+	at := func(host string) []Listener {
+		return []Listener{{Host: host, Port: 25, Delay: usualGreetWait}, {Host: host, Port: 465, HasTLS: true}, own}
+	}
+
+	for text, want := range map[string][]Listener{
+		"inet_interfaces = all":                  at("127.0.0.1"),
+		"inet_interfaces = 127.0.0.1, 192.0.2.1": at("192.0.2.1"),
+		"inet_interfaces = loopback-only":        {own},
+	} {
+		useConfig(t, text+"\nmynetworks = 127.0.0.1\n") // its default needs addresses that this host has
+		addServices(t, services)
+		if got, err := ListPublicListeners(t.Context()); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: got %v, %v; want %v", text, got, err, want)
+		}
+	}
+}
+
+func TestEachBypassIsFound(t *testing.T) {
+	const connected = "virtual_transport = mailraft:[127.0.0.1]:2525\n"
+	check := func() string {
+		return fmt.Sprint(CheckConnected(t.Context(), Settings{"virtual_transport": "dovecot"}, []string{"anna@example.org"}, nil))
+	}
+
+	for text, want := range map[string]string{
+		connected: "<nil>",
+		connected + "transport_maps = hash:/nonexistent\n":            "<nil>",
+		"virtual_transport = dovecot\n":                               `virtual_transport is "dovecot"`,
+		connected + "mailbox_transport = lmtp:unix:private/lmtp\n":    "mailbox_transport leads to Dovecot",
+		connected + "transport_maps = inline:{example.org=dovecot}\n": "sends the mail of example.org past mailraft",
+	} {
+		useConfig(t, text)
+		addServices(t, service+"\n")
+		if got := check(); !strings.Contains(got, want) {
+			t.Errorf("%s: got %q; want %q", text, got, want)
+		}
+	}
+
+	useConfig(t, connected)
+	if got := check(); !strings.Contains(got, "master.cf lacks") {
+		t.Errorf("without our service: got %q", got)
+	}
+}
+
+func TestOnlyOldMailForMailboxesIsOverdue(t *testing.T) {
+	const old, recent = 100, 300
+	message := func(queue string, arrival int, address string) string {
+		return fmt.Sprintf(`{"queue_name": %q, "arrival_time": %d, "recipients": [{"address": %q, "delay_reason": %[3]q}]}`+"\n",
+			queue, arrival, address)
+	}
+	listing := message("deferred", old, "friend@far.test") +
+		message("deferred", old, "ben@far.test") +
+		message("hold", old, "anna@example.org") +
+		message("deferred", recent, "anna@example.org") +
+		message("deferred", old, "Anna+news@example.org") +
+		message("active", old, "ben@mx.example.org")
+
+	all := Settings{"recipient_delimiter": "+", "mydestination": "localhost, mx.example.org"}
+	got := all.parseQueue(listing, []string{"anna@example.org", "ben"}, time.Unix(200, 0))
+	if want := (Queue{Messages: 6, Overdue: 2, Reason: "Anna+news@example.org"}); got != want {
+		t.Errorf("got %+v; want %+v", got, want)
+	}
+}

@@ -1,0 +1,185 @@
+package watchdog
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/admin/api"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// startCheck runs one check in virtual time.
+func startCheck(t *testing.T, run func(context.Context, turn) []api.Finding) (*Watchdog, *check) {
+	c := newCheck(api.FindingPostfixDown, run)
+	w := &Watchdog{Every: time.Minute, Logger: hclog.NewNullLogger(), checks: []*check{c}}
+	go w.repeat(t.Context(), c)
+	synctest.Wait()
+	return w, c
+}
+
+// watchReports returns the findings of all reports within some time.
+func watchReports(w *Watchdog, d time.Duration) (found []api.Finding) {
+	for range d / time.Second {
+		time.Sleep(time.Second)
+		synctest.Wait()
+		found = append(found, w.buildReport().Findings...)
+	}
+	return found
+}
+
+func TestOnlyALastingFaultIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isBroken atomic.Bool
+		w, c := startCheck(t, func(context.Context, turn) []api.Finding {
+			if isBroken.Load() {
+				return newFinding(api.FindingPostfixDown, "refused")
+			}
+			return nil
+		})
+
+		isBroken.Store(true)
+		for range 3 {
+			c.force()
+			expect(t, "reloads during a restart", watchReports(w, 3*time.Second), "", "")
+		}
+		isBroken.Store(false)
+		expect(t, "after the restart", watchReports(w, 5*time.Minute), "", "")
+
+		isBroken.Store(true)
+		expect(t, "a lasting fault", watchReports(w, 90*time.Second), api.FindingPostfixDown, "refused")
+
+		isBroken.Store(false)
+		watchReports(w, 25*time.Second)
+		expect(t, "after the remedy", w.buildReport().Findings, "", "")
+	})
+}
+
+func TestHangingCheckIsAFindingAndIsNotStartedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var runs atomic.Int32
+		disk := make(chan struct{})
+		w, _ := startCheck(t, func(context.Context, turn) []api.Finding {
+			runs.Add(1)
+			<-disk
+			return nil
+		})
+
+		expect(t, "it hangs", watchReports(w, 170*time.Second), api.FindingPostfixDown, "does not finish")
+		if runs.Load() != 1 {
+			t.Errorf("%d runs hang", runs.Load())
+		}
+
+		close(disk)
+		watchReports(w, time.Minute)
+		expect(t, "it has returned", w.buildReport().Findings, "", "")
+	})
+}
+
+func TestReportHasEachKindOnceAndNoConsequences(t *testing.T) {
+	w := &Watchdog{checks: []*check{
+		{confirmed: newFinding(api.FindingPostfixBacklog, "old mail")},
+		{confirmed: newFinding(api.FindingCertificateExpired, "Postfix")},
+		{confirmed: newFinding(api.FindingPostfixDown, "refused")},
+		{confirmed: newFinding(api.FindingCertificateExpired, "Dovecot")},
+	}}
+	want := slices.Concat(newFinding(api.FindingCertificateExpired, "Postfix; Dovecot"), newFinding(api.FindingPostfixDown, "refused"))
+	if got := w.buildReport().Findings; !slices.Equal(got, want) {
+		t.Errorf("got %v; want %v", got, want)
+	}
+}
+
+func TestEachReportHasANewResultAndOneFailureOfUsersIsADoubt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const served, failed, untried = api.UsersServed, api.UsersFailed, api.UsersUntried
+		tries := []api.UserService{served, failed, served, failed, failed, served}
+		ctx, cancel := context.WithCancel(t.Context())
+
+		var got []api.UserService
+		w := &Watchdog{Logger: hclog.NewNullLogger(), Locate: func(context.Context) (Site, error) { return Site{}, nil }}
+		w.Send = func(_ context.Context, _ string, o api.ServerOrder) error {
+			if got = append(got, o.Users); len(got) == len(tries) {
+				cancel()
+			}
+			return errors.New("no quorum")
+		}
+		w.keepReporting(ctx, func(context.Context) (api.UserService, error) { return tries[len(got)], errNoAnswer })
+
+		if want := []api.UserService{served, untried, served, untried, failed, served}; !slices.Equal(got, want) {
+			t.Errorf("reported %q; want %q", got, want)
+		}
+	})
+}
+
+func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var runs atomic.Int32
+		var isBroken atomic.Bool
+		comparer := &Watchdog{Every: time.Minute, measured: api.ServerReport{Users: api.UsersServed}}
+		comparer.Compare = func(context.Context) (api.Comparison, bool, error) {
+			if runs.Add(1); isBroken.Load() {
+				return api.Comparison{}, false, errNoAnswer
+			}
+			return api.Comparison{}, true, nil
+		}
+		w, c := startCheck(t, (&comparisonCheck{Watchdog: comparer}).run)
+
+		if watchReports(w, 90*time.Minute); runs.Load() != 2 {
+			t.Errorf("equal servers were compared %d times in 90 minutes", runs.Load())
+		}
+
+		isBroken.Store(true)
+		c.force()
+		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no answer")
+		if runs.Load() != 6 {
+			t.Errorf("%d comparisons; want 2, and then one, its confirmation, and two retries", runs.Load())
+		}
+	})
+}
+
+func TestEachPortGetsItsTurn(t *testing.T) {
+	ports := []int{25, 587, 465}
+	tried := slices.Concat(takeTurns(ports, turn{number: 1}), takeTurns(ports, turn{number: 2}))
+	if !slices.Equal(tried, []int{587, 25, 465}) || len(takeTurns(ports, turn{number: 1, isSuspect: true})) != len(ports) {
+		t.Errorf("two turns try %v, or a suspicion does not try all", tried)
+	}
+}
+
+func TestShortLivedCertificateIsReportedLater(t *testing.T) {
+	now := time.Now()
+	for _, c := range []struct {
+		daysUsed, daysLeft int
+		want               api.FindingKind
+	}{
+		{daysUsed: 60, daysLeft: 30},
+		{daysUsed: 4, daysLeft: 2},
+		{daysUsed: 340, daysLeft: 20},
+		{daysUsed: 80, daysLeft: 10, want: api.FindingCertificateExpiring},
+		{daysUsed: 91, daysLeft: -1, want: api.FindingCertificateExpired},
+		{daysUsed: -1, daysLeft: 91, want: api.FindingCertificateExpired},
+	} {
+		o := outcome{port: 25, certificate: &x509.Certificate{NotBefore: now.AddDate(0, 0, -c.daysUsed), NotAfter: now.AddDate(0, 0, c.daysLeft)}}
+		expect(t, o.certificate.NotAfter.String(), summarize("Postfix", o.judgeCertificate(now)), c.want, "Postfix on port 25")
+	}
+}
+
+func TestDiskIsLowOnlyIfLittleIsFree(t *testing.T) {
+	const gib = 1 << 30
+	for d, want := range map[disk]api.FindingKind{
+		{dir: "roomy", bytes: 100 * gib, freeBytes: 6 * gib}:                             "",
+		{dir: "huge", bytes: 4000 * gib, freeBytes: 50 * gib}:                            "",
+		{dir: "low", bytes: 100 * gib, freeBytes: 4 * gib}:                               api.FindingDiskLow,
+		{dir: "few inodes", bytes: gib, freeBytes: gib, inodes: 10_000, freeInodes: 400}: api.FindingDiskLow,
+		{dir: "no inodes", bytes: gib, freeBytes: gib, inodes: 10_000}:                   api.FindingDiskUnusable,
+		{dir: "full", bytes: gib, freeBytes: 4096}:                                       api.FindingDiskUnusable,
+		{dir: "read-only", bytes: gib, freeBytes: gib, isReadOnly: true}:                 api.FindingDiskUnusable,
+	} {
+		expect(t, d.dir, d.judge(), want, d.dir)
+	}
+}

@@ -1,0 +1,149 @@
+package watchdog
+
+import (
+	"bufio"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/postfix"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// replaceProgram puts a script in front of PATH, and returns a watchdog whose StateDir the script knows as $dir.
+func replaceProgram(t *testing.T, name, script string) *Watchdog {
+	dir := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\ndir="+dir+"\n"+script), 0o755))
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	return &Watchdog{Every: time.Minute, StateDir: dir, FirewallFile: filepath.Join(dir, "file"), Logger: hclog.NewNullLogger()}
+}
+
+func writeState(t *testing.T, w *Watchdog, name, text string) {
+	must(t, os.WriteFile(filepath.Join(w.StateDir, name), []byte(text), 0o644))
+}
+
+// fakeDoveadm lists many users, of whom only the one in the file "enabled" exists. Its passdb is like PAM.
+const fakeDoveadm = `[ ! -e $dir/dead ] || { echo 'Error: no database' >&2; exit 75; }
+case "$*" in
+'user *') seq 60 ;;
+auth*) echo >>$dir/passdb; echo "Error: Configured passdbs don't support credentials lookups" >&2; exit 75 ;;
+*) read -r enabled <$dir/enabled; [ "$5" = "$enabled" ] || exit 67 ;;
+esac`
+
+// awaitVerdict tries the users until there is a result.
+func awaitVerdict(t *testing.T, p *userProbe) (service api.UserService) {
+	eventually(t, "the search ends", func() bool {
+		service, _ = p.try(t.Context())
+		return service != api.UsersUntried
+	})
+	return service
+}
+
+func TestDisabledAndDeletedAccountsAreNoFailure(t *testing.T) {
+	w := replaceProgram(t, "doveadm", fakeDoveadm)
+	p := newUserProbe(w)
+
+	for _, name := range []string{"17", "42"} {
+		writeState(t, w, "enabled", name+"\n")
+		if got := awaitVerdict(t, p); got != api.UsersServed || len(p.memory.Known) != 1 {
+			t.Errorf("with only the user %s, users are %q, and %v are known", name, got, p.memory.Known)
+		}
+	}
+
+	writeState(t, w, "enabled", "none\n")
+	if got := awaitVerdict(t, p); got != api.UsersFailed {
+		t.Errorf("without any user, users are %q", got)
+	}
+}
+
+func TestPassdbWithoutLookupsIsSoonLeftAlone(t *testing.T) {
+	w := replaceProgram(t, "doveadm", fakeDoveadm)
+	writeState(t, w, "enabled", "1\n")
+	p := newUserProbe(w)
+	p.memory.HasPassdb = true // the site has used SQL before
+
+	for range 20 {
+		if got := awaitVerdict(t, p); got != api.UsersServed {
+			t.Fatalf("users are %q", got)
+		}
+	}
+	if lookups, _ := os.ReadFile(filepath.Join(w.StateDir, "passdb")); len(lookups) != 2*knownMax {
+		t.Errorf("the passdb got %d lookups", len(lookups))
+	}
+}
+
+func TestDeadDatabaseAtBootFailsOnlyIfUsersAreKnown(t *testing.T) {
+	w := replaceProgram(t, "doveadm", fakeDoveadm)
+	writeState(t, w, "enabled", "1\n")
+
+	writeState(t, w, "dead", "")
+	if got, _ := newUserProbe(w).try(t.Context()); got != api.UsersUntried {
+		t.Errorf("at the first start, users are %q", got)
+	}
+
+	must(t, os.Remove(filepath.Join(w.StateDir, "dead")))
+	awaitVerdict(t, newUserProbe(w))
+
+	writeState(t, w, "dead", "")
+	if got, err := newUserProbe(w).try(t.Context()); got != api.UsersFailed || !strings.Contains(err.Error(), "no database") {
+		t.Errorf("at a later start, users are %q: %v", got, err)
+	}
+}
+
+func TestFirewallIsLoadedAgain(t *testing.T) {
+	w := replaceProgram(t, "nft", `if [ "$1" = -f ]; then cp "$2" $dir/loaded; else cat $dir/loaded; fi`)
+	c := &firewallCheck{Watchdog: w}
+
+	writeState(t, w, "loaded", "reject")
+	expect(t, "the rule is loaded", c.run(t.Context(), turn{}), "", "")
+
+	writeState(t, w, "loaded", "chain input {}")
+	expect(t, "the file is missing", c.run(t.Context(), turn{}), api.FindingFirewallMissing, "nft -f")
+
+	writeState(t, w, "file", "reject")
+	expect(t, "the table was flushed", c.run(t.Context(), turn{}), api.FindingFirewallRestored, w.FirewallFile)
+
+	c.restored = c.restored.Add(-time.Hour)
+	expect(t, "some time later", c.run(t.Context(), turn{}), "", "")
+}
+
+func TestSMTPProbeReadsWholeReplies(t *testing.T) {
+	for replies, want := range map[string]string{
+		"220-wait\r\n220 mx\r\n|250-mx\r\n250 DSN\r\n|221 bye\r\n":    "",
+		"421 4.3.2 no ports\r\n":                                      "no ports",
+		"220-wait\r\n":                                                "the connection was closed",
+		"220 mx\r\n|250-STARTTLS\r\n250 DSN\r\n|454 4.7.0 no key\r\n": "STARTTLS: it answers",
+	} {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		must(t, err)
+		go playReplies(l, strings.Split(replies, "|"))
+
+		o := tryListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port})
+		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describe(o.err), want) {
+			t.Errorf("%q gives %v; want %q", replies, o.err, want)
+		}
+	}
+}
+
+// playReplies serves one connection. It sends the first reply at once, and each further one after a command.
+func playReplies(l net.Listener, replies []string) {
+	defer l.Close()
+	conn, err := l.Accept()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+
+	commands := bufio.NewScanner(conn)
+	for i, reply := range replies {
+		if i == 0 || commands.Scan() {
+			fmt.Fprint(conn, reply)
+		}
+	}
+}
