@@ -43,7 +43,7 @@ func hostCommand() *cli.Command {
 				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
 				example("mailraft host serve"),
 			serveHost,
-			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two runs of a check; slower checks take multiples of it"})),
+			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"})),
 	)
 }
 

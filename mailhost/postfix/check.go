@@ -95,7 +95,7 @@ func (all Settings) findPublicAddress(ctx context.Context, service string) (host
 		switch {
 		case name == "::", name == "all" && hasOnlyIPv6:
 			return "::1", port
-		case name == "0.0.0.0", name == "all":
+		case name == net.IPv4zero.String(), name == "all":
 			return "127.0.0.1", port
 		case name == "loopback-only":
 			continue

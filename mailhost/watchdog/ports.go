@@ -181,7 +181,7 @@ func tryDirectly(ctx context.Context, host string, port dovecot.UserPort) outcom
 // chooseAddress returns an address at which HAProxy listens.
 func chooseAddress(addresses []string) string {
 	switch {
-	case len(addresses) == 0, slices.Contains(addresses, "*"), slices.Contains(addresses, "0.0.0.0"):
+	case len(addresses) == 0, slices.Contains(addresses, "*"), slices.Contains(addresses, net.IPv4zero.String()):
 		return "127.0.0.1"
 	case slices.Contains(addresses, "::"):
 		return "::1"

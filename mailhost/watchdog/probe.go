@@ -50,7 +50,8 @@ var (
 	dovecotDialects = map[string]dialect{
 		"imap-login": {
 			greeting: "* OK", askFeatures: "a CAPABILITY", features: "a OK", tlsFeature: "STARTTLS",
-			startTLS: "a STARTTLS", tlsAccepted: "a OK", quit: "a LOGOUT", quitAccepted: "a OK", refusal: regexp.MustCompile(`^. (BYE|NO|BAD)`),
+			startTLS: "a STARTTLS", tlsAccepted: "a OK", quit: "a LOGOUT", quitAccepted: "a OK",
+			refusal: regexp.MustCompile(`^. (BYE|NO|BAD)`),
 		},
 		"pop3-login": {
 			greeting: "+OK", askFeatures: "CAPA", features: ".", tlsFeature: "STLS",

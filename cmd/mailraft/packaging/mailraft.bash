@@ -83,6 +83,7 @@ declare -gA _mailraft_words=(
 	['mailraft host protect']='--allow --dry-run --help'
 	['mailraft host connect']='--dry-run --help'
 	['mailraft host disconnect']='--consent --help'
+	['mailraft host serve']='--every --help'
 	['mailraft mailbox']='--listen --dir --help'
 	['mailraft version']='--output --help'
 	['mailraft config']='show set test-alert check dkim-record --help'
