@@ -85,9 +85,9 @@ func TestOnlyEditsThatDefeatOurSettingsAreFound(t *testing.T) {
 	expect(t, "harmless edits", try(), "", "")
 
 	for text, want := range map[string]string{
-		strings.Replace(original, "!include_try", "#!include_try", 1):      "no longer includes",
-		original + "haproxy_trusted_networks = 192.0.2.1\n":                "haproxy_trusted_networks",
-		"mail_plugins = quota\nplugin {\n quota = maildir\n}\n" + original: "quota_rule2",
+		strings.Replace(original, "!include_try", "#!include_try", 1):               "no longer includes",
+		original + "haproxy_trusted_networks = 192.0.2.1\n":                         "haproxy_trusted_networks",
+		strings.Replace(original, fmt.Sprint("port = ", s.ports[2]), "port = 0", 1): "ports for mail programs",
 	} {
 		s.write(main, text)
 		expect(t, want, try(), api.FindingDovecotSettings, want)

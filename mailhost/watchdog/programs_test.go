@@ -26,17 +26,22 @@ import (
 
 // This file runs a private Dovecot and HAProxy, because only the real programs show what their answers look like.
 
-const dovecotConfig = `base_dir = DIR/run
-state_dir = DIR/state
-log_path = DIR/log
-protocols = imap pop3 sieve
-listen = 127.0.0.1
-ssl_cert = <DIR/cert.pem
+// configOfVersion has the settings that differ between the versions of Dovecot.
+var configOfVersion = map[string]string{"2.4": `dovecot_config_version = 2.4.0
+dovecot_storage_version = 2.4.0
+ssl_server_cert_file = DIR/cert.pem
+ssl_server_key_file = DIR/cert.pem
+mail_driver = maildir
+mail_path = ~/Maildir
+passdb passwd-file {
+  passwd_file_path = DIR/passwords
+}
+userdb passwd-file {
+  passwd_file_path = DIR/users
+}
+`, "2.3": `ssl_cert = <DIR/cert.pem
 ssl_key = <DIR/cert.pem
 mail_location = maildir:~/Maildir
-namespace inbox {
-  inbox = yes
-}
 passdb {
   driver = passwd-file
   args = DIR/passwords
@@ -44,6 +49,16 @@ passdb {
 userdb {
   driver = passwd-file
   args = DIR/users
+}
+`}
+
+const dovecotConfig = `base_dir = DIR/run
+state_dir = DIR/state
+log_path = DIR/log
+protocols = imap pop3 sieve
+listen = 127.0.0.1
+namespace inbox {
+  inbox = yes
 }
 service imap-login {
   inet_listener imap {
@@ -79,8 +94,9 @@ type server struct {
 
 func startServer(t *testing.T, expiry time.Time) *server {
 	version, _ := exec.Command("dovecot", "--version").Output()
-	if _, err := exec.LookPath("haproxy"); err != nil || !strings.HasPrefix(string(version), "2.3") || os.Geteuid() != 0 || testing.Short() {
-		t.Skip("this test needs root, Dovecot 2.3 and HAProxy") // "go test ./..." must work with Go alone
+	config := configOfVersion[fmt.Sprintf("%.3s", version)]
+	if _, err := exec.LookPath("haproxy"); err != nil || config == "" || os.Geteuid() != 0 || testing.Short() {
+		t.Skip("this test needs root, Dovecot and HAProxy") // "go test ./..." must work with Go alone
 	}
 
 	dir, err := os.MkdirTemp("", "watchdog") // the path of a socket must be short, and other users must reach it
@@ -102,7 +118,8 @@ func startServer(t *testing.T, expiry time.Time) *server {
 
 	s.write("cert.pem", newCertificate(t, expiry))
 	s.setUsers("anna", "ben")
-	s.write("etc/dovecot.conf", strings.ReplaceAll(fmt.Sprintf(dovecotConfig, s.ports[0], s.ports[1], s.ports[2], s.ports[3]), "DIR", dir))
+	config += fmt.Sprintf(dovecotConfig, s.ports[0], s.ports[1], s.ports[2], s.ports[3])
+	s.write("etc/dovecot.conf", strings.ReplaceAll(config, "DIR", dir))
 	s.setUp()
 	s.stopDovecot = s.start(s.ports[0]+dovecot.MovedBy, "dovecot", "-F", "-c", s.Dovecot.Config)
 	return s
@@ -124,7 +141,7 @@ func (s *server) setUp() {
 	must(s.t, plan.Apply(s.t.Context()))
 }
 
-// startProxy starts an HAProxy that leads to an address, or to a port there that is distance higher than its own.
+// startProxy starts an HAProxy that leads to an address, and there to ports that are higher than its own by a distance.
 func (s *server) startProxy(addr string, distance int) (stop func()) {
 	config := "global\n stats socket " + s.ProxySocket + " mode 600 level operator\n" +
 		"defaults\n timeout connect 1s\n timeout client 1m\n timeout server 1m\n retries 0\nlisten users\n mode tcp\n"
