@@ -1,0 +1,140 @@
+package doveadm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/rpc"
+	"strconv"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"golang.org/x/crypto/ssh"
+)
+
+// The host services of the two servers tell each other things that no member may learn, such as the settings of Postfix.
+// So they have a link of their own: a tunnel with the secret of the pair, in which they speak net/rpc. Unlike the agent,
+// the link runs no commands, and also works while Dovecot is stopped.
+
+// linkCheckInterval is the time after which the link follows a new secret or port, or tries a taken port again. Tests shorten it.
+var linkCheckInterval = 15 * time.Second
+
+// LinkNumber returns the port of the link, which is the second one after the doveadm port.
+func (p Port) LinkNumber() int { return p.Number + 2 }
+
+// Link is what one end of the link must know. Both servers have the same port number.
+type Link struct {
+	Port   Port // the doveadm port of this host
+	Secret string
+}
+
+// ServeLink lets the other server call the methods of a server of net/rpc, until ctx ends. It calls read regularly, and keeps
+// its last settings if that fails.
+func ServeLink(ctx context.Context, log hclog.Logger, read func(context.Context) (Link, error), methods *rpc.Server) {
+	var open Link
+	var hasWarned bool
+	stop := func() {}
+
+	for {
+		wanted, err := read(ctx)
+		if err == nil && wanted != open {
+			stop()
+			open = Link{}
+			if stop, err = wanted.listen(methods); err == nil {
+				open = wanted
+			}
+		}
+
+		if err != nil && !hasWarned && ctx.Err() == nil {
+			log.Warn("cannot set up the link for the other server, will retry", "err", err)
+		}
+		hasWarned = err != nil
+
+		select {
+		case <-ctx.Done():
+			stop()
+			return
+		case <-time.After(linkCheckInterval):
+		}
+	}
+}
+
+// listen opens the port. The function that it returns, also with an error, closes the port and its connections.
+func (l Link) listen(methods *rpc.Server) (stop func(), err error) {
+	key, err := deriveKey(l.Secret)
+	if err != nil {
+		return func() {}, err
+	}
+	listener, err := net.Listen("tcp", net.JoinHostPort(l.Port.Listen, strconv.Itoa(l.Port.LinkNumber())))
+	if err != nil {
+		return func() {}, err
+	}
+
+	// The number of handshakes has no limit, because strangers could use it up. Each ends after secretTimeout.
+	ctx, cancel := context.WithCancel(context.Background())
+	go func() {
+		for ctx.Err() == nil {
+			conn, err := listener.Accept()
+			if err != nil {
+				time.Sleep(100 * time.Millisecond) // the process may have run out of file descriptors
+				continue
+			}
+			go serveCalls(ctx, conn, key, methods)
+		}
+	}()
+
+	return func() {
+		cancel()
+		listener.Close()
+	}, nil
+}
+
+// serveCalls answers the calls on one connection, if the client has the key.
+func serveCalls(ctx context.Context, conn net.Conn, key ssh.Signer, methods *rpc.Server) {
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
+	_, channels, err := acceptTunnel(conn, key)
+	if err != nil {
+		return // a check of the port, or a client with another secret, which reports that itself
+	}
+
+	for request := range channels {
+		if calls, _, err := request.Accept(); err == nil {
+			go methods.ServeConn(calls)
+		}
+	}
+}
+
+// Call calls a method on the other server, over a new connection. It returns ErrSecret if that server has another secret.
+func (l Link) Call(ctx context.Context, host, method string, request, reply any) error {
+	key, err := deriveKey(l.Secret)
+	if err != nil {
+		return err
+	}
+	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(l.Port.LinkNumber())))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
+	_ = conn.SetDeadline(time.Now().Add(peerTimeout)) // fails only if conn is closed
+	t, _, err := openTunnel(conn, key)
+	if err != nil {
+		return err
+	}
+	calls, _, err := t.OpenChannel("calls", nil)
+	if err != nil {
+		return err
+	}
+	_ = conn.SetDeadline(time.Time{})
+
+	err = rpc.NewClient(calls).Call(method, request, reply)
+	if err != nil && !errors.As(err, new(rpc.ServerError)) {
+		return fmt.Errorf("the connection has failed: %w", cmp.Or(ctx.Err(), err))
+	}
+	return err
+}
