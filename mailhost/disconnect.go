@@ -64,7 +64,8 @@ This host no longer uses mailraft. These data are left:
   in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
-	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile), os.RemoveAll(hostStateDir))
+	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(acceptedFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile),
+		os.RemoveAll(hostStateDir))
 }
 
 // retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.

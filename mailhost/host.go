@@ -44,7 +44,7 @@ const (
 //go:embed files
 var hostTemplates embed.FS
 
-// Options are what Protect, Connect and Disconnect need from the command line.
+// Options are what Protect, Connect, Compare and Disconnect need from the command line.
 type Options struct {
 	// Allow lists further addresses and networks that may use the closed ports. If it is empty, the last list stays.
 	Allow []string
@@ -52,6 +52,9 @@ type Options struct {
 	Consent    string
 	HasConsent bool
 	IsDryRun   bool // Disconnect has no dry run
+	// Accept has the names of the differences that Compare accepts. With AcceptsAll, it accepts all that it finds.
+	Accept     []string
+	AcceptsAll bool
 
 	Screen io.Writer // for messages; it may replace control characters
 	Out    io.Writer // for the lines of files, which keep their tabs
@@ -169,8 +172,8 @@ func (h *host) protect() error {
 		}
 		h.Allowed = append(h.Allowed, addrs...)
 	}
-	doveadm := cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)
-	closed := []int{h.setup.LMTPPort, doveadm, doveadm + 1}
+	pair := doveadm.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
+	closed := []int{h.setup.LMTPPort, pair.Number, pair.Number + 1, pair.LinkNumber()}
 	for _, p := range h.Ports {
 		closed = append(closed, p.Moved(), cmp.Or(p.Direct(), p.Moved()))
 	}

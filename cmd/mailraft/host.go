@@ -30,6 +30,15 @@ func hostCommand() *cli.Command {
 				"and ManageSieve. It restarts the member, Postfix and Dovecot, and starts a service that checks them.\n\n"+
 				example("mailraft host connect --dry-run"),
 			onHost(mailhost.Connect), dryRun),
+		newCommand("compare",
+			"show the differences between the two servers\n"+
+				"It compares the settings of Postfix and Dovecot, the users with their quotas, and the names in the certificates. "+
+				"It does not compare passwords, aliases, other contents of tables, DKIM keys or filters. "+
+				"The exit code is 0 only if each difference is accepted.\n\n"+
+				example("mailraft host compare --accept 'Postfix relayhost'"),
+			onHost(mailhost.Compare),
+			listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
+			boolFlag("accept-all", "accept all differences that the servers have now")),
 		newCommand("disconnect",
 			"go back to one server without mailraft\n"+
 				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
@@ -79,6 +88,8 @@ func onHost(run func(context.Context, mailhost.Options) error) cli.ActionFunc {
 			Consent:    s.String("consent"),
 			HasConsent: s.IsSet("consent"),
 			IsDryRun:   s.isDryRun,
+			Accept:     s.StringSlice("accept"),
+			AcceptsAll: s.Bool("accept-all"),
 			Screen:     s.screen,
 			Out:        s.out,
 			ReadStatus: s.getStatus,

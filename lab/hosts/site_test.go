@@ -224,7 +224,7 @@ func (s *site) checkSearch() {
 // checkStranger checks that only the members reach the inner ports.
 func (s *site) checkStranger(hosts ...string) {
 	for _, host := range hosts {
-		ports := []string{"24", "2525", "8125", "12345", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
+		ports := []string{"24", "2525", "8125", "12345", "12347", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
 		if host == "host2" {
 			ports = append(ports, "12346")
 		}

@@ -1,0 +1,185 @@
+package drift
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/rpc"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/files"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// An administrator changes the two servers one after the other, and may want some settings to differ. This file fetches both
+// inventories, and decides which differences are worth a finding.
+
+// inventoryTimeout limits the time for one inventory, because a user database can hang.
+const inventoryTimeout = 3 * time.Minute
+
+// Server is this host. It is safe for concurrent use.
+type Server struct {
+	acceptedFile string
+	readLink     func(context.Context) (doveadm.Link, error)
+	readPrograms func(context.Context) (*Inventory, error)
+
+	mu      sync.Mutex
+	seen    []string // IDs of the unaccepted differences in the last comparison
+	lasting []string // those of them that have counted
+}
+
+// Peer is the other server.
+type Peer struct {
+	Addr string // without a port
+	// IsFirst must be true on exactly one of the servers, so that both give a difference the same ID.
+	IsFirst bool
+}
+
+// NewServer returns the host with this Dovecot, whose Config must be set. The file has the differences that were accepted here.
+func NewServer(d doveadm.Server, acceptedFile string) *Server {
+	return &Server{
+		acceptedFile: acceptedFile,
+		readLink:     func(ctx context.Context) (doveadm.Link, error) { return readLink(ctx, d) },
+		readPrograms: func(ctx context.Context) (*Inventory, error) { return readPrograms(ctx, d) },
+	}
+}
+
+func readLink(ctx context.Context, d doveadm.Server) (doveadm.Link, error) {
+	secret, err := d.ReadSetting(ctx, "doveadm_password")
+	if err != nil {
+		return doveadm.Link{}, explainFailure("doveconf -n")
+	}
+
+	link := doveadm.Link{Port: dovecot.ReadPort(d), Secret: secret}
+	if link.Port.Number == 0 || secret == "" {
+		return link, errors.New(`this Dovecot lacks the port or the secret of a pair; run "mailraft dovecot setup"`)
+	}
+	return link, nil
+}
+
+// Serve offers the inventory to the other server until ctx ends.
+func (s *Server) Serve(ctx context.Context, log hclog.Logger) {
+	methods := rpc.NewServer()
+	_ = methods.RegisterName("Drift", &offer{ctx: ctx, server: s}) // fails only for a type without methods
+	doveadm.ServeLink(ctx, log, s.readLink, methods)
+}
+
+// offer has the method that net/rpc calls.
+type offer struct {
+	ctx    context.Context
+	server *Server
+}
+
+// TakeInventory takes a new inventory of this host.
+func (o *offer) TakeInventory(_ struct{}, reply *Inventory) error {
+	inventory, err := o.server.takeInventory(o.ctx)
+	if err == nil {
+		*reply = *inventory
+	}
+	return err
+}
+
+// Compare compares the servers for a report. A difference counts if the last comparison has found it too, or if it counts on the
+// other server. isEqual is false as soon as there is an unaccepted difference, so that the caller can soon look again.
+func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEqual bool, err error) {
+	c.At = mail.At(time.Now())
+	differences, err := s.ListDifferences(ctx, peer)
+	if err != nil {
+		return api.Comparison{}, false, err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	wasSeen := makeSet(s.seen)
+	s.seen, s.lasting = nil, nil
+
+	for _, d := range differences {
+		if d.IsAccepted {
+			continue
+		}
+		s.seen = append(s.seen, d.id)
+		if wasSeen[d.id] || d.countsOnPeer {
+			s.lasting = append(s.lasting, d.id)
+			c.First = append(c.First, d.Name)
+		}
+	}
+
+	c.Count = len(s.lasting)
+	c.First = c.First[:min(c.Count, api.DifferencesMax)]
+	return c, len(s.seen) == 0, nil
+}
+
+// ListDifferences returns all differences that the servers have now, also the accepted ones, in the order of their names.
+func (s *Server) ListDifferences(ctx context.Context, peer Peer) ([]Difference, error) {
+	link, err := s.readLink(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	call, cancel := context.WithTimeout(ctx, inventoryTimeout+time.Minute)
+	defer cancel()
+	var other Inventory
+	if err := link.Call(call, peer.Addr, "Drift.TakeInventory", struct{}{}, &other); err != nil {
+		return nil, fmt.Errorf("ask the service mailraft-host on %s: %w", peer.Addr, err)
+	}
+
+	own, err := s.takeInventory(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return findDifferences(own, &other, peer.IsFirst), nil
+}
+
+func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
+	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
+	defer cancel()
+	inventory, err := s.readPrograms(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	s.mu.Lock()
+	inventory.Lasting = s.lasting
+	s.mu.Unlock()
+
+	inventory.Accepted, err = s.readAccepted()
+	return inventory, err
+}
+
+// Accept lets both servers ignore some differences, for as long as these have their present values.
+func (s *Server) Accept(differences []Difference) error {
+	accepted, err := s.readAccepted()
+	if err != nil {
+		return err
+	}
+
+	for _, d := range differences {
+		accepted = append(accepted, d.id)
+	}
+	slices.Sort(accepted)
+
+	text, _ := json.Marshal(slices.Compact(accepted)) // strings cannot fail
+	return files.WriteFile(s.acceptedFile, text)
+}
+
+func (s *Server) readAccepted() (ids []string, err error) {
+	text, err := os.ReadFile(s.acceptedFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err := cmp.Or(err, json.Unmarshal(text, &ids)); err != nil {
+		return nil, fmt.Errorf("read %s: %w", s.acceptedFile, err)
+	}
+	return ids, nil
+}

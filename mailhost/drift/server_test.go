@@ -1,0 +1,162 @@
+package drift
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/rpc"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// testServer is a host that has only one setting.
+type testServer struct {
+	*Server
+	t    *testing.T
+	peer Peer
+
+	mu      sync.Mutex
+	limit   string
+	failure error
+}
+
+// startPair starts two servers on two addresses of loopback, and returns them with their link.
+func startPair(t *testing.T) (a, b *testServer, link doveadm.Link) {
+	t.Helper()
+	probe, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	probe.Close()
+	link = doveadm.Link{Port: doveadm.Port{Number: probe.Addr().(*net.TCPAddr).Port - 2}, Secret: "ours"}
+
+	start := func(addr string, peer Peer) *testServer {
+		s, own := &testServer{t: t, peer: peer, limit: "1"}, link
+		own.Port.Listen = addr
+		s.Server = &Server{
+			acceptedFile: filepath.Join(t.TempDir(), "accepted.json"),
+			readLink:     func(context.Context) (doveadm.Link, error) { return own, nil },
+			readPrograms: s.readLimit,
+		}
+		go s.Serve(t.Context(), hclog.NewNullLogger())
+
+		for link.Call(t.Context(), addr, "Drift.TakeInventory", struct{}{}, new(Inventory)) != nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+		return s
+	}
+	return start("127.0.0.1", Peer{Addr: "127.0.0.2"}), start("127.0.0.2", Peer{Addr: "127.0.0.1", IsFirst: true}), link
+}
+
+func (s *testServer) readLimit(context.Context) (*Inventory, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return &Inventory{Items: map[string]Item{"limit": {Value: s.limit}}}, s.failure
+}
+
+func (s *testServer) set(limit string, failure error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.limit, s.failure = limit, failure
+}
+
+// expect compares the servers, and checks the names of the differences that count.
+func (s *testServer) expect(wantEqual bool, want ...string) {
+	s.t.Helper()
+	c, isEqual, err := s.Compare(s.t.Context(), s.peer)
+	if err != nil || isEqual != wantEqual || c.Count != len(want) || !slices.Equal(c.First, want) {
+		s.t.Fatalf("Compare returns %+v, %t, %v; want %q, %t", c, isEqual, err, want, wantEqual)
+	}
+}
+
+func TestDifferenceCountsWhenItIsSeenTwiceInARow(t *testing.T) {
+	a, b, _ := startPair(t)
+	a.set("2", nil)
+	a.expect(false)
+	b.expect(false)
+	b.set("2", nil)
+	a.expect(true)
+
+	a.set("3", nil)
+	a.expect(false)
+	a.set("4", nil)
+	a.expect(false)
+	a.expect(false, "limit")
+	b.expect(false, "limit") // otherwise its newer report would end the finding
+
+	b.set("4", nil)
+	b.expect(true)
+}
+
+func TestAcceptanceHoldsOnBothServersUntilAValueChanges(t *testing.T) {
+	a, b, _ := startPair(t)
+	a.set("2", nil)
+	differences, err := a.ListDifferences(t.Context(), a.peer)
+	if err := errors.Join(err, a.Accept(differences)); err != nil {
+		t.Fatal(err)
+	}
+	a.expect(true)
+	b.expect(true)
+
+	a.set("1", nil)
+	b.set("2", nil)
+	b.expect(false)
+	b.expect(false, "limit")
+}
+
+func TestUnreadablePartOfThePeerIsAnError(t *testing.T) {
+	a, b, _ := startPair(t)
+	b.set("2", errors.New("no users"))
+	if _, _, err := a.Compare(t.Context(), a.peer); !errors.As(err, new(rpc.ServerError)) {
+		t.Errorf("Compare returns %v, want the error of the peer", err)
+	}
+}
+
+func TestStrangersGetNoInventoryAndKeepNoPeerOut(t *testing.T) {
+	a, _, link := startPair(t)
+	for range 100 {
+		idle, err := net.Dial("tcp", net.JoinHostPort(a.peer.Addr, strconv.Itoa(link.Port.LinkNumber())))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer idle.Close()
+	}
+	a.expect(true)
+
+	link.Secret = "theirs"
+	if err := link.Call(t.Context(), a.peer.Addr, "Drift.TakeInventory", struct{}{}, new(Inventory)); !errors.Is(err, doveadm.ErrSecret) {
+		t.Errorf("a stranger gets %v, want %v", err, doveadm.ErrSecret)
+	}
+}
+
+// The exit code of doveadm is that of the last user, so a disabled account can hide a failure.
+func TestFailedLookupOfOneUserIsAnError(t *testing.T) {
+	dir := t.TempDir()
+	const script = `#!/bin/sh
+[ "$2" != '*' ] || { echo anna; echo gone; exit; }
+[ -n "$IS_DEAD" ] || echo 'userdb: anna'
+echo "userdb lookup: user gone doesn't exist"
+exit 67
+`
+	if err := os.WriteFile(filepath.Join(dir, "doveadm"), []byte(script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+
+	for isDead, wantsError := range map[string]bool{"": false, "yes": true} {
+		t.Setenv("IS_DEAD", isDead)
+		in := &Inventory{Items: map[string]Item{}}
+		if err := in.readUsers(t.Context(), doveadm.Server{}); (err != nil) != wantsError {
+			t.Errorf("with IS_DEAD=%s, readUsers returns %v", isDead, err)
+		}
+	}
+}
