@@ -41,7 +41,7 @@ func (h *host) compare() error {
 	}
 
 	// The service compares at once, so that "mailraft status" follows. If it is stopped, that is a finding of its own.
-	_ = h.runProgram("systemctl", "reload", "mailraft-host")
+	_ = h.runProgram("systemctl", "reload", hostService)
 
 	h.printDifferences(differences)
 	h.printf(notCompared)

@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/drift"
 	"mailraft/mailhost/watchdog"
 
 	"github.com/hashicorp/go-hclog"
@@ -46,6 +49,9 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		return ConfigError{errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)}
 	}
 
+	server := drift.NewServer(doveadm.Server{}, acceptedFile)
+	go server.Serve(ctx, o.Logger)
+
 	w := &watchdog.Watchdog{
 		Every:        o.Every,
 		Postfix:      saved.Postfix,
@@ -55,19 +61,42 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		ProxySocket:  proxySocket,
 		Locate:       o.locate,
 		Send:         o.sendReport,
+		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
 	}
 	w.Run(ctx, o.Reload)
 	return nil
 }
 
-// locate asks the member of this host for the place of this server in the boundary.
-func (o ServiceOptions) locate(ctx context.Context) (watchdog.Site, error) {
+// findServers asks the member of this host for the database that has a copy here, and for the servers of that database.
+func (o ServiceOptions) findServers(ctx context.Context) (*host, error) {
 	h := &host{ctx: ctx}
 	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &h.status); err != nil {
-		return watchdog.Site{}, err
+		return nil, err
 	}
 	if h.findDatabaseOf(h.status.Member.Name); !h.hasOwnCopy {
-		return watchdog.Site{}, errors.New("no database has a copy on this host")
+		return nil, errors.New("no database has a copy on this host")
+	}
+	return h, nil
+}
+
+// compareServers compares this server with the one that has the other copy.
+func (o ServiceOptions) compareServers(ctx context.Context, server *drift.Server) (c api.Comparison, isEqual bool, err error) {
+	h, err := o.findServers(ctx)
+	if err != nil {
+		return c, false, err
+	}
+
+	if len(h.Servers) != 2 { // the other copy was removed, so nothing can differ
+		return api.Comparison{At: mail.At(time.Now())}, true, nil
+	}
+	return server.Compare(ctx, h.describePeer())
+}
+
+// locate asks the member of this host for the place of this server in the boundary.
+func (o ServiceOptions) locate(ctx context.Context) (watchdog.Site, error) {
+	h, err := o.findServers(ctx)
+	if err != nil {
+		return watchdog.Site{}, err
 	}
 
 	db, own := h.Database, h.Servers[0]

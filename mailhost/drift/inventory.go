@@ -8,8 +8,6 @@ import (
 	"net"
 	"os"
 	"strings"
-
-	"mailraft/mailhost/doveadm"
 )
 
 // An inventory is complete or missing. If it lacked a part that could not be read, such as the users of a dead database, each
@@ -52,8 +50,12 @@ const (
 	disabled = "disabled" // the value of a user whom Dovecot lists, but does not know
 )
 
-// readPrograms takes the inventory of this host.
-func readPrograms(ctx context.Context, d doveadm.Server) (*Inventory, error) {
+// takeInventory reads all programs of this host.
+func (p *programs) takeInventory(ctx context.Context) (*Inventory, error) {
+	d, err := p.findDovecot(ctx)
+	if err != nil {
+		return nil, err
+	}
 	inventory := &Inventory{Items: map[string]Item{}}
 
 	name, err := os.Hostname()

@@ -46,16 +46,39 @@ type Peer struct {
 	IsFirst bool
 }
 
-// NewServer returns the host with this Dovecot, whose Config must be set. The file has the differences that were accepted here.
+// NewServer returns the host with this Dovecot. The file has the differences that were accepted here.
 func NewServer(d doveadm.Server, acceptedFile string) *Server {
-	return &Server{
-		acceptedFile: acceptedFile,
-		readLink:     func(ctx context.Context) (doveadm.Link, error) { return readLink(ctx, d) },
-		readPrograms: func(ctx context.Context) (*Inventory, error) { return readPrograms(ctx, d) },
-	}
+	p := &programs{dovecot: d}
+	return &Server{acceptedFile: acceptedFile, readLink: p.readLink, readPrograms: p.takeInventory}
 }
 
-func readLink(ctx context.Context, d doveadm.Server) (doveadm.Link, error) {
+// programs are the real programs of this host.
+type programs struct {
+	mu      sync.Mutex
+	dovecot doveadm.Server
+}
+
+// findDovecot returns the Dovecot with its configuration file. That file is looked for late, because the service must also
+// start while Dovecot has invalid settings.
+func (p *programs) findDovecot(ctx context.Context) (doveadm.Server, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.dovecot.Config == "" {
+		layout, err := dovecot.ReadLayout(ctx, p.dovecot)
+		if err != nil {
+			return doveadm.Server{}, explainFailure("doveconf -n")
+		}
+		p.dovecot = layout.Server()
+	}
+	return p.dovecot, nil
+}
+
+func (p *programs) readLink(ctx context.Context) (doveadm.Link, error) {
+	d, err := p.findDovecot(ctx)
+	if err != nil {
+		return doveadm.Link{}, err
+	}
 	secret, err := d.ReadSetting(ctx, "doveadm_password")
 	if err != nil {
 		return doveadm.Link{}, explainFailure("doveconf -n")
