@@ -2,6 +2,7 @@ package mailhost
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -39,8 +40,9 @@ func (h *host) disconnect() error {
 		return err
 	}
 	if err := runSteps(steps...); err != nil {
-		return err
+		return errors.Join(err, h.resumeService())
 	}
+
 	if err := h.runSystemctl("disable", "--now", haproxyService, SyncService); err != nil {
 		return err
 	}
@@ -66,6 +68,15 @@ To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
 	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(acceptedFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile),
 		os.RemoveAll(hostStateDir))
+}
+
+// resumeService lets the service watch a server that stays connected because the command has failed.
+func (h *host) resumeService() error {
+	if _, err := os.Stat(haproxyFile); err != nil {
+		return nil // this server was never connected
+	}
+	h.ctx = context.WithoutCancel(h.ctx)
+	return h.runSystemctl("enable", "--now", hostService)
 }
 
 // retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.

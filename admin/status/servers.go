@@ -181,7 +181,7 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 	case findingDovecotDown: // without our settings, Dovecot finds HAProxy on its ports, and does not start
 		return x.isAway || lacksSettings
 	case findingUsersFail:
-		return lacksSettings
+		return lacksSettings || x.Has(api.FindingDiskUnusable)
 	case api.FindingDovecotPort:
 		return lacksSettings || x.servesNobody()
 	case api.FindingRehearsal:

@@ -118,7 +118,12 @@ func (c *rehearsalCheck) run(ctx context.Context, t turn) []api.Finding {
 	}
 	digest, _ := dovecot.DigestConfig(ctx, c.Dovecot) // it has just worked
 
-	if digest != c.last.Digest || c.isDue(t, c.last.At, rehearsalIntervals, c.failure) {
+	intervals := rehearsalIntervals
+	if c.failure != nil {
+		intervals = retryIntervals
+	}
+
+	if digest != c.last.Digest || c.isDue(t, c.last.At, intervals, c.failure) {
 		c.failure = c.Rehearse(ctx)
 		c.last = rehearsal{Digest: digest, At: time.Now()}
 
@@ -151,7 +156,10 @@ func (c *comparisonCheck) run(ctx context.Context, t turn) []api.Finding {
 	}
 
 	intervals := comparisonIntervals
-	if !c.isEqual {
+	switch {
+	case c.failure != nil: // the other server may be booting, and its return must leave no finding
+		intervals = 1
+	case !c.isEqual:
 		intervals = retryIntervals
 	}
 
@@ -172,9 +180,6 @@ func (c *comparisonCheck) run(ctx context.Context, t turn) []api.Finding {
 
 // isDue reports whether an expensive check must run, which has last run at some time with some result.
 func (w *Watchdog) isDue(t turn, last time.Time, intervals int, failure error) bool {
-	if failure != nil {
-		intervals = retryIntervals
-	}
 	needsConfirmation := failure != nil && !t.isConfirmed
 	return t.isForced || needsConfirmation || time.Since(last) >= time.Duration(intervals)*w.Every
 }
