@@ -32,6 +32,7 @@ type Job struct {
 	RowSize     int // the message has this many recipients, due or not; a report rewrites them all
 	Notices     []PendingNotice
 	Bounce      bool     // the message has the null reverse-path, as notices do, so no notice is sent about it
+	ToNoticeHop bool     // it is a notice of ours, and its destination is the parameter notice-next-hop
 	Quiet       bool     // the message is a resubmission (see Request), so no notice is sent about it
 	Faults      int      // how many attempts in a row have crashed a member, or failed with an internal error
 	Origin      mail.ID  // the received message that this one was made from, see Source; otherwise zero

@@ -69,6 +69,7 @@ type facts struct {
 	filling     map[mail.MemberID]bool             // these new members still fetch the delivered mail of their shard
 	suspensions []tables.Suspension                // operators have suspended these queues
 	waiting     map[string]int                     // it counts the active messages of each database
+	notices     stuckNotices                       // that notice-next-hop has not accepted
 	siteRecords map[string]siteRecords             // by database; it lacks those whose servers do not report
 	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
 }

@@ -52,11 +52,13 @@ var salvageContent = advise("If an old disk can be read, send the content from t
 // judgeMail reports the problems that delay accepted mail, or that may lose it.
 func (j *judgement) judgeMail() {
 	j.judgeDatabases()
+	j.judgeNotices()
 	j.judgeDestinations()
 	j.judgeSuspensions()
 	j.judgeWaiting()
 	j.judgeQueue()
 	j.judgeImports()
+
 	for _, r := range j.Requests.Items {
 		for _, w := range r.Waiting {
 			p := problem{key: "resubmissions wait for " + w.Member, text: describeWait(r.ID, w)}
@@ -66,6 +68,7 @@ func (j *judgement) judgeMail() {
 			j.add(p)
 		}
 	}
+
 	if h := j.SafetyNet.ExpiryPause; h != nil {
 		j.warnAs("nothing in the Safety Net expires", fmt.Sprintf(
 			"nothing in the Safety Net expires: there was no quorum from %s to %s, "+
@@ -188,9 +191,10 @@ func (j *judgement) judgeImports() {
 // other servers may belong to strangers.
 func (j *judgement) judgeDestinations() {
 	for _, u := range j.Member.Unusable {
-		if j.Time.Sub(u.Since) < unusableMax || j.getsMail(u.Queue) {
+		if j.Time.Sub(u.Since) < unusableMax || j.getsMail(u.Queue) || j.explainsNotices(u.Queue) {
 			continue
 		}
+
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
 		p := problem{
 			key:      unusableKey(j.Member.Name, u.Queue),
@@ -200,6 +204,7 @@ func (j *judgement) judgeDestinations() {
 		if u.Error != "" {
 			p.headline = text + ": " + u.Error
 		}
+
 		p.remedies = []remedy{seeWaiting}
 		if d := j.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
 			if j.explainsDelivery(d) {
@@ -233,6 +238,10 @@ func (j *judgement) getsMail(queue mail.QueueKey) bool {
 func (j *judgement) judgeWaiting() {
 	for _, m := range j.Members {
 		for _, u := range j.reports[m.ID].Unusable {
+			if j.explainsNotices(u.Queue) {
+				continue
+			}
+
 			key := unusableKey(m.Name, u.Queue)
 			isExplained := func(p problem) bool { return p.key == key || slices.Contains(p.stopped, u.Queue.Database()) }
 			limit := unusableMax

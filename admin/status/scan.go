@@ -94,6 +94,7 @@ type queueScan struct {
 
 	now         mail.Time
 	quorumSince mail.Time // when the quorum returned after the last outage; zero if that was long ago
+	noticeHop   string    // the parameter notice-next-hop
 
 	total      api.QueueTotals
 	lost       int                       // messages whose content no member has
@@ -101,6 +102,7 @@ type queueScan struct {
 	byDatabase map[string]int            // it counts the messages of each database
 	overdue    map[string]int            // messages whose delivery should have been attempted long ago, by database
 	waiting    map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
+	notices    stuckNotices
 }
 
 // queueLabels are the labels of the metrics that are made from a queueSum.
@@ -118,16 +120,19 @@ func scanQueue(v *tables.View, messagesMax int) *queueScan {
 	q := &queueScan{
 		now:         v.Tables.Applied().Time,
 		quorumSince: b.QuorumReturned,
+		noticeHop:   v.Params().NoticeNextHop,
 		sums:        map[queueLabels]*queueSum{},
 		byDatabase:  map[string]int{},
 		overdue:     map[string]int{},
 		waiting:     map[mail.QueueKey]int{},
 	}
+
 	q.addMessages(v, messagesMax)
 	q.lost = countLostMessages(v, messagesMax)
 	if q.total.Truncated {
 		q.addDestinations(v)
 	}
+
 	// After an outage or a suspension, old messages have been due for long, but are being delivered. So
 	// messages count as overdue only if their database has got no mail recently.
 	for database, messages := range q.overdue {
@@ -149,6 +154,7 @@ func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
 			q.addToTotal(m, state)
 			q.addToSums(m, state)
 			q.addToDestinations(m)
+			q.addToNotices(m)
 		}
 	}
 }

@@ -68,20 +68,24 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		Queue:       q.total,
 		Suspensions: []string{},
 	}
+
 	st.Member.LeaderName = names.Name(st.Member.Leader)
 	st.Members = Members(v, reports)
 	suspensions := slices.Collect(v.Suspensions())
 	for _, s := range suspensions {
 		st.Suspensions = append(st.Suspensions, cmp.Or(string(s.Key), api.AllQueues))
 	}
+
 	st.Databases = r.describeDatabases(v)
 	st.Requests = summarizeRequests(v, names, st.Time)
 	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, st.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
+
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
 	voting := st.Boundary.VotersUp - countSetBack(st.Members, reports.ByMember)
 	st.Boundary.Tolerance = min(st.Boundary.Tolerance, max(voting-(st.Boundary.Voters/2+1), 0))
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
+
 	filling := map[mail.MemberID]bool{}
 	for m := range v.Members() {
 		filling[m.ID] = v.IsFilling(&m, m.Joined)
@@ -92,6 +96,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 			awaited = append(awaited, f.Name)
 		}
 	}
+
 	judge(&st, facts{
 		peers:       slices.Collect(v.Peers()),
 		awaited:     awaited,
@@ -100,6 +105,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		filling:     filling,
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
+		notices:     q.notices,
 		day:         r.day.countDay(v),
 		siteRecords: findSiteRecords(v),
 		largest:     findLargestClients(v, reports),

@@ -502,7 +502,14 @@ func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.RecipientResult {
 
 // refusedAnswer returns the answer for a recipient that the server has refused.
 func (d *delivery) refusedAnswer(r mail.Reply) deliver.RecipientResult {
-	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name}
+	r = correctRefusal(r, d.target)
+
+	// A failed notice is dropped without a trace. If the policy of the site's own server refuses it before its content
+	// (X.7.X, RFC 3463), that server probably refuses all notices. So the notice waits, and the status reports it.
+	if d.attempt.ToNoticeHop && strings.HasPrefix(r.Enhanced, "5.7.") {
+		r = *mail.Replyf(451, "4.7.1", "%s", r.String())
+	}
+	return deliver.RecipientResult{Reply: r, Remote: d.name}
 }
 
 // answerAfterDot returns the answer for a reply to the final dot that is not 250, or for a

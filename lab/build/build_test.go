@@ -10,7 +10,8 @@ import (
 // This test finds source changes that break a variant. Without it, only slow tests
 // would notice, because only they compile the variants.
 func TestVariantsMatchTheSource(t *testing.T) {
-	for name, edits := range map[string][]Edit{"Clock": Clock, "Disk": Disk, "ShortLog": ShortLog, "NextRelease": NextRelease} {
+	all := map[string][]Edit{"Clock": Clock, "Disk": Disk, "Impatient": Impatient, "ShortLog": ShortLog, "NextRelease": NextRelease}
+	for name, edits := range all {
 		if _, err := Overlay(t.TempDir(), edits...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}

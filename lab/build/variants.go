@@ -24,6 +24,11 @@ var (
 		{"cluster/testclock.go", "", clockFile},
 	}
 
+	// Impatient is a mailraft whose status reports a destination that accepts no mail after seconds.
+	Impatient = []Edit{
+		{"admin/status/mail.go", "unusableMax    = 15 * time.Minute", "unusableMax    = 3 * time.Second"},
+	}
+
 	// Disk is a mailraft whose disk can be slow or fail. The environment variable
 	// MAILRAFT_TEST_DISK names a file that controls the writes of state and content:
 	// "fail", "freeze", a duration that each sync takes longer, or nothing. The file may

@@ -272,6 +272,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 	if q.retry == nil {
 		q.retry = q.params.Schedule()
 	}
+
 	j := deliver.Job{
 		ID:          m.ID,
 		Content:     m.Content,
@@ -292,6 +293,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		Faults:      m.Faults,
 		All:         m.Envelope.Recipients,
 	}
+
 	if m.Request != 0 { // the message is delivered again for a resubmit request
 		request, _ := q.v.Request(m.Request)
 		j.Quiet = true // the sender gets no notices about it
@@ -300,9 +302,12 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		j.Requested = request.Created
 		j.Again = request.Again // store it even if the mailbox has it
 	}
+	isNotice := !m.Origin.IsZero() && m.Request == 0
+	j.ToNoticeHop = isNotice && to.Key == mail.QueueRelay.Key(q.params.NoticeNextHop)
 	if id := tables.OriginOf(m); id != m.ID {
 		j.Origin = id
 	}
+
 	// For each recipient, after has the recipients that were redirected to it. Their deliveries must end first.
 	after := map[int][]int{}
 	for i := range m.Recipients {
@@ -311,6 +316,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 			after[n-1] = append(after[n-1], i)
 		}
 	}
+
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		isDue := r.State == tables.Pending && r.Next <= q.now

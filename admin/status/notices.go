@@ -1,0 +1,78 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// All bounces and other notices go to the parameter notice-next-hop, if it is set. No user misses a notice, so only the
+// status can show that none leaves. The members' own records of their destinations are not enough for that. A Postfix
+// that denies relaying still accepts notices to its own users, and each of these makes the destination look healthy again.
+//
+// So this file looks at the notices that wait in the replicated queue. Each member finds the same problem there, and the
+// problem ends when these notices have left.
+
+// stuckNotices sums up the notices that notice-next-hop has not accepted for unusableMax.
+type stuckNotices struct {
+	count  int
+	oldest mail.Time
+	reply  mail.Reply // to the last attempt for the oldest notice
+}
+
+// addToNotices counts a message if it is a stuck notice. A reply about the recipient's address says nothing against the next hop.
+func (q *queueScan) addToNotices(m *tables.Message) {
+	isNotice := !m.Origin.IsZero() && m.Request == 0
+	if !isNotice || m.Suspension != nil || q.now.Sub(m.Accepted) < unusableMax {
+		return
+	}
+
+	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
+		waitsForHop := r.State == tables.Pending && r.NextHop != "" && r.NextHop == q.noticeHop
+		return waitsForHop && r.Reply != nil && !isAboutRecipient(r.Reply)
+	})
+	if i < 0 {
+		return
+	}
+
+	n := &q.notices
+	n.count++
+	if n.oldest == 0 || m.Accepted < n.oldest {
+		n.oldest, n.reply = m.Accepted, *m.Recipients[i].Reply
+	}
+}
+
+// recipientCodes are the temporary replies about one address, its domain or its mailbox (RFC 3463).
+var recipientCodes = []string{"4.1.0", "4.1.1", "4.1.2", "4.1.3", "4.1.4", "4.1.6", "4.1.10", "4.2.1", "4.2.2", "4.2.3"}
+
+func isAboutRecipient(r *mail.Reply) bool { return slices.Contains(recipientCodes, r.Enhanced) }
+
+// explainsNotices reports whether judgeNotices has a problem about a destination.
+func (j *judgement) explainsNotices(queue mail.QueueKey) bool {
+	return j.notices.count > 0 && queue == mail.QueueRelay.Key(j.NoticeNextHop)
+}
+
+// judgeNotices reports that notice-next-hop refuses notices, or cannot be reached.
+func (j *judgement) judgeNotices() {
+	n, hop := j.notices, j.NoticeNextHop
+	if n.count == 0 {
+		return
+	}
+
+	key := "notice-next-hop " + hop + " does not accept bounces"
+	j.add(problem{
+		key: key,
+		text: fmt.Sprintf("%s: %s for up to %s: %s",
+			key, english.Plural(n.count, "notice has waited", "notices have waited"), j.formatAge(n.oldest), n.reply.String()),
+		headline: "Bounces do not leave, because notice-next-hop " + hop + " does not accept them: " + n.reply.String(),
+		remedies: []remedy{
+			advise("Make that server accept mail from the members for any address, and then send the notices", "mailraft queue retry", hop),
+			advise("Or name another server", "mailraft config set notice-next-hop=smtp://HOST:PORT").
+				withEffect("The waiting notices go there."),
+		},
+	})
+}

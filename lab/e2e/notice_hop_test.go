@@ -1,0 +1,171 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/smtp"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	gosmtp "github.com/emersion/go-smtp"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/build"
+)
+
+// noticeHop plays a Postfix that gets the bounces. It always accepts ann@local.test, and never the other local addresses.
+type noticeHop struct {
+	mu       sync.Mutex
+	refusal  error    // guarded by mu; the reply for all outside addresses, or nil if they are accepted
+	accepted []string // guarded by mu; the recipients of the accepted messages
+}
+
+// noticeSession is a connection to a noticeHop.
+type noticeSession struct {
+	hop *noticeHop
+	to  string
+}
+
+func (s *noticeSession) Rcpt(to string, _ *gosmtp.RcptOptions) error {
+	s.to = to
+	switch to {
+	case "ann@local.test":
+		return nil
+	case "unknown@local.test":
+		return &gosmtp.SMTPError{Code: 550, EnhancedCode: gosmtp.EnhancedCode{5, 1, 1}, Message: "User unknown"}
+	case "full@local.test":
+		return &gosmtp.SMTPError{Code: 452, EnhancedCode: gosmtp.EnhancedCode{4, 2, 2}, Message: "Mailbox full"}
+	}
+
+	s.hop.mu.Lock()
+	defer s.hop.mu.Unlock()
+	return s.hop.refusal
+}
+
+func (s *noticeSession) Data(r io.Reader) error {
+	_, err := io.Copy(io.Discard, r)
+
+	s.hop.mu.Lock()
+	defer s.hop.mu.Unlock()
+	s.hop.accepted = append(s.hop.accepted, s.to)
+	return err
+}
+
+func (*noticeSession) Mail(string, *gosmtp.MailOptions) error { return nil }
+func (*noticeSession) Reset()                                 {}
+func (*noticeSession) Logout() error                          { return nil }
+
+func (h *noticeHop) setRefusal(refusal error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.refusal = refusal
+}
+
+func (h *noticeHop) hasAccepted(to string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Contains(h.accepted, to)
+}
+
+// listen serves SMTP, and returns the next hop that leads there.
+func (h *noticeHop) listen(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := gosmtp.NewServer(gosmtp.BackendFunc(func(*gosmtp.Conn) (gosmtp.Session, error) { return &noticeSession{hop: h}, nil }))
+	go func() { _ = s.Serve(l) }()
+	t.Cleanup(func() { _ = s.Close() })
+	return "smtp://" + l.Addr().String()
+}
+
+// causeBounce sends a message that cannot be delivered to each member.
+func (b *boundary) causeBounce(sender string) {
+	b.t.Helper()
+	for _, m := range b.Members {
+		b.eventually("a message is accepted", func() error {
+			return smtp.SendMail(m.SMTP, nil, sender, []string{"gone@nowhere.test"}, []byte("Subject: hello\r\n\r\nHello\r\n"))
+		})
+	}
+}
+
+// awaitOnlyProblem waits until all members report one problem, which contains all the texts. Without texts, it waits until
+// they report none.
+func (b *boundary) awaitOnlyProblem(texts ...string) {
+	b.t.Helper()
+	for _, m := range b.Members {
+		b.eventually(fmt.Sprintf("%s reports only %q", m.Name, texts), func() error {
+			st, err := b.Status(b.ctx, m)
+			isMissing := func(text string) bool { return !strings.Contains(st.Reasons[0], text) }
+			if err != nil || len(st.Reasons) != min(len(texts), 1) || slices.ContainsFunc(texts, isMissing) {
+				return errors.Join(err, fmt.Errorf("the problems are %q", st.Reasons))
+			}
+			return nil
+		})
+	}
+}
+
+// If notice-next-hop does not accept bounces, all members report one problem. No bounce is lost, and the remedies end the problem.
+func TestRefusedNoticesAreOneProblem(t *testing.T) {
+	t.Parallel()
+	binary := filepath.Join(t.TempDir(), "mailraft")
+	if err := build.Mailraft(binary, build.Impatient...); err != nil {
+		t.Fatal(err)
+	}
+	b := startWithOptions(t, loopback.Options{Exe: binary, Params: slowTakeover})
+	server := &noticeHop{}
+	hop := server.listen(t)
+	b.cli("config", "set", "notice-next-hop="+hop)
+	b.cli("directory", "domain", "add", "nowhere.test", "--next-hop", "smtp://"+startRejectingServer(t))
+
+	awaitNotice := func(to string) {
+		b.eventually("the notice to "+to+" leaves", func() error {
+			if !server.hasAccepted(to) {
+				return errNotYet
+			}
+			return nil
+		})
+	}
+
+	// These notices stay in the queue or fail, but that is not the fault of the server.
+	b.causeBounce("unknown@local.test")
+	b.causeBounce("full@local.test")
+	time.Sleep(5 * time.Second) // for a problem that must not appear
+	b.awaitOnlyProblem()
+
+	for i, refusal := range []*gosmtp.SMTPError{
+		{Code: 454, EnhancedCode: gosmtp.EnhancedCode{4, 7, 1}, Message: "Relay access denied"},
+		{Code: 554, EnhancedCode: gosmtp.EnhancedCode{5, 7, 1}, Message: "Relay access denied"},
+		{Code: 554, EnhancedCode: gosmtp.EnhancedCode{5, 7, 1}, Message: "Client host rejected: Access denied"},
+	} {
+		sender := fmt.Sprintf("sender%d@outside.test", i)
+		server.setRefusal(refusal)
+		b.causeBounce(sender)
+		b.causeBounce("ann@local.test") // an accepted notice must not hide the others
+		b.awaitOnlyProblem("notice-next-hop "+hop, fmt.Sprint(refusal.Code), refusal.Message)
+		b.awaitAdvice(b.Members[0], "Bounces do not leave", "mailraft queue retry "+hop)
+
+		server.setRefusal(nil)
+		b.cli("queue", "retry", hop)
+		awaitNotice(sender)
+		b.awaitOnlyProblem()
+	}
+
+	const closed = "smtp://127.0.0.1:1"
+	b.cli("config", "set", "notice-next-hop="+closed)
+	b.causeBounce("last@outside.test")
+	b.awaitOnlyProblem("notice-next-hop "+closed, "connection refused")
+
+	b.cli("config", "set", "notice-next-hop="+hop)
+	awaitNotice("last@outside.test")
+	b.awaitOnlyProblem()
+}
