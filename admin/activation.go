@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/admin/status"
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
@@ -49,6 +50,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if err != nil {
 		return reply, activate, err
 	}
+
 	activate = command.Activate{
 		Database:    d.Name,
 		Copy:        order.Copy,
@@ -65,6 +67,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		}
 		return reply, activate, problem
 	}
+
 	start := failover.MissingSince(c.v.Tables, d, order.Copy, activate.DataThrough, c.now)
 	reply = api.Activation{
 		AsOf:           c.asOf,
@@ -79,6 +82,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		StartReason:    start.Text,
 		End:            c.now + 1,
 	}
+
 	if !isKnownHealthy(c.v, d, order.Copy) {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
@@ -88,6 +92,8 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
 	}
+	reply.Warnings = append(reply.Warnings, status.ListActivationWarnings(c.v, d.Name, order.Copy, c.now)...)
+
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
 	known := failover.MissingSince(c.v.Tables, d, order.Copy, 0, c.now).Through // 0: ignore the claim
 	claimsMore := known != 0 && known < activate.DataThrough
@@ -98,6 +104,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if !order.DryRun {
 		return reply, activate, nil
 	}
+
 	isOver, cancel := limitPlanning(c.ctx)
 	defer cancel()
 	request := safetynet.RequestOfActivation(c.v.Tables, d, start.Earliest, start.Spared, c.now)
@@ -105,6 +112,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if refused != nil {
 		return reply, activate, problemFromReply(refused)
 	}
+
 	reply.Plan = view.Plan(c.v, p, c.asOf)
 	if reply.Plan.Start < reply.Start {
 		reply.Start = reply.Plan.Start

@@ -35,6 +35,11 @@ func TestMonitoringFilesMatchMetrics(t *testing.T) {
 	var missing []string
 	begun := time.Now()
 	h.until("the member has all series", func() bool { // some appear after the first checks of the database
+		report := tables.ServerReport{HasPostfix: true, Findings: []tables.Finding{{Kind: tables.FindingPostfixDown}}}
+		for _, name := range []string{"a", "b"} {
+			h.propose(command.KindServer, command.ServerReport{Database: "DB1", Copy: name, Member: h.members[0].id.ID, Report: report})
+		}
+
 		text := h.metrics()
 		missing = nil
 		for _, e := range expressions {

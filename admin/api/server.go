@@ -33,6 +33,8 @@ type Server struct {
 	Proxy   Condition `json:"proxy"` // the HAProxy that leads mail programs to the active Dovecot
 	Dovecot Condition `json:"dovecot"`
 	Disk    Condition `json:"disk"` // the disk with the mailboxes
+
+	Problems []string `json:"problems,omitempty"` // its findings as sentences
 }
 
 // Condition is the judgement of one part of a server.
@@ -44,6 +46,16 @@ type Condition struct {
 // Has reports whether the server has found a fault of one of these kinds.
 func (s *Server) Has(kinds ...FindingKind) bool {
 	return slices.ContainsFunc(s.Findings, func(f Finding) bool { return slices.Contains(kinds, f.Kind) })
+}
+
+// FindComparison returns the newest comparison of the servers of a database, or an empty one.
+func (st *Status) FindComparison(database string) (newest Comparison) {
+	for _, s := range st.Servers {
+		if s.Database == database && s.Comparison != nil && s.Comparison.At > newest.At {
+			newest = *s.Comparison
+		}
+	}
+	return newest
 }
 
 // The parts of a report.

@@ -183,6 +183,7 @@ func (j *judgement) report(base api.Answers) {
 	st.Actions = j.chooseActions()
 	st.Warnings = j.findWarnings()
 	st.Servers = j.listServers()
+	explainFindings(st.Servers)
 
 	if len(j.problems) == 0 {
 		st.Health = api.HealthName(api.Healthy)

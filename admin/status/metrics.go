@@ -27,17 +27,20 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	defer v.Close()
 	q := r.scans.recentQueue(v)
 	st := r.collectStatus(ctx, v, q)
+
 	w.Gauge("health", "Health of the boundary: 0 healthy, 1 degraded, 2 critical.", float64(api.HealthCode(st.Health)))
 	w.Gauge("failure_tolerance", "Members that may fail, whichever they are, without stopping any mail.", float64(st.Boundary.Tolerance))
 	for _, a := range st.Answers.List() {
 		if n, ok := answerNumbers[a.Value]; ok {
 			w.Gauge("answer",
 				"1 for yes, 0.5 for yes with an exception, 0 for no: Do the members accept mail (accepted)? Is mail for the "+
-					"mailbox databases delivered (delivered)? May another disk fail without loss of mail (protected)? Missing before "+
-					"the boundary is complete.",
+					"mailbox databases delivered (delivered)? May another disk fail without loss of mail (protected)? A site behind "+
+					"Postfix has two more: Can users read their mail (readable)? Would a failover work now (failover)? "+
+					"Missing while the answer is not known.",
 				n, "question", a.Name)
 		}
 	}
+
 	w.Gauge("state_age_seconds",
 		"Age of the replicated state that this member knows. 0 while there is a leader. Otherwise, metrics from this "+
 			"state are missing.",
@@ -54,10 +57,12 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writeMembers(w, st.Members)
 	writeMember(w, &st.Member)
 	writePressure(w, &st.Member.Pressure)
+
 	if st.Member.Leader == 0 {
 		return // the rest is from the state, which is old
 	}
 	writeDatabases(w, st.Databases)
+	writeServers(w, &st)
 	writeRequests(w, &st.Requests)
 	writeQueue(w, q)
 	writeDestinations(w, &st)

@@ -19,23 +19,51 @@ var monitorTexts = []string{
 	"MemberStatus.Name", "MemberStatus.Version", "MemberStatus.Role", "MemberStatus.LeaderName", "Certificate.File",
 	"Pressure.Level", "Resource.Name", "Resource.Level", "MemberInfo.Name", "MemberInfo.State", "MemberInfo.Role",
 	"Database.Name", "Database.Active", "Copy.Name",
-	"Server.Name", "Server.Database", "Server.Copy", "Condition.Value", "Condition.Short",
+	"Server.Name", "Server.Database", "Server.Copy", "Condition.Value", "Condition.Short", "Finding.Kind",
 }
 
 // ForMonitor returns what the role monitor may see of a status.
 func ForMonitor(full api.Status) (st api.Status) {
 	copyNumbers(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
+	explainFindings(st.Servers) // without their details, which were not copied
+
 	st.Headline.Text = describeHealthy(&st)
 	st.Reasons = []string{}
 	if len(full.Reasons) == 0 {
 		return st
 	}
+
 	st.Headline.Text = fmt.Sprintf("The boundary has %s.", english.Plural(len(full.Reasons), "problem", ""))
 	st.Actions = []api.Action{{Label: "See the details on a member", Command: "sudo mailraft status"}}
+	st.Reasons = append(st.Reasons, listServerFaults(&st)...)
+
+	// Beside the fault of a server, a row of good answers would hide it.
+	hasServerFault := len(st.Reasons) > 0
 	for _, a := range st.Answers.List() {
-		st.Reasons = append(st.Reasons, a.Name+": "+a.Short)
+		if !hasServerFault || a.Value != api.ValueOK {
+			st.Reasons = append(st.Reasons, a.Name+": "+a.Short)
+		}
 	}
 	return st
+}
+
+// listServerFaults names the servers and programs that have a fault, in fixed words.
+func listServerFaults(st *api.Status) (reasons []string) {
+	for _, s := range st.Servers {
+		if s.Silent && st.Member.Leader != 0 { // without a leader, no server can report
+			reasons = append(reasons, s.Name+": the server does not report")
+		}
+		for _, f := range s.Findings {
+			reasons = append(reasons, s.Name+": "+describeFinding(f))
+		}
+	}
+
+	for _, d := range st.Databases {
+		if st.FindComparison(d.Name).Count > 0 {
+			reasons = append(reasons, "the servers of "+d.Name+" differ")
+		}
+	}
+	return reasons
 }
 
 // copyNumbers copies a value without its maps, and without the strings that monitorTexts does not list.

@@ -52,6 +52,8 @@ func TestMain(m *testing.M) {
 //	                     arrived, bounced: these are delivered, or fail
 //	                     shared: a message to three recipients arrives
 //	                     known ADDRESS: a mailbox server has accepted a recipient
+//	                     reported DATABASE/COPY=FINDING: the server of copy a (m1) or b (m2) reports a finding, or none
+//	                     doubted DATABASE: the replication keeps mail of a mailbox aside
 //	                     poisoned: two members crash while they deliver the deferred messages
 func TestScripts(t *testing.T) {
 	dir, err := filepath.Abs("../../testdata/cli") // because commands change the working directory
@@ -183,10 +185,31 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 		case "healthy", "dead":
 			b.recordHealth(ts, args[0], what == "healthy")
 			args = args[1:]
+		case "reported":
+			b.reportServer(args[0])
+			args = args[1:]
+		case "doubted":
+			doubts := &tables.Doubts{Count: 1, Named: []tables.Doubt{{Mailbox: "bob@example.test", Messages: 4}}}
+			copies := []tables.Copy{{Name: "b", DataThrough: b.now}}
+			b.must(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: args[0], Copies: copies, Doubts: doubts})
+			args = args[1:]
 		default:
 			ts.Fatalf("happens %s: unknown", what)
 		}
 	}
+}
+
+// reportServer sends the report of a server, which is described as "DATABASE/COPY=FINDING".
+func (b *testBoundary) reportServer(description string) {
+	name, kind, _ := strings.Cut(description, "=")
+	database, copy, _ := strings.Cut(name, "/")
+
+	r := tables.ServerReport{Users: tables.UsersServed, HasPostfix: true, Queued: 3, DiskFree: 80 << 30, DiskTotal: 200 << 30}
+	if kind != "" {
+		r.Findings = []tables.Finding{{Kind: tables.FindingKind(kind), Detail: "port 25"}}
+	}
+	member := map[string]mail.MemberID{"a": m1, "b": m2}[copy]
+	b.must(command.KindServer, command.ServerReport{Database: database, Copy: copy, Member: member, Report: r})
 }
 
 // poison reports that the deferred messages have crashed a member twice.

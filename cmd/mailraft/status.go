@@ -68,12 +68,15 @@ func printStatus(w screen, st api.Status) {
 	var summary strings.Builder
 	st.WriteSummary(&summary)
 	w.println(localizeSentence(summary.String()))
+	printServers(w, st)
+
 	t := newTable(w, memberHeader(&st))
 	for _, info := range st.Members {
 		t.addRow(memberRow(now, &st, info)...)
 	}
 	t.Flush()
 	w.println()
+
 	if self.Leader == 0 {
 		w.printf("%s does not know the present queue and databases. This was their state %s ago:\n",
 			self.Name, shortDuration(self.StateAge.Std()))
@@ -96,12 +99,14 @@ func printStatus(w screen, st api.Status) {
 		}
 		w.printf("        suspended: %s; resume with: %s\n", queues, resume)
 	}
+
 	printDatabases(w, st)
 	if at := st.Boundary.NextFormatAt; at > now {
 		w.printf("Upgrade can be undone until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
 	} else if at != 0 {
 		w.println("Upgrade is finished as soon as all members are up")
 	}
+
 	w.printf("%-7s %s, version %s, lease %s, up %s, %s\n", self.Name, self.Role, self.Version,
 		formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), countItems(self.Sessions, "SMTP session"))
 	w.printf("        disk %s free of %s; content %s in %s, state %s, log %s\n",
@@ -126,6 +131,37 @@ func printStatus(w screen, st api.Status) {
 		w.printf("        SMTP certificate %s expires %s\n", c.File, formatTime(c.NotAfter))
 	}
 	w.printf("        certificate expires %s\n", orDash(formatTime(self.CertNotAfter)))
+}
+
+// printServers prints a table with the servers of a site behind Postfix, or nothing for other boundaries.
+func printServers(w screen, st api.Status) {
+	if len(st.Servers) == 0 {
+		return
+	}
+
+	t := newTable(w, "server\trole\tpostfix\thaproxy\tdovecot\tdisk\tbehind")
+	for _, s := range st.Servers {
+		postfix, disk := s.Postfix.Short, s.Disk.Short
+		if s.Queued > 0 {
+			postfix += ", " + formatCount(s.Queued) + " queued"
+		}
+		if s.DiskTotal > 0 {
+			disk += ", " + formatSize(s.DiskFree) + " free"
+		}
+
+		role, behind := "passive", "not filled"
+		switch {
+		case s.Active:
+			role, behind = "active", "-"
+		case st.Member.Leader == 0: // the state is old
+			behind = "unknown"
+		case s.Behind != nil:
+			behind = shortDuration(s.Behind.Std())
+		}
+		t.addRow(s.Name, role, postfix, s.Proxy.Short, s.Dovecot.Short, disk, behind)
+	}
+	t.Flush()
+	w.println()
 }
 
 // printDatabases summarizes databases, the Safety Net and resubmit requests.
@@ -169,6 +205,7 @@ func formatLease(d mail.Duration) string {
 // printCheck prints the one line that Nagios expects from a plugin.
 func printCheck(w screen, st api.Status) {
 	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
+
 	headline := strings.TrimSuffix(strings.ToLower(st.Headline.Text), ".")
 	isHeadline := func(reason string) bool { return strings.Contains(headline, strings.ToLower(reason)) }
 	reasons := strings.Join(slices.DeleteFunc(slices.Clone(st.Reasons), isHeadline), "; ")
@@ -176,9 +213,14 @@ func printCheck(w screen, st api.Status) {
 		reasons = fmt.Sprintf("%d of %d voters up, %d %s queued",
 			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages, english.PluralWord(st.Queue.Messages, "message", ""))
 	}
+
 	text := st.Headline.Text + " " + reasons
 	if len(st.Actions) > 0 {
-		text += fmt.Sprintf(" [%s: %s]", st.Actions[0].Label, st.Actions[0].Command)
+		remedy := st.Actions[0]
+		if remedy.Host != "" && len(st.Servers) > 0 { // both servers of a site have the same programs
+			remedy.Label += " (on " + remedy.Host + ")"
+		}
+		text += fmt.Sprintf(" [%s: %s]", remedy.Label, remedy.Command)
 	}
 	w.printf("MAILRAFT %s - %s | %s\n", word, formatForPlugin(text), performanceData(st))
 }

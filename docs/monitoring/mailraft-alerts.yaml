@@ -20,6 +20,39 @@ groups:
           summary: "{{ $labels.job }} has a fault"
           description: Run `mailraft status` on each member. It shows the reason and the command that helps.
 
+      # Only a site behind Postfix has the series of the next four rules. They name the cause of the two alerts above.
+      - alert: MailraftMailUnreadable
+        expr: min by (job) (mailraft_answer{question="readable"}) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The users of {{ $labels.job }} cannot read their mail
+          description: Run `mailraft status` on a member. It shows the reason and the command that helps.
+
+      - alert: MailraftNoFailover
+        expr: min by (job) (mailraft_answer{question="failover"}) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A failover of {{ $labels.job }} would not work
+          description: Run `mailraft status` on a member. It shows the reason and the command that helps.
+
+      - alert: MailraftServerFault
+        expr: max by (job, server, kind) (mailraft_server_finding) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The server {{ $labels.server }} has the fault {{ $labels.kind }}
+          description: Run `mailraft status` on a member. It shows the details and the command that helps.
+
+      - alert: MailraftServerSilent
+        expr: min by (job, server) (mailraft_server_silent) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The server {{ $labels.server }} does not report, so its Postfix, HAProxy and Dovecot are not watched
+          description: If that host is up, run `systemctl restart mailraft-host` on it.
+
       - alert: MailraftProcessDown
         expr: up == 0 and on (job) (up{job=~"mailraft.*"} or last_over_time(mailraft_health[1d]))
         for: 5m

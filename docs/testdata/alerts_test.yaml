@@ -68,6 +68,24 @@ tests:
         exp_samples:
           - {labels: '{alertname="MailraftFrontEndRefused",job="mailraft"}', value: 1}
 
+  - name: a server of a site reboots, later stays silent, and then the other one loses its Dovecot
+    interval: 1m
+    input_series:
+      - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x30}
+      - {series: 'mailraft_server_silent{job="mailraft",instance="m1",server="m2"}', values: 0 1 1 1 0x5 1x20}
+      - {series: 'mailraft_answer{job="mailraft",instance="m1",question="failover"}', values: 1 0 0 0 1x5 0x20}
+      - {series: 'mailraft_answer{job="mailraft",instance="m1",question="readable"}', values: 1 0.5 0.5 0.5 1x15 0x10}
+      - {series: 'mailraft_server_finding{job="mailraft",instance="m1",server="m1",kind="dovecot-down"}', values: _x20 1x10}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[9m])', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, server, kind) (ALERTS{alertstate="firing"})
+        eval_time: 28m
+        exp_samples:
+          - {labels: '{alertname="MailraftMailUnreadable"}', value: 1}
+          - {labels: '{alertname="MailraftNoFailover"}', value: 1}
+          - {labels: '{alertname="MailraftServerSilent",server="m2"}', value: 1}
+          - {labels: '{alertname="MailraftServerFault",server="m1",kind="dovecot-down"}', value: 1}
+
   - name: nothing is scraped
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="MailraftNotMonitored"}', value: 1}]}

@@ -1,0 +1,86 @@
+package status
+
+import (
+	"mailraft/admin/api"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/metric"
+)
+
+// This file shows the findings of a site's servers where the problems of the status do not reach: beside each server in the
+// console, before an activation, and in the metrics.
+
+// describeFinding returns a finding in words, without the name of its server.
+func describeFinding(f api.Finding) string {
+	return faultOfKind(f.Kind).text + mail.Prefix(": ", f.Detail)
+}
+
+// explainFindings sets Problems of each server.
+func explainFindings(servers []api.Server) {
+	for i := range servers {
+		for _, f := range servers[i].Findings {
+			servers[i].Problems = append(servers[i].Problems, sentence(describeFinding(f)))
+		}
+	}
+}
+
+// ListActivationWarnings returns the faults that users would meet on the server of a copy. It returns none if that server
+// does not report.
+func ListActivationWarnings(v *tables.View, database, copy string, now mail.Time) (warnings []string) {
+	for _, r := range v.Servers(database) {
+		if r.Copy != copy || now.Sub(r.Reported) > silenceMax {
+			continue
+		}
+
+		findings := r.Report.Findings
+		if r.Report.Users == api.UsersFailed {
+			findings = append([]api.Finding{{Kind: findingUsersFail, Detail: r.Report.UsersError}}, findings...)
+		}
+		for _, f := range findings {
+			if faultOfKind(f.Kind).condition.Value == api.ValueNo || f.Kind == api.FindingCertificateExpired {
+				warnings = append(warnings, "on the server of copy "+copy+", "+describeFinding(f))
+			}
+		}
+	}
+	return warnings
+}
+
+// writeServers writes the metrics of a site's servers. It leaves out the details of findings, which may name users.
+func writeServers(w metric.Writer, st *api.Status) {
+	for _, s := range st.Servers {
+		w.Gauge("server_active", "1 for the server of a site that has the users.",
+			metric.Bool(s.Active), "database", s.Database, "server", s.Name)
+		w.Gauge("server_silent", "1 if a server does not report, so that its programs are not watched.",
+			metric.Bool(s.Silent), "database", s.Database, "server", s.Name)
+
+		for part, c := range map[string]api.Condition{"postfix": s.Postfix, "haproxy": s.Proxy, "dovecot": s.Dovecot, "disk": s.Disk} {
+			if n, isKnown := answerNumbers[c.Value]; isKnown {
+				w.Gauge("server_condition",
+					"1 if a part of a server (postfix, haproxy, dovecot, disk) works, 0.5 if it needs attention, 0 if it fails.",
+					n, "database", s.Database, "server", s.Name, "part", part)
+			}
+		}
+		for _, f := range s.Findings {
+			w.Gauge("server_finding", "1 for each fault of a server that no other fault explains, such as certificate-expired.",
+				1, "database", s.Database, "server", s.Name, "kind", string(f.Kind))
+		}
+
+		if s.DiskTotal > 0 {
+			w.Gauge("server_disk_free_bytes", "Free space on the disk with the mailboxes of a server.",
+				float64(s.DiskFree), "database", s.Database, "server", s.Name)
+			w.Gauge("server_disk_total_bytes", "Size of the disk with the mailboxes of a server.",
+				float64(s.DiskTotal), "database", s.Database, "server", s.Name)
+		}
+		if s.HasPostfix && !s.Silent {
+			w.Gauge("server_postfix_messages", "Messages in the queue of a server's Postfix.",
+				float64(s.Queued), "database", s.Database, "server", s.Name)
+		}
+	}
+
+	for _, d := range st.Databases {
+		if c := st.FindComparison(d.Name); c.At != 0 {
+			w.Gauge("server_differences", "Differences between the servers of a site that no administrator has accepted.",
+				float64(c.Count), "database", d.Name)
+		}
+	}
+}

@@ -1,0 +1,87 @@
+package status
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+)
+
+func TestMetricsFollowTheJudgementOfASite(t *testing.T) {
+	b := admintest.NewSite(t)
+	differ("a", 2, "user carl@example.org")(b)
+	find("b", api.FindingPostfixDown, api.FindingPostfixBacklog)(b)
+
+	_, metrics := fetch(newReporter(b).Health(), "/metrics")
+	for _, want := range []string{
+		`mailraft_answer{question="readable"} 1`,
+		`mailraft_answer{question="failover"} 0`,
+		`mailraft_server_active{database="DB1",server="m1"} 1`,
+		`mailraft_server_silent{database="DB1",server="m2"} 0`,
+		`mailraft_server_condition{database="DB1",part="postfix",server="m1"} 1`,
+		`mailraft_server_condition{database="DB1",part="postfix",server="m2"} 0`,
+		`mailraft_server_finding{database="DB1",kind="postfix-down",server="m2"} 1`,
+		`mailraft_server_postfix_messages{database="DB1",server="m2"} 3`,
+		`mailraft_server_disk_free_bytes{database="DB1",server="m1"} 8.589934592e+10`,
+		`mailraft_server_differences{database="DB1"} 2`,
+	} {
+		if !hasSeries(metrics, want+"\n") {
+			t.Errorf("no %s", want)
+		}
+	}
+	for _, unwanted := range []string{"carl", "a detail", "postfix-backlog"} {
+		if strings.Contains(metrics, unwanted) {
+			t.Errorf("the metrics contain %q", unwanted)
+		}
+	}
+}
+
+func TestSilentServerHasNoOtherMetrics(t *testing.T) {
+	b := admintest.NewSite(t)
+	silenceSecondServer(b)
+
+	_, metrics := fetch(newReporter(b).Health(), "/metrics")
+	var got []string
+	for line := range strings.Lines(metrics) {
+		if strings.Contains(line, `server="m2"`) {
+			got = append(got, strings.TrimSpace(line))
+		}
+	}
+	want := []string{`mailraft_server_active{database="DB1",server="m2"} 0`, `mailraft_server_silent{database="DB1",server="m2"} 1`}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestMetricCountsMailboxesInDoubt(t *testing.T) {
+	b := admintest.NewSite(t)
+	for doubts, count := range map[*api.Doubts]string{{Count: 2}: "2", nil: "0"} {
+		b.ReportReplication(command.DatabaseChange{Doubts: doubts})
+
+		_, metrics := fetch(newReporter(b).Health(), "/metrics")
+		if want := `mailraft_database_mailboxes_in_doubt{database="DB1"} ` + count; !hasSeries(metrics, want) {
+			t.Errorf("no %s", want)
+		}
+	}
+}
+
+func TestMonitorLearnsTheFaultOfAServerWithoutItsDetails(t *testing.T) {
+	for _, tt := range []struct {
+		fault siteFault
+		want  []string
+	}{
+		{fault: find("b", api.FindingCertificateExpiring), want: []string{"m2: a certificate expires soon"}},
+		{fault: find("b", api.FindingProxyDown), want: []string{"m2: HAProxy does not answer", "readable: Yes, but only through m1", "failover: No"}},
+		{fault: differ("a", 1, "user carl@example.org"), want: []string{"the servers of DB1 differ", "failover: Yes, but"}},
+		{fault: silenceSecondServer, want: []string{"m2: the server does not report", "failover: Unknown"}},
+	} {
+		b := admintest.NewSite(t)
+		tt.fault(b)
+		if got := ForMonitor(currentStatus(t, b)).Reasons; !slices.Equal(got, tt.want) {
+			t.Errorf("the reasons are %q, want %q", got, tt.want)
+		}
+	}
+}
