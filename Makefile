@@ -165,7 +165,7 @@ scale:
 
 # Writes the pictures of the console in the documents.
 pictures:
-	go -C lab test -tags e2e -vet=off -count=1 -timeout 10m -run 'TestConsole$$|TestHelpdesk$$' ./e2e -pictures $(CURDIR)/docs/pictures
+	go -C lab test -tags e2e -vet=off -count=1 -timeout 10m -run 'TestConsole$$|TestHelpdesk$$|TestConsoleShowsSite$$' ./e2e -pictures $(CURDIR)/docs/pictures
 
 # Sends the same messages through all mail programs, and compares them in all mailboxes.
 matrix:

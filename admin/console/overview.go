@@ -18,23 +18,25 @@ import (
 // The member has judged that in its status. This file adds the pictures, the events and the table of members.
 type overview struct {
 	moment
-	Answers  []answer
-	Summary  string // the answers as text, for a chat during an outage
-	Steps    []step // instead of the pictures, while a new boundary has no mail to show
-	Flow     flowPicture
-	Events   []eventLine
-	Charts   []chart
-	Faults   []eventLine // the events that the charts mark with a line
-	Members  []memberGroup
-	Voters   voters
-	Nets     []netPicture  // the Safety Net, which keeps delivered mail so that it can be sent again, by database
-	Requests []requestLine // open resubmit requests
+	SiteAnswers []answer // only a site behind Postfix has them
+	Answers     []answer
+	Sites       []sitePanel
+	Summary     string // the answers as text, for a chat during an outage
+	Steps       []step // instead of the pictures, while a new boundary has no mail to show
+	Flow        flowPicture
+	Events      []eventLine
+	Charts      []chart
+	Faults      []eventLine // the events that the charts mark with a line
+	Members     []memberGroup
+	Voters      voters
+	Nets        []netPicture  // the Safety Net, which keeps delivered mail so that it can be sent again, by database
+	Requests    []requestLine // open resubmit requests
 }
 
 // overviewPage is the name of the overview in the navigation.
 const overviewPage = "overview"
 
-// answer is the answer to one of the three questions: is mail accepted, delivered, protected?
+// answer is the answer to one of the questions of the status, such as: is mail accepted?
 type answer struct {
 	api.NamedAnswer
 	Since *timeText
@@ -54,22 +56,25 @@ func (r *pageRequest) loadOverview() (view, error) {
 		Page:     overviewPage,
 		Title:    st.Headline.Text,
 		Template: "overview",
-		Regions:  []string{"headline", "seen", "answers", "members", "tolerance"},
+		Regions:  []string{"headline", "seen", "answers", "servers", "members", "tolerance"},
 		Data:     &o,
 	}
-	for _, a := range st.Answers.List() {
-		o.Answers = append(o.Answers, answer{NamedAnswer: a, Since: r.Age(a.Since)})
-	}
-	o.Summary = summarize(r.moment, o.Answers)
+
+	o.SiteAnswers = describeAnswers(r.moment, st.Answers.ListForSite())
+	o.Answers = describeAnswers(r.moment, st.Answers.ListForMail())
+	o.Summary = summarize(r.moment, slices.Concat(o.SiteAnswers, o.Answers))
 	if r.members.isHelpdesk() {
 		v.Regions = []string{"headline", "seen", "answers"}
 		return v, nil
 	}
+
+	o.Sites = describeSites(r.moment)
 	coverage, err := r.recentCoverage()
 	if err != nil {
 		return v, err
 	}
 	o.Members = groupMembers(r.moment, dailyBytes(r.moment, coverage.Items))
+
 	seenMail, err := r.hasSeenMail(coverage)
 	if err != nil {
 		return v, err
@@ -79,6 +84,7 @@ func (r *pageRequest) loadOverview() (view, error) {
 		v.Regions = append(v.Regions, "steps")
 		return v, nil
 	}
+
 	if err := r.addHistory(&o); err != nil {
 		return v, err
 	}
@@ -87,11 +93,19 @@ func (r *pageRequest) loadOverview() (view, error) {
 	}
 	o.Nets = limitNets(o.Nets)
 	o.Requests = describeRequests(r.moment, st.Requests.Items)
+
 	v.Regions = append(v.Regions, "running", "stale", "flow", "events", "charts")
 	if o.Nets != nil {
 		v.Regions = append(v.Regions, "net")
 	}
 	return v, nil
+}
+
+func describeAnswers(m moment, answers []api.NamedAnswer) (list []answer) {
+	for _, a := range answers {
+		list = append(list, answer{NamedAnswer: a, Since: m.Age(a.Since)})
+	}
+	return list
 }
 
 // addHistory adds the events and the rates of the last hour.
