@@ -51,7 +51,8 @@ func (s *Server) Has(kinds ...FindingKind) bool {
 // FindComparison returns the newest comparison of the servers of a database, or an empty one.
 func (st *Status) FindComparison(database string) (newest Comparison) {
 	for _, s := range st.Servers {
-		if s.Database == database && s.Comparison != nil && s.Comparison.At > newest.At {
+		isNewer := s.Comparison != nil && s.Comparison.At > newest.At
+		if s.Database == database && isNewer {
 			newest = *s.Comparison
 		}
 	}

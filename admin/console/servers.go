@@ -87,9 +87,11 @@ func judgeMailboxes(m moment, d *api.Database, s api.Server) api.Condition {
 
 	behind := formatSpan(s.Behind.Std()) + " behind"
 	c := d.FindCopy(s.Copy)
-	if r := c.Replication; c.IsDead() || r.Stale || r.NeedsRepair() {
+	hasStopped := c.Replication.Stale || c.Replication.NeedsRepair()
+	switch {
+	case hasStopped || c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", not being copied"}
-	} else if r.Failures > 0 {
+	case c.Replication.Failures > 0:
 		return api.Condition{Value: markWarn, Short: behind + ", some are not copied"}
 	}
 	return api.Condition{Value: markOK, Short: behind}

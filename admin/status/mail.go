@@ -191,7 +191,8 @@ func (j *judgement) judgeImports() {
 // other servers may belong to strangers.
 func (j *judgement) judgeDestinations() {
 	for _, u := range j.Member.Unusable {
-		if j.Time.Sub(u.Since) < unusableMax || j.getsMail(u.Queue) || j.explainsNotices(u.Queue) {
+		isLasting := j.Time.Sub(u.Since) >= unusableMax && !j.getsMail(u.Queue)
+		if !isLasting || j.explainsNotices(u.Queue) {
 			continue
 		}
 

@@ -27,13 +27,15 @@ type stuckNotices struct {
 // addToNotices counts a message if it is a stuck notice. A reply about the recipient's address says nothing against the next hop.
 func (q *queueScan) addToNotices(m *tables.Message) {
 	isNotice := !m.Origin.IsZero() && m.Request == 0
-	if !isNotice || m.Suspension != nil || q.now.Sub(m.Accepted) < unusableMax {
+	isLate := m.Suspension == nil && q.now.Sub(m.Accepted) >= unusableMax
+	if !isNotice || !isLate {
 		return
 	}
 
 	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
-		waitsForHop := r.State == tables.Pending && r.NextHop != "" && r.NextHop == q.noticeHop
-		return waitsForHop && r.Reply != nil && !isAboutRecipient(r.Reply)
+		waitsForHop := r.State == tables.Pending && r.Destination() == mail.QueueRelay.Key(q.noticeHop)
+		isRefused := r.Reply != nil && !isAboutRecipient(r.Reply)
+		return waitsForHop && isRefused
 	})
 	if i < 0 {
 		return
