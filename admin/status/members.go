@@ -318,10 +318,15 @@ func (j *judgement) reportVotersDown() {
 		state = " running, but out of service."
 	}
 	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
+	standIns := j.describeStandIns()
+	if len(j.sites) > 0 { // the headline of a site must leave room for its users
+		protection, standIns = protection+standIns, ""
+	}
+
 	p := problem{
 		key:       "voters are down",
 		text:      fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
-		headline:  subject + state + " Mail still flows, " + spare + "." + j.describeStandIns(),
+		headline:  subject + state + " Mail still flows, " + spare + "." + standIns,
 		protected: yesBut("", down[0].Since, protection),
 	}
 	for _, m := range down {

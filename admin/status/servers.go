@@ -37,6 +37,8 @@ type fault struct {
 func failing(short string) api.Condition  { return api.Condition{Value: api.ValueNo, Short: short} }
 func doubtful(short string) api.Condition { return api.Condition{Value: api.ValueWarn, Short: short} }
 
+var unknownCondition = api.Condition{Value: api.ValueNone, Short: "unknown"}
+
 // These kinds stand for facts that are no findings of a report, so that they share the table of faults.
 const (
 	findingDovecotDown api.FindingKind = "dovecot-down"
@@ -103,7 +105,7 @@ var faults = map[api.FindingKind]fault{
 	api.FindingCertificateExpired:  {text: "a certificate is not valid", remedies: []remedy{renewCertificate}},
 	api.FindingCertificateExpiring: {text: "a certificate expires soon", remedies: []remedy{renewCertificate}},
 	api.FindingFirewallRestored: {
-		text: "the firewall table of mailraft was missing in nftables, and was loaded again",
+		text: "the firewall table of mailraft was missing in nftables",
 		remedies: []remedy{advise("If this repeats, see when the table vanishes", "journalctl -u mailraft-host -g firewall").
 			withEffect("This warning ends by itself.")},
 	},
@@ -154,11 +156,11 @@ func (j *judgement) judgeSilence(x *server) {
 	case !x.Silent || x.isAway:
 	case x.Reported == 0:
 		j.warnAs(key, x.Name+": the service mailraft-host has never reported, so its Postfix, HAProxy and Dovecot are not watched",
-			advise("Connect this server", connectHost).on(x.Name))
+			advise("Connect this server", connectHost).on(x.host))
 	default:
 		text := fmt.Sprintf("%s: the service mailraft-host has not reported for %s, so its Postfix, HAProxy and Dovecot are not watched",
 			x.Name, j.formatAge(x.Reported))
-		j.warnAs(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(x.Name))
+		j.warnAs(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(x.host))
 	}
 }
 
@@ -223,7 +225,7 @@ func (j *judgement) reportFinding(s *site, x *server, f api.Finding) {
 	key := x.Name + ": " + meaning.text
 	p := problem{key: key, text: key + mail.Prefix(": ", f.Detail), headline: sentence(key)}
 	for _, r := range meaning.remedies {
-		p.remedies = append(p.remedies, r.on(x.Name))
+		p.remedies = append(p.remedies, r.on(x.host))
 	}
 
 	switch f.Kind {
@@ -303,10 +305,15 @@ func (j *judgement) judgeReadiness(failover api.StatusAnswer) {
 	if failover.Value == "" || failover.Value == api.ValueOK || len(j.problems) > 0 {
 		return
 	}
+
+	fault := "a failover may not work"
+	if failover.Value == api.ValueNo {
+		fault = "a failover would not work"
+	}
 	j.add(problem{
-		key:      "a failover would not work",
-		text:     "a failover would not work: " + failover.Text,
-		headline: "Mail flows, but a failover would not work.",
+		key:      fault,
+		text:     fault + ": " + failover.Text,
+		headline: "Mail flows, but " + fault + ".",
 		remedies: []remedy{
 			advise("See whether a member is drained", "mailraft boundary members"),
 			advise("See the copies of the database", "mailraft database list"),
@@ -321,7 +328,7 @@ func (s *server) setConditions() {
 	case s.isLost():
 		usual = failing("is down")
 	case s.Silent:
-		usual = api.Condition{Value: api.ValueNone, Short: "unknown"}
+		usual = unknownCondition
 	}
 	s.Postfix, s.Proxy, s.Dovecot, s.Disk = usual, usual, usual, usual
 
@@ -329,7 +336,7 @@ func (s *server) setConditions() {
 		s.Postfix = api.Condition{Value: api.ValueNone, Short: "not used"}
 	}
 	if s.DiskTotal == 0 {
-		s.Disk = api.Condition{Value: api.ValueNone, Short: "unknown"}
+		s.Disk = unknownCondition
 	} else {
 		s.Disk.Short = "has room"
 	}
@@ -340,5 +347,15 @@ func (s *server) setConditions() {
 		if c := conditions[meaning.part]; c != nil && c.Value != api.ValueNo {
 			*c = meaning.condition
 		}
+	}
+
+	// A part that suffers from another fault is not known to work.
+	for _, f := range s.Findings {
+		if c := conditions[faultOfKind(f.Kind).part]; c != nil && c.Value == api.ValueOK {
+			*c = unknownCondition
+		}
+	}
+	if s.servesNobody() && s.Dovecot.Value == api.ValueOK {
+		s.Dovecot = failing("stores nothing") // the other reasons are findings
 	}
 }

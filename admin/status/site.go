@@ -7,7 +7,6 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -30,7 +29,8 @@ type site struct {
 type server struct {
 	*api.Server // gets the conditions
 	copy        api.DatabaseCopy
-	isAway      bool // its member does not answer, so the server cannot report
+	host        string // on which its remedies are run
+	isAway      bool   // its member does not answer, so the server cannot report
 	// causes are the findings that no other finding explains. They replace the reported ones in the status.
 	causes []api.Finding
 }
@@ -80,11 +80,12 @@ func (j *judgement) describeSites() (sites []*site) {
 
 // describeServer returns the server of a copy. It leaves out a report that is too old to prove anything.
 func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
-	s := &server{copy: c}
+	s := &server{copy: c, host: serverOf(c)}
 	s.Server = &api.Server{Name: serverOf(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.Reported}
 	if i := slices.IndexFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
 		m := &j.Members[i]
-		s.Name, s.isAway = m.Name, m.State == api.MemberDown || m.UnreachableFor != 0
+		s.Name, s.host = m.Name, hostOf(m)
+		s.isAway = m.State == api.MemberDown || m.UnreachableFor != 0
 	}
 
 	s.Silent = s.isAway || j.Member.Leader == 0 || j.now.Sub(r.Reported) > silenceMax
@@ -182,7 +183,9 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 	case active.Has(api.FindingCertificateExpired):
 		return yesBut("with a warning", unknownSince, "Users are "+on+", where a certificate is not valid. Mail programs may refuse it.")
 	}
-	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, " + on, Text: "Mail programs reach it through " + through + "."}
+
+	text := "Mail programs reach this Dovecot through " + through + "."
+	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, " + on, Text: text}
 }
 
 // answerFailover says whether the users of a site would get their mail if the active server were lost now.
@@ -285,21 +288,10 @@ func (j *judgement) describeFailovers() (text string) {
 		active := s.find((*server).isActive)
 		isNews := j.now.Sub(s.Since) < failoverNews || len(j.problems) > 0
 		if s.isFailedOver && isNews && active != nil && j.Member.Leader != 0 {
-			text += fmt.Sprintf("Users are on %s after a failover %s ago. ", active.Name, formatCoarsely(j.now.Sub(s.Since)))
+			text += "Users are on " + active.Name + " after a failover. "
 		}
 	}
 	return text
-}
-
-// formatCoarsely returns a duration without the units that no longer matter.
-func formatCoarsely(d time.Duration) string {
-	switch {
-	case d > 24*time.Hour:
-		return mail.FormatDuration(d.Round(time.Hour))
-	case d > 10*time.Minute:
-		return mail.FormatDuration(d.Round(time.Minute))
-	}
-	return formatSpan(d)
 }
 
 // listServers returns the servers of all sites for the status, with the conditions of their parts.

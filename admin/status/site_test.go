@@ -65,45 +65,46 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 	}{
 		{
 			name: "Postfix is stopped", faults: []siteFault{find("a", api.FindingPostfixDown, api.FindingPostfixBacklog)},
-			health: "degraded", reason: "m1: Postfix does not greet", remedy: "m1 systemctl restart postfix",
+			health: "degraded", reason: "m1: Postfix does not greet", remedy: "mx1.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "the second Postfix is stopped", faults: []siteFault{find("b", api.FindingPostfixDown)},
-			health: "degraded", reason: "m2: Postfix does not greet", remedy: "m2 systemctl restart postfix",
+			health: "degraded", reason: "m2: Postfix does not greet", remedy: "mx2.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "Postfix passes mailraft by", faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
-			health: "critical", reason: "m2: Postfix no longer passes", remedy: "m2 mailraft host connect",
+			name:   "Postfix passes mailraft by",
+			faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
+			health: "critical", reason: "m2: Postfix no longer passes", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "HAProxy is stopped", faults: []siteFault{find("b", api.FindingProxyDown)},
-			health: "degraded", reason: "m2: HAProxy does not answer", remedy: "m2 systemctl restart mailraft-haproxy",
+			health: "degraded", reason: "m2: HAProxy does not answer", remedy: "mx2.test systemctl restart mailraft-haproxy",
 			readable: "Yes, but only through m1", failover: "No",
 		}, {
 			name:   "the active Dovecot is stopped",
 			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), find("b", api.FindingProxyMisleads), failReplication},
-			health: "critical", reason: "m1: Dovecot does not answer", remedy: "m1 systemctl restart dovecot",
+			health: "critical", reason: "m1: Dovecot does not answer", remedy: "mx1.test systemctl restart dovecot",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name:   "the passive Dovecot has lost our settings",
 			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), find("a", api.FindingUncompared), failReplication},
-			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "m2 mailraft host connect",
+			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the active user database is dead", faults: []siteFault{failUsers("a", api.FindingPostfixBacklog), failReplication},
-			health: "critical", reason: "m1: Dovecot can serve no user", remedy: "m1 systemctl restart mariadb",
+			health: "critical", reason: "m1: Dovecot can serve no user", remedy: "mx1.test systemctl restart mariadb",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name: "the passive certificate has expired", faults: []siteFault{find("b", api.FindingCertificateExpired)},
-			health: "degraded", reason: "m2: a certificate is not valid", remedy: "m2 systemctl reload postfix dovecot",
+			health: "degraded", reason: "m2: a certificate is not valid", remedy: "mx2.test systemctl reload postfix dovecot",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the passive disk is full", faults: []siteFault{find("b", api.FindingDiskUnusable), failReplication},
-			health: "degraded", reason: "m2: the disk with Dovecot's mailboxes", remedy: "m2 df -h",
+			health: "degraded", reason: "m2: the disk with Dovecot's mailboxes", remedy: "mx2.test df -h",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the servers cannot reach each other", faults: []siteFault{find("a", api.FindingUncompared), find("b", api.FindingUncompared)},
-			health: "degraded", reason: "m1: its settings and users cannot be compared", remedy: "m1 mailraft host compare",
+			health: "degraded", reason: "m1: its settings and users cannot be compared", remedy: "mx1.test mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "the servers differ", faults: []siteFault{differ("a", 0), differ("b", 3, "user carl@example.org")},
@@ -111,7 +112,7 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "a service is silent", faults: []siteFault{find("b", api.FindingDiskLow), silenceSecondServer},
-			health: "degraded", reason: "m2: the service mailraft-host has not reported", remedy: "m2 systemctl restart mailraft-host",
+			health: "degraded", reason: "m2: the service mailraft-host has not reported", remedy: "mx2.test systemctl restart mailraft-host",
 			readable: "Yes, on m1", failover: "Unknown",
 		}, {
 			name: "the second host is down", faults: []siteFault{silenceSecondServer, stopSecondMember, stopDovecot("b"), failReplication},
@@ -119,7 +120,7 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			readable: "Yes, but only through m1", failover: "No",
 		}, {
 			name: "a newer service finds something else", faults: []siteFault{find("a", "novel")},
-			health: "degraded", reason: "m1: novel: a detail", remedy: "m1 journalctl",
+			health: "degraded", reason: "m1: novel: a detail", remedy: "mx1.test journalctl",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		},
 	} {
@@ -183,6 +184,15 @@ func TestSiteWithoutPostfixAndHAProxyIsCritical(t *testing.T) {
 	}
 }
 
+func TestPartWhoseFaultIsExplainedDoesNotCountAsWorking(t *testing.T) {
+	b := admintest.NewSite(t)
+	stopDovecot("a")(b)
+	find("b", api.FindingProxyDown)(b)
+	if got := currentStatus(t, b).Servers[1].Proxy; got != unknownCondition {
+		t.Errorf("HAProxy is %v", got)
+	}
+}
+
 func TestNewerComparisonEndsADifference(t *testing.T) {
 	b := admintest.NewSite(t)
 	differ("a", 1, "Postfix mynetworks")(b)
@@ -218,7 +228,7 @@ func TestHeadlineSaysWhereUsersAreAfterAFailover(t *testing.T) {
 	stopDovecot("a")(b)
 	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
 
-	want := "Users are on m2 after a failover 0s ago. m1: Dovecot does not answer."
+	want := "Users are on m2 after a failover. m1: Dovecot does not answer."
 	if got := currentStatus(t, b).Headline.Text; got != want {
 		t.Errorf("the headline is %q, want %q", got, want)
 	}

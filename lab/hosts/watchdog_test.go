@@ -70,9 +70,10 @@ type siteFault struct {
 }
 
 const (
-	dovecotLMTP = "lmtp:unix:private/dovecot-lmtp"
-	day         = 24 * time.Hour
-	differences = "the servers host1 and host2 differ: "
+	dovecotLMTP    = "lmtp:unix:private/dovecot-lmtp"
+	day            = 24 * time.Hour
+	inBothPrograms = ": (Postfix.*Dovecot|Dovecot.*Postfix)"
+	differences    = "the servers host1 and host2 differ: "
 )
 
 var siteFaults = []siteFault{
@@ -91,10 +92,10 @@ var siteFaults = []siteFault{
 		problem: "HOST: HAProxy does not lead to the active Dovecot"},
 	{name: "POP3 does not start", cause: "chmod -x /usr/lib/dovecot/pop3-login && doveadm reload",
 		problem: "HOST: Dovecot does not greet", repair: "chmod +x /usr/lib/dovecot/pop3-login"},
-	{name: "a certificate expires soon", problem: "HOST: a certificate expires soon",
+	{name: "a certificate expires soon", problem: "HOST: a certificate expires soon" + inBothPrograms,
 		causeFunc:  func(s *site, host string) { s.installCertificate(host, 3*day, sharedName); s.reloadPrograms(host) },
 		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
-	{name: "a certificate has expired", problem: "HOST: a certificate is not valid",
+	{name: "a certificate has expired", problem: "HOST: a certificate is not valid" + inBothPrograms,
 		causeFunc:  func(s *site, host string) { s.installCertificate(host, -day, sharedName); s.reloadPrograms(host) },
 		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
 	{name: "the firewall is flushed", cause: "nft -f /etc/nftables.conf", problem: "HOST: the firewall .* nftables", endsByItself: true},
