@@ -45,6 +45,7 @@ func watchSite(t *testing.T, release string) {
 	s.step("no alarm", s.doOrdinaryThings)
 	s.step("MariaDB stops on the active server", s.stopActiveDatabase)
 	s.step("a difference is accepted", s.acceptDifference)
+	s.step("only one server has a user", s.addUserToOneServer)
 	s.step("a reboot", s.rebootPassiveServer)
 
 	s.moveMailToSmallDisks()
@@ -109,11 +110,11 @@ var siteFaults = []siteFault{
 	{name: "MariaDB stops", cause: "systemctl stop mariadb", problem: "HOST: Dovecot can serve no user", isOnlyPassive: true},
 	{name: "a setting disables our scripts", cause: "chmod 600 /etc/dovecot/local.conf && chmod 700 /usr/bin/doveadm",
 		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 644 /etc/dovecot/local.conf && chmod 755 /usr/bin/doveadm"},
-	{name: "a setting and a user differ", isOnlyPassive: true,
-		cause: `postconf message_size_limit=20000000 && mariadb mail -e "insert into users values ('new@example.org', 'secret', '1G')"
+	{name: "settings differ", isOnlyPassive: true,
+		cause: `postconf message_size_limit=20000000 && echo 'mail_max_userip_connections = 7' >>/etc/dovecot/local.conf
 			systemctl reload mailraft-host`,
-		problem: differences + ".*message_size_limit.*new@example.org",
-		repair:  `postconf -X message_size_limit && mariadb mail -e "delete from users where name = 'new@example.org'"`},
+		problem: differences + "Dovecot mail_max_userip_connections, Postfix message_size_limit",
+		repair:  "postconf -X message_size_limit && sed -i /mail_max_userip/d /etc/dovecot/local.conf"},
 	{name: "a quota differs", isOnlyPassive: true,
 		cause:   `mariadb mail -e "update users set quota = '2G' where name = 'bert@example.org'" && systemctl reload mailraft-host`,
 		problem: differences + "quota of bert@example.org", repair: `mariadb mail -e "update users set quota = '1G' where name = 'bert@example.org'"`},
@@ -370,6 +371,14 @@ func (s *site) acceptDifference() {
 		s.t.Error("the comparison shows a password")
 	}
 	s.play("host1", blocks[1])
+}
+
+// addUserToOneServer causes a difference, and also a mailbox that cannot be copied.
+func (s *site) addUserToOneServer() {
+	const insert = `mariadb mail -e "insert into users values ('new@example.org', 'secret', '1G')"`
+	s.typeCommand("host1", insert+" && systemctl reload mailraft-host")
+	s.awaitStatus("a difference", func(st api.Status) bool { return slices.Contains(st.Reasons, differences+"user new@example.org") })
+	s.typeCommand("host2", insert+" && mailraft host compare")
 }
 
 // rebootPassiveServer cuts the power for two minutes.
