@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -18,6 +19,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/rehearsal"
 	"mailraft/member/boundary"
 )
 
@@ -33,12 +35,18 @@ const (
 var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
 	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + postfix.FreePortsCommand)
 
+// These are the values of --consent.
+const (
+	consentExpunged = "Expunged" // Dovecot may delete old mail in that folder, although users have it already
+	consentPublic   = "public"   // a pair does not copy public folders
+)
+
 // SetupOptions are what SetUpDovecot needs from the command line.
 type SetupOptions struct {
 	Dovecot         doveadm.Server
 	IsOtherInstance bool         // this Dovecot is not the usual one of the host, so the unit of the package does not fit
 	Sync            *SyncOptions // nil if this server does not run the service of a pair
-	Consent         string       // the folder in which Dovecot may delete old mail, although users have it already
+	Consents        []string     // consentExpunged, consentPublic, or both
 	IsDryRun        bool
 	Out             io.Writer
 
@@ -56,8 +64,9 @@ type SyncOptions struct {
 	Flags       []string // of "mailraft dovecot sync"
 }
 
-// SetUpDovecot adds the settings that a failover needs to a Dovecot, and reloads it. If this server runs the service of a pair,
-// it also gets a certificate for the service, and starts the service. If the reload or the start fails, it restores the settings.
+// SetUpDovecot adds the settings that a failover needs to a Dovecot, reloads it, and rehearses a delivery. If this server runs
+// the service of a pair, it also gets a certificate for the service, and starts the service. If the reload, the rehearsal or
+// the start fails, it restores the settings.
 func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	setup, err := dovecot.NewSetup(ctx, o.Dovecot)
 	if err != nil {
@@ -65,6 +74,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	}
 
 	o.Edit(&setup.Options)
+	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Consents, consentPublic)
 	if o.Sync != nil {
 		_, port, _ := net.SplitHostPort(o.Sync.Peer)
 		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
@@ -88,9 +98,13 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	if err != nil {
 		return ConfigError{err}
 	}
-	if o.Consent != "Expunged" {
+	if err := setup.CheckPublicFolders(); err != nil {
+		return ConfigError{fmt.Errorf("%w; to accept that, add --consent %s", err, o.extendConsent(consentPublic))}
+	}
+	if !slices.Contains(o.Consents, consentExpunged) {
 		if err := plan.CheckExpungedUnused(ctx); err != nil {
-			return ConfigError{fmt.Errorf("%w; rename the folder, or add --consent Expunged if it has only deleted mail", err)}
+			return ConfigError{fmt.Errorf("%w; rename the folder, or add --consent %s if it has only deleted mail",
+				err, o.extendConsent(consentExpunged))}
 		}
 	}
 
@@ -110,6 +124,9 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	}
 
 	err = reloadDovecot(ctx, o.Out, setup)
+	if err == nil {
+		err = rehearse(ctx, o.Out, setup)
+	}
 	if err == nil && o.Sync != nil {
 		err = o.startSyncService(ctx)
 	}
@@ -121,6 +138,11 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 
 	printPorts(o.Out, setup)
 	return nil
+}
+
+// extendConsent returns the value of --consent that adds a consent to the given ones.
+func (o SetupOptions) extendConsent(consent string) string {
+	return strings.Join(append(slices.Clone(o.Consents), consent), ",")
 }
 
 // chooseSecret sets the password with which the two servers log in to each other's doveadm port. The server that is set
@@ -165,6 +187,20 @@ func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error
 		fmt.Fprintln(w, "Dovecot was reloaded.")
 	default:
 		fmt.Fprintln(w, "Dovecot is not running. It uses the settings when it starts.")
+	}
+	return nil
+}
+
+// rehearse returns an error if a failover would not work with the new settings. If nothing can be tried, it only says so.
+func rehearse(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
+	err := rehearsal.Run(ctx, setup.Server())
+	switch {
+	case errors.Is(err, rehearsal.ErrSkipped):
+		fmt.Fprintf(w, "Note: %v.\n", err)
+	case err != nil:
+		return ConfigError{err}
+	default:
+		fmt.Fprintln(w, "The rehearsal has succeeded: a message that was delivered twice was stored once.")
 	}
 	return nil
 }

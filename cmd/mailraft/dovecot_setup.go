@@ -19,7 +19,8 @@ func dovecotSetupCommand() *cli.Command {
 	return newCommand("setup", "add the settings for a failover to the Dovecot of this host\n"+
 		"It opens a port for LMTP, keeps deleted mail in the folder Expunged, "+
 		"and discards repeated deliveries that a mailbox has. "+
-		"It keeps your settings, shows each change, and reloads Dovecot. You can run it again: the settings of Dovecot keep their values "+
+		"It keeps your settings, shows each change, reloads Dovecot, and rehearses a delivery to a temporary mailbox. "+
+		"You can run it again: the settings of Dovecot keep their values "+
 		"if you leave out their flags, but --peer needs all flags of the pair again.\n"+
 		"For a pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. "+
 		"There it asks for the secret that the second server has printed, and for a token of the role mailbox.\n"+
@@ -37,7 +38,8 @@ func dovecotSetupCommand() *cli.Command {
 			DefaultText: "7",
 			Usage:       "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time",
 		},
-		consentFlag("folder Expunged", "Dovecot deletes old mail in it, if users have such a folder already"),
+		consentFlag("folders (Expunged, public, or both with a comma)",
+			"Dovecot deletes old mail in a folder Expunged that users have already, or that a pair does not copy public folders"),
 		stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; starts the service that synchronizes the pair"),
 		stringFlag("database", "`NAME` of the database about which the service reports"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
@@ -59,7 +61,7 @@ func setUpDovecot(c *cli.Context) error {
 	options := mailhost.SetupOptions{
 		Dovecot:         localDovecot(c),
 		IsOtherInstance: c.IsSet("dovecot-config"),
-		Consent:         c.String("consent"),
+		Consents:        strings.FieldsFunc(c.String("consent"), func(r rune) bool { return r == ',' }),
 		IsDryRun:        s.isDryRun,
 		Out:             s.out,
 		Edit: func(o *dovecot.Options) {

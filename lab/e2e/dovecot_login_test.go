@@ -100,7 +100,12 @@ func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
 
 func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
 	t.Parallel()
-	for _, settings := range []string{"service imap {\nuser = nobody\n}\n", "protocol imap {\nmail_uid = nobody\nmail_gid = nogroup\n}\n"} {
+	const user, owner = " {\nuser = nobody\n}\n", " {\nmail_uid = nobody\nmail_gid = nogroup\n}\n"
+	byService := "service imap" + user + "service lmtp" + user
+	// In Dovecot 2.4, our check for duplicates would run as root, and lack an owner that only "protocol lmtp" names.
+	byProtocol := "protocol imap" + owner + byVersion("protocol lmtp"+owner, "service lmtp"+user)
+
+	for _, settings := range []string{byService, byProtocol} {
 		d := startLoginSite(t, settings, "")
 		d.editFile("users", ":65534:65534:", ":::")
 

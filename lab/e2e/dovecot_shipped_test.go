@@ -115,8 +115,10 @@ func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shipp
 }
 
 // setUp runs the setup for a server of a pair, and returns its output.
-func (d *shippedDovecot) setUp() (string, error) {
-	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(),
+func (d *shippedDovecot) setUp() (string, error) { return d.setUpWithConsent("public") }
+
+func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
+	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--consent", consent,
 		"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.doveadm)).CombinedOutput()
 	return string(out), err
 }

@@ -130,7 +130,7 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 
 	hasUID := a.own.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
-	for _, user := range sampleUsers(users) {
+	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
 		hasUID = hasUID || uidField.Match(fields)
 

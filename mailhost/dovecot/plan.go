@@ -86,11 +86,31 @@ func (p *Plan) Undo(err error) error {
 			failed = errors.Join(failed, err)
 		}
 	}
+	if failed == nil {
+		failed = p.restoreCompiledScript()
+	}
+
 	if failed != nil {
 		return fmt.Errorf("%w; the old files could not be restored: %w", err, failed)
 	}
 	return fmt.Errorf("%w; nothing was changed", err)
 }
+
+// restoreCompiledScript lets the compiled Sieve script match the restored one.
+func (p *Plan) restoreCompiledScript() error {
+	i := slices.IndexFunc(p.Files, func(f File) bool { return f.Path == p.sieveScript() })
+	switch {
+	case i < 0:
+		return nil
+	case p.Files[i].exists:
+		_ = p.compileScript(context.Background()) // after a failure, Dovecot compiles the script for each delivery
+		return nil
+	default:
+		return os.RemoveAll(filepath.Join(p.setup.Dir, "mailraft.svbin"))
+	}
+}
+
+func (p *Plan) sieveScript() string { return filepath.Join(p.setup.Dir, "mailraft.sieve") }
 
 func (p *Plan) writeAndCheck(ctx context.Context) error {
 	for _, f := range p.Files {
@@ -101,9 +121,15 @@ func (p *Plan) writeAndCheck(ctx context.Context) error {
 	if _, err := doveadm.RunProgram(ctx, "doveconf", "-c", p.setup.Config, "-n"); err != nil {
 		return err
 	}
-	// Mail users cannot save the compiled script. A script with an error would also disable their own rules.
-	_, err := doveadm.RunProgram(ctx, "sievec", "-c", p.setup.Config, "-P", "sieve_extprograms",
-		"-x", "+"+executeExtension+" +"+pipeExtension, filepath.Join(p.setup.Dir, "mailraft.sieve"))
+	return p.compileScript(ctx)
+}
+
+// compileScript compiles our Sieve script, because mail users cannot save the result. A script with an error would also
+// disable their own rules.
+func (p *Plan) compileScript(ctx context.Context) error {
+	// With the site's plugins, last_login would record a login of root.
+	_, err := doveadm.RunProgram(ctx, "sievec", "-c", p.setup.Config, "-o", "mail_plugins=", "-P", "sieve_extprograms",
+		"-x", "+"+executeExtension+" +"+pipeExtension, p.sieveScript())
 	if err != nil {
 		return fmt.Errorf("%w; if you have set sieve_extensions, add index and variables to it", err)
 	}

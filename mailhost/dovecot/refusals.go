@@ -27,6 +27,22 @@ func (a *additions) checkStorage() error {
 	return nil
 }
 
+// CheckPublicFolders returns an error if a server of a pair has a public namespace, unless the administrator has consented.
+// A disabled namespace counts too, because the user database may enable it.
+func (s *Setup) CheckPublicFolders() error {
+	if s.DoveadmPort == 0 || s.SkipsPublic {
+		return nil
+	}
+
+	for _, kind := range slices.Concat(s.own.find("namespace*/type"), s.own.find("*/namespace*/type")) {
+		if kind.value == "public" {
+			return fmt.Errorf("a pair does not copy the public folders of namespace %s, so after a failover users see only "+
+				"what the other server has in them", kind.nameSection())
+		}
+	}
+	return nil
+}
+
 // checkReplicator returns an error if the replicator of Dovecot 2.3 may run. It would merge two mailboxes while the service
 // puts their twins away, and so undo the user's deletions. The user database can name the replica, so each part counts.
 func (a *additions) checkReplicator() error {

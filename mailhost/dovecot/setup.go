@@ -50,6 +50,8 @@ type Options struct {
 	KeepDeletedDays int    `json:"keep_deleted_days"`
 	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
 	SieveKey        string `json:"sieve_key"`              // shows sieveProgram that its caller is our script
+	// SkipsPublic records the administrator's consent that a pair does not copy public folders.
+	SkipsPublic bool `json:"skips_public,omitempty"`
 	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
 	// The last one has the family that they use between the hosts.
 	Proxies []string   `json:"proxies,omitempty"`
@@ -166,9 +168,9 @@ type additions struct {
 	Readers                    []reader
 	Logins                     []login
 	// MailUser is the setting mail_uid. Dovecot lets a system user look only at mailboxes for which the user database names
-	// its uid, so this user needs a socket of its own. Lookup has the option of doveadm for that socket.
-	MailUser, Lookup string
-	notes            []string
+	// its uid, so this user needs a socket of its own. LookupSocket is its path, or empty.
+	MailUser, LookupSocket string
+	notes                  []string
 
 	// Only the servers of a pair need these.
 	Agent         string // this program, unless the host runs the service
@@ -340,7 +342,7 @@ func (a *additions) addLookup(ctx context.Context) error {
 	}
 	dir, err := a.Server().ReadSetting(ctx, "base_dir")
 	if a.MailUser != "" {
-		a.Lookup = "-o auth_socket_path=" + filepath.Join(dir, "mailraft-userdb") + " "
+		a.LookupSocket = filepath.Join(dir, "mailraft-userdb")
 	}
 	return err
 }

@@ -62,7 +62,7 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
 
 	var denied []string
-	sample := sampleUsers(users)
+	sample := SampleUsers(users)
 	for _, user := range sample {
 		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user) // the service reports other failures
 		if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
@@ -81,8 +81,8 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 	return nil
 }
 
-// sampleUsers returns up to ten users, from all parts of a list.
-func sampleUsers(users []string) (sample []string) {
+// SampleUsers returns up to ten users, from all parts of a list.
+func SampleUsers(users []string) (sample []string) {
 	count := min(len(users), 10)
 	for i := range count {
 		sample = append(sample, users[i*len(users)/count])

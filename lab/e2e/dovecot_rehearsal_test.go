@@ -1,0 +1,186 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"os"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// The setup rehearses a repeated delivery. These tests give it faults that none of its checks of the settings knows, and sites
+// whose settings would carry the rehearsal to other places.
+
+const rehearsed = "The rehearsal has succeeded"
+
+// startForRehearsal starts a site with the user ann, runs a shell script in its directory, and adds the settings.
+// Dovecot reads them when the setup reloads it.
+func startForRehearsal(t *testing.T, script, settings, fields string) syncPeer {
+	d := syncPeer{startUnprepared(limitScenario(t), t, dovecotSite{})}
+	d.runScript("install -d -o 65534 -g 65534 mail; " + script)
+	writeText(t, d.dir+"/users", strings.ReplaceAll("ann:{PLAIN}secret:65534:65534::DIR/mail/ann::"+fields+"\n", "DIR", d.dir), 0o644)
+
+	text, _ := os.ReadFile(d.config())
+	writeText(t, d.config(), string(text)+strings.ReplaceAll(settings, "DIR", d.dir), 0o644)
+	d.await("Dovecot knows ann", func() error { return d.command("doveadm", "-c", d.config(), "user", "-u", "ann").Run() })
+	return d
+}
+
+func (d syncPeer) runScript(script string) string {
+	d.t.Helper()
+	return runCommand(d.t, "sh", "-ec", "cd "+d.dir+"; "+script)
+}
+
+// inPluginSection returns settings of plugins, which Dovecot 2.3 keeps in a section.
+func inPluginSection(lines string) string { return byVersion("plugin {\n"+lines+"}\n", lines) }
+
+func TestDovecotRehearsalRefusesScriptsThatFailInSilence(t *testing.T) {
+	t.Parallel()
+	const keys = "openssl ecparam -name prime256v1 -genkey | openssl pkey -out key; openssl pkey -in key -pubout -out key.pub; chmod 600 key"
+	const encryption = "mail_plugins = mail_crypt\nplugin {\n mail_crypt_global_private_key = <DIR/key\n" +
+		" mail_crypt_global_public_key = <DIR/key.pub\n mail_crypt_save_version = 2\n}\n"
+
+	for name, c := range map[string]struct {
+		script, settings, want, remedy string
+		isOnlyFor23                    bool
+	}{
+		"only root can read the key": {
+			script: keys, settings: encryption, want: "/key: Permission denied", remedy: "chown 65534 key", isOnlyFor23: true,
+		},
+		"only root can read the settings": {script: "chmod 600 dovecot.conf", want: "Permission denied", remedy: "chmod 644 dovecot.conf"},
+		"only root can look up users": {
+			settings: "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n", want: "auth-userdb",
+			remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
+		},
+		"only root can enter the directory for programs": {
+			script: "mkdir -m 700 programs", settings: inPluginSection("sieve_execute_bin_dir = DIR/programs\n"), want: "programs",
+			remedy: "chmod 755 programs",
+		},
+	} {
+		if c.isOnlyFor23 && *dovecot24Tree != "" {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startForRehearsal(t, c.script, c.settings, "")
+			const listFiles = "cat dovecot.conf; find . -type f ! -path './run/*' ! -name '*.log' | sort; find run -name 'mailraft-r*'"
+			before := d.runScript(listFiles)
+
+			out, err := d.setUp()
+			_, refusal, _ := strings.Cut(out, "the rehearsal ")
+			if err == nil || !strings.Contains(refusal, c.want) {
+				t.Fatalf("want a refusal with %q, got %v:\n%s", c.want, err, out[max(0, len(out)-600):])
+			}
+			t.Log(refusal)
+			if after := d.runScript(listFiles); after != before {
+				t.Errorf("the refused setup has left changes:\n%s", after)
+			}
+
+			d.runScript(c.remedy)
+			d.mustSetUp()
+			d.deliverStamped("ann", 1, 1)
+			d.deliverStamped("ann", 1, 2)
+			d.expectVisible("1 INBOX")
+		})
+	}
+}
+
+// Each place to which these sites write for a user is below the directory mail.
+func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
+	t.Parallel()
+	const program = `mkdir programs; printf '#!/bin/sh\n: >%s/mail/piped\n' "$PWD" >programs/pipe; chmod 755 programs/pipe; ` +
+		`echo 'require "vnd.dovecot.pipe"; pipe "pipe";' >site.sieve`
+	ownScripts := byVersion("plugin {\n sieve_plugins = sieve_extprograms\n sieve_extensions = +vnd.dovecot.pipe\n"+
+		" sieve_pipe_bin_dir = DIR/programs\n sieve_before = DIR/site.sieve\n sieve_discard = DIR/site.sieve\n}\n",
+		"sieve_plugins = sieve_extprograms\nsieve_extensions {\n vnd.dovecot.pipe = yes\n}\nsieve_pipe_bin_dir = DIR/programs\n"+
+			"sieve_script site {\n type = before\n path = DIR/site.sieve\n}\n")
+	databases := byVersion("mail_plugins = quota quota_clone last_login\nplugin {\n quota = dict:user::file:DIR/mail/quota\n"+
+		" quota_clone_dict = file:DIR/mail/clone\n last_login_dict = file:DIR/mail/logins\n}\n",
+		"mail_plugins = quota quota_clone last_login\nquota user {\n}\nquota_clone {\n dict file {\n path = DIR/mail/clone\n }\n}\n"+
+			"last_login {\n dict file {\n path = DIR/mail/logins\n }\n}\n")
+	sharing := byVersion("mail_plugins = acl\nplugin {\n acl = vfile\n acl_shared_dict = file:DIR/mail/shares\n}\n"+
+		"namespace others {\n type = shared\n separator = .\n prefix = Users.%%u.\n"+
+		" location = maildir:%%h/Maildir:INDEXPVT=DIR/mail/seen/%u/%%u\n}\n",
+		"mail_plugins = acl\nacl_driver = vfile\nnamespace others {\n type = shared\n separator = .\n prefix = Users.$user.\n"+
+			" mail_path = %{owner_home}/Maildir\n mail_index_private_path = DIR/mail/seen/%{user}/%{owner_user}\n}\n")
+
+	for name, c := range map[string]struct {
+		script, settings, fields string
+		isSingle                 bool
+	}{
+		"mdbox outside of the home": {settings: byVersion("mail_location = mdbox:DIR/mail/box/%u:INDEX=DIR/mail/index/%u:ALT=DIR/mail/alt/%u\n",
+			"mail_driver = mdbox\nmail_path = DIR/mail/box/%{user}\nmail_index_path = DIR/mail/index/%{user}\n")},
+		"location from the user database": {fields: byVersion("userdb_mail=maildir:DIR/mail/box", "userdb_mail_path=DIR/mail/box")},
+		"location in a field of its own": {fields: "userdb_place=DIR/mail/box", settings: "namespace inbox {\n " +
+			byVersion("location = maildir:", "mail_path = ") + "%{userdb:place}\n}\n"},
+		"location of the namespace": {settings: "namespace inbox {\n prefix = INBOX.\n " +
+			byVersion("location = maildir:DIR/mail/box/%u:INDEX=%h/index", "mail_path = DIR/mail/box/%{user}") + "\n}\n"},
+		"home as Maildir":           {settings: byVersion("mail_location = maildir:%h\n", "mail_path = %{home}\n")},
+		"own scripts":               {script: program, settings: ownScripts},
+		"plugins with databases":    {settings: databases},
+		"shared and public folders": {settings: sharing + publicNamespace()},
+		"LMTP without root":         {settings: "service lmtp {\n user = nobody\n group = nogroup\n}\n"},
+		"single server with mbox": {isSingle: true, settings: byVersion("mail_location = mbox:~/mail:INBOX=DIR/mail/spool/%u\n",
+			"mail_driver = mbox\nmail_path = %{home}/mail\nmail_inbox_path = DIR/mail/spool/%{user}\n")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startForRehearsal(t, c.script, c.settings, c.fields)
+			command := []string{exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp)}
+			command = append(command, "--consent", "Expunged,public") // otherwise the setup opens the mailbox of ann
+			if !c.isSingle {
+				command = append(command, "--doveadm-port", portOfAddress(d.shippedDovecot.doveadm))
+			}
+
+			if out, err := d.command(command...).CombinedOutput(); err != nil || !strings.Contains(string(out), rehearsed) {
+				t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
+			}
+			if traces := d.runScript("find mail -mindepth 1; find run -name 'mailraft-r*'; grep -E 'rehearsal|Error' *.log || :"); traces != "" {
+				t.Errorf("the rehearsal has left:\n%s", traces)
+			}
+		})
+	}
+}
+
+func TestDovecotRehearsalsWaitForEachOtherAndCleanUpAfterAKill(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "", "", "")
+	d.mustSetUp()
+
+	// The setup runs chown when it has created the mailbox.
+	d.runScript(`mkdir bin; printf '#!/bin/sh\n/bin/chown "$@"; kill -9 $PPID\n' >bin/chown; chmod 755 bin/chown`)
+	killed := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config())
+	killed.Env = append(os.Environ(), "PATH="+d.dir+"/bin:"+os.Getenv("PATH"))
+	if err := killed.Run(); err == nil || d.runScript("find run -name 'mailraft-r*'") == "" {
+		t.Fatalf("the setup was not killed during its rehearsal: %v", err)
+	}
+
+	var setups sync.WaitGroup
+	for range 2 {
+		setups.Go(func() {
+			if out, err := d.setUp(); err != nil || !strings.Contains(out, rehearsed) {
+				t.Errorf("the setup has not rehearsed: %v\n%s", err, out)
+			}
+		})
+	}
+	setups.Wait()
+	if left := d.runScript("find run -name 'mailraft-r*'"); left != "" {
+		t.Errorf("the rehearsals have left %s", left)
+	}
+}
+
+func TestDovecotSetupAsksOnceForConsentToPublicFolders(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "", publicNamespace(), "")
+	d.setUpSingle()
+
+	if out, err := d.setUpWithConsent("Expunged"); err == nil || !strings.Contains(out, "add --consent Expunged,public") {
+		t.Fatalf("want a refusal that names the consent, got %v:\n%s", err, out)
+	}
+	for _, consent := range []string{"Expunged,public", ""} {
+		if out, err := d.setUpWithConsent(consent); err != nil {
+			t.Fatalf("with the consent %q: %v\n%s", consent, err, out)
+		}
+	}
+}

@@ -1,0 +1,178 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// Package rehearsal delivers mail to a made-up user, with the settings of the site. Some of these settings would carry that
+// mail to other places: a shared disk, an SQL table, or another address. This file finds them, and returns the fields of
+// a user database that override them.
+
+// Stage has the settings that a rehearsal needs.
+type Stage struct {
+	Layout
+	Dir       string // exists only during a rehearsal; our scripts know a rehearsal by a home below it
+	IsPair    bool
+	IsRunning bool
+
+	// These describe the service lmtp. The user and the group are empty if it runs as root.
+	Program, User, Group string
+	ExtraGroups          []string
+	MailUID, MailGID     string // the settings mail_uid and mail_gid for LMTP
+
+	all settings
+}
+
+// RehearsalDir returns the directory of a rehearsal.
+func (l Layout) RehearsalDir() string { return l.StateDir + "-rehearsal" }
+
+// ReadStage reads the settings of a Dovecot that was set up. It writes nothing.
+func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
+	l, all, err := readLayout(ctx, server)
+	if err != nil {
+		return nil, err
+	}
+	s := &Stage{Layout: l, Dir: l.RehearsalDir(), all: all}
+	s.MailUID, s.MailGID = all.get("lmtp", "mail_uid"), all.get("lmtp", "mail_gid")
+
+	var options Options
+	text, err := os.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
+	if err := cmp.Or(err, json.Unmarshal(text, &options)); err != nil {
+		return nil, fmt.Errorf("read the options of the last setup: %w", err)
+	}
+	s.IsPair = options.DoveadmPort != 0
+
+	// Dovecot 2.4 prints these defaults only on request.
+	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", l.Config, "-x",
+		"base_dir", "libexec_dir", "default_internal_user", "default_internal_group", "service")
+	if err != nil {
+		return nil, err
+	}
+	values := parseSettings(out)
+	expand := func(text string) string {
+		return settingVariable.ReplaceAllStringFunc(text, func(variable string) string {
+			return values.get("", strings.TrimPrefix(variable[1:], "SET:"))
+		})
+	}
+	get := func(name string) string { return expand(values.get("", "service lmtp/"+name)) }
+
+	s.Program = filepath.Join(values.get("", "libexec_dir"), "lmtp")
+	s.User, s.Group = get("user"), get("group")
+	s.ExtraGroups = strings.Fields(strings.ReplaceAll(get("extra_groups"), ",", " "))
+	for _, group := range values.find("service lmtp/extra_groups/*") {
+		s.ExtraGroups = append(s.ExtraGroups, expand(group.name))
+	}
+
+	_, err = os.Stat(filepath.Join(values.get("", "base_dir"), "master.pid"))
+	s.IsRunning = err == nil
+	return s, nil
+}
+
+// settingVariable matches a reference to another setting that doveconf leaves in a service, such as $default_internal_group.
+var settingVariable = regexp.MustCompile(`\$(SET:)?\w+`)
+
+// localPlugins are the plugins that decide how mail is stored and read, and that write only to the mailbox. A rehearsal turns
+// all others off, such as quota, last_login and fts, because they may write to a database, or send a notice.
+var localPlugins = []string{"acl", "lazy_expunge", "mail_compress", "mail_crypt", "sieve", "virtual", "zlib"}
+
+var (
+	// storageName matches the settings and fields that name a place for the files of a user.
+	storageName = regexp.MustCompile(`^(namespace/[^/]+/)?(home|mail|location|mail_(home|location|path|attachment_dir|` +
+		`(inbox|index|index_private|cache|control|alt|volatile|ext_attachment)_path))$|^sieve_user_log(_path)?$`)
+	// absolutePath matches each path in a value such as "maildir:/srv/mail:INDEX=/srv/index".
+	absolutePath = regexp.MustCompile(`(^|[:=])(/[^:]*)`)
+	// These match the variables with which a path can begin. Dovecot does not expand them in the fields of a user database.
+	homeVariable  = regexp.MustCompile(`(^|[:=])%(h|\{home\})`)
+	fieldVariable = regexp.MustCompile(`%\{userdb:[^}]*\}`)
+	// scriptName matches the settings of Dovecot 2.3 that name Sieve scripts.
+	scriptName = regexp.MustCompile(`^sieve(_(before\d*|after\d*|default|discard))?$`)
+)
+
+// Confine returns the fields of a user for a protocol, changed so that all files of the user are below root, and that
+// the Sieve script standIn takes the place of each script of the site. It also returns the paths that it has moved.
+func (s *Stage) Confine(protocol string, user map[string]string, root, standIn string) (fields map[string]string, paths []string) {
+	fields = map[string]string{}
+	values := s.all.flatten(protocol)
+	maps.Copy(values, user)
+
+	for name, value := range values {
+		script, isScriptOf24 := strings.CutPrefix(name, "sieve_script/")
+		script, _, _ = strings.Cut(script, "/")
+		isOurs := script == "mailraft" || value == filepath.Join(s.Server().OwnDir(), "mailraft.sieve")
+		_, isUserField := user[name]
+
+		switch {
+		case storageName.MatchString(name) && value != "":
+			value = homeVariable.ReplaceAllString(value, "${1}~")
+			value = fieldVariable.ReplaceAllString(value, "/field")
+			fields[name] = absolutePath.ReplaceAllString(value, "${1}"+root+"${2}")
+			for _, match := range absolutePath.FindAllStringSubmatch(value, -1) {
+				paths = append(paths, filepath.Join(root, match[2]))
+			}
+		case isScriptOf24 && !isOurs:
+			section := "sieve_script/" + script
+			fields[section+"/driver"], fields[section+"/path"] = "file", standIn
+			fields[section+"/active_path"], fields[section+"/bin_path"] = "", ""
+		case scriptName.MatchString(name) && value != "" && !isOurs:
+			fields[name] = standIn
+		case name == "mail_attribute_dict" && value != "": // mail_crypt may keep the keys of a user there
+			fields[name] = "file:" + root + "/attributes"
+		case name == "mail_chroot" || name == "acl_shared_dict":
+			fields[name] = ""
+		case isUserField && name != "chroot" && name != "chdir" && !strings.HasPrefix(name, "mail_plugins"):
+			fields[name] = value
+		}
+	}
+
+	// The field mail already has the location that applies to the user.
+	delete(fields, "mail_location")
+	delete(fields, "mail_home")
+	if s.Version == "2.3" {
+		fields["mail"] = cmp.Or(fields["mail"], "maildir:~/Maildir") // Dovecot cannot detect the format of an empty home
+	} else {
+		fields["mail_attribute/dict"], fields["mail_attribute/dict/mailraft/driver"] = "mailraft", "file"
+		fields["mail_attribute/dict/mailraft/path"] = root + "/attributes"
+	}
+
+	isUnused := func(plugin string) bool {
+		if own, hasOwn := user["mail_plugins"]; hasOwn {
+			return !hasWord(own, plugin)
+		}
+		return !s.all.lists(protocol, "mail_plugins", plugin)
+	}
+	fields["mail_plugins"] = strings.Join(slices.DeleteFunc(slices.Clone(localPlugins), isUnused), " ")
+	return fields, paths
+}
+
+// flatten returns the settings for a protocol by the names that a user database gives them, such as "namespace/inbox/prefix".
+func (all settings) flatten(protocol string) map[string]string {
+	values := map[string]string{}
+	for _, s := range all { // doveconf prints the sections for protocols last
+		if s.value == "" { // in such a section, it also prints an inherited location as empty
+			continue
+		}
+
+		var parts []string
+		for _, section := range s.sections {
+			kind, name, _ := strings.Cut(section, " ")
+			excluded, isNegated := strings.CutPrefix(name, "!")
+			appliesHere := kind == "protocol" && (name == protocol || isNegated && excluded != protocol)
+			if !appliesHere && kind != "plugin" {
+				parts = append(parts, kind, name)
+			}
+		}
+		values[strings.Join(append(parts, s.name), "/")] = s.value
+	}
+	return values
+}

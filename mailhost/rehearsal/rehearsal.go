@@ -1,0 +1,191 @@
+package rehearsal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+)
+
+// This file has the steps of a rehearsal, and turns a failure into one line for the administrator.
+
+// ErrSkipped means that nothing could be tried, and that this is no fault of the settings.
+var ErrSkipped = errors.New("no delivery was rehearsed")
+
+const (
+	attempts    = 3 // a reload or a setup can disturb an attempt
+	attemptTime = 2 * time.Minute
+
+	// The made-up server has the block 2 of UIDs, and mailraft-mailbox raises INBOX to the start of that block.
+	role      = "2 0\n"
+	raisedUID = 2 << 16
+)
+
+// Run rehearses on a Dovecot that was set up. An error names the step, the cause and the remedy in one line. It wraps ErrSkipped
+// if Dovecot is not running, if the caller is not root, or if a single server lists no user.
+func Run(ctx context.Context, s doveadm.Server) error {
+	for attempt := 1; ; attempt++ {
+		err := runOnce(ctx, s)
+		if err == nil || errors.Is(err, ErrSkipped) || attempt == attempts {
+			return err
+		}
+
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// rehearsal is one attempt.
+type rehearsal struct {
+	*dovecot.Stage
+	user madeUpUser
+
+	serviceUID, serviceGID string // of the service lmtp; empty if it runs as root
+}
+
+func runOnce(ctx context.Context, s doveadm.Server) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	defer cancel()
+
+	stage, err := dovecot.ReadStage(ctx, s)
+	switch {
+	case err != nil:
+		return fmt.Errorf(`the rehearsal cannot read the settings: %s; run "mailraft dovecot setup"`, findCause(err.Error()))
+	case !stage.IsRunning:
+		return fmt.Errorf("%w, because Dovecot is not running", ErrSkipped)
+	case os.Geteuid() != 0:
+		return fmt.Errorf("%w, because that needs root", ErrSkipped)
+	}
+
+	r := &rehearsal{Stage: stage}
+	if err := r.readServiceIDs(ctx); err != nil {
+		return fmt.Errorf("the rehearsal cannot start LMTP: %w; create the user of the service lmtp", err)
+	}
+
+	err = r.chooseUser(ctx)
+	switch {
+	case err != nil && !r.IsPair:
+		return fmt.Errorf("%w, because Dovecot lists no user that it knows", ErrSkipped)
+	case err != nil:
+		return fmt.Errorf(`the rehearsal found no user: %s; "doveadm user '*'" must list users that "doveadm user NAME" knows`,
+			findCause(err.Error()))
+	}
+
+	cleanUp, err := r.prepare(ctx)
+	if err != nil {
+		return fmt.Errorf("the rehearsal cannot create its mailbox: %w; let root write to %s", err, filepath.Dir(r.Dir))
+	}
+	defer cleanUp()
+	return r.perform(ctx)
+}
+
+// perform delivers the message twice, and judges by the content of the mailbox.
+func (r *rehearsal) perform(ctx context.Context) error {
+	// A mailbox without folders has no UIDs to raise. This command creates INBOX.
+	if _, err := r.runDoveadm(ctx, "mailbox", "status", "-u", r.user.name, "uidnext", "INBOX"); err != nil {
+		return r.explain("could not open its mailbox", err.Error())
+	}
+
+	log, err := r.deliverTwice(ctx)
+	if err != nil {
+		return r.explain("could not deliver a message", log+"\n"+err.Error())
+	}
+
+	out, err := r.runDoveadm(ctx, "-f", "flow", "fetch", "-u", r.user.name, "uid", "mailbox", "INBOX")
+	uids := strings.Fields(strings.ReplaceAll(out, "uid=", ""))
+	switch {
+	case err != nil:
+		return r.explain("could not read its message", err.Error())
+	case len(uids) != 1:
+		return r.explain(fmt.Sprintf("delivered a message twice, and found %d copies instead of one", len(uids)), log)
+	case !r.IsPair:
+		return nil
+	}
+
+	if uid, _ := strconv.Atoi(uids[0]); uid < raisedUID {
+		return r.explain("could not raise UIDs", log)
+	}
+
+	// The marker shows that all folders were raised. Like a login, this call lacks the further groups that LMTP has.
+	script := exec.CommandContext(ctx, filepath.Join(r.Server().OwnDir(), doveadm.MailboxScript), "marker", r.user.name)
+	script.Env, script.WaitDelay = []string{"HOME=" + r.root()}, time.Second
+	marker, _ := script.CombinedOutput() // the text shows a failure
+	if !strings.Contains(string(marker), "2 done") {
+		return r.explain("could not raise the UIDs of all folders", string(marker)+"\n"+log)
+	}
+	return nil
+}
+
+// runDoveadm runs a command for the made-up user. It returns an error only if doveadm fails, and not if it merely logs one.
+func (r *rehearsal) runDoveadm(ctx context.Context, args ...string) (string, error) {
+	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.socket(), "-o", "stats_writer_socket_path="}
+
+	// A site may name the owner of the mail only for LMTP. Our scripts inherit that owner, but root does not.
+	if r.user.fields["doveadm"]["uid"] == "" {
+		forLMTP := r.user.fields["lmtp"]
+		uid, gid := cmp.Or(forLMTP["uid"], r.MailUID, r.serviceUID), cmp.Or(forLMTP["gid"], r.MailGID, r.serviceGID)
+		options = append(options, "-o", "mail_uid="+uid, "-o", "mail_gid="+gid)
+	}
+	return doveadm.RunProgram(ctx, "doveadm", append(options, args...)...)
+}
+
+// explain returns the error for a step, with the cause that the messages of Dovecot and of our scripts show.
+func (r *rehearsal) explain(failure, messages string) error {
+	if !errorLine.MatchString(messages) {
+		return fmt.Errorf(`the rehearsal %s, because our Sieve script did not run first, or failed; `+
+			`remove fields for Sieve and mail_plugins from the user database, and run "mailraft dovecot setup"`, failure)
+	}
+	return fmt.Errorf("the rehearsal %s: %s; repair this for the system user %s, which runs our scripts and doveadm",
+		failure, findCause(messages), r.user.owner)
+}
+
+// errorLine matches an error of Dovecot, of a shell, or of a step in this package. Its group leaves out Dovecot's prefixes.
+var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic): )(.+)|^(.*(?:Permission denied|not found|LMTP answers).*)`)
+
+// findCause returns the first error among messages. If it is long, its middle is left out, because the end has the reason.
+func findCause(messages string) string {
+	cause, _, _ := strings.Cut(messages, "\n")
+	if match := errorLine.FindStringSubmatch(messages); match != nil {
+		cause = match[1] + match[2]
+	}
+
+	const start, end = 40, 110
+	if letters := []rune(cause); len(letters) > start+end {
+		return string(letters[:start]) + "…" + string(letters[len(letters)-end:])
+	}
+	return cause
+}
+
+// lock waits until no other rehearsal runs. The lock ends when the file is closed, or when the process dies.
+func (r *rehearsal) lock(ctx context.Context) (*os.File, error) {
+	parent, err := os.Open(filepath.Dir(r.Dir))
+	if err != nil {
+		return nil, err
+	}
+
+	for {
+		err := syscall.Flock(int(parent.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
+			return parent, nil
+		}
+		if err != syscall.EWOULDBLOCK || ctx.Err() != nil {
+			parent.Close()
+			return nil, fmt.Errorf("lock %s: %w", parent.Name(), err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}
