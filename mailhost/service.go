@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/drift"
+	"mailraft/mailhost/rehearsal"
 	"mailraft/mailhost/watchdog"
 
 	"github.com/hashicorp/go-hclog"
@@ -61,9 +62,18 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		ProxySocket:  proxySocket,
 		Locate:       o.locate,
 		Send:         o.sendReport,
+		Rehearse:     rehearseUnlessSkipped,
 		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
 	}
 	w.Run(ctx, o.Reload)
+	return nil
+}
+
+// rehearseUnlessSkipped returns an error only for a rehearsal that has failed. A stopped Dovecot is a finding of its own.
+func rehearseUnlessSkipped(ctx context.Context) error {
+	if err := rehearsal.Run(ctx, doveadm.Server{}); !errors.Is(err, rehearsal.ErrSkipped) {
+		return err
+	}
 	return nil
 }
 

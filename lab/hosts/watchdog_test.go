@@ -108,8 +108,8 @@ var siteFaults = []siteFault{
 		problem: "HOST: the disk with Dovecot's mailboxes stores nothing", repair: "rm /var/vmail/filler"},
 	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: the service mailraft-host has not reported"},
 	{name: "MariaDB stops", cause: "systemctl stop mariadb", problem: "HOST: Dovecot can serve no user", isOnlyPassive: true},
-	{name: "a setting disables our scripts", cause: "chmod 600 /etc/dovecot/local.conf && chmod 700 /usr/bin/doveadm",
-		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 644 /etc/dovecot/local.conf && chmod 755 /usr/bin/doveadm"},
+	{name: "only root can read Dovecot's settings", cause: "chmod 600 /etc/dovecot/dovecot.conf",
+		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 644 /etc/dovecot/dovecot.conf"},
 	{name: "settings differ", isOnlyPassive: true,
 		cause: `postconf message_size_limit=20000000 && echo 'mail_max_userip_connections = 7' >>/etc/dovecot/local.conf
 			systemctl reload mailraft-host`,
