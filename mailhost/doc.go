@@ -3,6 +3,6 @@
 // shows each change, and restarts these programs. Each command can be repeated.
 //
 // It does not read the command line, and changes neither mail nor another host's files. The packages below it know the
-// settings of Dovecot (dovecot) and of Postfix (postfix), run Dovecot's commands (doveadm), copy the mailboxes (pair), and
-// try what users use (watchdog).
+// settings of Dovecot (dovecot) and of Postfix (postfix), run Dovecot's commands (doveadm), copy the mailboxes (pair), try
+// a delivery (rehearsal), try what users use (watchdog), and compare the two servers (drift).
 package mailhost

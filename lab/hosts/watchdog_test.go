@@ -261,9 +261,12 @@ func (s *site) provoke(f siteFault, host string) {
 	s.applyRemedy(st.Actions[0], host)
 }
 
+// machines has the machines by the names that their hosts give themselves.
+var machines = map[string]string{"mbx1.example.org": "host1", "mbx2.example.org": "host2"}
+
 // applyRemedy runs a remedy on its host. One that names no host runs on the given one.
 func (s *site) applyRemedy(a api.Action, host string) {
-	if a.Host != "" && a.Host != host {
+	if a.Host != "" && machines[a.Host] != host {
 		s.t.Fatalf("the remedy %q is for %s, want %s", a.Command, a.Host, host)
 	}
 	s.typeCommand(host, a.Command)
@@ -281,7 +284,7 @@ func (s *site) stopEntrances() {
 	s.typeCommand("host3", "mailraft check; test $? = 2")
 
 	for _, a := range st.Actions {
-		s.typeCommand(a.Host, a.Command)
+		s.typeCommand(machines[a.Host], a.Command)
 	}
 }
 
