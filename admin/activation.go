@@ -101,6 +101,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
 			"unless it was filled from the active copy since then, activate it with this time", order.Copy, known))
 	}
+
 	if !order.DryRun {
 		return reply, activate, nil
 	}
@@ -134,6 +135,7 @@ func (c *call) commitActivation(reply *api.Activation, activate command.Activate
 		return err
 	}
 	reply.Index = done.Index
+
 	c.openView()
 	for row := range c.v.BoundaryEvents(done.Index - 1) {
 		event := row.Events[0] // an activation is the first event of its entry
@@ -143,6 +145,7 @@ func (c *call) commitActivation(reply *api.Activation, activate command.Activate
 			reply.StartReason = event.Detail
 		}
 	}
+
 	c.logChanges(reply.Index, api.ChangeItem{
 		Kind:   ops.Database,
 		Name:   reply.Database,
@@ -179,6 +182,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 	if err != nil || wait > pollTimeMax {
 		return active, api.BadRequestf("wait: %q is not a time of at most %s", c.query.Get("wait"), mail.FormatDuration(pollTimeMax))
 	}
+
 	waiting, stopWaiting := context.WithTimeout(c.ctx, wait)
 	defer stopWaiting()
 	defer context.AfterFunc(c.running, stopWaiting)()
@@ -189,6 +193,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 		if err != nil || active.Activation > after || isLast {
 			return active, err
 		}
+
 		select {
 		case <-changed:
 		case <-waiting.Done():

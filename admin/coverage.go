@@ -27,6 +27,7 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 	if list.Counting { // after its start, the member first has to add up the Safety Net
 		return list, nil
 	}
+
 	for d := range c.v.Databases() {
 		total := sums.Total(d.Name)
 		item := api.Coverage{
@@ -43,6 +44,7 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 		}
 		list.Items = append(list.Items, item)
 	}
+
 	if c.isTrue("disk") {
 		return list, c.measureDisk(list.Items)
 	}
@@ -69,7 +71,7 @@ func listHours(v *tables.View, known []coverage.Hour, now mail.Time) (hours []ap
 	return hours
 }
 
-// findMissingMail returns what an activation of a copy would send again. It computes the start in the same
+// findMissingMail returns the mail that an activation of a copy would send again. It computes the start in the same
 // way as a dry run of the activation, so that both agree. It leaves out the older mail for exceptions.
 func findMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
 	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: no administrator says how complete the copy is

@@ -29,12 +29,14 @@ func (s *Server) Remote(clients Clients) http.Handler {
 	reports := s.newReportHandler()
 	helpdesk := s.newHelpdeskHandler(handler)
 	renew := s.serve(func(c *call) error { return renewCertificate(c, clients) })
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		role, err := clients.Role(r)
 		w.Header().Set(api.HeaderRole, string(role))
 		if role != tables.RoleClient {
 			r = limitRequest(w, r)
 		}
+
 		switch {
 		case err != nil:
 			writeProblem(w, api.Forbiddenf("%v", err))

@@ -24,6 +24,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	if err != nil {
 		return err
 	}
+
 	if order.DataThrough.IsZero() && len(order.Failed) == 0 && order.RunState == (api.RunState{}) {
 		return api.BadRequestf("data_through is missing: the time up to which the copy is complete")
 	}
@@ -36,6 +37,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	if err := completeReport(d, &order); err != nil {
 		return err
 	}
+
 	c := d.Copy(order.Copy)
 	through := order.DataThrough.Of(p.now)
 	item := api.ChangeItem{
@@ -45,6 +47,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 		From:   c.DataThrough.String(),
 		To:     through.String(),
 	}
+
 	record := d.ReplicationOf(c.Name)
 	hadFailures := record.Failures > 0 || record.Exceptions != nil // the report clears them
 	hasFailures := len(order.Failed) > 0 || order.Exceptions != nil || hadFailures
@@ -56,6 +59,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 		item.Action = ops.None
 	}
 	p.add(item)
+
 	change := command.DatabaseChange{
 		Op:       ops.Report,
 		Name:     d.Name,
@@ -78,7 +82,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	return nil
 }
 
-// shortenExceptions limits what a report adds to the log. An exception whose name is left out gets the earliest time.
+// shortenExceptions limits the size of a report in the log. An exception that is left out gets the earliest time.
 func shortenExceptions(x api.Exceptions) *api.Exceptions {
 	x.Named = slices.DeleteFunc(x.Named, func(m api.Exception) bool { return tables.Short(m.Mailbox) != m.Mailbox })
 	x.Named = x.Named[:min(len(x.Named), tables.NamedMax)]
@@ -94,6 +98,7 @@ func completeReport(d tables.Database, order *api.CopyReport) error {
 			return noSuchCopy(d, name)
 		}
 	}
+
 	findOther := func(name string) string {
 		return d.Copies[slices.IndexFunc(d.Copies, func(c api.Copy) bool { return c.Name != name })].Name
 	}
