@@ -70,9 +70,10 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 	d.addUsers(map[string]string{"ann": ""})
 	config, _ := os.ReadFile(d.config())
 
+	acl := byVersion("plugin {\n acl = vfile\n}", "acl_driver = vfile")
 	obstacles := map[string]string{
 		"mail_full_filesystem_access rules out ACLs": "mail_full_filesystem_access = yes\n",
-		`"protocol !doveadm" has settings for ACLs`:  "protocol !doveadm {\n" + byVersion("plugin {\n acl = vfile\n}", "acl_driver = vfile") + "\n}\n",
+		`"protocol !doveadm" has settings for ACLs`:  "protocol !doveadm {\n" + acl + "\n}\n",
 	}
 	if *dovecot24Tree == "" {
 		obstacles["differs by user"] = "mail_plugins = acl\nplugin {\n acl = vfile:/etc/dovecot/%d.acl\n}\n"
@@ -134,7 +135,7 @@ func (s lockedSite) expand(text string) string {
 
 // start starts the site as it is before the setup.
 func (s lockedSite) start(t *testing.T) syncPeer {
-	settings := byVersion(lockedSite23, lockedSite24)
+	settings := lockedNamespaces + byVersion(lockedSite23, lockedSite24)
 	if s.acl != "" {
 		settings += s.acl + byVersion(lockedShared23, lockedShared24)
 	}
@@ -402,13 +403,9 @@ func (d syncPeer) tryToSelect(folder string) error {
 	return err
 }
 
-const lockedSite23 = `
+// lockedNamespaces has the settings that both versions of Dovecot understand. lockedSite23 and lockedSite24 add the others.
+const lockedNamespaces = `
 mail_plugins = quota virtual
-plugin {
-  quota = count
-  quota_vsizes = yes
-  quota_rule = *:messages=100
-}
 namespace inbox {
   prefix = PREFIX
   separator = SEPARATOR
@@ -416,7 +413,6 @@ namespace inbox {
 namespace second {
   prefix = AliasSEPARATOR
   separator = SEPARATOR
-  alias_for = PREFIX
   hidden = yes
   list = no
 }
@@ -424,11 +420,26 @@ namespace public {
   type = public
   prefix = PublicSEPARATOR
   separator = SEPARATOR
-  location = maildir:DIR/mail/public
 }
 namespace virtual {
   prefix = VirtualSEPARATOR
   separator = SEPARATOR
+}
+`
+
+const lockedSite23 = `
+plugin {
+  quota = count
+  quota_vsizes = yes
+  quota_rule = *:messages=100
+}
+namespace second {
+  alias_for = PREFIX
+}
+namespace public {
+  location = maildir:DIR/mail/public
+}
+namespace virtual {
   location = virtual:DIR/mail/virtual:INDEX=~/virtual
 }
 `
@@ -444,31 +455,17 @@ namespace shared {
 `
 
 const lockedSite24 = `
-mail_plugins = quota virtual
 quota_message_count = 100
 quota user {
 }
-namespace inbox {
-  prefix = PREFIX
-  separator = SEPARATOR
-}
 namespace second {
-  prefix = AliasSEPARATOR
-  separator = SEPARATOR
   alias_for = inbox
-  hidden = yes
-  list = no
 }
 namespace public {
-  type = public
-  prefix = PublicSEPARATOR
-  separator = SEPARATOR
   mail_driver = maildir
   mail_path = DIR/mail/public
 }
 namespace virtual {
-  prefix = VirtualSEPARATOR
-  separator = SEPARATOR
   mail_driver = virtual
   mail_path = DIR/mail/virtual
   mail_index_path = ~/virtual

@@ -81,7 +81,8 @@ var judgeCases = map[string]judgeCase{
 	"a run has copied a move":                       {was: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x", want: "||"},
 	"passive has put a twin away":                   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
 	"doveadm has expunged new mail before a failover": {
-		passive: synced + " INBOX>4 Removed/1=z", edit: func(r *record) { r.RemovedWhileActive = folder{GUID: "Removed", UIDNext: 2} }, want: "||"},
+		passive: synced + " INBOX>4 Removed/1=z", want: "||",
+		edit: func(r *record) { r.RemovedWhileActive = folder{GUID: "Removed", UIDNext: 2} }},
 	"a backup has removed deleted mail": {was: "Expunged/1=z", passive: "Expunged/1=z Removed/1=z", want: "||"},
 	"a backup, and doveadm expunge": {
 		was: "INBOX/1=y Expunged/1=z", active: "Expunged/1=z Removed/1=y", passive: "INBOX/1=y Expunged/1=z Removed/1=z", want: "||"},
