@@ -36,7 +36,7 @@ func (r *Replication) NeedsRepair() bool {
 	return r != nil && r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
 }
 
-// DescribeLoss returns a clause that says when a failover would lose mail of the exceptions, or "" if none needs a repair.
+// DescribeLoss returns a clause with the time at which a failover would lose mail of the exceptions, or "" if none needs a repair.
 func (r *Replication) DescribeLoss(now mail.Time) string {
 	switch {
 	case !r.NeedsRepair():

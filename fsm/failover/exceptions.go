@@ -31,7 +31,7 @@ func applyExceptions(t *tables.Tx, e *databaseEdit, x *tables.Copy, source table
 		x.DataThrough = 0
 	}
 
-	// The time of an exception says what it has got from the source. That is all mail only if the source was active then.
+	// Up to its time, an exception has the mail of the source. That is all mail only if the source was active then.
 	exceptions := *c.Exceptions
 	exceptions.Earliest, exceptions.Named = x.DataThrough, nil
 	for _, m := range c.Exceptions.Named[:min(len(c.Exceptions.Named), tables.NamedMax)] {

@@ -8,7 +8,7 @@ import (
 )
 
 // If some mailboxes of a copy are behind the others, the request of its activation begins at the earliest of them. This file
-// spares the other mailboxes that older mail, which could bring back what their users have deleted. A delivery is spared
+// spares the other mailboxes that older mail, which could bring back messages that their users have deleted. A delivery is spared
 // only if its address leads to a name whose time the replication has reported. All other addresses get the mail.
 
 // loadHealthy returns the healthy mailboxes that a request spares. It returns none if they are not stored any more.

@@ -13,7 +13,7 @@ import (
 // A mailbox that cannot be replicated must not hold back the others. So a report has one time for the healthy mailboxes,
 // and calls the others exceptions. A failover spares the healthy mailboxes the older mail that the exceptions need.
 //
-// Nobody can list all addresses that reach an exception, because the user database of the mailbox server may map any
+// No list has all addresses that reach an exception, because the user database of the mailbox server may map any
 // address to it. So the report also lists the healthy mailboxes, and an address that it does not list gets the older mail.
 
 // Exceptions describes the mailboxes of a copy that are not complete up to the time of a report.
@@ -81,7 +81,7 @@ func (s NameSet) Has(name string) bool {
 // Digest returns a number that identifies the set.
 func (s NameSet) Digest() uint64 { return hashBytes(s) }
 
-// Spared says which mailboxes do not need the older mail that the request of an activation sends.
+// Spared describes the mailboxes that do not need the older mail that the request of an activation sends.
 type Spared struct {
 	// Copy and Digest identify the set of healthy mailboxes. If the copy has another set by now, none of them is spared.
 	Copy   string    `cbor:"1,keyasint"`

@@ -15,9 +15,9 @@ import (
 )
 
 // This file has the actions of TestPairInOrdinaryUse. The actions on one mailbox follow each other, so that the test knows
-// what the mailbox must have. They do not wait for the service.
+// the messages that the mailbox must have. They do not wait for the service.
 
-// routineUser is a mailbox, and the record of what it should have.
+// routineUser is a mailbox, and the record of the folders and messages that it should have.
 type routineUser struct {
 	name            string
 	active, passive syncPeer
@@ -545,7 +545,7 @@ func (u *routineUser) runPassiveBackup() error {
 	return nil
 }
 
-// ignoreChangesDuringBackup accepts the exit code with which doveadm says that the service has changed Expunged meanwhile.
+// ignoreChangesDuringBackup accepts the exit code with which doveadm reports that the service has changed Expunged meanwhile.
 func ignoreChangesDuringBackup(err error) error {
 	if err != nil && strings.Contains(err.Error(), "exit status 2:") {
 		return nil
@@ -564,7 +564,7 @@ func (u *routineUser) runImport() error {
 	})
 }
 
-// recordArrivals records the further copies of a message that a job has stored. The record does not know what its source had.
+// recordArrivals records the further copies of a message that a job has stored. The record lacks the messages of the source.
 func (u *routineUser) recordArrivals(subject string) error {
 	out, err := u.runOn(u.active, "", "-f flow fetch", "mailbox", "subject", subject, "not", "mailbox", expunged)
 	known := slices.Clone(u.letters)

@@ -352,7 +352,7 @@ func (d syncPeer) expectAside(want ...string) {
 }
 
 // syncAfterDays runs the daily work as if the messages of the peer were some days older. A test can change only the commands on
-// the host of the service, so the peer runs that round. A second round counts what is left.
+// the host of the service, so the peer runs that round. A second round counts the remaining messages.
 func (d syncPeer) syncAfterDays(peer syncPeer, days int) {
 	d.t.Helper()
 	const forgetLastExpiry = `s/"ExpiredAt":"[^"]*"/"ExpiredAt":null/`

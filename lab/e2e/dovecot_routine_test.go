@@ -16,7 +16,7 @@ import (
 var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")
 
 // Users and the jobs of administrators change mailboxes quickly while the service runs, and nothing fails. The service must
-// never stop or refill a mailbox, and may warn once at most. In the end, both servers must have what the users expect.
+// never stop or refill a mailbox, and may warn once at most. In the end, both servers must have the expected mail.
 func TestPairInOrdinaryUse(t *testing.T) {
 	t.Parallel()
 	for n, format := range []string{"maildir", "mdbox"} {
@@ -56,7 +56,7 @@ func routineSettings() string {
 		"plugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=100M\n}\n", "quota user {\n storage_size = 100M\n}\n")
 }
 
-// hasIntervened reports whether a log of the service tells of a stop or a refill.
+// hasIntervened reports whether a log of the service shows a stop or a refill.
 func hasIntervened(log string) bool {
 	return strings.Contains(log, "the mailbox is left alone") || strings.Contains(log, "will be filled again")
 }
@@ -96,7 +96,7 @@ func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 	}
 }
 
-// audit checks that the active server has what the user expects, and waits until the passive one has the same.
+// audit checks that the active server has the expected mail, and waits until the passive one has the same.
 func (u *routineUser) audit(service *syncService) {
 	t := u.active.t
 	t.Helper()

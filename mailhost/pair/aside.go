@@ -113,7 +113,7 @@ func (a *account) fetchAside(ctx context.Context, prefix string) (copies, error)
 }
 
 // restoreAside returns the mail of the hidden folders with a prefix to the user, and returns the number of messages.
-// It can be repeated after a failure, because it skips what the user has already.
+// It can be repeated after a failure, because it skips the messages that the user has already.
 func (a *account) restoreAside(ctx context.Context, prefix string) (count int, err error) {
 	kept, err := a.fetchAside(ctx, prefix)
 	if err != nil || len(kept) == 0 {
@@ -180,7 +180,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 		}
 	}
 
-	// RemovedFolder does not tell where a message was, so only the number can show that it was in such a folder.
+	// RemovedFolder does not record where a message was, so only the number can show that it was in such a folder.
 	isRemoved := func(m message) bool { return m.isRemoved }
 	if len(lost.with(isRemoved)) <= removed {
 		return lost.without(isRemoved)

@@ -12,7 +12,7 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file knows what the user of a history should have, and checks the promises of docs/dovecot.md:
+// This file knows the mail that the user of a history should have, and checks the promises of docs/dovecot.md:
 //
 //  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
 //  2. Deleted mail stays deleted.
@@ -27,7 +27,7 @@ import (
 type audit struct {
 	letters []*letter // by the number in the subject
 	uids    map[uidName]int
-	settled []shown // what both servers had after the last round that was complete and undisturbed
+	settled []shown // the mail of both servers after the last round that was complete and undisturbed
 
 	// These fields describe the present episode.
 	mayStop     bool

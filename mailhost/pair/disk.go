@@ -9,7 +9,7 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// On a full disk, Dovecot reports an internal error, a quota, or a broken connection, and does not say on which server. So
+// On a full disk, Dovecot reports an internal error, a quota, or a broken connection, and does not name the server. So
 // the service looks at the disks of both servers after a failure.
 
 // A disk counts as full below these limits. It is rarely at zero, because Dovecot removes a message that it could not finish.

@@ -218,7 +218,7 @@ func (j *job) isGone() bool {
 		return false
 	}
 	wasLocated := j.last.Locations[local].Index != "" && j.last.Locations[peer].Index != ""
-	hasNoFiles := wasLocated && j.seen == fingerprints{} && j.account.seen == j.seen // a job has looked for what is left
+	hasNoFiles := wasLocated && j.seen == fingerprints{} && j.account.seen == j.seen // a job has looked for remaining files
 	return j.isUnlisted && j.isDisabled() && (j.last.IsRemoved || hasNoFiles)
 }
 

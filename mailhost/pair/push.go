@@ -147,7 +147,7 @@ func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) 
 
 // recordPush records a verified push. removed is the status of the passive server's RemovedFolder afterwards.
 func (a *account) recordPush(f folders, removed folder, state string) {
-	// What "doveadm expunge" has removed from the active server during the push may still be on the passive one.
+	// Mail that "doveadm expunge" has removed from the active server during the push may still be on the passive one.
 	a.Removed[a.active], a.Removed[a.passive] = a.hidden[a.active][dovecot.RemovedFolder], removed
 
 	for _, s := range bothSides {

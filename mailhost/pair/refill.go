@@ -9,7 +9,7 @@ import (
 )
 
 // "doveadm sync" cannot fill the holes of a damaged mailbox, because a folder never gives out a UID below its UIDNext. So
-// the passive mailbox is put aside as a whole, and the next push copies everything. What was put aside stays for keepTime.
+// the passive mailbox is put aside as a whole, and the next push copies everything. The old mailbox stays for keepTime.
 //
 // If the passive mailbox has mail that the active one lacks, an administrator must first decide about it (request.go).
 // A recovery changes the mailbox that the user sees, and only a person can know that this is right.
@@ -22,7 +22,7 @@ func (a *account) markDamage(d Damage) {
 	a.Damage, a.Through = max(a.Damage, d), time.Time{}
 }
 
-// logPassiveDamage tells what is wrong with the passive mailbox, because its refill hides that.
+// logPassiveDamage logs the damage of the passive mailbox, because its refill hides the damage.
 func (a *account) logPassiveDamage(found findings) {
 	lost := found.lost[a.passive]
 	fields := []any{"mailbox", a.user, "set_back", found.isSetBack[a.passive], "missing", len(lost)}

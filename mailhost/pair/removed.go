@@ -33,7 +33,7 @@ const (
 	massLossTime = 24 * time.Hour
 )
 
-// storage says where one server keeps the files of a user.
+// storage is the place where one server keeps the files of a user.
 type storage struct {
 	Owner string   // UID:GID; empty if the storage is unknown
 	Home  string   // has the Sieve scripts, and the mail that doveadm has removed
@@ -48,7 +48,7 @@ type RemovedMailbox struct {
 	DeleteAt time.Time
 }
 
-// removal has what the service needs to put a mailbox aside, and to delete it.
+// removal has the facts that the service needs to put a mailbox aside, and to delete it.
 type removal struct {
 	RemovedMailbox
 	Storage    storage

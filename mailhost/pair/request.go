@@ -11,7 +11,7 @@ import (
 // request (command.go), and the service adds a file with the answer. So only one process changes mailboxes.
 const requestSuffix, answerSuffix = ".request", ".answer"
 
-// request is what an administrator wants the service to do with a mailbox.
+// request is an administrator's order about a mailbox, which the service carries out.
 type request int
 
 const (

@@ -173,7 +173,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	return a.push(ctx, f, recent, true)
 }
 
-// noteHidden records what the hidden folders have. f is the status of the user's folders.
+// noteHidden records the counters of the hidden folders. f is the status of the user's folders.
 func (a *account) noteHidden(f folders) {
 	a.Doubts, a.Accepted = a.hidden.countAside(doubtPrefix), a.hidden.countAside(acceptedPrefix)
 

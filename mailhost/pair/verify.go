@@ -20,7 +20,7 @@ const (
 	verifyTimeout = 5 * time.Second
 )
 
-// isDoubted reports whether the name may lead to another mailbox than its record says. Only a job can settle that.
+// isDoubted reports whether the name may lead to another mailbox than the recorded one. Only a job can settle that.
 func (j *job) isDoubted() bool { return j.verifiedAt.Before(j.doubtedAt) }
 
 // verifyLocations asks for the names that have waited longest.
