@@ -183,3 +183,89 @@ func TestDovecotSyncFollowsAFolderBelowItsFormerName(t *testing.T) {
 	}
 	b.expectVisible("1 Lists/Go")
 }
+
+// missDeletion returns a script for syncPeer.sync. Just before the first push of everything, it deletes the message 2 of a folder
+// and discards the log of that deletion. doveadm then gives a new UID to the passive server's copy.
+func (d syncPeer) missDeletion(folder string) string {
+	return fmt.Sprintf(`case " $* " in *" -1 -f "*) if mkdir %s/once 2>/dev/null; then
+		/usr/bin/doveadm -c %[2]s expunge -u ann mailbox %[3]s subject 2
+		/usr/bin/doveadm -c %[2]s force-resync -u ann %[3]s; fi;; esac`, d.dir, d.config(), folder)
+}
+
+// startPairBeforeFullPush returns a pair with the messages 1 and 2 in a folder. The active server also has the message 3 there,
+// and has lost a folder, so that the next push compares everything.
+func startPairBeforeFullPush(t *testing.T, folder string) (a, b syncPeer) {
+	a, b = startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
+	a.save(folder, 1, firstDelivery, "\ntext\n")
+	a.save(folder, 2, firstDelivery, "\ntext\n")
+	a.save("Work/Plans", 4, firstDelivery, "\ntext\n")
+	a.createFolder("Unused")
+	a.mustSync(b)
+
+	a.save(folder, 3, firstDelivery, "\ntext\n")
+	a.doveadm("", "mailbox", "delete", "-u", "ann", "Unused")
+	return a, b
+}
+
+func TestDovecotSyncRenewsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
+	t.Parallel()
+	for _, folder := range []string{"INBOX", "Work"} {
+		t.Run(folder, func(t *testing.T) {
+			t.Parallel()
+			a, b := startPairBeforeFullPush(t, folder)
+
+			out, err := a.sync(b, a.missDeletion(folder))
+			if err != nil || strings.Contains(out, "[WARN]") || !strings.Contains(out, "to the passive server anew") {
+				t.Errorf("want a renewed folder and no warning, got %v:\n%s", err, out)
+			}
+			b.expectVisible("1 "+folder, "3 "+folder, "4 Work/Plans")
+			if onA, onB := a.listState("ann"), b.listState("ann"); !slices.Equal(onA, onB) {
+				t.Errorf("the passive server has\n%q\ninstead of\n%q", onB, onA)
+			}
+
+			// A merge must not take the renewal for a deletion by the user.
+			b.imap("SELECT "+folder, `STORE 1 +FLAGS \Seen`)
+			a.mustSync(b)
+			a.expectVisible("1 "+folder+` \Seen`, "3 "+folder, "4 Work/Plans")
+		})
+	}
+}
+
+// startPairInRenewal returns a pair whose passive server has deleted the folder Work, and has not got it again. By the last report,
+// that server has the message 1, so a failover would not send it again.
+func startPairInRenewal(t *testing.T) (a, b syncPeer) {
+	a, b = startPairBeforeFullPush(t, "Work")
+	failLaterPushes := fmt.Sprintf(`case " $* " in *" sync "*) [ -d %s/once ] && exit 75;; esac`, a.dir)
+	if out, err := a.sync(b, failLaterPushes+"\n"+a.missDeletion("Work")); err == nil {
+		t.Fatalf("want a failure, got:\n%s", out)
+	}
+
+	isSpared := func(line string) bool { return strings.HasPrefix(line, "1\tMailraft-spare-") }
+	if got := b.readTable("fetch", "-u", "ann", "hdr.subject mailbox", "mailbox", "Mailraft-*"); !slices.ContainsFunc(got, isSpared) {
+		t.Errorf("the passive server shows %q", got)
+	}
+	return a, b
+}
+
+func TestDovecotSyncFinishesAnInterruptedRenewal(t *testing.T) {
+	t.Parallel()
+	a, b := startPairInRenewal(t)
+
+	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
+		t.Errorf("want no warning, got %v:\n%s", err, out)
+	}
+	b.expectVisible("1 Work", "3 Work", "4 Work/Plans")
+}
+
+func TestDovecotSyncLosesNothingInAFailoverDuringARenewal(t *testing.T) {
+	t.Parallel()
+	a, b := startPairInRenewal(t)
+
+	a.imap("SELECT INBOX") // leaves the marker of a server that was active
+	b.mustSync(a)
+	for _, d := range []syncPeer{a, b} {
+		if got := d.readTable("fetch", "-u", "ann", "hdr.subject", "mailbox", "Work"); !slices.Equal(got, []string{"1", "3"}) {
+			t.Errorf("Work has %q", got)
+		}
+	}
+}

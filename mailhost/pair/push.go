@@ -73,11 +73,18 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	if err := a.checkNothingVanished(ctx, before[active], after); err != nil {
 		return err
 	}
+	if err := a.renewOvertaking(ctx, after); err != nil {
+		return err
+	}
+
 	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
 	if isThorough || !hasSameShape || state == "" {
 		if err := a.compareMessages(ctx, before[active], after); err != nil {
 			return err
 		}
+	}
+	if err := a.deleteSpares(ctx, after); err != nil {
+		return err
 	}
 	if a.alignModSeqs(ctx, after) {
 		state = ""
@@ -171,9 +178,12 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		old := f[a.passive][name]
 		_, isCurrent := current[old.GUID]
 		_, isNameUsed := f[a.active][name]
-		if isCurrent || name == "INBOX" || isNameUsed && old.UIDNext == 1 { // a push replaces a folder that was never used
+		isReplacedByPush := isNameUsed && old.UIDNext == 1 // it was never used
+		mustStay := name == "INBOX" || a.isSpare(name)
+		if isCurrent || isReplacedByPush || mustStay {
 			continue
 		}
+
 		if err := a.confirmRoles(ctx); err != nil {
 			return err
 		}
