@@ -100,7 +100,10 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingRehearsal: {
 		text: "the rehearsal with Dovecot has failed", part: dovecotPart, condition: doubtful("fails the rehearsal"),
-		remedies: []remedy{advise("Repair the cause, and then repeat the rehearsal", reloadWatcher)},
+		remedies: []remedy{
+			advise("Repair the cause, and then repeat the rehearsal", reloadWatcher),
+			advise("Or write our scripts anew, which also rehearses", "mailraft dovecot setup"),
+		},
 	},
 	api.FindingCertificateExpired:  {text: "a certificate is not valid", remedies: []remedy{renewCertificate}},
 	api.FindingCertificateExpiring: {text: "a certificate expires soon", remedies: []remedy{renewCertificate}},
