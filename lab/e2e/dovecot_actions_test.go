@@ -507,11 +507,31 @@ func (u *routineUser) runMaintenance() error {
 		return u.run("purge")
 	case 1:
 		u.logOut() // Dovecot ends a session whose index it has rebuilt
+		defer u.awaitRebuilds()
 		return u.run("force-resync", pickOne(u.random, u.folders))
 	case 2:
 		return u.run("index", pickOne(u.random, u.folders))
 	}
 	return u.run("quota recalc")
+}
+
+// awaitRebuilds waits until Dovecot no longer rebuilds the user's indexes. With mdbox, a process that has had the mailbox open during
+// "doveadm force-resync" rebuilds them again, which would end the user's next session.
+func (u *routineUser) awaitRebuilds() {
+	count := func() int {
+		log, _ := os.ReadFile(filepath.Join(u.active.dir, "dovecot.log")) // an unread log has no rebuilds
+		return strings.Count(string(log), u.name+"/Maildir/storage: rebuilding indexes")
+	}
+
+	last := 0
+	for range 10 {
+		now := count()
+		if now == last {
+			return
+		}
+		last = now
+		time.Sleep(3 * time.Second)
+	}
 }
 
 func (u *routineUser) findBackupDir(d syncPeer) string {
