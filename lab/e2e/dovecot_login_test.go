@@ -104,8 +104,9 @@ func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
 	byService := "service imap" + user + "service lmtp" + user
 	// In Dovecot 2.4, our check for duplicates would run as root, and lack an owner that only "protocol lmtp" names.
 	byProtocol := "protocol imap" + owner + byVersion("protocol lmtp"+owner, "service lmtp"+user)
+	alsoForDoveadm := "protocol imap" + owner + "protocol lmtp" + owner + "protocol doveadm" + owner
 
-	for _, settings := range []string{byService, byProtocol} {
+	for _, settings := range []string{byService, byProtocol, alsoForDoveadm} {
 		d := startLoginSite(t, settings, "")
 		d.editFile("users", ":65534:65534:", ":::")
 

@@ -132,7 +132,7 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
-		hasUID = hasUID || uidField.Match(fields)
+		hasUID = hasUID || a.hasUIDField(ctx, user)
 
 		if field := aclField.FindSubmatch(fields); field != nil {
 			return fmt.Errorf("the user database gives %s the field %s; set it in the configuration instead", user, field[1])
@@ -153,11 +153,17 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	return nil
 }
 
+// hasUIDField reports whether the user database itself names the system user of a mailbox.
+func (a *additions) hasUIDField(ctx context.Context, user string) bool {
+	// Without -u, doveadm would also print the setting mail_uid of a protocol.
+	uid, _ := a.Server().Doveadm(ctx, "user", "-u", "-f", "uid", "--", user) // an unknown user has no field
+	return strings.TrimSpace(string(uid)) != ""
+}
+
 // These match lines of "doveadm user".
 var (
 	aclField     = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access|namespace)\t`)
 	capitalField = regexp.MustCompile(`(?m)^([^\t\n]*/[^\t\n]*[A-Z][^\t\n]*)\t`)
-	uidField     = regexp.MustCompile(`(?m)^uid\t\w`)
 )
 
 // lockBySettings adds the lock to Dovecot 2.4, which has its ACLs among its settings, and turns them on for each namespace.
