@@ -99,6 +99,7 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 		" quota_clone_dict = file:DIR/mail/clone\n last_login_dict = file:DIR/mail/logins\n}\n",
 		"mail_plugins = quota quota_clone last_login\nquota user {\n}\nquota_clone {\n dict file {\n path = DIR/mail/clone\n }\n}\n"+
 			"last_login {\n dict file {\n path = DIR/mail/logins\n }\n}\n")
+	const detailAsFolder = "lmtp_save_to_detail_mailbox = yes\nlda_mailbox_autocreate = yes\n"
 	sharing := byVersion("mail_plugins = acl\nplugin {\n acl = vfile\n acl_shared_dict = file:DIR/mail/shares\n}\n"+
 		"namespace others {\n type = shared\n separator = .\n prefix = Users.%%u.\n"+
 		" location = maildir:%%h/Maildir:INDEXPVT=DIR/mail/seen/%u/%%u\n}\n",
@@ -112,11 +113,14 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 		"mdbox outside of the home": {settings: byVersion("mail_location = mdbox:DIR/mail/box/%u:INDEX=DIR/mail/index/%u:ALT=DIR/mail/alt/%u\n",
 			"mail_driver = mdbox\nmail_path = DIR/mail/box/%{user}\nmail_index_path = DIR/mail/index/%{user}\n")},
 		"location from the user database": {fields: byVersion("userdb_mail=maildir:DIR/mail/box", "userdb_mail_path=DIR/mail/box")},
+		// The home of nobody does not exist, so the rehearsal would fail if it went there.
+		"home of a system user": {settings: byVersion("mail_location = maildir:~nobody/Maildir\n", "mail_path = ~nobody/Maildir\n")},
 		"location in a field of its own": {fields: "userdb_place=DIR/mail/box", settings: "namespace inbox {\n " +
 			byVersion("location = maildir:", "mail_path = ") + "%{userdb:place}\n}\n"},
 		"location of the namespace": {settings: "namespace inbox {\n prefix = INBOX.\n " +
 			byVersion("location = maildir:DIR/mail/box/%u:INDEX=%h/index", "mail_path = DIR/mail/box/%{user}") + "\n}\n"},
 		"home as Maildir":           {settings: byVersion("mail_location = maildir:%h\n", "mail_path = %{home}\n")},
+		"hyphen as delimiter":       {settings: "recipient_delimiter = -\n" + detailAsFolder},
 		"own scripts":               {script: program, settings: ownScripts},
 		"plugins with databases":    {settings: databases},
 		"shared and public folders": {settings: sharing + publicNamespace()},
@@ -140,6 +144,20 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 				t.Errorf("the rehearsal has left:\n%s", traces)
 			}
 		})
+	}
+}
+
+// Debian's settings list system accounts beside the users of a site. Only the owner of the mail must be able to run our scripts.
+func TestDovecotRehearsalIgnoresSystemAccountsWithoutMail(t *testing.T) {
+	t.Parallel()
+	const lookupOnlyForOwner = "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = nobody\n }\n}\n"
+	d := startForRehearsal(t, "", "first_valid_uid = 1\n"+lookupOnlyForOwner, "")
+	d.editFile("users", "ann:", "daemon::1:1::/::\nbob::65534:65534::"+d.home("bob")+"::\nann:")
+	d.runScript("echo bin::2:2::/:: >>users")
+	d.startAnew()
+
+	if out, err := d.setUp(); err != nil || !strings.Contains(out, rehearsed) {
+		t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
 	}
 }
 

@@ -95,6 +95,8 @@ var (
 	// These match the variables with which a path can begin. Dovecot does not expand them in the fields of a user database.
 	homeVariable  = regexp.MustCompile(`(^|[:=])%(h|\{home\})`)
 	fieldVariable = regexp.MustCompile(`%\{userdb:[^}]*\}`)
+	// namedHome matches the start of a path such as "~anna/Maildir", which Dovecot takes for the home of that system user.
+	namedHome = regexp.MustCompile(`(^|[:=])~[^/:]+`)
 	// scriptName matches the settings of Dovecot 2.3 that name Sieve scripts.
 	scriptName = regexp.MustCompile(`^sieve(_(before\d*|after\d*|default|discard))?$`)
 )
@@ -115,6 +117,7 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 		switch {
 		case storageName.MatchString(name) && value != "":
 			value = homeVariable.ReplaceAllString(value, "${1}~")
+			value = namedHome.ReplaceAllString(value, "${1}~")
 			value = fieldVariable.ReplaceAllString(value, "/field")
 			fields[name] = absolutePath.ReplaceAllString(value, "${1}"+root+"${2}")
 			for _, match := range absolutePath.FindAllStringSubmatch(value, -1) {

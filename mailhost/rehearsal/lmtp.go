@@ -26,7 +26,10 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 	if r.Version == "2.3" {
 		noLimit = "lmtp_user_concurrency_limit=0"
 	}
-	settings := []string{"auth_socket_path=" + r.socket(), "stats_writer_socket_path=", "lmtp_proxy=no", "lmtp_rawlog_dir=", noLimit}
+	settings := []string{
+		"auth_socket_path=" + r.socket(), "stats_writer_socket_path=", "lmtp_proxy=no", "lmtp_rawlog_dir=", noLimit,
+		"lmtp_save_to_detail_mailbox=no", // the hyphen in the user's name may be a delimiter
+	}
 	for _, setting := range settings {
 		cmd.Args = append(cmd.Args, "-o", setting)
 	}

@@ -39,32 +39,54 @@ func (r *rehearsal) root() string { return filepath.Join(r.Dir, "files") }
 
 func (r *rehearsal) socket() string { return filepath.Join(r.Dir, "userdb") }
 
-// chooseUser takes the first known user of a sample as the model, because the list can have disabled accounts.
+// chooseUser makes up the user after a model.
 func (r *rehearsal) chooseUser(ctx context.Context) error {
-	users, err := r.Server().ListUsers(ctx)
+	model, forLMTP, err := r.chooseModel(ctx)
+	if err != nil {
+		return err
+	}
+	forDoveadm, err := r.lookUp(ctx, model, "doveadm")
 	if err != nil {
 		return err
 	}
 
-	for _, model := range dovecot.SampleUsers(users) {
-		forLMTP, errLMTP := r.lookUp(ctx, model, "lmtp")
-		forDoveadm, errDoveadm := r.lookUp(ctx, model, "doveadm")
-		if err = cmp.Or(errLMTP, errDoveadm); err != nil {
+	r.user = madeUpUser{
+		name:   "mailraft-rehearsal",
+		model:  model,
+		owner:  cmp.Or(forLMTP["uid"], r.MailUID, r.User, "root"),
+		fields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm},
+	}
+	if _, domain, hasDomain := strings.Cut(model, "@"); hasDomain { // settings can depend on it
+		r.user.name += "@" + domain
+	}
+	return nil
+}
+
+// chooseModel returns the last user of a sample that has the most common system user, and its fields for LMTP. The list can
+// have disabled accounts. With Debian's settings, it also begins with system accounts that get no mail, such as nobody.
+func (r *rehearsal) chooseModel(ctx context.Context) (model string, fields map[string]string, err error) {
+	users, err := r.Server().ListUsers(ctx)
+	if err != nil {
+		return "", nil, err
+	}
+
+	countByUID := map[string]int{}
+	for _, user := range dovecot.SampleUsers(users) {
+		var own map[string]string
+		if own, err = r.lookUp(ctx, user, "lmtp"); err != nil {
 			continue
 		}
 
-		r.user = madeUpUser{
-			name:   "mailraft-rehearsal",
-			model:  model,
-			owner:  cmp.Or(forLMTP["uid"], r.MailUID, r.User, "root"),
-			fields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm},
+		countByUID[own["uid"]]++
+		if model == "" || countByUID[own["uid"]] >= countByUID[fields["uid"]] {
+			model, fields = user, own
 		}
-		if _, domain, hasDomain := strings.Cut(model, "@"); hasDomain { // settings can depend on it
-			r.user.name += "@" + domain
-		}
-		return nil
 	}
-	return err
+
+	if model == "" {
+		return "", nil, err
+	}
+	return model, fields, nil
 }
 
 // lookUp returns the fields of a real user. It does not open the mailbox.
