@@ -55,13 +55,18 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 			site.bringMessageBack(d)
 			site.expectExpiry(d)
 
-			if log, _ := os.ReadFile(d.dir + "/errors.log"); regexp.MustCompile(`Panic|Fatal|mailraft-mailbox|(?i)\bacl\b`).Match(log) {
+			log, _ := os.ReadFile(d.dir + "/errors.log")
+			log = startedDuringReload.ReplaceAll(log, nil)
+			if regexp.MustCompile(`Panic|Fatal|mailraft-mailbox|(?i)\bacl\b`).Match(log) {
 				t.Error("Dovecot has logged errors")
 			}
 			site.expectWayBack(d)
 		})
 	}
 }
+
+// startedDuringReload matches the two lines that Dovecot logs if a process starts while the socket for the settings is replaced.
+var startedDuringReload = regexp.MustCompile(`Fatal: Error reading configuration: .*/run/config.*|error 89 \(Fatal failure\)`)
 
 // A pair relies on the lock. A single server works without it.
 func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
