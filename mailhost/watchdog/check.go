@@ -17,6 +17,8 @@ import (
 const (
 	checkTimeout     = 50 * time.Second
 	slowCheckTimeout = 10 * time.Minute
+	// startPatience is long enough to see a fault twice, and so short that the members do not take a restart for silence.
+	startPatience = 40 * time.Second
 )
 
 // check is one thing that the service tries again and again.
@@ -26,6 +28,9 @@ type check struct {
 	timeout  time.Duration
 	isUrgent bool // it runs as often as the reports are sent, and its findings count at once
 	forced   chan struct{}
+
+	isSlow     bool          // the first report does not wait for it
+	hasVerdict chan struct{} // closed when a run has found nothing, or a finding that counts
 
 	firstSeen map[api.FindingKind]time.Time // has the findings of the last run
 	confirmed []api.Finding                 // guarded by Watchdog.mu
@@ -43,12 +48,12 @@ type turn struct {
 func (t turn) isThorough() bool { return t.number == 0 || t.isForced || t.isSuspect }
 
 func newCheck(kind api.FindingKind, run func(context.Context, turn) []api.Finding) *check {
-	return &check{kind: kind, run: run, timeout: checkTimeout, forced: make(chan struct{}, 1)}
+	return &check{kind: kind, run: run, timeout: checkTimeout, forced: make(chan struct{}, 1), hasVerdict: make(chan struct{})}
 }
 
 func newSlowCheck(kind api.FindingKind, run func(context.Context, turn) []api.Finding) *check {
 	c := newCheck(kind, run)
-	c.timeout = slowCheckTimeout
+	c.timeout, c.isSlow = slowCheckTimeout, true
 	return c
 }
 
@@ -62,6 +67,7 @@ func (c *check) force() {
 
 // repeat runs a check until the context ends.
 func (w *Watchdog) repeat(ctx context.Context, c *check) {
+	announceVerdict := sync.OnceFunc(func() { close(c.hasVerdict) })
 	for t := (turn{}); ; t.number++ {
 		began := time.Now()
 		found := w.runOnce(ctx, c, t)
@@ -70,6 +76,9 @@ func (w *Watchdog) repeat(ctx context.Context, c *check) {
 		}
 		confirmed := w.confirm(c, found, began)
 		t.isSuspect, t.isConfirmed = len(found) > 0, len(confirmed) > 0
+		if !t.isSuspect || t.isConfirmed {
+			announceVerdict()
+		}
 
 		// A certificate can be about to expire for two weeks, and quick probes would fill the logs meanwhile.
 		isOnlyWarning := len(found) == 1 && found[0].Kind == api.FindingCertificateExpiring && t.isConfirmed
@@ -88,6 +97,23 @@ func (w *Watchdog) repeat(ctx context.Context, c *check) {
 			t.isForced = true
 		case <-time.After(pause):
 			t.isForced = false
+		}
+	}
+}
+
+// awaitVerdicts waits for the first results of the checks. An earlier report would tell the members that all faults have
+// ended, and a service that crashes again and again would send no other.
+func (w *Watchdog) awaitVerdicts(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	defer cancel()
+
+	for _, c := range w.checks {
+		if c.isSlow {
+			continue
+		}
+		select {
+		case <-c.hasVerdict:
+		case <-ctx.Done():
 		}
 	}
 }

@@ -117,6 +117,27 @@ func TestEachReportHasANewResultAndOneFailureOfUsersIsADoubt(t *testing.T) {
 	})
 }
 
+func TestFirstReportAfterARestartHasTheLastingFaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, _ := startCheck(t, func(context.Context, turn) []api.Finding { return newFinding(api.FindingPostfixDown, "refused") })
+		ctx, cancel := context.WithCancel(t.Context())
+
+		var first api.ServerOrder
+		w.Locate = func(context.Context) (Site, error) { return Site{}, nil }
+		w.Send = func(_ context.Context, _ string, o api.ServerOrder) error {
+			first = o
+			cancel()
+			return nil
+		}
+		w.keepReporting(ctx, func(context.Context) (api.UserService, error) { return api.UsersFailed, errNoAnswer })
+
+		expect(t, "the first report", first.Findings, api.FindingPostfixDown, "refused")
+		if first.Users != api.UsersFailed {
+			t.Errorf("users are %q", first.Users)
+		}
+	})
+}
+
 func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var runs atomic.Int32

@@ -121,10 +121,15 @@ func (w *Watchdog) listChecks() []*check {
 
 // keepReporting tries the users before each report. It never repeats a report, because an old one could cause a failover.
 func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Context) (api.UserService, error)) {
+	// The users are tried before the first report too, so that a failure in that report is not the first one.
+	service, _ := tryUsers(ctx)
+	haveUsersFailed := service == api.UsersFailed
+	w.awaitVerdicts(ctx)
+
 	ticker := time.NewTicker(reportEvery)
 	defer ticker.Stop()
 
-	var hasFailed, haveUsersFailed bool
+	var hasFailed bool
 	for {
 		service, failure := tryUsers(ctx)
 		if ctx.Err() != nil {
