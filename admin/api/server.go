@@ -87,6 +87,7 @@ const (
 	FindingProxyMisleads       = tables.FindingProxyMisleads
 	FindingDovecotPort         = tables.FindingDovecotPort
 	FindingDovecotSettings     = tables.FindingDovecotSettings
+	FindingUserList            = tables.FindingUserList
 	FindingRehearsal           = tables.FindingRehearsal
 	FindingCertificateExpiring = tables.FindingCertificateExpiring
 	FindingCertificateExpired  = tables.FindingCertificateExpired

@@ -55,6 +55,12 @@ var (
 	restartDovecot   = advise("Restart Dovecot", "systemctl restart dovecot")
 	renewCertificate = advise("Renew the certificate, and then let the programs read it", "systemctl reload postfix dovecot mailraft-host")
 	inspectDisk      = advise("See which disk it is, and make room", "df -h; df -i")
+
+	repairUsers = []remedy{
+		advise("Start the database with the users, such as MariaDB, and let Dovecot connect to it",
+			"systemctl restart mariadb && doveadm reload"),
+		advise("See why the users fail", "doveadm log errors"),
+	}
 )
 
 var faults = map[api.FindingKind]fault{
@@ -88,11 +94,11 @@ var faults = map[api.FindingKind]fault{
 	},
 	findingUsersFail: {
 		text: "Dovecot can serve no user", part: dovecotPart, condition: failing("serves no user"),
-		remedies: []remedy{
-			advise("Start the database with the users, such as MariaDB, and let Dovecot connect to it",
-				"systemctl restart mariadb && doveadm reload"),
-			advise("See why the users fail", "doveadm log errors"),
-		},
+		remedies: repairUsers,
+	},
+	api.FindingUserList: {
+		text: "Dovecot cannot list its users", part: dovecotPart, condition: failing("lists no users"),
+		remedies: repairUsers,
 	},
 	api.FindingDovecotPort: {
 		text: "Dovecot does not greet", part: dovecotPart, condition: failing("does not greet"),
@@ -187,7 +193,7 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 		return x.isAway || lacksSettings
 	case findingUsersFail:
 		return lacksSettings || x.Has(api.FindingDiskUnusable)
-	case api.FindingDovecotPort:
+	case api.FindingDovecotPort, api.FindingUserList:
 		return lacksSettings || x.servesNobody()
 	case api.FindingRehearsal:
 		return x.stopsReplication()
@@ -195,7 +201,7 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 		active := s.find((*server).isActive)
 		return active != nil && (active.servesNobody() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings))
 	case api.FindingPostfixBacklog: // Postfix usually needs the same database as Dovecot
-		return x.Users == api.UsersFailed || x.Has(api.FindingPostfixDown, api.FindingPostfixBypass)
+		return x.Users == api.UsersFailed || x.Has(api.FindingUserList, api.FindingPostfixDown, api.FindingPostfixBypass)
 	case api.FindingUncompared: // if both servers report it, the first one stands for both
 		isUnable := func(y *server) bool { return y.Silent || y.stopsReplication() }
 		return s.find(isUnable) != nil || s.find(func(y *server) bool { return y.Has(kind) }) != x
@@ -205,7 +211,7 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 
 // stopsReplication reports whether a known fault of the server keeps its mailboxes from being copied.
 func (s *server) stopsReplication() bool {
-	return s.servesNobody() || s.Has(api.FindingDovecotSettings, api.FindingDiskUnusable)
+	return s.servesNobody() || s.Has(api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable)
 }
 
 // explainsReplication reports whether a fault of a server is the reason why a database is not replicated.
@@ -253,7 +259,7 @@ func (j *judgement) reportFinding(s *site, x *server, f api.Finding) {
 		p.readable = j.answerReadable(s)
 		p.critical = p.readable.Value == api.ValueNo
 
-	case api.FindingDovecotPort, api.FindingCertificateExpired:
+	case api.FindingDovecotPort, api.FindingUserList, api.FindingCertificateExpired:
 		if x.Active {
 			p.readable, p.critical = j.answerReadable(s), true
 		}

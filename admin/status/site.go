@@ -178,6 +178,8 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 		return no(unknownSince, "No server leads mail programs to Dovecot "+on+".")
 	case active.Silent:
 		return unknown("Users are " + on + ", which does not report.")
+	case active.Has(api.FindingUserList):
+		return yesBut("perhaps not all", unknownSince, "Dovecot "+on+" cannot list its users, and may serve only those in its cache.")
 	case len(ways) < len(s.servers):
 		return yesBut("only through "+through, unknownSince, "Users are "+on+". Mail programs that connect to the other server fail.")
 	case active.Has(api.FindingCertificateExpired):
@@ -221,6 +223,8 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return "Dovecot" + on + " " + faultOf(passive.copy) + "."
 	case passive.Users == api.UsersFailed:
 		return "Dovecot" + on + " can serve no user."
+	case passive.Has(api.FindingUserList):
+		return "Dovecot" + on + " cannot list its users."
 	case passive.Behind == nil:
 		return "The mailboxes" + on + " are not filled yet."
 	case s.Suspended != nil || passive.copy.Suspended != nil:

@@ -95,6 +95,10 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "critical", reason: "m1: Dovecot can serve no user", remedy: "mx1.test systemctl restart mariadb",
 			readable: "No", failover: "Yes, but",
 		}, {
+			name: "a cache hides the dead user database", faults: []siteFault{find("a", api.FindingUserList), failReplication},
+			health: "critical", reason: "m1: Dovecot cannot list its users", remedy: "mx1.test systemctl restart mariadb",
+			readable: "Yes, but perhaps not all", failover: "Yes, but",
+		}, {
 			name: "the passive certificate has expired", faults: []siteFault{find("b", api.FindingCertificateExpired)},
 			health: "degraded", reason: "m2: a certificate is not valid", remedy: "mx2.test systemctl reload postfix dovecot",
 			readable: "Yes, on m1", failover: "No",

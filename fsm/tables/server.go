@@ -59,6 +59,7 @@ const (
 	FindingProxyMisleads       FindingKind = "proxy-misleads"       // HAProxy answers, but does not lead to the active Dovecot
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the Dovecot of this host does not greet on one of its ports
 	FindingDovecotSettings     FindingKind = "dovecot-settings"     // Dovecot has lost our settings, or they no longer fit its own
+	FindingUserList            FindingKind = "user-list"            // Dovecot cannot list its users, although it may serve some
 	FindingRehearsal           FindingKind = "rehearsal"            // the rehearsal after a change of Dovecot's settings has failed
 	FindingCertificateExpiring FindingKind = "certificate-expiring" // the certificate of a port is about to expire
 	FindingCertificateExpired  FindingKind = "certificate-expired"  // it has expired, or is not valid yet

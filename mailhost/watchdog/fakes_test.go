@@ -96,6 +96,32 @@ func TestDeadDatabaseAtBootFailsOnlyIfUsersAreKnown(t *testing.T) {
 	}
 }
 
+func TestDeadDatabaseBehindACacheIsAFinding(t *testing.T) {
+	w := replaceProgram(t, "doveadm", `[ "$*" != 'user *' ] || [ ! -e $dir/dead ] || { echo 'Error: no database' >&2; exit 75; }; echo anna`)
+	p := newUserProbe(w)
+	awaitVerdict(t, p)
+	expect(t, "the database works", w.checkUserList(t.Context(), turn{}), "", "")
+
+	writeState(t, w, "dead", "")
+	w.recordUsers(p.try(t.Context()))
+	expect(t, "only the cache answers", w.checkUserList(t.Context(), turn{}), api.FindingUserList, "no database")
+
+	w.recordUsers(api.UsersFailed, errNoAnswer)
+	expect(t, "the cache is empty", w.checkUserList(t.Context(), turn{}), "", "")
+}
+
+func TestDoveadmThatDoesNotRunCausesNoFailover(t *testing.T) {
+	w := replaceProgram(t, "doveadm", `[ ! -e $dir/crashes ] || kill -KILL $$; echo anna`)
+	p := newUserProbe(w)
+	awaitVerdict(t, p)
+
+	writeState(t, w, "crashes", "")
+	if got, err := p.try(t.Context()); got != api.UsersUntried {
+		t.Errorf("users are %q: %v", got, err)
+	}
+	expect(t, "doveadm crashes", w.checkUserList(t.Context(), turn{}), api.FindingUserList, "killed")
+}
+
 func TestFirewallIsLoadedAgain(t *testing.T) {
 	w := replaceProgram(t, "nft", `if [ "$1" = -f ]; then cp "$2" $dir/loaded; else cat $dir/loaded; fi`)
 	c := &firewallCheck{Watchdog: w}

@@ -28,6 +28,7 @@ const (
 	errorsMin = 5
 	// learnEvery is the time between two tries to find more users, or to use a passdb that has answered no lookup.
 	learnEvery = time.Hour
+	noExitCode = -1 // of a program that has not started, or was killed
 )
 
 type userProbe struct {
@@ -78,7 +79,8 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 	}
 
 	// An error in Dovecot's files stops doveadm, while Dovecot goes on with the settings that it has read before.
-	if dovecot.IsConfigError(err) {
+	// A doveadm that cannot start, or that crashes, says nothing about the users either.
+	if dovecot.IsConfigError(err) || doveadm.HasExitCode(err, noExitCode) {
 		service = api.UsersUntried
 	}
 
@@ -252,6 +254,22 @@ func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, err
 		return nil, fmt.Errorf("look up a user: %w", errNoAnswer)
 	}
 	return out, err
+}
+
+// checkUserList finds a dead user database that the lookups miss, because Dovecot answers them from its cache, or because
+// no user is known yet. Dovecot never caches the list.
+func (w *Watchdog) checkUserList(ctx context.Context, _ turn) []api.Finding {
+	w.mu.Lock()
+	isReported := w.measured.Users == api.UsersFailed
+	w.mu.Unlock()
+	if isReported {
+		return nil
+	}
+
+	if _, err := w.Dovecot.ListUsers(ctx); err != nil && !dovecot.IsConfigError(err) {
+		return newFinding(api.FindingUserList, "%s", strings.TrimPrefix(firstLine(err), "cannot list the users: "))
+	}
+	return nil
 }
 
 // publishDirs tells the check of the disks where the mail is.

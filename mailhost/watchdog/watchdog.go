@@ -101,6 +101,7 @@ func (w *Watchdog) listChecks() []*check {
 		newCheck(api.FindingDovecotSettings, settings.run),
 		newCheck(api.FindingProxyDown, ports.tryProxy),
 		newCheck(api.FindingDovecotPort, ports.tryPassiveDovecot),
+		newCheck(api.FindingUserList, w.checkUserList),
 		newCheck(api.FindingDiskUnusable, w.checkDisks),
 	}
 	if len(w.Postfix) > 0 {
@@ -199,7 +200,8 @@ func (w *Watchdog) locate(ctx context.Context) (Site, error) {
 // causes lists for some kinds of finding the faults that explain it.
 var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
-	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingDiskUnusable},
+	api.FindingUserList:       {api.FindingDovecotSettings},
+	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable},
 }
 
 // buildReport returns the measurements, and one finding of each kind that no other finding explains.
