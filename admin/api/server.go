@@ -81,6 +81,7 @@ const DifferencesMax = tables.DifferencesMax
 // The faults that a server can find. Package tables explains them.
 const (
 	FindingPostfixDown         = tables.FindingPostfixDown
+	FindingPostfixDefers       = tables.FindingPostfixDefers
 	FindingPostfixBypass       = tables.FindingPostfixBypass
 	FindingPostfixBacklog      = tables.FindingPostfixBacklog
 	FindingProxyDown           = tables.FindingProxyDown

@@ -68,6 +68,10 @@ var faults = map[api.FindingKind]fault{
 		text: "Postfix does not greet", part: postfixPart, condition: failing("does not greet"),
 		remedies: []remedy{advise("Restart Postfix", "systemctl restart postfix")},
 	},
+	api.FindingPostfixDefers: {
+		text: "Postfix accepts no mail", part: postfixPart, condition: failing("accepts no mail"),
+		remedies: []remedy{advise("See why, such as a dead milter or a full disk, and repair that", "journalctl -n 20 -p warning --facility mail")},
+	},
 	api.FindingPostfixBypass: {
 		text: "Postfix no longer passes the mail for mailboxes to mailraft", part: postfixPart, condition: failing("passes mailraft by"),
 		remedies: []remedy{advise("Connect Postfix again", connectHost).withEffect("Mail programs lose their connections once.")},
@@ -200,8 +204,10 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 	case api.FindingProxyDown, api.FindingProxyMisleads:
 		active := s.find((*server).isActive)
 		return active != nil && (active.servesNobody() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings))
+	case api.FindingPostfixDefers:
+		return x.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
 	case api.FindingPostfixBacklog: // Postfix usually needs the same database as Dovecot
-		return x.Users == api.UsersFailed || x.Has(api.FindingUserList, api.FindingPostfixDown, api.FindingPostfixBypass)
+		return x.Users == api.UsersFailed || x.refusesMail() || x.Has(api.FindingUserList, api.FindingPostfixBypass)
 	case api.FindingUncompared: // if both servers report it, the first one stands for both
 		isUnable := func(y *server) bool { return y.Silent || y.stopsReplication() }
 		return s.find(isUnable) != nil || s.find(func(y *server) bool { return y.Has(kind) }) != x
@@ -238,8 +244,8 @@ func (j *judgement) reportFinding(s *site, x *server, f api.Finding) {
 	}
 
 	switch f.Kind {
-	case api.FindingPostfixDown:
-		p.accepted = no(unknownSince, "Postfix does not greet on any server. "+sendersRetry)
+	case api.FindingPostfixDown, api.FindingPostfixDefers:
+		p.accepted = no(unknownSince, "Postfix accepts mail on no server. "+sendersRetry)
 		if others := s.listNames((*server).mayAcceptMail); len(others) > 0 {
 			p.accepted = yesBut("not on "+x.Name, unknownSince, "Senders must try "+english.WordSeries(others, "or")+".")
 		}

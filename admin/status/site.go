@@ -139,7 +139,9 @@ func (s *server) isLost() bool { return s.isAway && s.copy.IsDead() }
 func (s *server) servesNobody() bool { return s.copy.IsDead() || s.Users == api.UsersFailed }
 
 // mayAcceptMail reports whether nothing is known against the server's Postfix.
-func (s *server) mayAcceptMail() bool { return !s.isLost() && !s.Has(api.FindingPostfixDown) }
+func (s *server) mayAcceptMail() bool { return !s.isLost() && !s.refusesMail() }
+
+func (s *server) refusesMail() bool { return s.Has(api.FindingPostfixDown, api.FindingPostfixDefers) }
 
 // mayLeadUsers reports whether nothing is known against the server's HAProxy.
 func (s *server) mayLeadUsers() bool {
@@ -241,7 +243,7 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return "The disk with the mailboxes" + on + " stores nothing."
 	case !passive.mayLeadUsers():
 		return "Mail programs would not get through HAProxy" + on + "."
-	case passive.Has(api.FindingPostfixDown):
+	case passive.refusesMail():
 		return "Postfix" + on + " would accept no mail."
 	}
 	return ""

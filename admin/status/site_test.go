@@ -72,6 +72,10 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "m2: Postfix does not greet", remedy: "mx2.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "No",
 		}, {
+			name: "the second milter is stopped", faults: []siteFault{find("b", api.FindingPostfixDefers, api.FindingPostfixBacklog)},
+			health: "degraded", reason: "m2: Postfix accepts no mail", remedy: "mx2.test journalctl",
+			readable: "Yes, on m1", failover: "No",
+		}, {
 			name:   "Postfix passes mailraft by",
 			faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
 			health: "critical", reason: "m2: Postfix no longer passes", remedy: "mx2.test mailraft host connect",

@@ -53,6 +53,7 @@ type FindingKind string
 // The faults that a server can find.
 const (
 	FindingPostfixDown         FindingKind = "postfix-down"         // Postfix does not greet on one of its ports
+	FindingPostfixDefers       FindingKind = "postfix-defers"       // Postfix greets, but tells each sender to try again later
 	FindingPostfixBypass       FindingKind = "postfix-bypass"       // Postfix no longer passes the mail for mailboxes to the members
 	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mail for mailboxes piles up in the queue of Postfix
 	FindingProxyDown           FindingKind = "proxy-down"           // our HAProxy does not answer on a port for mail programs

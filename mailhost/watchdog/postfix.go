@@ -2,6 +2,7 @@ package watchdog
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -52,7 +53,10 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.Delay == 0 && !slices.Contains(ofTurn, l) })
 
 	for _, o := range runAll(listeners, func(l postfix.Listener) outcome { return tryListener(ctx, l) }) {
-		if o.err != nil {
+		switch {
+		case errors.As(o.err, new(deferralError)):
+			faults = append(faults, portFault{kind: api.FindingPostfixDefers, port: o.port, text: o.err.Error()})
+		case o.err != nil:
 			faults = append(faults, portFault{kind: api.FindingPostfixDown, port: o.port, text: describe(o.err)})
 		}
 		faults = append(faults, o.judgeCertificate(time.Now())...)
@@ -61,7 +65,9 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 }
 
 func tryListener(ctx context.Context, l postfix.Listener) outcome {
-	return probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsHeader: l.IsBehindProxy, delay: l.Delay}.run(ctx)
+	p := probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsHeader: l.IsBehindProxy, delay: l.Delay}
+	p.beginsMail = l.Port == smtpPort // the other ports want a login first
+	return p.run(ctx)
 }
 
 // findBypass checks the settings, and the entries of some users. It takes other users each time, unless it has found a fault.

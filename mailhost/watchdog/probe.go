@@ -71,6 +71,7 @@ type probe struct {
 	port        int
 	hasTLS      bool          // TLS begins at once (RFC 8314)
 	sendsHeader bool          // the port expects a PROXY header
+	beginsMail  bool          // the probe names a sender, but no recipient
 	isRemote    bool          // the host may be the other server, so the connection cannot come from loopback
 	delay       time.Duration // for which the server may hold back its greeting
 	// inspect is called after the greeting with the address of our end of the connection. It may be nil.
@@ -141,6 +142,11 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		return certificate, err
 	}
 
+	var deferral error
+	if p.beginsMail {
+		deferral = s.beginMail()
+	}
+
 	if !p.hasTLS && strings.Contains(features, p.tlsFeature) {
 		if _, err := s.ask(p.startTLS, p.tlsAccepted); err != nil {
 			return nil, fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
@@ -151,7 +157,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	}
 
 	_, _ = s.ask(p.quit, p.quitAccepted) // without it, the server would log a lost connection
-	return certificate, nil
+	return certificate, deferral
 }
 
 // session is an open connection of a probe.
@@ -166,6 +172,7 @@ func (s *session) use(conn net.Conn) {
 }
 
 // ask sends a command unless it is empty, and returns the reply up to the line that begins with last.
+// After a refusal, it returns that line and an error.
 func (s *session) ask(command, last string) (reply string, err error) {
 	if command != "" {
 		fmt.Fprintf(s.conn, "%s\r\n", command) // the next read shows a failure
@@ -180,9 +187,22 @@ func (s *session) ask(command, last string) (reply string, err error) {
 		case strings.HasPrefix(line, last):
 			return reply, nil
 		case s.refusal.MatchString(line):
-			return "", fmt.Errorf("it answers %.80q", strings.TrimSpace(line))
+			return line, fmt.Errorf("it answers %.80q", strings.TrimSpace(line))
 		}
 	}
+}
+
+// deferralError means that an SMTP server greets, but can accept no mail now.
+type deferralError struct{ error }
+
+// beginMail returns an error if the server has a local fault, such as a dead milter (451) or a full disk (452). Other
+// refusals are rules of the site, which may apply only to the probe.
+func (s *session) beginMail() error {
+	reply, err := s.ask("MAIL FROM:<>", "250 ")
+	if strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452") {
+		return deferralError{err}
+	}
+	return nil
 }
 
 // shakeHands starts TLS. It accepts each certificate, because the probe sends no secret, and does not know the site's names.
