@@ -80,6 +80,9 @@ func TestOnlyEditsThatDefeatOurSettingsAreFound(t *testing.T) {
 	try := func() []api.Finding { return c.run(t.Context(), turn{}) }
 	expect(t, "after the setup", try(), "", "")
 
+	c.loss, c.checked = errNoAnswer, time.Now().Add(-time.Hour)
+	expect(t, "long after a passing failure", c.run(t.Context(), turn{isConfirmed: true}), "", "")
+
 	s.write(ours, "# Another version has written this.\n"+s.read(ours))
 	s.write(main, original+"# a comment\nmail_max_userip_connections = 20\n")
 	expect(t, "harmless edits", try(), "", "")

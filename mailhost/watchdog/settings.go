@@ -29,15 +29,16 @@ type settingsCheck struct {
 	checking sync.Mutex
 	digest   string // of the configuration that has the result loss
 	loss     error
+	checked  time.Time // when loss was found
 
 	finding  sync.Mutex
 	instance dovecot.Instance
 }
 
 func (c *settingsCheck) run(ctx context.Context, t turn) []api.Finding {
-	// The first failure may have had a passing cause.
+	// A failure may have had a passing cause, such as an upgrade of Dovecot or a full disk.
 	c.checking.Lock()
-	if c.loss != nil && (t.isForced || !t.isConfirmed) {
+	if c.loss != nil && c.isDue(t, c.checked, retryIntervals, c.loss) {
 		c.digest = ""
 	}
 	c.checking.Unlock()
@@ -69,6 +70,7 @@ func (c *settingsCheck) findLoss(ctx context.Context) error {
 	}
 
 	c.digest, c.loss = digest, dovecot.CheckSetup(ctx, c.Dovecot)
+	c.checked = time.Now()
 	if ctx.Err() != nil {
 		c.digest = ""
 	}
