@@ -70,7 +70,7 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingPostfixDefers: {
 		text: "Postfix accepts no mail", part: postfixPart, condition: failing("accepts no mail"),
-		remedies: []remedy{advise("See why, such as a dead milter or a full disk, and repair that", "journalctl -n 20 -p warning --facility mail")},
+		remedies: []remedy{advise("See which milter, table or disk fails, and repair it", "journalctl -n 20 -p warning --facility mail")},
 	},
 	api.FindingPostfixBypass: {
 		text: "Postfix no longer passes the mail for mailboxes to mailraft", part: postfixPart, condition: failing("passes mailraft by"),
@@ -192,6 +192,8 @@ func (s *site) listCauses(x *server) []api.Finding {
 // isExplained reports whether a finding about a server is the usual consequence of another fault.
 func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 	lacksSettings := x.Has(api.FindingDovecotSettings)
+	lacksDatabase := x.Users == api.UsersFailed || x.Has(api.FindingUserList) // Postfix usually needs the same one as Dovecot
+
 	switch kind {
 	case findingDovecotDown: // without our settings, Dovecot finds HAProxy on its ports, and does not start
 		return x.isAway || lacksSettings
@@ -205,9 +207,9 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 		active := s.find((*server).isActive)
 		return active != nil && (active.servesNobody() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings))
 	case api.FindingPostfixDefers:
-		return x.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
-	case api.FindingPostfixBacklog: // Postfix usually needs the same database as Dovecot
-		return x.Users == api.UsersFailed || x.refusesMail() || x.Has(api.FindingUserList, api.FindingPostfixBypass)
+		return lacksDatabase || x.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
+	case api.FindingPostfixBacklog:
+		return lacksDatabase || x.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
 	case api.FindingUncompared: // if both servers report it, the first one stands for both
 		isUnable := func(y *server) bool { return y.Silent || y.stopsReplication() }
 		return s.find(isUnable) != nil || s.find(func(y *server) bool { return y.Has(kind) }) != x

@@ -80,7 +80,9 @@ const (
 var siteFaults = []siteFault{
 	{name: "Postfix stops", cause: "systemctl stop postfix", problem: "HOST: Postfix does not greet"},
 	{name: "a milter stops", cause: "postconf smtpd_milters=inet:127.0.0.1:11332 milter_default_action=tempfail && postfix reload",
-		problem: "HOST: Postfix accepts no mail", repair: "postconf -X smtpd_milters milter_default_action && postfix reload", isOnlyPassive: true},
+		problem: "HOST: Postfix accepts no mail", repair: "postconf -X smtpd_milters milter_default_action && postfix reload"},
+	{name: "Postfix has a wrong SQL password", cause: "sed -i s/sql-password/wrong/ /etc/postfix/users.cf && postfix reload",
+		problem: "HOST: Postfix accepts no mail", repair: "sed -i s/wrong/sql-password/ /etc/postfix/users.cf && postfix reload"},
 	{name: "an installer resets the transport", cause: "postconf virtual_transport=" + dovecotLMTP + " && postfix reload",
 		problem: "HOST: Postfix no longer passes"},
 	{name: "a table passes mailraft by", cause: "postconf transport_maps=inline:{example.org=" + dovecotLMTP + "} && postfix reload",

@@ -151,26 +151,26 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 		must(t, err)
 		go playReplies(l, strings.Split(replies, "|"))
 
-		o := tryListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port})
+		o := tryListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port}, "")
 		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describe(o.err), want) {
 			t.Errorf("%q gives %v; want %q", replies, o.err, want)
 		}
 	}
 }
 
-func TestSMTPProbeFindsOnlyLocalFaultsAtTheSender(t *testing.T) {
+func TestSMTPProbeFindsOnlyLocalFaultsInATransaction(t *testing.T) {
 	for reply, isFault := range map[string]bool{
-		"250 2.1.0 Ok": false,
-		"530 5.7.0 Must issue a STARTTLS command": false,
-		"450 4.7.1 Helo command rejected":         false,
-		"451 4.7.1 Service unavailable":           true,
-		"452 4.3.1 Insufficient system storage":   true,
+		"250 2.1.0 Ok":                          false,
+		"550 5.1.1 User unknown":                false,
+		"450 4.7.1 Helo command rejected":       false,
+		"451 4.3.0 Temporary lookup failure":    true,
+		"452 4.3.1 Insufficient system storage": true,
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		must(t, err)
-		go playReplies(l, []string{"220 mx\r\n", "250 mx\r\n", reply + "\r\n", "221 bye\r\n"})
+		go playReplies(l, []string{"220 mx\r\n", "250 mx\r\n", "250 mx\r\n", "250 Ok\r\n", reply + "\r\n", "221 bye\r\n"})
 
-		o := probe{dialect: smtpDialect, host: "127.0.0.1", port: l.Addr().(*net.TCPAddr).Port, beginsMail: true}.run(t.Context())
+		o := probe{dialect: smtpDialect, host: "127.0.0.1", port: l.Addr().(*net.TCPAddr).Port, recipient: "a@b"}.run(t.Context())
 		if errors.As(o.err, new(deferralError)) != isFault || (o.err != nil) != isFault {
 			t.Errorf("%q gives %v", reply, o.err)
 		}

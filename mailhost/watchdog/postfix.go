@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -52,10 +53,11 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 	ofTurn := takeTurns(listeners, t)
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.Delay == 0 && !slices.Contains(ofTurn, l) })
 
-	for _, o := range runAll(listeners, func(l postfix.Listener) outcome { return tryListener(ctx, l) }) {
+	recipient := inventRecipient(c.listUsers(ctx, t.isForced))
+	for _, o := range runAll(listeners, func(l postfix.Listener) outcome { return tryListener(ctx, l, recipient) }) {
 		switch {
 		case errors.As(o.err, new(deferralError)):
-			faults = append(faults, portFault{kind: api.FindingPostfixDefers, port: o.port, text: o.err.Error()})
+			faults = append(faults, portFault{kind: api.FindingPostfixDefers, port: o.port, text: describe(o.err)})
 		case o.err != nil:
 			faults = append(faults, portFault{kind: api.FindingPostfixDown, port: o.port, text: describe(o.err)})
 		}
@@ -64,9 +66,22 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 	return summarize("Postfix", faults)
 }
 
-func tryListener(ctx context.Context, l postfix.Listener) outcome {
+// inventRecipient returns an unknown address in a domain of the users. Postfix must ask all its tables to refuse it, and no
+// quota service opens a mailbox for it.
+func inventRecipient(users []string) string {
+	for _, name := range users {
+		if i := strings.LastIndex(name, "@"); i >= 0 {
+			return "mailraft-probe" + name[i:]
+		}
+	}
+	return "mailraft-probe@localhost"
+}
+
+func tryListener(ctx context.Context, l postfix.Listener, recipient string) outcome {
 	p := probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsHeader: l.IsBehindProxy, delay: l.Delay}
-	p.beginsMail = l.Port == smtpPort // the other ports want a login first
+	if l.Port == smtpPort { // the other ports want a login first
+		p.recipient = recipient
+	}
 	return p.run(ctx)
 }
 

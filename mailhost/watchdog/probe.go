@@ -71,7 +71,7 @@ type probe struct {
 	port        int
 	hasTLS      bool          // TLS begins at once (RFC 8314)
 	sendsHeader bool          // the port expects a PROXY header
-	beginsMail  bool          // the probe names a sender, but no recipient
+	recipient   string        // if it is set, the probe begins a mail to this address, but sends no message
 	isRemote    bool          // the host may be the other server, so the connection cannot come from loopback
 	delay       time.Duration // for which the server may hold back its greeting
 	// inspect is called after the greeting with the address of our end of the connection. It may be nil.
@@ -142,11 +142,6 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		return certificate, err
 	}
 
-	var deferral error
-	if p.beginsMail {
-		deferral = s.beginMail()
-	}
-
 	if !p.hasTLS && strings.Contains(features, p.tlsFeature) {
 		if _, err := s.ask(p.startTLS, p.tlsAccepted); err != nil {
 			return nil, fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
@@ -156,8 +151,12 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		}
 	}
 
+	if p.recipient != "" {
+		err = s.beginMail(p.recipient)
+	}
+
 	_, _ = s.ask(p.quit, p.quitAccepted) // without it, the server would log a lost connection
-	return certificate, deferral
+	return certificate, err
 }
 
 // session is an open connection of a probe.
@@ -195,12 +194,21 @@ func (s *session) ask(command, last string) (reply string, err error) {
 // deferralError means that an SMTP server greets, but can accept no mail now.
 type deferralError struct{ error }
 
-// beginMail returns an error if the server has a local fault, such as a dead milter (451) or a full disk (452). Other
-// refusals are rules of the site, which may apply only to the probe.
-func (s *session) beginMail() error {
-	reply, err := s.ask("MAIL FROM:<>", "250 ")
-	if strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452") {
-		return deferralError{err}
+func (e deferralError) Unwrap() error { return e.error }
+
+// beginMail returns an error if the server hangs, or has a local fault: a dead milter or table (451), or a full disk (452).
+// Other refusals are rules of the site, which may apply only to the probe.
+func (s *session) beginMail(recipient string) error {
+	// After STARTTLS, the server has forgotten the first EHLO.
+	for _, command := range []string{smtpDialect.askFeatures, "MAIL FROM:<>", "RCPT TO:<" + recipient + ">"} {
+		reply, err := s.ask(command, "250 ")
+		isLocalFault := strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452")
+		switch {
+		case isLocalFault, errors.Is(err, os.ErrDeadlineExceeded):
+			return deferralError{err}
+		case err != nil:
+			return nil
+		}
 	}
 	return nil
 }
