@@ -158,8 +158,8 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 		isBroken.Store(true)
 		c.force()
 		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no answer")
-		if runs.Load() != 6 {
-			t.Errorf("%d comparisons; want 2, and then one, its confirmation, and two retries", runs.Load())
+		if runs.Load() != 15 {
+			t.Errorf("%d comparisons; want 2, and then one, its confirmation, and a retry each minute", runs.Load())
 		}
 	})
 }
