@@ -70,7 +70,7 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingPostfixDefers: {
 		text: "Postfix accepts no mail", part: postfixPart, condition: failing("accepts no mail"),
-		remedies: []remedy{advise("See which milter, table or disk fails, and repair it", "journalctl -n 20 -p warning --facility mail")},
+		remedies: []remedy{advise("Find and repair the failed milter, table, key or disk", "journalctl -n 20 -p warning --facility mail")},
 	},
 	api.FindingPostfixBypass: {
 		text: "Postfix no longer passes the mail for mailboxes to mailraft", part: postfixPart, condition: failing("passes mailraft by"),

@@ -155,6 +155,9 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describe(o.err), want) {
 			t.Errorf("%q gives %v; want %q", replies, o.err, want)
 		}
+		if isDeferral := errors.As(o.err, new(deferralError)); isDeferral != strings.Contains(replies, "454") {
+			t.Errorf("%q counts as a deferral: %t", replies, isDeferral)
+		}
 	}
 }
 

@@ -143,8 +143,12 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	}
 
 	if !p.hasTLS && strings.Contains(features, p.tlsFeature) {
-		if _, err := s.ask(p.startTLS, p.tlsAccepted); err != nil {
-			return nil, fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
+		if reply, err := s.ask(p.startTLS, p.tlsAccepted); err != nil {
+			err = fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
+			if strings.HasPrefix(reply, "454") { // Postfix cannot read its key, or a milter is dead
+				err = deferralError{err}
+			}
+			return nil, err
 		}
 		if certificate, err = s.shakeHands(); err != nil {
 			return nil, err
