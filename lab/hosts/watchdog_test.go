@@ -257,7 +257,7 @@ func (s *site) provoke(f siteFault, host string) {
 	run(f.cause, f.causeFunc)
 	st := s.awaitProblem(strings.ReplaceAll(f.problem, "HOST", host))
 	if f.endsByItself {
-		s.checkStranger(host)
+		s.typeCommand("client", "! (exec 3<>/dev/tcp/"+host+"/24)") // fail2ban would count connections to the other ports
 		return
 	}
 
