@@ -158,6 +158,7 @@ func (j *judgement) judgeSites() {
 				j.reportFinding(s, x, f)
 			}
 		}
+		j.judgeSyncSilence(s)
 		j.judgeDifferences(s)
 	}
 }
@@ -175,6 +176,18 @@ func (j *judgement) judgeSilence(x *server) {
 			x.Name, j.formatAge(x.Reported))
 		j.warnAs(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(x.host))
 	}
+}
+
+// judgeSyncSilence reports that the mailboxes are no longer copied. The passive copy would count as stale only after hours.
+func (j *judgement) judgeSyncSilence(s *site) {
+	if !s.isSyncSilent || j.explainsReplication(s.Database) {
+		return
+	}
+
+	key := "database " + s.Name + ": the service mailraft-dovecot does not report"
+	j.warnAs(key, fmt.Sprintf("%s; the mailboxes were last copied %s ago", key, j.formatAge(s.Reported)),
+		advise("Restart the service, on the server that was set up with --peer", "systemctl restart mailraft-dovecot"),
+		advise("If that does not help, read its log", "journalctl -u mailraft-dovecot"))
 }
 
 // listCauses returns the findings about a server that no other finding explains.

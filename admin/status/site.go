@@ -15,14 +15,19 @@ import (
 // There the members alone cannot tell whether users get their mail. This file joins these reports with what the members know,
 // and answers two more questions: can users read their mail, and would a failover work? servers.go lists the problems.
 
-// silenceMax is how long a server may send no report. It sends one every ten seconds.
-const silenceMax = 90 * time.Second
+const (
+	// silenceMax is how long a server may send no report. It sends one every ten seconds.
+	silenceMax = 90 * time.Second
+	// syncSilenceMax is the same for the service that copies the mailboxes. Its first round after a boot can take minutes.
+	syncSilenceMax = 10 * time.Minute
+)
 
 // site is a database with its servers.
 type site struct {
 	*api.Database
 	servers      []*server
 	isFailedOver bool // its present activation was automatic
+	isSyncSilent bool // the service that copies its mailboxes has stopped reporting
 }
 
 // server is one server of a site, with what the members know about it.
@@ -62,6 +67,7 @@ func (j *judgement) describeSites() (sites []*site) {
 		}
 
 		s := &site{Database: d, isFailedOver: records.isFailedOver}
+		s.isSyncSilent = len(d.Copies) > 1 && d.Reported != 0 && j.now.Sub(d.Reported) > syncSilenceMax
 		for _, c := range d.Copies {
 			k := slices.IndexFunc(records.servers, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
 			if k >= 0 {
@@ -254,7 +260,7 @@ func findFailoverWeakness(s *site, passive *server) string {
 	r := passive.copy.Replication
 	isUncompared := func(x *server) bool { return x.Has(api.FindingUncompared) }
 	switch {
-	case r.Stale || r.Failures > 0 || r.NeedsRepair():
+	case s.isSyncSilent, r.Stale, r.Failures > 0, r.NeedsRepair():
 		return "Some or all mailboxes on " + passive.Name + " are not being copied, so users would lack their latest changes."
 	case passive.Has(api.FindingRehearsal):
 		return "The rehearsal on " + passive.Name + " has failed, so users may get mail twice."

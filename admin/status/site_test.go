@@ -54,6 +54,12 @@ func silenceSecondServer(b *admintest.Boundary) {
 	find("a")(b)
 }
 
+func silenceReplication(b *admintest.Boundary) {
+	b.Pass(syncSilenceMax + time.Second)
+	find("a")(b)
+	find("b")(b)
+}
+
 func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 	for _, tt := range []struct {
 		name               string
@@ -122,6 +128,10 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			name: "a service is silent", faults: []siteFault{find("b", api.FindingDiskLow), silenceSecondServer},
 			health: "degraded", reason: "m2: the service mailraft-host has not reported", remedy: "mx2.test systemctl restart mailraft-host",
 			readable: "Yes, on m1", failover: "Unknown",
+		}, {
+			name: "the mailboxes are not copied", faults: []siteFault{silenceReplication},
+			health: "degraded", reason: "database DB1: the service mailraft-dovecot", remedy: " systemctl restart mailraft-dovecot",
+			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "the second host is down", faults: []siteFault{silenceSecondServer, stopSecondMember, stopDovecot("b"), failReplication},
 			health: "degraded", reason: "2 of 3 voters are up", remedy: "mx2.test systemctl restart mailraft",

@@ -55,6 +55,7 @@ func watchSite(t *testing.T, release string) {
 			s.step(f.name+" on the active server", func() { s.provoke(f, s.findServer(true)) })
 		}
 	}
+	s.step("the mailboxes are not copied", s.stopSyncService)
 	s.step("fail2ban has banned no address", s.checkBans)
 }
 
@@ -401,6 +402,12 @@ func (s *site) rebootPassiveServer() {
 	s.addIPv6(host)
 	s.awaitHealthy()
 	s.stayHealthy()
+}
+
+func (s *site) stopSyncService() {
+	s.typeCommand("host1", "systemctl stop mailraft-dovecot")
+	time.Sleep(9 * time.Minute) // the members wait for ten
+	s.applyRemedy(s.awaitProblem("database DB1: the service mailraft-dovecot does not report").Actions[0], "host1")
 }
 
 func (s *site) checkBans() {
