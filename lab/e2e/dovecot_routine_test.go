@@ -184,6 +184,23 @@ func TestDovecotSyncFollowsAFolderBelowItsFormerName(t *testing.T) {
 	b.expectVisible("1 Lists/Go")
 }
 
+// doveadm may also have created the subfolder first. Its parent is then a directory that is in the way, and cannot be deleted.
+func TestDovecotSyncRenamesAFolderWhoseSubfolderHasArrivedFirst(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
+	a.save("Go", 1, firstDelivery, "\ntext\n")
+	a.save("Go/Tools", 2, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+
+	b.doveadm("", "mailbox", "rename", "-u", "ann", "Go", "Go-temp-1")
+	b.doveadm("", "mailbox", "rename", "-u", "ann", "Go-temp-1/Tools", "Go/Tools")
+	a.save("Go", 3, firstDelivery, "\ntext\n")
+	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
+		t.Errorf("want no warning, got %v:\n%s", err, out)
+	}
+	b.expectVisible("1 Go", "2 Go/Tools", "3 Go")
+}
+
 // missDeletion returns a script for syncPeer.sync. Just before the first push of everything, it deletes the message 2 of a folder
 // and discards the log of that deletion. doveadm then gives a new UID to the passive server's copy.
 func (d syncPeer) missDeletion(folder string) string {

@@ -2,9 +2,12 @@ package pair
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"mailraft/mailhost/doveadm"
@@ -206,28 +209,69 @@ func (a *account) renameStrayFolders(ctx context.Context) error {
 	}
 
 	wanted := f[a.active].byGUID()
-	for _, name := range f[a.passive].listNames() {
-		stray, exists := f[a.passive][name] // a subfolder has moved with its parent
-		source, hasSource := wanted[stray.GUID]
-		_, isNameTaken := f[a.passive][source.Name]
-		if !exists || !hasSource || isNameTaken || name == "INBOX" {
-			continue
+	passive := f[a.passive]
+	isStray := func(name string) bool {
+		source, hasSource := wanted[passive[name].GUID]
+		_, isNameTaken := passive[source.Name]
+		return hasSource && !isNameTaken && name != "INBOX"
+	}
+
+	// A renaming takes subfolders along, and may move others out of the way. So a folder can need two passes.
+	for range 2 * len(passive) {
+		names := passive.listNames()
+		i := slices.IndexFunc(names, isStray)
+		if i < 0 {
+			break
 		}
 
-		if err := a.confirmRoles(ctx); err != nil {
+		if err := a.renameStray(ctx, passive, wanted[passive[names[i]].GUID]); err != nil {
 			return err
 		}
-		// doveadm may have left an empty directory with that name. If it stays in the way, the renaming reports that.
-		_ = a.run(ctx, a.passive, "mailbox delete", "-e", "--", source.Name) // -e: only if it has no mail
-		if err := a.run(ctx, a.passive, "mailbox rename", "--", name, source.Name); err != nil {
-			return err
-		}
-		if f[a.passive], err = a.readStatus(ctx, a.passive, a.pair.Patterns...); err != nil {
+		if passive, err = a.readStatus(ctx, a.passive, a.pair.Patterns...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
+
+// renameStray gives the passive copy of a folder the name of its source.
+func (a *account) renameStray(ctx context.Context, passive status, source folder) error {
+	rename := func() error {
+		if err := a.confirmRoles(ctx); err != nil {
+			return err
+		}
+		// doveadm may have left an empty directory with that name. If it stays in the way, the renaming reports that.
+		_ = a.run(ctx, a.passive, "mailbox delete", "-e", "--", source.Name) // -e: only if it has no mail
+		return a.run(ctx, a.passive, "mailbox rename", "--", passive.byGUID()[source.GUID].Name, source.Name)
+	}
+	err := rename()
+	if !doveadm.HasExitCode(err, exitNameTaken) {
+		return err
+	}
+
+	// That directory stays as long as it has subfolders. They get temporary names, which makes them strays too.
+	isBelow := func(name string) bool {
+		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
+	}
+	for range len(passive) {
+		names := passive.listNames()
+		i := slices.IndexFunc(names, isBelow)
+		if i < 0 {
+			break
+		}
+
+		if err := a.run(ctx, a.passive, "mailbox rename", "--", names[i], a.pair.Prefix+"Mailraft-moved-"+rand.Text()[:8]); err != nil {
+			return err
+		}
+		if passive, err = a.readStatus(ctx, a.passive, a.pair.Patterns...); err != nil {
+			return err
+		}
+	}
+	return rename()
+}
+
+// exitNameTaken is the exit code of doveadm if the new name of a folder exists.
+const exitNameTaken = 65
 
 // removeStaleMessages moves the messages of the passive server to RemovedFolder that have left their folder on the active one.
 // doveadm knows of such a change only from the log of the index, which "doveadm force-resync" discards. It would then take the
