@@ -323,7 +323,7 @@ func (s *site) countLogLines() {
 		if postfix+dovecot+own > linesMax {
 			s.t.Errorf("%s logs too much:\n%s", host, log)
 		}
-		if count(`-login: Log(in|ged in)`) > 0 {
+		if count(`-login: Log(in|ged in):`) > 0 {
 			s.t.Errorf("a probe has logged in on %s:\n%s", host, log)
 		}
 	}
