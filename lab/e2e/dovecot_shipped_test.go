@@ -241,8 +241,22 @@ func (d *shippedDovecot) kill() {
 func (d *shippedDovecot) restart() {
 	d.t.Helper()
 	runCommand(d.t, "find", filepath.Join(d.dir, "mail"), "-ignore_readdir_race", "-name", "dovecot-uidlist.lock", "-empty", "-delete")
+	d.awaitClosedPort(d.lmtp)
 	d.launch()
 	d.awaitPort(d.lmtp)
+}
+
+// awaitClosedPort waits for at most ten seconds until the children of a killed Dovecot have ended. Until then their port accepts
+// connections and resets them, which would pass for the start of the next Dovecot.
+func (d *shippedDovecot) awaitClosedPort(addr string) {
+	for range 100 {
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			return
+		}
+		c.Close()
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 func (d *shippedDovecot) awaitPort(addr string) {
