@@ -112,7 +112,8 @@ var siteFaults = []siteFault{
 	{name: "the disk is full", cause: "! cat /dev/zero >/var/vmail/filler",
 		problem: "HOST: the disk with Dovecot's mailboxes stores nothing", repair: "rm /var/vmail/filler"},
 	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: the service mailraft-host has not reported"},
-	{name: "MariaDB stops", cause: "systemctl stop mariadb", problem: "HOST: Dovecot can serve no user", isOnlyPassive: true},
+	{name: "MariaDB stops", isOnlyPassive: true, problem: "HOST: Dovecot can serve no user",
+		cause: "systemctl stop mariadb.socket mariadb"}, // after a boot, that socket would start it again
 	{name: "only root can read Dovecot's settings", cause: "chmod 600 /etc/dovecot/dovecot.conf",
 		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 644 /etc/dovecot/dovecot.conf"},
 	{name: "settings differ", isOnlyPassive: true,
