@@ -105,6 +105,7 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 		" location = maildir:%%h/Maildir:INDEXPVT=DIR/mail/seen/%u/%%u\n}\n",
 		"mail_plugins = acl\nacl_driver = vfile\nnamespace others {\n type = shared\n separator = .\n prefix = Users.$user.\n"+
 			" mail_path = %{owner_home}/Maildir\n mail_index_private_path = DIR/mail/seen/%{user}/%{owner_user}\n}\n")
+	shared := sharing + publicNamespace()
 
 	for name, c := range map[string]struct {
 		script, settings, fields string
@@ -119,11 +120,12 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 			byVersion("location = maildir:", "mail_path = ") + "%{userdb:place}\n}\n"},
 		"location of the namespace": {settings: "namespace inbox {\n prefix = INBOX.\n " +
 			byVersion("location = maildir:DIR/mail/box/%u:INDEX=%h/index", "mail_path = DIR/mail/box/%{user}") + "\n}\n"},
+		"namespaces without a name": {settings: byVersion(strings.NewReplacer(" others {", " {", " public {", " {").Replace(shared), "")},
 		"home as Maildir":           {settings: byVersion("mail_location = maildir:%h\n", "mail_path = %{home}\n")},
 		"hyphen as delimiter":       {settings: "recipient_delimiter = -\n" + detailAsFolder},
 		"own scripts":               {script: program, settings: ownScripts},
 		"plugins with databases":    {settings: databases},
-		"shared and public folders": {settings: sharing + publicNamespace()},
+		"shared and public folders": {settings: shared},
 		"LMTP without root":         {settings: "service lmtp {\n user = nobody\n group = nogroup\n}\n"},
 		"single server with mbox": {isSingle: true, settings: byVersion("mail_location = mbox:~/mail:INBOX=DIR/mail/spool/%u\n",
 			"mail_driver = mbox\nmail_path = %{home}/mail\nmail_inbox_path = DIR/mail/spool/%{user}\n")},

@@ -35,7 +35,35 @@ func (s setting) nameSection() string {
 // readSettings returns the settings of a configuration file, including passwords and most defaults.
 func readSettings(ctx context.Context, config string) (settings, error) {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-aP")
+	if err == nil && unnamedNamespace.MatchString(out) {
+		out, err = numberNamespaces(ctx, config, out)
+	}
 	return parseSettings(out), err
+}
+
+var unnamedNamespace = regexp.MustCompile(`(?m)^namespace \{$`)
+
+// numberNamespaces gives each unnamed namespace in the output of doveconf the number by which Dovecot 2.3 knows it.
+// Otherwise, the settings of such namespaces could neither be told apart, nor be overridden for a user.
+func numberNamespaces(ctx context.Context, config, output string) (string, error) {
+	simple, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-S", "namespace")
+	if err != nil {
+		return "", err
+	}
+
+	// The first line lists all namespaces in their order, as in "namespace=inbox 0 1".
+	list, _, _ := strings.Cut(strings.TrimPrefix(simple, "namespace="), "\n")
+	for name := range strings.FieldsSeq(list) {
+		if isNumber(name) {
+			output = strings.Replace(output, "\nnamespace {\n", "\nnamespace "+name+" {\n", 1)
+		}
+	}
+	return output, nil
+}
+
+func isNumber(text string) bool {
+	_, err := strconv.Atoi(text)
+	return err == nil
 }
 
 func parseSettings(text string) (all settings) {

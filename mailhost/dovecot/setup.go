@@ -381,7 +381,7 @@ func (a *additions) checkPort(pattern string, port int) error {
 // removes it after some days, and it does not count for the quota.
 func (a *additions) addExpunged() error {
 	a.Namespace = a.nameInbox()
-	if a.Namespace == "" {
+	if isNumber(a.Namespace) { // it changes when the administrator adds a section
 		return errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
 			`change its first line to "namespace inbox {"`)
 	}
