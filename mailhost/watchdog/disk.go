@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -33,6 +34,7 @@ const (
 // disk describes the file system of a directory.
 type disk struct {
 	dir                string
+	device             uint64
 	freeBytes, bytes   uint64
 	freeInodes, inodes uint64 // Btrfs reports no inodes
 	isReadOnly         bool
@@ -44,24 +46,46 @@ func (w *Watchdog) checkDisks(ctx context.Context, _ turn) (found []api.Finding)
 	dirs := w.mailDirs
 	w.mu.Unlock()
 
-	var shown disk
-	for _, dir := range dirs {
-		d, err := w.readDisk(ctx, "check", dir)
-		found = d.judge()
-		if err != nil {
-			found = newFinding(api.FindingDiskUnusable, "%s: %v", dir, err)
-		}
+	disks, found := w.readDisks(ctx, dirs)
 
-		if len(found) > 0 || shown.bytes == 0 || d.freeBytes < shown.freeBytes {
-			shown = d
-		}
+	var shown disk
+	for _, d := range disks {
 		if len(found) > 0 {
 			break
+		}
+		found = d.judge()
+		if len(found) > 0 || shown.bytes == 0 || d.freeBytes < shown.freeBytes {
+			shown = d
 		}
 	}
 
 	w.measure(func(r *api.ServerReport) { r.DiskFree, r.DiskTotal = int64(shown.freeBytes), int64(shown.bytes) })
 	return found
+}
+
+// readDisks returns the disks of the directories, or a finding for the first one that fails.
+func (w *Watchdog) readDisks(ctx context.Context, dirs []string) (disks []disk, found []api.Finding) {
+	for _, dir := range dirs {
+		d, err := w.readDisk(ctx, "check", dir)
+		if err != nil {
+			return nil, newFinding(api.FindingDiskUnusable, "%s: %v", dir, err)
+		}
+		disks = addDisk(disks, d)
+	}
+	return disks, nil
+}
+
+// addDisk keeps one entry for each device. A directory with a project quota shows only the room of that quota, so the
+// directory with the most room speaks for the device.
+func addDisk(disks []disk, d disk) []disk {
+	i := slices.IndexFunc(disks, func(other disk) bool { return other.device == d.device })
+	switch {
+	case i < 0:
+		disks = append(disks, d)
+	case d.freeBytes > disks[i].freeBytes:
+		disks[i] = d
+	}
+	return disks
 }
 
 func (d disk) judge() []api.Finding {
@@ -91,7 +115,8 @@ func (w *Watchdog) readDisk(ctx context.Context, caller, dir string) (disk, erro
 
 func statDisk(dir string) (disk, error) {
 	var s syscall.Statfs_t
-	err := syscall.Stat(dir, new(syscall.Stat_t)) // a file system that has shut down still answers statfs
+	var file syscall.Stat_t
+	err := syscall.Stat(dir, &file) // a file system that has shut down still answers statfs
 	if err == nil {
 		err = syscall.Statfs(dir, &s)
 	}
@@ -104,6 +129,7 @@ func statDisk(dir string) (disk, error) {
 
 	return disk{
 		dir:        dir,
+		device:     uint64(file.Dev),
 		freeBytes:  s.Bavail * uint64(s.Bsize),
 		bytes:      s.Blocks * uint64(s.Bsize),
 		freeInodes: s.Ffree,

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -13,11 +14,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 
@@ -234,5 +237,30 @@ func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestFullProjectQuotaIsNoFullDisk(t *testing.T) {
+	quota := disk{dir: "anna", device: 1, bytes: 1 << 30}
+	whole := disk{dir: "ben", device: 1, bytes: 1 << 40, freeBytes: 1 << 39}
+	other := disk{dir: "carl", device: 2, bytes: 1 << 40}
+
+	got := addDisk(addDisk(addDisk(nil, quota), whole), other)
+	if want := []disk{whole, other}; !slices.Equal(got, want) {
+		t.Errorf("the disks are %v; want %v", got, want)
+	}
+}
+
+func TestUserWhoseLookupHangsFailsOnlyOneTry(t *testing.T) {
+	w := replaceProgram(t, "doveadm", `case "$*" in *anna) exec sleep 600 ;; esac`)
+	p := newUserProbe(w)
+	p.memory.Known = []knownUser{{Name: "anna"}, {Name: "ben"}}
+
+	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	p.try(short)
+
+	if got, err := p.try(t.Context()); got != api.UsersServed {
+		t.Errorf("users are %q: %v", got, err)
 	}
 }
