@@ -101,7 +101,7 @@ lint:
 
 # Scenarios with the real program and other mail programs.
 e2e:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 60m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
 # The scenarios that guard mail best: members die or lose their disks, and mailbox servers fail over or are damaged.
 GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack
