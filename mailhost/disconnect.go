@@ -1,7 +1,6 @@
 package mailhost
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,20 +97,6 @@ func (h *host) retirePostfix() error {
 		}
 		return n == 0, err
 	})
-}
-
-func (h *host) disconnectPostfix() error {
-	if len(h.saved.Postfix) == 0 {
-		return nil
-	}
-	h.println("Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
-	for name, value := range h.saved.Postfix {
-		h.printf("+ %s = %s\n", name, cmp.Or(value, "(default)"))
-	}
-	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
-		return err
-	}
-	return h.runSystemctl("try-restart", "postfix") // ends its sessions with the members
 }
 
 // removeCopy waits for a complete round, which also merges the mail that only the passive server had. Then it removes the copy
