@@ -38,7 +38,7 @@ func (h *host) disconnect() error {
 	if err := h.runSystemctl("disable", "--now", hostService); err != nil {
 		return err
 	}
-	if err := runSteps(steps...); err != nil {
+	if err := runSteps(append(steps, h.closeNoticePort)...); err != nil {
 		return errors.Join(err, h.resumeService())
 	}
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"mailraft/internal/program"
+	"mailraft/mailhost/postfix"
 )
 
 // This file reads main.cf and master.cf through postconf. It compares values before their expansion, because one changed
@@ -78,7 +79,7 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		service, name := path.Split(option)
 		_, isBuiltIn := builtIn[name]
 		item := describeParameter(name, value, isBuiltIn)
-		item.Parent, item.IsOurs = "Postfix service "+path.Clean(service), service == "mailraft/unix/"
+		item.Parent, item.IsOurs = "Postfix service "+path.Clean(service), isOurService(path.Clean(service))
 		in.Items["Postfix "+option] = item
 	}
 
@@ -102,7 +103,7 @@ func (in *Inventory) addServices(lines string) {
 		}
 
 		name := words[0] + "/" + words[1]
-		item := Item{Value: strings.Join(words[nameColumns:], " "), Parent: "Postfix", IsOurs: name == "mailraft/unix"}
+		item := Item{Value: strings.Join(words[nameColumns:], " "), Parent: "Postfix", IsOurs: isOurService(name)}
 		item.Shown = strings.Join(words[nameColumns:argumentColumn], " ")
 		if len(words) > argumentColumn {
 			item.Shown += " " + hidden
@@ -110,6 +111,8 @@ func (in *Inventory) addServices(lines string) {
 		in.Items["Postfix service "+name] = item
 	}
 }
+
+func isOurService(name string) bool { return name == "mailraft/unix" || name == postfix.NoticeService }
 
 // describeParameter returns the item for a parameter of main.cf, or for an option in master.cf.
 func describeParameter(name, value string, isBuiltIn bool) Item {

@@ -130,6 +130,9 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	if words := strings.Fields(entry); len(words) <= commandColumn || words[commandColumn] != "smtp" {
 		return errors.New("master.cf lacks the service mailraft")
 	}
+	if !hasService(ctx, NoticeService) && ctx.Err() == nil {
+		return fmt.Errorf("master.cf lacks the service %s, by which bounces leave", noticeAddress)
+	}
 
 	ways, err := FindWays(ctx, users, lmtpPorts)
 	if ctx.Err() != nil {

@@ -59,7 +59,7 @@ func TestEachBypassIsFound(t *testing.T) {
 		connected + "transport_maps = inline:{example.org=dovecot}\n": "sends the mail of example.org past mailraft",
 	} {
 		useConfig(t, text)
-		addServices(t, service+"\n")
+		addServices(t, service+"\n"+noticeAddress+noticeListener+"\n")
 		if got := check(); !strings.Contains(got, want) {
 			t.Errorf("%s: got %q; want %q", text, got, want)
 		}
@@ -68,6 +68,10 @@ func TestEachBypassIsFound(t *testing.T) {
 	useConfig(t, connected)
 	if got := check(); !strings.Contains(got, "master.cf lacks") {
 		t.Errorf("without our service: got %q", got)
+	}
+	addServices(t, service+"\n")
+	if got := check(); !strings.Contains(got, "bounces") {
+		t.Errorf("without the listener for bounces: got %q", got)
 	}
 }
 

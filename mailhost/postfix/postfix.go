@@ -195,10 +195,12 @@ func (all Settings) checkTables(ctx context.Context, users []string) error {
 // Transport returns the value of a parameter that tries the members in the given order. A member is "[HOST]:PORT".
 func Transport(members []string) string { return "mailraft:" + strings.Join(members, ", ") }
 
-// Connect adds our service to master.cf, and sets the parameters in old to a transport. The caller must restart Postfix.
+// Connect adds our services to master.cf, and sets the parameters in old to a transport. The caller must restart Postfix.
 func Connect(ctx context.Context, old Settings, transport string) error {
-	if err := configure(ctx, "-M", "mailraft/unix="+service); err != nil {
-		return err
+	for _, entry := range []string{"mailraft/unix=" + service, NoticeService + "=" + noticeAddress + noticeListener} {
+		if err := configure(ctx, "-M", entry); err != nil {
+			return err
+		}
 	}
 	for name := range old {
 		if err := configure(ctx, "-e", name+"="+transport); err != nil {

@@ -25,7 +25,8 @@ postconf -e "myhostname = $(hostname).example.org" myorigin=example.org mydestin
 	'relayhost = [192.0.2.1]' virtual_transport=lmtp:unix:private/dovecot-lmtp \
 	virtual_mailbox_domains=sqlite:/etc/postfix/domains.cf virtual_mailbox_maps=sqlite:/etc/postfix/users.cf \
 	virtual_alias_maps=sqlite:/etc/postfix/aliases.cf smtpd_sender_login_maps=sqlite:/etc/postfix/senders.cf \
-	smtpd_sasl_type=dovecot smtpd_sasl_path=private/auth smtpd_peername_lookup=no smtp_tls_security_level=none
+	smtpd_sasl_type=dovecot smtpd_sasl_path=private/auth smtpd_peername_lookup=no smtp_tls_security_level=none \
+	smtpd_recipient_restrictions=permit_sasl_authenticated,reject_unauth_destination
 postconf -M 'submission/inet=submission inet n - n - - smtpd'
 postconf -P submission/inet/smtpd_tls_security_level=encrypt submission/inet/smtpd_sasl_auth_enable=yes \
 	submission/inet/smtpd_sender_restrictions=reject_sender_login_mismatch
