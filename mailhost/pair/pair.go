@@ -61,6 +61,7 @@ type Pair struct {
 	looksAtFiles         bool         // otherwise no mailbox has fingerprints
 	closedUntil          [2]time.Time // until when each server keeps users out
 	filled               filledServers
+	wasClean             bool // the last round had no failure
 	running              sync.WaitGroup
 	pending              [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
 	ended                chan ending

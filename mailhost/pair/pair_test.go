@@ -263,3 +263,19 @@ func TestOnlyUnrelatedFoldersOfOneNameAreMerged(t *testing.T) {
 		t.Errorf("conflicts: %v", got)
 	}
 }
+
+func TestOnlyAFirstFailureWithoutDamageIsNotReported(t *testing.T) {
+	var p Pair
+	clean, failed := Result{}, Result{Err: errors.New("the agent has ended")}
+	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: SetBack}
+
+	var omitted []int
+	for round, r := range []Result{failed, clean, failed, failed, clean, damaged} {
+		if p.notePassingFailure(r) {
+			omitted = append(omitted, round)
+		}
+	}
+	if !slices.Equal(omitted, []int{2}) {
+		t.Errorf("the rounds %v have no report; want only round 2", omitted)
+	}
+}

@@ -221,12 +221,26 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 		r.Switchover = roles.Switchover
 	}
 
+	if isPassing := p.notePassingFailure(r); isPassing && length > 0 {
+		return r, p.storeDamage()
+	}
+
 	// A refill ends the evidence of a damage, so it must wait for the file as well as for the report.
 	storeErr := p.storeDamage()
 	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
 		p.reportedAt = r.madeAt
 	}
 	return r, reportErr
+}
+
+// notePassingFailure reports whether a round is the first one with a failure, which needs no report. A reload of the other
+// Dovecot ends its agent, and so lets one round fail. Without a report, the boundary only keeps an earlier time.
+// Damage cannot wait, because it makes that time wrong.
+func (p *Pair) notePassingFailure(r Result) bool {
+	hasFailed := r.Err != nil || len(r.Failed) > 0
+	isFirst := hasFailed && p.wasClean
+	p.wasClean = !hasFailed
+	return isFirst && r.Damage == Undamaged
 }
 
 func (r Result) needsRefill() bool {
