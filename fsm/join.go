@@ -13,7 +13,7 @@ import (
 
 // A host becomes a member in two steps. An administrator creates a token, a secret invitation of which the
 // state has only the hash (TokenAdd). Then the host presents the token (MemberAdd). A token may also let a
-// host replace a member that has lost its disk: the host gets the same name but a new ID, because it has
+// host replace a member that has lost its disk: the host may keep the name but gets a new ID, because it has
 // none of the old member's data.
 
 // addToken applies TokenAdd. It also removes expired tokens.
@@ -212,13 +212,10 @@ func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.An
 // and its messages move to other members.
 func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 	old, ok := t.Member(k.Replace)
-	switch {
-	case !ok || old.Retired != 0:
+	if !ok || old.Retired != 0 {
 		return command.Refuse(535, "5.7.8",
 			"the member that the token is for was replaced or removed already; create another with: %s",
 			mail.ShellCommand("mailraft boundary token --replace", m.Name))
-	case !tables.SameName(old.Name, m.Name):
-		return command.Refuse(535, "5.7.8", "the token is only for replacing %s, not for %s", old.Name, m.Name)
 	}
 	retireMember(t, old, tables.FormerMember{Cause: tables.CauseReplaced, Successor: m.ID})
 	return command.Answer{}

@@ -16,7 +16,7 @@ type FormerMember struct {
 	Cause     string        `cbor:"4,keyasint" json:"cause"`            // it is CauseReplaced, CauseRemoved or CauseLost
 	Joined    mail.Time     `cbor:"5,keyasint,omitempty" json:"joined,omitzero"`
 	At        mail.Time     `cbor:"6,keyasint" json:"at"`                           // when it left
-	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // member that has its name now
+	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // member that has taken its place
 	By        string        `cbor:"8,keyasint,omitempty" json:"by,omitempty"`
 	Reason    string        `cbor:"9,keyasint,omitempty" json:"reason,omitempty"`
 	// The member was not drained, so its Safety Net was lost.
