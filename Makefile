@@ -192,9 +192,9 @@ mailboxes: | $(DOVECOT24)
 	$(MAKE) hosts HOSTTEST='TestMailboxesOnDebian1[23]'
 
 # Adds mailraft to a running site of Postfix and Dovecot with docs/behind-postfix.md, cuts the power of its first server, and
-# takes mailraft off again. The same probes must give the same results each time. Requires root.
+# takes mailraft off again. Then it replaces each server. The same probes must give the same results each time. Requires root.
 site:
-	$(MAKE) hosts HOSTTEST='TestSiteOnDebian1[23]'
+	$(MAKE) hosts HOSTTEST='TestSite.*OnDebian1[23]' HOSTTIME=2h
 
 # Breaks the programs of a site one at a time, on each server, and repairs them with the remedies that the status prints. Requires root.
 watchdog:

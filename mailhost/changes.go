@@ -26,6 +26,10 @@ func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
 		printMissingLines(w, "+ ", f.New, f.Old)
 	}
 	fmt.Fprintln(w)
+}
+
+// printNotes prints what the administrator should know about a plan.
+func printNotes(w io.Writer, plan *dovecot.Plan) {
 	for _, note := range plan.Notes {
 		fmt.Fprintln(w, "Note:", note)
 	}

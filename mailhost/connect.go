@@ -5,44 +5,152 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
+	"strings"
 
+	"mailraft/admin/api"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/member/config"
 )
 
-// connect leads mail and mail programs to the active Dovecot. It first checks all that could fail. Postfix is changed last,
-// so that mail takes the new way only when that is complete.
+// connect leads mail and mail programs to the active Dovecot. It first checks all that it can.
 func (h *host) connect() error {
-	if _, err := exec.LookPath("haproxy"); err != nil {
-		return fmt.Errorf("%w; on Debian, run: apt install haproxy", err)
-	}
-	if h.setup.DoveadmPort == 0 {
-		return errors.New(`this Dovecot is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
-	}
-	if h.findDatabase(); len(h.Servers) != 2 || !h.hasOwnCopy {
-		return errors.New("no database has one copy on this host and one on that of another member; " +
-			`add it with the addresses that "mailraft boundary members" shows`)
-	}
-	if err := h.checkIMAPAddresses(); err != nil {
+	if err := listObstacles(h.findPair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
 		return err
 	}
-	h.saved.Database, h.saved.Servers = h.Database.Name, h.Servers
+
+	todo := h.saved.Pairing
+	if todo != nil && h.IsDryRun { // the later steps need a Dovecot that has our settings
+		return h.endDryRun()
+	}
+	if err := h.changeServer(); err != nil {
+		return err
+	}
+	if h.IsDryRun {
+		return h.endDryRun()
+	}
+
+	h.printSummary(todo)
+	return nil
+}
+
+// changeServer makes the changes of connect. Postfix is changed last, so that mail takes the new way only when that is complete.
+func (h *host) changeServer() error {
+	steps := []func() error{h.protect}
+	if todo := h.saved.Pairing; todo != nil {
+		steps = append(steps, h.pairDovecot)
+		if todo.AddsDatabase {
+			steps = append(steps, h.addDatabase)
+		}
+	}
 
 	// findTransports asks Dovecot. If that has lost the settings of an earlier run, it first needs them back.
 	wasConnected := len(h.setup.Moved) > 0
 	if wasConnected && h.checkRecipients(nil) != nil {
-		return h.pauseService(h.protect, h.connectMember, h.connectUsers, h.findTransports, h.save, h.connectPostfix)
+		steps = append(steps, h.connectMember, h.connectUsers, h.findTransports, h.save)
+	} else {
+		steps = append(steps, h.findTransports, h.save, h.connectMember, h.connectUsers)
 	}
 
-	if err := h.findTransports(); err != nil {
-		return err
+	return h.pauseService(append(steps, h.connectPostfix, h.endPairing)...)
+}
+
+// endPairing records that no work is left. Only Dovecot's settings keep the secret.
+func (h *host) endPairing() error {
+	h.saved.Pairing = nil
+	return h.save()
+}
+
+// findPair sets the database and its two servers. Once they are saved, it takes other addresses from the boundary only with
+// consent, because the witness can change the boundary, and must not be able to lead users to a host of its choice.
+func (h *host) findPair() error {
+	h.findDatabase()
+	isNamed, isSaved := h.hasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
+	switch {
+	case !isNamed && !isSaved:
+		return errors.New("no database has one copy on this host and one on that of another member; " +
+			`begin with "mailraft host init", or add it with the addresses that "mailraft boundary members" shows`)
+	case !isNamed || h.saved.Pairing != nil:
+		h.findSavedPair()
+		return nil
 	}
-	return h.pauseService(h.protect, h.connectMember, h.connectUsers, h.connectPostfix)
+
+	named, saved := joinAddresses(h.Servers), joinAddresses(h.saved.Servers)
+	hasMoved := isSaved && named != saved
+	if hasMoved && strings.Join(h.Consents, ",") != named {
+		return fmt.Errorf("the boundary says that the servers have moved from %s to %s; if you have not moved them, "+
+			"a member was attacked; if you have, add --consent %[2]s", saved, named)
+	}
+
+	h.saved.Database, h.saved.Servers = h.Database.Name, h.Servers
+	return nil
+}
+
+func joinAddresses(servers []mailboxServer) string {
+	var addrs []string
+	for _, s := range servers {
+		addrs = append(addrs, s.Addr)
+	}
+	return strings.Join(addrs, ",")
+}
+
+// findSavedPair sets the database and its servers from hostFile. The boundary may lack the database, or the other member.
+func (h *host) findSavedPair() {
+	h.Database, h.Servers, h.hasOwnCopy = api.Database{Name: h.saved.Database}, h.saved.Servers, true
+	if i := slices.IndexFunc(h.status.Databases, func(d api.Database) bool { return d.Name == h.saved.Database }); i >= 0 {
+		h.Database = h.status.Databases[i]
+	}
+}
+
+// checkOtherHosts returns an obstacle if the other hosts are not ready for this server.
+func (h *host) checkOtherHosts() error {
+	todo := h.saved.Pairing
+	switch {
+	case todo == nil && h.setup.DoveadmPort == 0:
+		return errors.New(`this Dovecot is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
+	case len(h.status.Members) < 3:
+		return errors.New(`the boundary has fewer than three members; first run "mailraft host join" on the witness and on the second server`)
+	case todo == nil || !todo.AddsDatabase:
+		return nil
+	}
+
+	other := net.JoinHostPort(h.saved.Servers[1].Addr, strconv.Itoa(todo.DoveadmPort))
+	if err := doveadm.CheckSecret(h.ctx, other, todo.Secret); err != nil {
+		return fmt.Errorf(`cannot log in to the second server: %w; let "mailraft host join" succeed there, `+
+			"and let its firewall admit this server", err)
+	}
+	return nil
+}
+
+// printSummary says what connect has changed, and what comes next. done is the pairing that it has finished, or nil.
+func (h *host) printSummary(done *pairing) {
+	var ports []string
+	for _, p := range h.Ports {
+		ports = append(ports, strconv.Itoa(p.Port))
+	}
+
+	own, other := h.Servers[0], h.Servers[1]
+	h.printf("This server is connected, as copy %s of %s. The other server is %s.\n\n", own.Copy, h.Database.Name, other.Addr)
+	if len(h.saved.Postfix) > 0 {
+		h.println("  Postfix   passes the mail for mailboxes to mailraft")
+	}
+	h.printf("  HAProxy   has the ports %s, and leads users to the active Dovecot\n", strings.Join(ports, ", "))
+	h.printf("  Dovecot   has our settings in %s, and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
+	h.println("  nftables  closes the inner ports")
+	h.printf("  systemd   runs %s, which watches all these\n\n", hostService)
+
+	switch {
+	case done == nil:
+	case len(h.Database.Copies) == 0 && !done.AddsDatabase:
+		h.printf("Now run \"mailraft host connect\" on %s.\n", other.Addr)
+	default:
+		h.println(`The mailboxes are being copied. "mailraft status" says when a failover would work.`)
+	}
 }
 
 // pauseService runs steps while the service of this host is stopped, because it would report their restarts as faults. After
@@ -89,6 +197,7 @@ func (h *host) listOwnAddresses() []string {
 func (h *host) connectMember() error {
 	old, smtp := h.member.Text(), h.member.Values.SMTP
 	addOwn := func(list []string) []string {
+		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return slices.Contains(h.formerAddrs, addr) })
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.listOwnAddresses()))))
 	}
 	err := h.member.Set("http.listen", ":"+h.HTTPPort)
@@ -120,6 +229,7 @@ func (h *host) connectUsers() error {
 		return err
 	}
 	printFileChanges(h.Out, h.setup, plan)
+	printNotes(h.Screen, plan)
 	if !h.IsDryRun {
 		if err := plan.Apply(h.ctx); err != nil {
 			return ConfigError{err}

@@ -21,9 +21,9 @@ func (h *host) disconnect() error {
 	isActive := h.hasOwnCopy && h.Database.Active == h.Servers[0].Copy
 	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	case h.HasConsent && h.Consent == h.member.Values.Name:
+	case slices.Contains(h.Consents, h.member.Values.Name):
 		isActive, steps = true, []func() error{h.disconnectPostfix}
-	case h.HasConsent:
+	case len(h.Consents) > 0:
 		return UsageError{fmt.Errorf("--consent must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
 		return errors.New(`no database has a copy on the host of a member; to restore the settings nevertheless, add --consent NAME`)
@@ -71,8 +71,8 @@ To empty that folder: doveadm expunge -A mailbox %[3]s all
 
 // resumeService lets the service watch a server that stays connected because the command has failed.
 func (h *host) resumeService() error {
-	if _, err := os.Stat(haproxyFile); err != nil {
-		return nil // this server was never connected
+	if !h.isConnected() {
+		return nil
 	}
 	h.ctx = context.WithoutCancel(h.ctx)
 	return h.runSystemctl("enable", "--now", hostService)
@@ -121,7 +121,7 @@ func (h *host) removeCopy() error {
 	}
 
 	h.printf("removing copy %s of %s\n", own, h.Database.Name)
-	return h.runProgram("mailraft", "database", "copy", "remove", h.Database.Name, own)
+	return h.runMailraft("", "database", "copy", "remove", h.Database.Name, own)
 }
 
 // checkDoubts returns an error if mail is kept aside. That is its last copy, and only the service can return it to the user.
@@ -151,8 +151,8 @@ func (h *host) awaitDelivery() error {
 }
 
 func (h *host) awaitStatus(goal string, isReached func() bool) error {
-	return h.await(goal, func() (_ bool, err error) {
-		h.status, err = h.ReadStatus()
+	return h.await(goal, func() (bool, error) {
+		err := h.readStatus()
 		return isReached(), err
 	})
 }

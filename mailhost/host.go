@@ -37,37 +37,60 @@ const (
 	haproxyService  = "mailraft-haproxy"
 
 	usualDoveadmPort = 12345
+	proxyCheckPort   = "8124" // files/haproxy.cfg opens it
 )
 
 //go:embed files
 var hostTemplates embed.FS
 
-// Options are what Protect, Connect, Compare and Disconnect need from the command line.
+// Options are what the commands of a host need from the command line.
 type Options struct {
 	// Allow lists further addresses and networks that may use the closed ports. If it is empty, the last list stays.
 	Allow []string
-	// Consent must be the name of this host's member if HasConsent is set. Disconnect then needs no running member, and does not wait.
-	Consent    string
-	HasConsent bool
-	IsDryRun   bool // Disconnect has no dry run
+	// Consents name the dangers that the administrator accepts. An error names the value that it needs.
+	Consents []string
+	IsDryRun bool // Disconnect has no dry run
 	// Accept has the names of the differences that Compare accepts. With AcceptsAll, it accepts all that it finds.
 	Accept     []string
 	AcceptsAll bool
 
-	Screen io.Writer // for messages; it may replace control characters
-	Out    io.Writer // for the lines of files, which keep their tabs
-	// ReadStatus asks a member for the status of the boundary.
-	ReadStatus func() (api.Status, error)
+	Screen io.Writer   // for the summary; it may replace control characters
+	Out    io.Writer   // for each step, and for the lines of files, which keep their tabs
+	Member *api.Client // of the member on this host
+	// ReadToken asks the administrator for the token of Join.
+	ReadToken func() (string, error)
 }
 
 // Protect closes the ports that only members may use.
-func Protect(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).protect) }
+func Protect(ctx context.Context, o Options) error {
+	return runOnHost(ctx, o, func(h *host) error {
+		if err := listObstacles(h.portsError, h.checkFirewall()); err != nil {
+			return err
+		}
+		if err := h.protect(); err != nil || !h.IsDryRun {
+			return err
+		}
+		return h.endDryRun()
+	})
+}
 
 // Connect does what Protect does, and leads mail and mail programs to the active Dovecot.
 func Connect(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).connect) }
 
 // Disconnect takes mailraft off this host. It must run on the passive server first. It deletes no mail.
-func Disconnect(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).disconnect) }
+// With the name of this host's member as a consent, it needs no running member, and does not wait.
+func Disconnect(ctx context.Context, o Options) error {
+	if len(o.Consents) == 0 {
+		return runOnHost(ctx, o, (*host).disconnect)
+	}
+
+	h, err := newHost(ctx, o)
+	if err != nil {
+		return err
+	}
+	_ = h.readStatus() // the consent is for the day on which no member answers
+	return runSteps(h.readDovecot, h.disconnect)
+}
 
 // host is this server during one command. The templates read the exported fields.
 type host struct {
@@ -77,6 +100,9 @@ type host struct {
 	member *config.Draft
 	setup  *dovecot.Setup
 	saved  savedHost
+
+	portsError  error    // why Dovecot's ports for mail programs cannot be moved
+	formerAddrs []string // of a server that this command replaces
 
 	SMTPPort, HTTPPort string
 	Ports              []dovecot.UserPort
@@ -95,9 +121,11 @@ type savedHost struct {
 	Allow   []string         `json:"allow,omitempty"`
 	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
 
-	// These name the pair. They are kept here, so that the service knows the other server while no member answers.
+	// These name the pair. The boundary names it too, but the witness can change that, and it must not lead users elsewhere.
 	Database string          `json:"database,omitempty"`
 	Servers  []mailboxServer `json:"servers,omitempty"` // this host comes first
+
+	Pairing *pairing `json:"pairing,omitempty"` // nil unless an installation or a replacement is under way
 }
 
 // readSavedHost returns what earlier commands have saved, or the zero value if there were none.
@@ -115,26 +143,30 @@ func readSavedHost() (saved savedHost, err error) {
 // mailboxServer is a host with a member, and with a copy of the database.
 type mailboxServer struct{ Copy, Addr string }
 
-// runOnHost reads the settings of this host, and calls run.
-func runOnHost(ctx context.Context, o Options, run func(*host) error) (err error) {
-	h := &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedBy}
+// runOnHost reads the settings of this server and the status of its boundary, and calls run.
+func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
+	h, err := newHost(ctx, o)
+	if err != nil {
+		return err
+	}
+	return runSteps(h.readStatus, h.readDovecot, func() error { return run(h) })
+}
+
+// newHost reads the files of mailraft on this host.
+func newHost(ctx context.Context, o Options) (h *host, err error) {
 	if os.Geteuid() != 0 || !program.HasUnit(firewallService) {
-		return errors.New("this command needs root, systemd and the package of mailraft")
+		return nil, errors.New("this command needs root, systemd and the package of mailraft")
 	}
 
+	h = &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedBy}
 	if h.saved, err = readSavedHost(); err != nil {
-		return err
+		return nil, err
 	}
-	if h.status, err = h.ReadStatus(); err != nil && !h.HasConsent {
-		return err
-	}
+	return h, h.readMember()
+}
+
+func (h *host) readMember() (err error) {
 	if h.member, err = config.LoadDraft(config.DefaultPath); err != nil {
-		return ConfigError{err}
-	}
-	if h.setup, err = dovecot.NewSetup(ctx, doveadm.Server{}); err != nil {
-		return err
-	}
-	if h.Ports, err = h.setup.ListUserPorts(ctx); err != nil {
 		return ConfigError{err}
 	}
 
@@ -143,11 +175,25 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) (err error
 	if h.SMTPPort == "" || h.HTTPPort == "" {
 		return ConfigError{fmt.Errorf("%s must set listen in [smtp] and in [http]", config.DefaultPath)}
 	}
+	return nil
+}
 
-	if err := run(h); err != nil || !h.IsDryRun {
+func (h *host) readStatus() error {
+	h.status = api.Status{}
+	return h.Member.Get(h.ctx, "/v1/status", nil, &h.status)
+}
+
+func (h *host) readDovecot() (err error) {
+	if h.setup, err = dovecot.NewSetup(h.ctx, doveadm.Server{}); err != nil {
 		return err
 	}
-	h.println("dry run: nothing was changed")
+	h.Ports, h.portsError = h.setup.ListUserPorts(h.ctx)
+	return nil
+}
+
+// endDryRun ends a command that has only checked, or has only shown its changes.
+func (h *host) endDryRun() error {
+	h.println("dry run: nothing is in the way, and nothing was changed")
 	return nil
 }
 
@@ -209,7 +255,7 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 
 func (h *host) showChange(name, old, text string) {
 	if old != text {
-		h.printf("\n%s\n", name)
+		fmt.Fprintf(h.Out, "\n%s\n", name)
 		printMissingLines(h.Out, "- ", old, text)
 		printMissingLines(h.Out, "+ ", text, old)
 	}
@@ -225,7 +271,7 @@ func (h *host) save() error {
 
 // runSystemctl shows a command of systemd, and runs it.
 func (h *host) runSystemctl(args ...string) error {
-	h.println("systemctl", strings.Join(args, " "))
+	fmt.Fprintln(h.Out, "systemctl", strings.Join(args, " "))
 	if h.IsDryRun {
 		return nil
 	}

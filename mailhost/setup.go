@@ -32,6 +32,12 @@ const (
 	syncOptionsFile = "/etc/mailraft/dovecot-sync.env"
 )
 
+// syncClientPrefix and the name of its host are the name of that service in the boundary.
+const syncClientPrefix = "dovecot@"
+
+// secretMin is the least length of a pair's secret. Each client of the agent can test guesses offline, against its public key.
+const secretMin = 16
+
 var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
 	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + postfix.FreePortsCommand)
 
@@ -47,6 +53,7 @@ type SetupOptions struct {
 	IsOtherInstance bool         // this Dovecot is not the usual one of the host, so the unit of the package does not fit
 	Sync            *SyncOptions // nil if this server does not run the service of a pair
 	Consents        []string     // consentExpunged, consentPublic, or both
+	Secret          string       // of the pair; if it is empty, the setup keeps the present one, creates one, or asks for it
 	IsDryRun        bool
 	Out             io.Writer
 
@@ -62,6 +69,9 @@ type SyncOptions struct {
 	Member      string   // HOST:PORT of the member that issues the certificate of the service
 	IdentityDir string   // has that certificate
 	Flags       []string // of "mailraft dovecot sync"
+
+	// ReadToken returns a token of the role mailbox.
+	ReadToken func() (string, error)
 }
 
 // SetUpDovecot adds the settings that a failover needs to a Dovecot, reloads it, and rehearses a delivery. If this server runs
@@ -73,42 +83,13 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		return err
 	}
 
-	o.Edit(&setup.Options)
-	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Consents, consentPublic)
-	if o.Sync != nil {
-		_, port, _ := net.SplitHostPort(o.Sync.Peer)
-		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
-		setup.DoveadmPort, setup.RunsService = cmp.Or(setup.DoveadmPort, peerPort), true
-	}
-	if setup.KeepDeletedDays < 1 {
-		return UsageError{errors.New("--keep-deleted-days must be at least 1")}
-	}
-
-	if postfix.SwallowsMail(ctx, setup.Sendmail(ctx)) {
-		if !o.IsOtherInstance {
-			return ConfigError{errStoppedPostfix}
-		}
-		fmt.Fprintln(o.Out, "Warning:", errStoppedPostfix) // another instance of Dovecot may have its own Postfix
-	}
-	if err := o.chooseSecret(ctx, setup); err != nil {
+	plan, err := o.plan(ctx, setup)
+	if err != nil {
 		return err
 	}
 
-	plan, err := setup.Plan(ctx)
-	if err != nil {
-		return ConfigError{err}
-	}
-	if err := setup.CheckPublicFolders(); err != nil {
-		return ConfigError{fmt.Errorf("%w; to accept that, add --consent %s", err, o.extendConsent(consentPublic))}
-	}
-	if !slices.Contains(o.Consents, consentExpunged) {
-		if err := plan.CheckExpungedUnused(ctx); err != nil {
-			return ConfigError{fmt.Errorf("%w; rename the folder, or add --consent %s if it has only deleted mail",
-				err, o.extendConsent(consentExpunged))}
-		}
-	}
-
 	printFileChanges(o.Out, setup, plan)
+	printNotes(o.Out, plan)
 	if o.IsDryRun {
 		fmt.Fprintln(o.Out, "dry run: nothing was changed")
 		return nil
@@ -136,8 +117,75 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		return err
 	}
 
-	printPorts(o.Out, setup)
+	if o.Secret == "" { // otherwise the caller closes the ports, and passes the secret on
+		printPorts(o.Out, setup)
+	}
 	return nil
+}
+
+// plan applies the options to a setup, and returns the changes of Dovecot's files, or all obstacles to them. It changes nothing.
+func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.Plan, error) {
+	o.Edit(&setup.Options)
+	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Consents, consentPublic)
+	if o.Sync != nil {
+		_, port, _ := net.SplitHostPort(o.Sync.Peer)
+		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
+		setup.DoveadmPort, setup.RunsService = cmp.Or(setup.DoveadmPort, peerPort), true
+	}
+	if setup.KeepDeletedDays < 1 {
+		return nil, UsageError{errors.New("--keep-deleted-days must be at least 1")}
+	}
+	if err := o.chooseSecret(ctx, setup); err != nil {
+		return nil, err
+	}
+
+	plan, err := setup.Plan(ctx)
+	if err := errors.Join(err, o.checkSecret(setup), o.checkSendmail(ctx, setup), o.checkFolders(ctx, setup, plan)); err != nil {
+		return nil, ConfigError{err}
+	}
+	return plan, nil
+}
+
+// checkSecret returns an error if the site's own doveadm_password cannot be the secret of the pair.
+func (o SetupOptions) checkSecret(setup *dovecot.Setup) error {
+	switch {
+	case setup.DoveadmPort == 0:
+	case o.Secret != "" && o.Secret != setup.Secret:
+		return errors.New("the other server has another doveadm_password than your settings here; set the same one on both servers")
+	case len(setup.Secret) < secretMin:
+		return fmt.Errorf("your doveadm_password has fewer than %d characters, but in a pair it gives root on both servers; "+
+			`remove it, or set the same output of "openssl rand -hex 16" on both`, secretMin)
+	}
+	return nil
+}
+
+// checkSendmail returns an error if the mail of Dovecot's rules would never leave.
+func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) error {
+	if !postfix.SwallowsMail(ctx, setup.Sendmail(ctx)) {
+		return nil
+	}
+	if o.IsOtherInstance { // it may have its own Postfix
+		fmt.Fprintln(o.Out, "Warning:", errStoppedPostfix)
+		return nil
+	}
+	return errStoppedPostfix
+}
+
+// checkFolders returns an error for each kind of folder that needs a consent. plan is nil if there are other obstacles.
+func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (obstacles error) {
+	if err := setup.CheckPublicFolders(); err != nil {
+		obstacles = fmt.Errorf("%w; to accept that, add --consent %s", err, o.extendConsent(consentPublic))
+		o.Consents = append(slices.Clone(o.Consents), consentPublic) // so that the last obstacle names all consents
+	}
+
+	if plan == nil || slices.Contains(o.Consents, consentExpunged) {
+		return obstacles
+	}
+	if err := plan.CheckExpungedUnused(ctx); err != nil {
+		err = fmt.Errorf("%w; rename the folder, or add --consent %s if it has only deleted mail", err, o.extendConsent(consentExpunged))
+		return errors.Join(obstacles, err)
+	}
+	return obstacles
 }
 
 // extendConsent returns the value of --consent that adds a consent to the given ones.
@@ -148,6 +196,12 @@ func (o SetupOptions) extendConsent(consent string) string {
 // chooseSecret sets the password with which the two servers log in to each other's doveadm port. The server that is set
 // up first, without --peer, creates the secret. With --peer, the user is asked for it, unless the peer accepts the present one.
 func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) error {
+	if o.Secret != "" {
+		if !setup.HasOwnSecret {
+			setup.Secret = o.Secret
+		}
+		return nil
+	}
 	if o.Sync == nil || o.IsDryRun {
 		needsSecret := setup.DoveadmPort != 0 || o.Sync != nil
 		if needsSecret && setup.Secret == "" {
@@ -230,8 +284,8 @@ func (o SetupOptions) enrollSyncService(ctx context.Context) error {
 		return nil
 	}
 	host, _ := os.Hostname()
-	name := "dovecot@" + host
-	token, err := o.ReadSecret("Token: ")
+	name := syncClientPrefix + host
+	token, err := o.Sync.ReadToken()
 	if err == nil {
 		err = boundary.Enroll(ctx, dir, name, o.Sync.Member, token)
 	}

@@ -19,6 +19,7 @@ func boundaryInitCommand() *cli.Command {
 		expect(noArguments, initBoundary),
 		append(setupFlags(), presetFlag("name", "mailraft", "`NAME` of the boundary"),
 			boolFlag("with-witness", "invite one member and a witness, instead of two members"),
+			boolFlag("no-tokens", "print no tokens; \"boundary token\" creates them later"),
 			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
@@ -62,6 +63,9 @@ func (s *setup) inviteMembers() error {
 		return err
 	}
 	s.printMembership(st)
+	if s.Bool("no-tokens") {
+		return nil
+	}
 	if len(st.Members) > 1 && findCheck(st, api.CheckVoters).OK { // the command was repeated in a complete boundary
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil

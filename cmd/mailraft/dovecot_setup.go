@@ -11,8 +11,6 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-const syncIdentityDir = "/var/lib/mailraft-dovecot"
-
 // dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
 // failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
 func dovecotSetupCommand() *cli.Command {
@@ -45,7 +43,7 @@ func dovecotSetupCommand() *cli.Command {
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
 		stringFlag("addr", "`HOST:PORT` of the members' cluster ports, separated by commas"),
-		presetFlag("identity", syncIdentityDir, "`DIR` for the certificate of the service"),
+		presetFlag("identity", mailhost.SyncIdentityDir, "`DIR` for the certificate of the service"),
 		boolFlag("dry-run", "show the changes without making them"),
 		dovecotConfigFlag,
 	)
@@ -61,7 +59,7 @@ func setUpDovecot(c *cli.Context) error {
 	options := mailhost.SetupOptions{
 		Dovecot:         localDovecot(c),
 		IsOtherInstance: c.IsSet("dovecot-config"),
-		Consents:        strings.FieldsFunc(c.String("consent"), func(r rune) bool { return r == ',' }),
+		Consents:        listConsents(c),
 		IsDryRun:        s.isDryRun,
 		Out:             s.out,
 		Edit: func(o *dovecot.Options) {
@@ -74,9 +72,20 @@ func setUpDovecot(c *cli.Context) error {
 	}
 	if syncFlags != nil {
 		member, _, _ := strings.Cut(c.String("addr"), ",")
-		options.Sync = &mailhost.SyncOptions{Peer: c.String("peer"), Member: member, IdentityDir: c.String("identity"), Flags: syncFlags}
+		options.Sync = &mailhost.SyncOptions{
+			Peer:        c.String("peer"),
+			Member:      member,
+			IdentityDir: c.String("identity"),
+			Flags:       syncFlags,
+			ReadToken:   s.readToken,
+		}
 	}
 	return mailhost.SetUpDovecot(s.ctx, options)
+}
+
+// listConsents returns the values of --consent, which commas separate.
+func listConsents(c *cli.Context) []string {
+	return strings.FieldsFunc(c.String("consent"), func(r rune) bool { return r == ',' })
 }
 
 // collectSyncFlags returns the flags of "dovecot sync", or nil if this server does not run the service.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"io"
 	"os"
 	"os/signal"
 	"syscall"
@@ -15,21 +16,42 @@ import (
 
 // hostCommand groups the commands for a server that has Postfix, Dovecot and a member. Package mailhost does the work.
 func hostCommand() *cli.Command {
-	dryRun := boolFlag("dry-run", "show the changes without making them")
+	dryRun := boolFlag("dry-run", "check, and show the changes without making them")
+	verbose := boolFlag("verbose", "show each step, and each changed line")
+	consent := consentFlag("dangers, separated by commas", "they remain; a refusal names the value")
 	return newGroup("host", "join the Postfix, the Dovecot and the member of this host",
+		newCommand("init ADDRESS",
+			"begin to install two servers and a witness, on the server that has the mail\n"+
+				"ADDRESS is the IP address of the second server. The command lists all that is in the way. Then it creates the boundary, "+
+				"and prints a token for each other host. It does not change Postfix or Dovecot. If the tokens have expired, repeat it.\n\n"+
+				example("mailraft host init 192.0.2.12"),
+			onHostWithAddress(mailhost.Init), consent, dryRun, verbose),
+		newCommand("join",
+			"make this host the witness or the second server\n"+
+				"It asks for a token of \"host init\" or \"host replace\", or reads it from standard input. "+
+				"On a server, it also sets up Dovecot, and does what \"host connect\" does.\n\n"+
+				example("mailraft host join"),
+			onHost(mailhost.Join), consent, dryRun, verbose, tokenFlag),
+		newCommand("replace ADDRESS",
+			"give up the other server, and prepare this one for a new server\n"+
+				"ADDRESS is the IP address of the new server, which may be that of the lost one. The command changes the secret of the pair, "+
+				"the firewall, HAProxy and Postfix, and prints a token for \"host join\". Mail programs lose their connections once.\n\n"+
+				example("mailraft host replace 192.0.2.14"),
+			onHostWithAddress(mailhost.Replace), consent, dryRun, verbose),
 		newCommand("protect",
 			"close the ports that only members may use\n"+
 				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. "+
 				"Your own rules stay. Run it again after a member has got another address.\n\n"+
 				example("mailraft host protect --allow 192.0.2.50"),
 			onHost(mailhost.Protect),
-			listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun),
+			listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun, verbose),
 		newCommand("connect",
 			"let mail and mail programs reach the active Dovecot\n"+
 				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+
-				"and ManageSieve. It restarts the member, Postfix and Dovecot, and starts a service that checks them.\n\n"+
+				"and ManageSieve. It restarts the member, Postfix and Dovecot, and starts a service that checks them. "+
+				"It finishes what \"host init\" has begun, and restores settings that were lost.\n\n"+
 				example("mailraft host connect --dry-run"),
-			onHost(mailhost.Connect), dryRun),
+			onHost(mailhost.Connect), consent, dryRun, verbose),
 		newCommand("compare",
 			"show the differences between the two servers\n"+
 				"It compares the settings of Postfix and Dovecot, the users with their quotas, and the names in the certificates. "+
@@ -45,7 +67,7 @@ func hostCommand() *cli.Command {
 				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n"+
 				example("mailraft host disconnect"),
 			onHost(mailhost.Disconnect),
-			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere")),
+			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere"), verbose),
 		hide(newCommand("serve",
 			"try what users use on this server, and report to its member\n"+
 				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+
@@ -82,17 +104,29 @@ func serveHost(c *cli.Context) error {
 
 // onHost returns an action that calls run with the flags, and with a way to ask the member.
 func onHost(run func(context.Context, mailhost.Options) error) cli.ActionFunc {
-	return askMember(noArguments, func(s *session) error {
-		return run(s.ctx, mailhost.Options{
-			Allow:      s.StringSlice("allow"),
-			Consent:    s.String("consent"),
-			HasConsent: s.IsSet("consent"),
-			IsDryRun:   s.isDryRun,
-			Accept:     s.StringSlice("accept"),
-			AcceptsAll: s.Bool("accept-all"),
-			Screen:     s.screen,
-			Out:        s.out,
-			ReadStatus: s.getStatus,
-		})
-	})
+	return askMember(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) })
+}
+
+// onHostWithAddress is onHost for a command whose argument is the address of another host.
+func onHostWithAddress(run func(context.Context, mailhost.Options, string) error) cli.ActionFunc {
+	return askMember(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) })
+}
+
+func (s *session) readHostOptions() mailhost.Options {
+	details := io.Discard
+	if s.isDryRun || s.Bool("verbose") {
+		details = s.out
+	}
+
+	return mailhost.Options{
+		Allow:      s.StringSlice("allow"),
+		Consents:   listConsents(s.Context),
+		IsDryRun:   s.isDryRun,
+		Accept:     s.StringSlice("accept"),
+		AcceptsAll: s.Bool("accept-all"),
+		Screen:     s.screen,
+		Out:        details,
+		Member:     s.client,
+		ReadToken:  s.readToken,
+	}
 }

@@ -108,7 +108,7 @@ doveadm "$@" not mailbox Expunged
 
 // ownSettings are those of an administrator who uses everything that the setup needs.
 const ownSettings = `
-doveadm_password = their-secret
+doveadm_password = their-own-long-secret
 mail_plugins = quota
 namespace mine {
   inbox = yes
@@ -137,11 +137,11 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 	if out := d.mustSetUp("--dry-run", "--doveadm-port", port); !strings.Contains(out, "+ !include_try") || d.readSettings() != before {
 		t.Fatalf("the dry run has changed the settings, or does not show the change:\n%s", out)
 	}
-	if out := d.mustSetUp("--doveadm-port", port); strings.Contains(out, "their-secret") {
+	if out := d.mustSetUp("--doveadm-port", port); strings.Contains(out, "their-own-long-secret") {
 		t.Errorf("the password is printed:\n%s", out)
 	}
 	for _, c := range []struct{ protocol, name, want string }{
-		{"doveadm", "doveadm_password", "their-secret"},
+		{"doveadm", "doveadm_password", "their-own-long-secret"},
 		{"doveadm", "mail_plugins", "quota lazy_expunge"},
 		{"imap", "mail_plugins", "quota imap_quota lazy_expunge acl"},
 		{"imap", "plugin/lazy_expunge", "INBOX.Expunged"},

@@ -43,7 +43,7 @@ func TestDovecotWireShowsNeitherMailNorSecret(t *testing.T) {
 
 func TestDovecotWireRefusesAServerWithAnotherSecret(t *testing.T) {
 	t.Parallel()
-	a, impostor := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = guessed\n"})
+	a, impostor := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = guessed-but-wrong\n"})
 	tap := startWireTap(t, impostor)
 	a.save("INBOX", 1, firstDelivery, "\nconfidential text\n")
 	if out, err := a.command(tap.syncCommand(a)...).CombinedOutput(); !strings.Contains(string(out), "the secret is wrong") {

@@ -15,13 +15,15 @@ type administrator struct {
 	t          *testing.T
 	hasWitness bool   // host3 is a witness, and the mailbox servers run on the two other members
 	token      string // the first one of the last command that has printed tokens
-	lastToken  string // the last one of that command, which is for the witness if there are two
+	lastToken  string // the last one of that command, which is for another host if there are two
 	secret     string // of Dovecot, the last one that a command has printed
 	commands   int    // number of typed commands
+
+	killsCommands bool // each installing command is killed several times before it may end
 }
 
 var (
-	printedToken  = regexp.MustCompile(`(?m)^(mailraft1\.\S+)$`)
+	printedToken  = regexp.MustCompile(`(?m)^(mailraft(-host)?1\.\S+)$`)
 	printedSecret = regexp.MustCompile(`(?m)^[A-Z2-7]{26}$`)
 )
 
@@ -69,6 +71,9 @@ func (a *administrator) typeCommand(host, command string) string {
 	answers := a.token + "\n"
 	if strings.Contains(command, "dovecot setup --peer") {
 		answers = a.secret + "\n" + answers
+	}
+	if a.killsCommands && installingCommand.MatchString(command) {
+		a.killCommand(host, command, answers)
 	}
 	out, err := tryDebianHosts(answers, "run", host, "--", "bash", "-c", command)
 	a.commands++

@@ -244,7 +244,7 @@ func (m *mailboxes) awaitDatabase(what string, isMet func(api.Database) bool) {
 	m.t.Helper()
 	retry(m.t, func() error {
 		var answer struct{ Item api.Database }
-		out, err := tryDebianHosts("", "run", "host2", "--", "mailraft", "database", "show", "DB1", "-o", "json")
+		out, err := tryDebianHosts("", "run", "host3", "--", "mailraft", "database", "show", "DB1", "-o", "json")
 		if err == nil {
 			err = json.Unmarshal([]byte(out), &answer)
 		}

@@ -16,7 +16,7 @@ import (
 )
 
 // siteCommandsMax is what docs/behind-postfix.md may need on all hosts, up to a tested failover.
-const siteCommandsMax = 20
+const siteCommandsMax = 9
 
 // wantedResults is what testdata/probes.py prints for a site that works.
 const wantedResults = `mailbox: 250 1
@@ -101,22 +101,30 @@ func newSite(t *testing.T) *site {
 }
 
 func (s *site) build() {
+	s.writeNames()
+	s.addIPv6("client")
+	s.writeFile("host3", aptSettings, assumeYes)
+	for _, host := range s.mailboxHosts() {
+		s.buildServer(host)
+	}
+}
+
+const aptSettings, assumeYes = "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";` + "\n"
+
+// buildServer gives a fresh machine the programs and the settings of the site.
+func (s *site) buildServer(host string) {
 	script, err := os.ReadFile("testdata/site.sh")
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.writeNames()
-	s.addIPv6("client")
-	for _, host := range allHosts {
-		s.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
-	}
-	for _, host := range s.mailboxHosts() {
-		s.installPackages(host, "postfix", "postfix-sqlite", "sqlite3", "curl",
-			"dovecot-imapd", "dovecot-pop3d", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-sqlite")
-		debianHosts(s.t, "", "download", host, "haproxy", "nftables")
-		debianHosts(s.t, string(script), "run", host, "--", "sh")
-		s.addIPv6(host)
-	}
+
+	s.writeFile(host, "/etc/hosts", debianHosts(s.t, "", "run", "host3", "--", "cat", "/etc/hosts"))
+	s.writeFile(host, aptSettings, assumeYes)
+	s.installPackages(host, "postfix", "postfix-sqlite", "sqlite3", "curl",
+		"dovecot-imapd", "dovecot-pop3d", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-sqlite")
+	debianHosts(s.t, "", "download", host, "haproxy", "nftables")
+	debianHosts(s.t, string(script), "run", host, "--", "sh")
+	s.addIPv6(host)
 }
 
 func (s *site) addIPv6(host string) {
@@ -130,13 +138,13 @@ func (s *site) addIPv6(host string) {
 // followPage types the commands up to the tested failover, and counts them.
 func (s *site) followPage() {
 	before := s.commands
-	s.play("host1", s.Section("Install")[0])
-	create := s.Section("Create the boundary")
-	s.play("host1", create[0])
+	install := s.Section("Install")
+	s.play("host1", install[0])
+	s.play("host1", install[1])
+	s.play("host1", install[2])
 	s.token = s.lastToken
-	s.play("host1", create[1])
-	s.play("host1", s.Section("Pair the two Dovecots")[0])
-	s.play("host1", s.Section("Connect both servers")[0])
+	s.play("host1", install[3])
+	s.play("host1", install[4])
 	s.awaitComplete("b")
 	s.awaitHealthy()
 	for i, block := range s.Section("Test a failover") {
@@ -265,11 +273,10 @@ func (s *site) goBackTo(kept string) {
 }
 
 // readSettings returns all that mailraft must not leave behind on the servers.
-func (s *site) readSettings() (all string) {
+func (s *site) readSettings() string { return s.readSettingsOf("host1") + s.readSettingsOf("host2") }
+
+func (s *site) readSettingsOf(host string) string {
 	const script = `postconf -n; postconf -M; doveconf -n; ls /etc/dovecot; ls -d /etc/mailraft* 2>/dev/null
 		nft list ruleset 2>/dev/null; find /etc/systemd -name 'mailraft*'; pgrep -a mailraft; pgrep -af '[m]ailraft/haproxy'; true`
-	for _, host := range s.mailboxHosts() {
-		all += debianHosts(s.t, script, "run", host, "--", "sh")
-	}
-	return all
+	return debianHosts(s.t, script, "run", host, "--", "sh")
 }

@@ -69,7 +69,9 @@ elif [ -n "$(ls -A $data)" ]; then
 elif [ -z "$other_service" ]; then
 	cat <<-END
 		mailraft is installed, but not started.
-		To create a boundary with this host as its first member:
+		On a server with Postfix and Dovecot, to add a second one and a witness (see /usr/share/doc/mailraft):
+		  mailraft host init ADDRESS-OF-THE-SECOND-SERVER
+		Otherwise, to create a boundary with this host as its first member:
 		  mailraft boundary init
 		To join a boundary, run the command that "init" has printed, or "mailraft boundary token" on a member:
 		  mailraft boundary join ADDRESS:8025

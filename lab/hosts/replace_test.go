@@ -1,0 +1,159 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+)
+
+// replaceCommandsMax is what docs/behind-postfix.md may need to replace a server.
+const replaceCommandsMax = 5
+
+// An administrator installs a site, and then loses both of its servers, one after the other. The first one is replaced by a
+// server with another name and address, and with the settings of the survivor. The second one keeps its name and address.
+// With Debian 12, each command is first killed several times. "make site" runs these tests.
+func TestSiteReplacesServersOnDebian12(t *testing.T) { replaceServers(t, "bookworm", true) }
+func TestSiteReplacesServersOnDebian13(t *testing.T) { replaceServers(t, "trixie", false) }
+
+func replaceServers(t *testing.T, release string, killsCommands bool) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 4, "this")
+	if packages == "" {
+		return
+	}
+
+	s := newSite(t)
+	s.build()
+	settings := s.readSettingsOf("host2")
+	s.probe("host1", "before")
+
+	copyPackage(t, packages+"/this", allHosts...)
+	s.checkObstacles()
+	s.killsCommands = killsCommands
+	s.followPage()
+	s.killsCommands = false
+	s.checkWitnessIsHarmless()
+
+	s.replaceFirstServer(packages+"/this", killsCommands)
+	s.replaceSecondServer(packages + "/this")
+
+	s.play("host2", "mailraft database activate --away-from 192.0.2.14\n")
+	s.typeCommand("host4", "mailraft host disconnect && apt purge mailraft")
+	s.typeCommand("host2", "mailraft host disconnect && apt purge mailraft")
+	if now := s.readSettingsOf("host2"); now != settings {
+		t.Errorf("the settings are\n%s\nbut were\n%s", now, settings)
+	}
+	s.typeCommand("host4", "! postconf -n | grep mailraft && postconf virtual_transport | grep dovecot-lmtp")
+	s.probe("host2", "back")
+}
+
+// checkObstacles checks that one run names all obstacles, and changes nothing.
+func (s *site) checkObstacles() {
+	s.typeCommand("host1", "apt install ./mailraft_*_amd64.deb")
+	s.typeCommand("host1", "ip address add 1.2.3.4/24 dev host0 && echo 'doveadm_password = short' >/etc/dovecot/conf.d/99-short.conf")
+	before := s.readSettingsOf("host1")
+
+	out := s.typeCommand("host1", "! mailraft host init 1.2.3.5")
+	for _, remedy := range []string{"apt install haproxy", "apt install nftables", "openssl rand", "--consent plain-text"} {
+		if !strings.Contains(out, remedy) {
+			s.t.Errorf("the obstacles lack the remedy %q", remedy)
+		}
+	}
+	if now := s.readSettingsOf("host1"); now != before {
+		s.t.Errorf("the settings are\n%s\nbut were\n%s", now, before)
+	}
+
+	s.typeCommand("host1", "ip address delete 1.2.3.4/24 dev host0 && rm /etc/dovecot/conf.d/99-short.conf")
+}
+
+// checkWitnessIsHarmless checks that the boundary lacks the secret of the pair, and that its witness cannot lead users elsewhere.
+func (s *site) checkWitnessIsHarmless() {
+	secret := strings.TrimSpace(s.typeCommand("host1", `cut -d '"' -f 2 /etc/dovecot/mailraft/secret.conf`))
+	for _, host := range allHosts {
+		s.typeCommand(host, "! grep -rl "+secret+" /var/lib/mailraft /etc/mailraft")
+	}
+
+	s.typeCommand("host3", "mailraft database copy set DB1 b --address lmtp://192.0.2.13:24")
+	s.typeCommand("host1", "! mailraft host connect && ! grep 192.0.2.13 /etc/mailraft/haproxy.cfg")
+	s.typeCommand("host3", "mailraft database copy set DB1 b --address lmtp://192.0.2.12:24")
+	s.awaitComplete("b")
+}
+
+// replaceFirstServer loses the active server, which runs the synchronization.
+func (s *site) replaceFirstServer(packages string, killsCommands bool) {
+	debianHosts(s.t, "", "kill", "host1")
+	s.awaitActive("b")
+	s.probe("host2", "alone")
+
+	s.buildServer("host4")
+	archive := debianHosts(s.t, "", "run", "host2", "--", "sh", "-c", "tar -cC / etc/postfix etc/dovecot etc/mail.db | base64")
+	debianHosts(s.t, archive, "run", "host4", "--", "sh", "-c", "base64 -d | tar -xC / && postconf -e myhostname=host4.example.org")
+	s.typeCommand("host4", "systemctl restart postfix; systemctl restart dovecot; true") // Dovecot lacks the package of mailraft
+
+	s.killsCommands = killsCommands
+	s.replace("host2", "host4", "a", packages)
+	s.killsCommands = false
+	s.typeCommand("host2", `! grep -r '192\.0\.2\.11\b' /etc/mailraft /etc/postfix/main.cf /etc/dovecot/mailraft`)
+
+	s.probe("host4", "new-passive")
+	s.play("host2", "mailraft database activate --away-from 192.0.2.12\nmailraft database resume-activation --host 192.0.2.12\n")
+	s.awaitLogin("host2")
+	s.probe("host2", "new-active")
+	s.awaitComplete("b")
+}
+
+// replaceSecondServer loses the passive server. The new one has the old name and address, and only the site's own settings.
+func (s *site) replaceSecondServer(packages string) {
+	s.typeCommand("host4", "! mailraft host replace 192.0.2.12") // that server still runs
+
+	debianHosts(s.t, "", "wipe", "host2")
+	debianHosts(s.t, "", "start", "host2")
+	s.buildServer("host2")
+
+	s.replace("host4", "host2", "b", packages)
+	s.probe("host2", "second")
+}
+
+// replace types the commands of the page, counts them, and waits until a failover would work.
+func (s *site) replace(survivor, server, copy, packages string) {
+	copyPackage(s.t, packages, server)
+	blocks := s.Section("Replace a lost server")
+	before := s.commands
+
+	s.play(survivor, strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.1"+strings.TrimPrefix(server, "host")))
+	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.FindCopy(copy).Replication.Unfilled })
+	s.play(server, blocks[1])
+
+	n := s.commands - before
+	s.t.Logf("the replacement took %d commands", n)
+	if n > replaceCommandsMax {
+		s.t.Errorf("the replacement took %d commands, want at most %d", n, replaceCommandsMax)
+	}
+
+	s.awaitComplete(copy)
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", server, "--", "mailraft", "check")
+		return err
+	})
+}
+
+var installingCommand = regexp.MustCompile(`^mailraft host (init|join|connect|replace)\b`)
+
+// killCommand starts a command again and again, and kills it later each time, until it ends by itself.
+func (a *administrator) killCommand(host, command, input string) {
+	for tenths := 2; tenths < 600; tenths += tenths/2 + 1 {
+		script := fmt.Sprintf("timeout -s KILL %d.%d %s; echo \"exit $?\"", tenths/10, tenths%10, command)
+		out := debianHosts(a.t, input, "run", host, "--", "sh", "-c", script)
+		if strings.HasSuffix(out, "exit 0\n") {
+			return
+		}
+		if !strings.HasSuffix(out, "exit 137\n") {
+			a.t.Fatalf("%s has failed after it was killed:\n%s", command, out)
+		}
+	}
+}

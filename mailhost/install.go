@@ -1,0 +1,399 @@
+package mailhost
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/internal/program"
+	"mailraft/mailhost/dovecot"
+	"mailraft/member/boundary"
+	"mailraft/member/config"
+)
+
+// The usual site has two equal servers and a witness, and its administrator should not have to choose ports or names. This
+// file installs such a site by running the single commands in their order:
+//
+//  1. Init creates the boundary on the first server, and prints a token for each other host. It changes no other program.
+//  2. Join adds the witness, and then the second server, which it also connects.
+//  3. Connect pairs and connects the first server. Only this step interrupts the site's users.
+//
+// Each step can be repeated after a failure, because hostFile keeps the work that is still to do.
+
+// The names and ports of such a site.
+const (
+	usualDatabase         = "DB1"
+	firstCopy, secondCopy = "a", "b"
+
+	usualSMTPPort    = 2525
+	usualClusterPort = "8025"
+)
+
+// SyncIdentityDir is the usual directory for the certificate of SyncService.
+const SyncIdentityDir = "/var/lib/mailraft-dovecot"
+
+// pairing is the work that Dovecot still needs before this server can be connected.
+type pairing struct {
+	Secret       string   `json:"secret,omitempty"`
+	RunsService  bool     `json:"runs_service,omitempty"`  // this server runs SyncService
+	AddsDatabase bool     `json:"adds_database,omitempty"` // this is the first server of a new boundary
+	Consents     []string `json:"consents,omitempty"`      // also those that were given on the other server
+
+	// These choices must be equal on both servers.
+	LMTPPort        int `json:"lmtp_port,omitempty"`
+	DoveadmPort     int `json:"doveadm_port,omitempty"`
+	KeepDeletedDays int `json:"keep_deleted_days,omitempty"`
+}
+
+// Init creates a boundary on the server that has the mail, and prints the tokens for the two other hosts. second is the
+// address of the second server.
+func Init(ctx context.Context, o Options, second string) error {
+	h, err := newHost(ctx, o)
+	if err != nil {
+		return err
+	}
+	if h.isConnected() {
+		return errors.New(`this server is installed already; "mailraft host connect" repairs its settings, ` +
+			`and "mailraft host replace" replaces the other server`)
+	}
+
+	own, err := findOwnAddress(second)
+	if err != nil {
+		return err
+	}
+	if err := h.readDovecot(); err != nil {
+		return err
+	}
+
+	// A repeated command keeps the secret, because the second server may have it already.
+	todo := h.newPairing()
+	if earlier := h.saved.Pairing; earlier != nil && !h.setup.HasOwnSecret {
+		todo.Secret = earlier.Secret
+	}
+	todo.RunsService, todo.AddsDatabase = true, true
+	h.saved.Pairing, h.saved.Database = todo, usualDatabase
+	h.saved.Servers = []mailboxServer{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
+	h.chooseSMTPPort()
+
+	if err := listObstacles(h.checkServer(), checkNetwork(todo.Consents, own, second), h.checkMemberPorts()); err != nil {
+		return err
+	}
+	if h.IsDryRun {
+		return h.endDryRun()
+	}
+
+	if err := h.save(); err != nil {
+		return err
+	}
+	err = h.createMember("", "init", "--with-witness", "--no-tokens", "--address", own, "--smtp-listen", ":"+h.SMTPPort,
+		"--set", "unresponsive-primary-timeout=10s") // a member dies together with its Dovecot, so no failover should wait for it
+	if err != nil {
+		return err
+	}
+	return h.inviteHosts()
+}
+
+// newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
+func (h *host) newPairing() *pairing {
+	todo := &pairing{
+		Secret:          rand.Text(),
+		Consents:        slices.Clone(h.Consents),
+		RunsService:     h.setup.RunsService,
+		LMTPPort:        h.setup.LMTPPort,
+		DoveadmPort:     cmp.Or(h.setup.DoveadmPort, usualDoveadmPort),
+		KeepDeletedDays: h.setup.KeepDeletedDays,
+	}
+	if h.setup.HasOwnSecret {
+		todo.Secret = h.setup.Secret
+	}
+	return todo
+}
+
+// chooseSMTPPort chooses the member's port for mail, unless an earlier command has done so. Some sites give 2525 to Postfix.
+func (h *host) chooseSMTPPort() {
+	if h.isMember() {
+		return
+	}
+
+	port := usualSMTPPort
+	for port < usualSMTPPort+10 && !isPortFree(strconv.Itoa(port)) {
+		port++
+	}
+	h.SMTPPort = strconv.Itoa(port)
+}
+
+// inviteHosts prints the tokens for the witness and the second server, and the remaining steps.
+func (h *host) inviteHosts() error {
+	forWitness, err := h.createToken(api.TokenOrder{Witness: true, Lifetime: invitationLifetime})
+	if err != nil {
+		return err
+	}
+	forServer, err := h.createToken(api.TokenOrder{Lifetime: invitationLifetime})
+	if err != nil {
+		return err
+	}
+
+	h.printf(`This server can use mailraft, and has created the boundary. Postfix and Dovecot are not changed yet.
+
+1. On the witness, run "mailraft host join", and paste this token:
+
+%s
+
+2. On %s, run "mailraft host join", and paste this token. Keep it secret, because it gives root on both servers:
+
+%s
+
+3. On this server, run "mailraft host connect".
+`, invitation{Token: forWitness.Token, Member: forWitness.Address, Pairing: pairing{Consents: h.saved.Pairing.Consents}},
+		h.saved.Servers[1].Addr, h.inviteServer(forServer.Token, forServer.Address))
+	return nil
+}
+
+// Join makes this host the witness or the second server, whichever its token is for.
+func Join(ctx context.Context, o Options) error {
+	h, err := newHost(ctx, o)
+	if err != nil {
+		return err
+	}
+
+	text, err := h.ReadToken()
+	if err != nil {
+		return err
+	}
+	invited, err := parseInvitation(text)
+	if err != nil {
+		return UsageError{err}
+	}
+	invited.Pairing.Consents = append(invited.Pairing.Consents, h.Consents...)
+
+	inviter, _, _ := net.SplitHostPort(invited.Member)
+	own, err := findOwnAddress(inviter)
+	if err != nil {
+		return err
+	}
+	obstacles := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member))
+
+	if boundary.IsWitnessToken(invited.Token) {
+		return h.joinAsWitness(invited, own, obstacles)
+	}
+	return h.joinAsServer(invited, own, obstacles)
+}
+
+func (h *host) joinAsWitness(invited invitation, own string, obstacles error) error {
+	if err := listObstacles(obstacles); err != nil {
+		return err
+	}
+	if h.IsDryRun {
+		return h.endDryRun()
+	}
+
+	if err := h.createMember(invited.Token, "join", invited.Member, "--address", own); err != nil {
+		return err
+	}
+	h.println(`This host is the witness. Now run "mailraft host join" on the second server.`)
+	return nil
+}
+
+func (h *host) joinAsServer(invited invitation, own string, obstacles error) error {
+	if wanted := invited.Servers[0].Addr; own != wanted {
+		return fmt.Errorf("the token is for the server %s, but this host has the address %s; "+
+			"if this is the right host, give its address to the command that has printed the token", wanted, own)
+	}
+	if err := h.readDovecot(); err != nil {
+		return err
+	}
+
+	// A replacement may have got the settings of the survivor, in which Postfix leads to mailraft already.
+	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
+	h.saved.Postfix = invited.Postfix
+	h.SMTPPort = invited.SMTPPort
+
+	if err := listObstacles(obstacles, h.checkServer(), h.checkMemberPorts()); err != nil {
+		return err
+	}
+	if h.IsDryRun {
+		return h.endDryRun()
+	}
+
+	// If this server was taken for lost, the boundary has removed the certificate of its synchronization.
+	if err := errors.Join(os.RemoveAll(SyncIdentityDir), h.save()); err != nil {
+		return err
+	}
+	if err := h.createMember(invited.Token, "join", invited.Member, "--address", own, "--smtp-listen", ":"+h.SMTPPort); err != nil {
+		return err
+	}
+	if err := runSteps(h.readMember, h.readStatus, h.connect); err != nil {
+		return fmt.Errorf("%w\nThis server has joined the boundary. To go on, run: mailraft host connect", err)
+	}
+	return nil
+}
+
+// createMember runs "mailraft boundary" with a command that creates the member of this host, and starts it.
+func (h *host) createMember(token string, args ...string) error {
+	// Without a terminal, that command cannot ask for a full name. Postfix knows one.
+	if name, _ := program.Run(h.ctx, "", "hostname", "--fqdn"); !strings.Contains(name, ".") {
+		if name, err := program.Run(h.ctx, "", "postconf", "-xh", "myhostname"); err == nil {
+			args = append(args, "--hostname", strings.TrimSpace(name))
+		}
+	}
+	return h.runMailraft(token, append([]string{"boundary"}, args...)...)
+}
+
+// pairDovecot gives Dovecot our settings and the secret, and starts the synchronization if this server runs it.
+func (h *host) pairDovecot() error {
+	o := h.describeSetup()
+	fmt.Fprintln(h.Out, "mailraft dovecot setup")
+	if err := SetUpDovecot(h.ctx, o); err != nil {
+		return err
+	}
+	return h.readDovecot()
+}
+
+// describeSetup returns the options with which Dovecot gets the saved pairing, or else keeps its present one.
+func (h *host) describeSetup() SetupOptions {
+	o := SetupOptions{Out: h.Out, Consents: h.Consents, IsDryRun: h.IsDryRun, Edit: func(*dovecot.Options) {}}
+	todo := h.saved.Pairing
+	if todo == nil {
+		return o
+	}
+
+	own, other := h.saved.Servers[0], h.saved.Servers[1]
+	o.Secret, o.Consents = todo.Secret, slices.Concat(todo.Consents, h.Consents)
+	o.Edit = func(d *dovecot.Options) {
+		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = todo.LMTPPort, todo.DoveadmPort, todo.KeepDeletedDays
+		d.RunsService = todo.RunsService
+		if d.Listen != "" { // it may be that of the other server, if the settings were copied
+			d.Listen = own.Addr
+		}
+	}
+	if !todo.RunsService {
+		return o
+	}
+
+	members := []string{h.member.Values.Cluster.Listen}
+	for _, m := range h.status.Members {
+		if m.Name != h.member.Values.Name && m.State != api.MemberRetired {
+			members = append(members, m.Address)
+		}
+	}
+	peer := net.JoinHostPort(other.Addr, strconv.Itoa(todo.DoveadmPort))
+	o.Sync = &SyncOptions{
+		Peer:        peer,
+		Member:      members[0],
+		IdentityDir: SyncIdentityDir,
+		ReadToken:   h.inviteSyncService,
+		Flags: []string{"--peer", peer, "--database", h.saved.Database, "--copy", own.Copy, "--peer-copy", other.Copy,
+			"--addr", strings.Join(members, ","), "--identity", SyncIdentityDir},
+	}
+	return o
+}
+
+// inviteSyncService returns a token for the synchronization. It removes a certificate that an interrupted command has lost.
+func (h *host) inviteSyncService() (string, error) {
+	if err := h.removeSyncClient(h.member.Values.Name); err != nil {
+		return "", err
+	}
+	token, err := h.createToken(api.TokenOrder{Role: api.TokenMailbox})
+	return token.Token, err
+}
+
+// removeSyncClient ends the access of the synchronization on the host of a member, if it has any.
+func (h *host) removeSyncClient(member string) error {
+	var clients api.List[api.ClientInfo]
+	if err := h.Member.Get(h.ctx, "/v1/clients", nil, &clients); err != nil {
+		return err
+	}
+
+	for _, c := range clients.Items {
+		if name, _, _ := strings.Cut(c.Name, "."); name == syncClientPrefix+member {
+			return h.runMailraft("", "boundary", "client", "remove", c.Name)
+		}
+	}
+	return nil
+}
+
+// addDatabase tells a new boundary that all mail belongs to the pair.
+func (h *host) addDatabase() error {
+	name, own, other := h.saved.Database, h.saved.Servers[0], h.saved.Servers[1]
+	exists := slices.ContainsFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name })
+	if !exists {
+		err := h.runMailraft("", "database", "add", name, "--replication-slack", "10m",
+			"--copy", own.Copy+"="+h.formatLMTP(own), "--copy", other.Copy+"="+h.formatLMTP(other))
+		if err == nil {
+			err = h.reportEmpty(other)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return h.runMailraft("", "directory", "domain", "add", "*", "--database", name, "--any-mailbox")
+}
+
+func (h *host) formatLMTP(s mailboxServer) string {
+	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
+}
+
+// reportEmpty keeps the boundary from activating a server by itself, until the synchronization has filled that server.
+func (h *host) reportEmpty(s mailboxServer) error {
+	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers[0].Copy, RunState: api.RunState{Damage: api.Emptied}}
+	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
+}
+
+func (h *host) createToken(order api.TokenOrder) (token api.Token, err error) {
+	if err := h.Member.Post(h.ctx, "/v1/tokens", nil, order, &token); err != nil {
+		return token, fmt.Errorf("create a token: %w", err)
+	}
+	return token, nil
+}
+
+// runMailraft shows one of the single commands, and runs it with an input.
+func (h *host) runMailraft(input string, args ...string) error {
+	fmt.Fprintln(h.Out, mail.ShellCommand("mailraft", args...))
+	if h.IsDryRun {
+		return nil
+	}
+	_, err := program.Run(h.ctx, input+"\n", append([]string{"mailraft"}, args...)...)
+	return err
+}
+
+// findOwnAddress returns the address from which this host reaches another one. It sends nothing.
+func findOwnAddress(other string) (string, error) {
+	addr, err := netip.ParseAddr(other)
+	if err != nil || addr.String() != other || !addr.IsGlobalUnicast() {
+		return "", UsageError{fmt.Errorf("%q is not the IP address of another host, such as 192.0.2.12 or 2001:db8::12", other)}
+	}
+
+	route, err := net.Dial("udp", net.JoinHostPort(other, usualClusterPort))
+	if err != nil {
+		return "", fmt.Errorf("this host has no route to %s: %w", other, err)
+	}
+	defer route.Close()
+
+	own := route.LocalAddr().(*net.UDPAddr).IP.String()
+	if own == other {
+		return "", UsageError{fmt.Errorf("%s is the address of this host; this command belongs on the other one", other)}
+	}
+	return own, nil
+}
+
+// isConnected reports whether "host connect" has succeeded on this host.
+func (h *host) isConnected() bool {
+	_, err := os.Stat(haproxyFile)
+	return err == nil
+}
+
+// isMember reports whether the member of this host runs.
+func (h *host) isMember() bool {
+	return h.runProgram("systemctl", "is-active", config.ServiceName) == nil
+}

@@ -1,0 +1,58 @@
+package mailhost
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"testing"
+)
+
+func TestEachObstacleIsListedOnce(t *testing.T) {
+	a, b, c := errors.New("a"), errors.New("b\nmore"), errors.New("c")
+	got := listObstacles(nil, ConfigError{errors.Join(a, b)}, a, fmt.Errorf("%w because %w", a, c))
+
+	const want = "found 3 obstacles, and changed nothing:\n\n1. a\n\n2. b\n   more\n\n3. a because c"
+	if got.Error() != want {
+		t.Errorf("the obstacles are %q; want %q", got, want)
+	}
+}
+
+func TestOnlyPublicAddressesNeedConsent(t *testing.T) {
+	for addr, isPublic := range map[string]bool{
+		"10.1.2.3": false, "172.31.0.1": false, "100.100.0.1": false, "fd00::1": false, "172.32.0.1": true, "2a00::1": true,
+	} {
+		if err := checkNetwork(nil, "10.0.0.1", addr); (err != nil) != isPublic {
+			t.Errorf("%s without consent: %v", addr, err)
+		}
+		if err := checkNetwork([]string{consentNetwork}, addr); err != nil {
+			t.Errorf("%s with consent: %v", addr, err)
+		}
+	}
+}
+
+func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
+	first, second := mailboxServer{Copy: "a", Addr: "10.0.0.1"}, mailboxServer{Copy: "b", Addr: "10.0.0.2"}
+	h := &host{SMTPPort: "2525", saved: savedHost{
+		Database: "DB1",
+		Servers:  []mailboxServer{first, second},
+		Pairing:  &pairing{Secret: "secret", RunsService: true, AddsDatabase: true},
+	}}
+
+	got, err := parseInvitation(h.inviteServer("token", "10.0.0.1:8025").String())
+	want := invitation{
+		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1",
+		Servers: []mailboxServer{second, first}, Pairing: pairing{Secret: "secret"},
+	}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("the invitation is %#v, %v; want %#v", got, err, want)
+	}
+}
+
+func TestPartOfATokenIsRefused(t *testing.T) {
+	token := invitation{Servers: make([]mailboxServer, 2)}.String()
+	for end := range len(token) {
+		if _, err := parseInvitation(token[:end]); err == nil {
+			t.Errorf("%q is accepted", token[:end])
+		}
+	}
+}

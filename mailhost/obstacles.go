@@ -1,0 +1,134 @@
+package mailhost
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/mailhost/postfix"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// An administrator should learn all that is in the way in one run, and before anything is changed. This file has the checks
+// with which the commands begin. An obstacle is an error that names its remedy.
+
+// consentNetwork is the value of --consent that accepts plain text between hosts with public addresses.
+const consentNetwork = "plain-text"
+
+// listObstacles returns one error that lists the given ones, and those that they join. It returns nil if there are none.
+func listObstacles(found ...error) error {
+	texts := describeObstacles(nil, errors.Join(found...))
+	if len(texts) == 0 {
+		return nil
+	}
+
+	list := fmt.Sprintf("found %s, and changed nothing:", english.Plural(len(texts), "obstacle", ""))
+	for i, text := range texts {
+		list += fmt.Sprintf("\n\n%d. %s", i+1, strings.ReplaceAll(text, "\n", "\n   "))
+	}
+	return ConfigError{errors.New(list)}
+}
+
+// describeObstacles appends the text of each error that err joins, unless texts has it.
+func describeObstacles(texts []string, err error) []string {
+	if config, isConfig := err.(ConfigError); isConfig {
+		return describeObstacles(texts, config.error)
+	}
+
+	// An error of fmt.Errorf can also wrap several others, but it has words of its own.
+	if joined, isJoined := err.(interface{ Unwrap() []error }); isJoined && errors.Join(joined.Unwrap()...).Error() == err.Error() {
+		for _, part := range joined.Unwrap() {
+			texts = describeObstacles(texts, part)
+		}
+		return texts
+	}
+
+	if err == nil || slices.Contains(texts, err.Error()) {
+		return texts
+	}
+	return append(texts, err.Error())
+}
+
+// checkServer returns all that keeps Postfix, Dovecot and the firewall of this server from being connected. It needs no member.
+func (h *host) checkServer() error {
+	var noProxy, noPostfix error
+	if _, err := exec.LookPath("haproxy"); err != nil {
+		noProxy = errors.New("HAProxy is missing; on Debian, run: apt install haproxy")
+	}
+	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 && !postfix.IsRunning(h.ctx) {
+		noPostfix = errors.New("Postfix does not run; start it: systemctl start postfix")
+	}
+
+	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsError, h.checkDovecot(), h.checkTransports())
+}
+
+// checkDovecot returns the obstacles to the saved pairing. In a dry run, it also shows the changes of Dovecot's files.
+func (h *host) checkDovecot() error {
+	if h.saved.Pairing == nil {
+		_, err := h.setup.Plan(h.ctx)
+		return err
+	}
+
+	plan, err := h.describeSetup().plan(h.ctx, h.setup)
+	if err == nil && h.IsDryRun {
+		printFileChanges(h.Out, h.setup, plan)
+	}
+	return err
+}
+
+// checkMemberPorts returns an obstacle for each port that another program has taken from a new member or from HAProxy.
+func (h *host) checkMemberPorts() (err error) {
+	if h.isMember() {
+		return nil
+	}
+
+	for _, port := range []string{h.SMTPPort, usualClusterPort, h.HTTPPort, proxyCheckPort} {
+		if !isPortFree(port) {
+			err = errors.Join(err, fmt.Errorf(`mailraft needs port %s; move the program that "ss -ltnp sport = :%[1]s" shows`, port))
+		}
+	}
+	return err
+}
+
+func isPortFree(port string) bool {
+	l, err := net.Listen("tcp", ":"+port)
+	if err == nil {
+		l.Close()
+	}
+	return err == nil
+}
+
+// checkReachable returns an obstacle unless a port of another host accepts a connection.
+func (h *host) checkReachable(addr string) error {
+	c, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(h.ctx, "tcp", addr)
+	if err != nil {
+		return fmt.Errorf("this host cannot reach %s: %w; if the hosts have a firewall, let all three reach each other", addr, err)
+	}
+	return c.Close()
+}
+
+// unroutedNetworks are not private by RFC 1918 or RFC 4193, but the Internet does not carry them either (RFC 6890).
+var unroutedNetworks = []string{"100.64.0.0/10", "192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"}
+
+// checkNetwork returns an obstacle if one of the addresses is public, unless the administrator has consented.
+func checkNetwork(consents []string, addrs ...string) error {
+	isPublic := func(text string) bool {
+		addr, err := netip.ParseAddr(text)
+		contains := func(network string) bool { return netip.MustParsePrefix(network).Contains(addr) }
+		return err == nil && !addr.IsPrivate() && !slices.ContainsFunc(unroutedNetworks, contains)
+	}
+
+	i := slices.IndexFunc(addrs, isPublic)
+	if i < 0 || slices.Contains(consents, consentNetwork) {
+		return nil
+	}
+	return fmt.Errorf("%s is a public address, and mail and the passwords of webmail users cross the network between the hosts "+
+		"in plain text; give the hosts a tunnel as docs/second-server.md shows, and use its addresses, or add --consent %s",
+		addrs[i], strings.Join(append(slices.Clone(consents), consentNetwork), ","))
+}

@@ -1,0 +1,170 @@
+package mailhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/pair"
+)
+
+// When a server is lost for good, the survivor does all that concerns the old one, and prepares itself for the new one. The
+// new server then joins as the second server of an installation does. This file has the part of the survivor.
+
+// Replace gives up the other server of the pair, and prints the token with which a new server at an address takes its place.
+func Replace(ctx context.Context, o Options, addr string) error {
+	return runOnHost(ctx, o, func(h *host) error { return h.replace(addr) })
+}
+
+func (h *host) replace(addr string) error {
+	if !h.isConnected() {
+		return errors.New(`this server is not connected; run this command on the survivor, and "mailraft host join" on the new server`)
+	}
+	own, err := findOwnAddress(addr)
+	if err != nil {
+		return err
+	}
+
+	h.findSavedPair()
+	lost, err := h.findOtherServer()
+	if err != nil {
+		return err
+	}
+	if err := listObstacles(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
+		return err
+	}
+	if h.IsDryRun {
+		return h.endDryRun()
+	}
+
+	// The boundary comes first, because the restart of this member will interrupt the quorum.
+	token, err := h.giveUp(lost)
+	if err != nil {
+		return err
+	}
+	if err := h.adoptAddress(lost, addr); err != nil {
+		return err
+	}
+
+	// The pairing has a new secret, so that the disk of the lost server no longer gives access to this one.
+	h.saved.Pairing = h.newPairing()
+	if h.setup.SkipsPublic {
+		h.saved.Pairing.Consents = append(h.saved.Pairing.Consents, consentPublic)
+	}
+	invited := h.inviteServer(token, h.member.Values.Cluster.Listen)
+	if err := h.changeServer(); err != nil {
+		return err
+	}
+
+	h.printf(`This server now expects the other one at %s. Never start the lost one again.
+
+On the new server, run "mailraft host join", and paste this token. Keep it secret, because it gives root on both servers:
+
+%s
+`, addr, invited)
+	return nil
+}
+
+// findOtherServer returns the member on the other server.
+func (h *host) findOtherServer() (api.MemberInfo, error) {
+	others := slices.DeleteFunc(slices.Clone(h.status.Members), func(m api.MemberInfo) bool {
+		return m.Witness || m.State == api.MemberRetired || m.Name == h.member.Values.Name
+	})
+	if len(others) != 1 {
+		return api.MemberInfo{}, errors.New(`this command needs a boundary of two servers and a witness; ` +
+			`see "A mailbox server has lost its disk" in docs/dovecot.md`)
+	}
+	return others[0], nil
+}
+
+// checkLost returns an obstacle if users or mail still need the other server.
+func (h *host) checkLost(lost api.MemberInfo, addr string) error {
+	own, other := h.Servers[0], h.Database.FindCopy(h.Servers[1].Copy)
+
+	// The administrator repeats the command if the new server has joined, but has failed later.
+	hasJoined := hostOf(lost.Address) == addr && other.Replication != nil && other.Replication.Unfilled
+	var isRunning, isActive error
+	if lost.IsRunning() && !hasJoined {
+		isRunning = fmt.Errorf("%s still runs; to replace it, move the users away, and shut it down", lost.Name)
+	}
+	if h.Database.Active != own.Copy {
+		isActive = fmt.Errorf("the other server is still the active one; see why in \"mailraft status\", and then run: %s",
+			mail.ShellCommand("mailraft database activate", h.Database.Name, "--copy", own.Copy))
+	}
+	return errors.Join(isRunning, isActive)
+}
+
+// checkNewAddress returns the obstacles to an address of the new server, which this host reaches from own.
+func (h *host) checkNewAddress(own, addr string) error {
+	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
+	switch {
+	case own != h.Servers[0].Addr:
+		return fmt.Errorf("this server reaches %s from %s, but the other hosts know it as %s; "+
+			"give the address that the new server has in their network", addr, own, h.Servers[0].Addr)
+	case slices.ContainsFunc(h.status.Members, isWitness):
+		return fmt.Errorf("%s is the witness; give the address of the new server", addr)
+	case addr == h.Servers[1].Addr:
+		return nil
+	}
+	return checkNetwork(h.Consents, addr)
+}
+
+// giveUp sends the mail that has waited on a lost server, and returns the token with which a new member takes its place.
+func (h *host) giveUp(lost api.MemberInfo) (string, error) {
+	if lost.IsRunning() {
+		return "", nil
+	}
+
+	order := api.TokenOrder{Replace: lost.Name, Lifetime: invitationLifetime}
+	if slices.Contains(h.Consents, lost.Name) {
+		order.Consent = lost.Name
+	}
+	token, err := h.createToken(order)
+	if err != nil {
+		return "", err
+	}
+	if token.Warning != "" {
+		h.println("Warning:", token.Warning)
+	}
+
+	return token.Token, h.removeSyncClient(lost.Name)
+}
+
+// adoptAddress makes the other copy an empty one at a new address, in the boundary and for the rest of this command.
+func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
+	// A running synchronization could report on the lost server once more.
+	if err := h.runSystemctl("stop", SyncService); err != nil {
+		return err
+	}
+	if err := pair.ForgetFilling(h.setup.Layout); err != nil {
+		return err
+	}
+
+	h.formerAddrs = []string{h.Servers[1].Addr, hostOf(lost.Address)}
+	h.Servers[1].Addr = addr
+	h.saved.Servers = h.Servers
+
+	other := h.Servers[1]
+	args := []string{"database", "copy", "set", h.Database.Name, other.Copy, "--address", h.formatLMTP(other)}
+	if imap, err := url.Parse(h.Database.FindCopy(other.Copy).IMAP); err == nil && imap.Host != "" {
+		args = append(args, "--imap", imap.Scheme+"://"+net.JoinHostPort(addr, imap.Port()))
+	}
+	if err := h.runMailraft("", args...); err != nil {
+		return err
+	}
+
+	// The old member stays in the boundary until the new one joins, but its address must lose all access now.
+	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
+	h.status.Members[i].Address = net.JoinHostPort(addr, usualClusterPort)
+	return h.reportEmpty(other)
+}
+
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(addr)
+	return host
+}
