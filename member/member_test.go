@@ -453,6 +453,35 @@ func TestJoinCanBeRepeated(t *testing.T) {
 	}
 }
 
+func TestJoinCanBeRepeatedAfterItHasStoredItsKey(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	text, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Lifetime: mail.DurationOf(time.Hour)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := h.configs[0]
+	c.Name, c.Dir, c.Cluster.Listen = "m2", t.TempDir(), freeAddr(t)
+	c.Cluster.Advertise = c.Cluster.Listen
+
+	// The first attempt reaches no member, but chooses the ID. The second one ends where a kill could end it.
+	_, _ = boundary.Join(h.ctx, c, freeAddr(t), text)
+	dir := datadir.IdentityDir(c.Dir)
+	var pending datadir.Identity
+	saved, readErr := os.ReadFile(filepath.Join(dir, datadir.FilePending))
+	token, err := pki.ParseToken(text)
+	if err := errors.Join(readErr, err, json.Unmarshal(saved, &pending)); err != nil {
+		t.Fatal(err)
+	}
+	request := enroll.Request{Member: tables.Member{ID: pending.ID, Name: c.Name, Addr: c.Cluster.Advertise}, Format: fsm.Format}
+	if _, err := enroll.Join(h.ctx, dir, h.configs[0].Cluster.Listen, token, request); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := boundary.Join(h.ctx, c, h.configs[0].Cluster.Listen, text); err != nil {
+		t.Errorf("the repeated join has failed: %v", err)
+	}
+}
+
 // An administrator may forget to move the old data directory away. The member in it must not
 // be replaced then, because it may be intact.
 func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {

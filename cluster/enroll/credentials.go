@@ -59,6 +59,12 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 	return response, os.Remove(pending)
 }
 
+// ResumeJoin makes the next Join use the key of one that has succeeded, if there was any. It is for a caller that was
+// interrupted before it had stored the answer.
+func ResumeJoin(dir string) {
+	_ = os.Link(filepath.Join(dir, FileKey), filepath.Join(dir, filePendingKey)) // fails unless only the first key exists
+}
+
 // pendingRequest returns the key with which this host asks to join, and a certificate request for it. The key is saved
 // at path first. If the answer gets lost, the boundary accepts the used token again only with the same key.
 func pendingRequest(path string) (key, csr []byte, err error) {

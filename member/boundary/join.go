@@ -36,6 +36,9 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	if err != nil {
 		return nil, err
 	}
+
+	// The directory has no identity, so a key in it is from a command that was killed.
+	enroll.ResumeJoin(datadir.IdentityDir(c.Dir))
 	request := enroll.Request{Member: memberRow(&c, id.ID), Format: fsm.Format}
 	a, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
 	if err != nil {
