@@ -122,7 +122,7 @@ func (h *host) newPairing() *pairing {
 
 // chooseSMTPPort chooses the member's port for mail, unless an earlier command has done so. Some sites give 2525 to Postfix.
 func (h *host) chooseSMTPPort() {
-	if h.isMember() {
+	if h.member.Values.Name != "" {
 		return
 	}
 
@@ -393,7 +393,8 @@ func (h *host) isConnected() bool {
 	return err == nil
 }
 
-// isMember reports whether the member of this host runs.
-func (h *host) isMember() bool {
-	return h.runProgram("systemctl", "is-active", config.ServiceName) == nil
+// runsMember reports whether the member of this host runs, or is starting.
+func (h *host) runsMember() bool {
+	pid, _ := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=MainPID", config.ServiceName)
+	return strings.TrimSpace(pid) != "0"
 }

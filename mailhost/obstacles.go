@@ -84,7 +84,7 @@ func (h *host) checkDovecot() error {
 
 // checkMemberPorts returns an obstacle for each port that another program has taken from a new member or from HAProxy.
 func (h *host) checkMemberPorts() (err error) {
-	if h.isMember() {
+	if h.runsMember() {
 		return nil
 	}
 

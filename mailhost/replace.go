@@ -150,8 +150,9 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	h.saved.Servers = h.Servers
 
 	other := h.Servers[1]
+	old := h.Database.FindCopy(other.Copy)
 	args := []string{"database", "copy", "set", h.Database.Name, other.Copy, "--address", h.formatLMTP(other)}
-	if imap, err := url.Parse(h.Database.FindCopy(other.Copy).IMAP); err == nil && imap.Host != "" {
+	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {
 		args = append(args, "--imap", imap.Scheme+"://"+net.JoinHostPort(addr, imap.Port()))
 	}
 	if err := h.runMailraft("", args...); err != nil {
@@ -161,7 +162,12 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	// The old member stays in the boundary until the new one joins, but its address must lose all access now.
 	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
 	h.status.Members[i].Address = net.JoinHostPort(addr, usualClusterPort)
-	return h.reportEmpty(other)
+
+	// A planned switch may have suspended the old copy. The new one needs no suspension, once it counts as empty.
+	if err := h.reportEmpty(other); err != nil || old.Suspended == nil {
+		return err
+	}
+	return h.runMailraft("", "database", "resume-activation", h.Database.Name, "--copy", other.Copy)
 }
 
 func hostOf(addr string) string {

@@ -94,14 +94,17 @@ func (s *site) replaceFirstServer(packages string, killsCommands bool) {
 	archive := debianHosts(s.t, "", "run", "host2", "--", "sh", "-c", "tar -cC / etc/postfix etc/dovecot etc/mail.db | base64")
 	debianHosts(s.t, archive, "run", "host4", "--", "sh", "-c", "base64 -d | tar -xC / && postconf -e myhostname=host4.example.org")
 	s.typeCommand("host4", "systemctl restart postfix; systemctl restart dovecot; true") // Dovecot lacks the package of mailraft
+	s.useNewFirstServer(packages, killsCommands)
+}
 
+func (s *site) useNewFirstServer(packages string, killsCommands bool) {
 	s.killsCommands = killsCommands
 	s.replace("host2", "host4", "a", packages)
 	s.killsCommands = false
 	s.typeCommand("host2", `! grep -r '192\.0\.2\.11\b' /etc/mailraft /etc/postfix/main.cf /etc/dovecot/mailraft`)
 
 	s.probe("host4", "new-passive")
-	s.play("host2", "mailraft database activate --away-from 192.0.2.12\nmailraft database resume-activation --host 192.0.2.12\n")
+	s.play("host2", "mailraft database activate --away-from 192.0.2.12\n")
 	s.awaitLogin("host2")
 	s.probe("host2", "new-active")
 	s.awaitComplete("b")
