@@ -165,7 +165,7 @@ func (h *host) pauseService(steps ...func() error) error {
 	h.ctx = context.WithoutCancel(h.ctx) // an interrupted command must not leave the server unwatched
 	switch {
 	case err == nil:
-		return errors.Join(h.runSystemctl("enable", hostService), h.runSystemctl("restart", hostService))
+		return errors.Join(h.enableFence(), h.runSystemctl("enable", hostService), h.runSystemctl("restart", hostService))
 	case wasEnabled:
 		return errors.Join(err, h.runSystemctl("start", hostService))
 	}

@@ -38,6 +38,7 @@ func (h *host) disconnect() error {
 	if err := h.runSystemctl("disable", "--now", hostService); err != nil {
 		return err
 	}
+	steps = slices.Insert(steps, 0, h.retireMirror)
 	if err := runSteps(append(steps, h.closeNoticePort)...); err != nil {
 		return errors.Join(err, h.resumeService())
 	}
@@ -50,7 +51,7 @@ func (h *host) disconnect() error {
 	if isActive {
 		restart = []string{"restart", "dovecot"}
 	}
-	err := runSteps(h.setup.Remove,
+	err := runSteps(h.removeMirror, h.setup.Remove,
 		func() error { return h.runSystemctl(restart...) },
 		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
 		func() error { return h.runProgram("nft", "table inet mailraft; delete table inet mailraft") })

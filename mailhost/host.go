@@ -121,6 +121,8 @@ type savedHost struct {
 	Allow   []string         `json:"allow,omitempty"`
 	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
 
+	IsMirrorOff bool `json:"mirror_off,omitempty"` // the mail in Postfix gets no copy on the other server
+
 	// These name the pair. The boundary names it too, but the witness can change that, and it must not lead users elsewhere.
 	Database string          `json:"database,omitempty"`
 	Servers  []mailboxServer `json:"servers,omitempty"` // this host comes first

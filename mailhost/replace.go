@@ -42,6 +42,10 @@ func (h *host) replace(addr string) error {
 		return h.endDryRun()
 	}
 
+	if err := h.takeOverSpool(); err != nil {
+		return err
+	}
+
 	// The boundary comes first, because the restart of this member will interrupt the quorum.
 	token, err := h.giveUp(lost)
 	if err != nil {

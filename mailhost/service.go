@@ -3,6 +3,7 @@ package mailhost
 import (
 	"context"
 	"errors"
+	"net/rpc"
 	"net/url"
 	"os"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/rehearsal"
+	"mailraft/mailhost/spool"
 	"mailraft/mailhost/watchdog"
 
 	"github.com/hashicorp/go-hclog"
@@ -50,8 +52,19 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		return ConfigError{errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)}
 	}
 
-	server := drift.NewServer(doveadm.Server{}, acceptedFile)
-	go server.Serve(ctx, o.Logger)
+	server, methods := drift.NewServer(doveadm.Server{}, acceptedFile), rpc.NewServer()
+	mirror := saved.newMirror(server, o.Logger)
+	mirror.AskQuorum = func(ctx context.Context, at time.Time) spool.MemberState {
+		return o.askQuorum(ctx, saved.Servers[1].Addr, at)
+	}
+	mirror.Register(ctx, methods)
+	go server.Serve(ctx, o.Logger, methods)
+	go mirror.Run(ctx)
+
+	send := func(ctx context.Context, database string, order api.ServerOrder) error {
+		addMirrorStatus(&order.ServerReport, mirror.Status())
+		return o.sendReport(ctx, database, order)
+	}
 
 	w := &watchdog.Watchdog{
 		Every:        o.Every,
@@ -61,7 +74,7 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		FirewallFile: firewallFile,
 		ProxySocket:  proxySocket,
 		Locate:       o.locate,
-		Send:         o.sendReport,
+		Send:         send,
 		Rehearse:     rehearseUnlessSkipped,
 		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
 	}

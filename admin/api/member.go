@@ -30,6 +30,15 @@ const (
 	RoleNonVoter MemberRole = "non-voter"
 )
 
+// MemberReach says whether any member is connected to a member. A member that is down only because one link is cut is heard.
+type MemberReach string
+
+// The values of MemberInfo.Reach.
+const (
+	ReachHeard   MemberReach = "heard"
+	ReachUnheard MemberReach = "unheard" // a majority of the voters has replied
+)
+
 // MemberInfo describes a member.
 type MemberInfo struct {
 	ID                mail.MemberID   `json:"id"` // queue database ID, which identifies the member's data directory
@@ -50,6 +59,7 @@ type MemberInfo struct {
 	Progress          *MemberProgress `json:"progress,omitempty"`           // measured by the leader; missing if that does not reply
 	Refill            *Refill         `json:"refill,omitempty"`             // progress of fetching missing content
 	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has not replied
+	Reach             MemberReach     `json:"reach,omitempty"`              // heard or unheard; missing if too few voters reply to tell
 	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the member that replies heard from it last
 	Refusal           *Check          `json:"refusal,omitempty"`            // why the member accepts no mail
 	Drained           mail.Time       `json:"drained,omitzero"`             // when a member that is being drained had no more messages

@@ -2,6 +2,7 @@ package api
 
 import (
 	"slices"
+	"strconv"
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -48,6 +49,17 @@ func (s *Server) Has(kinds ...FindingKind) bool {
 	return slices.ContainsFunc(s.Findings, func(f Finding) bool { return slices.Contains(kinds, f.Kind) })
 }
 
+// DescribeCopies says how much of the mail in the server's Postfix lacks a copy. It returns "" if no mail waits.
+func (s *Server) DescribeCopies() string {
+	switch {
+	case s.Queued == 0:
+		return ""
+	case s.IsMirrorOff:
+		return "mirror off"
+	}
+	return strconv.Itoa(s.Uncopied) + " without a copy"
+}
+
 // FindComparison returns the newest comparison of the servers of a database, or an empty one.
 func (st *Status) FindComparison(database string) (newest Comparison) {
 	for _, s := range st.Servers {
@@ -84,6 +96,8 @@ const (
 	FindingPostfixDefers       = tables.FindingPostfixDefers
 	FindingPostfixBypass       = tables.FindingPostfixBypass
 	FindingPostfixBacklog      = tables.FindingPostfixBacklog
+	FindingSpoolUncopied       = tables.FindingSpoolUncopied
+	FindingSpoolStranded       = tables.FindingSpoolStranded
 	FindingProxyDown           = tables.FindingProxyDown
 	FindingProxyMisleads       = tables.FindingProxyMisleads
 	FindingDovecotPort         = tables.FindingDovecotPort

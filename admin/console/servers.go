@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // serverCard shows one server of a site behind Postfix. The overview has the cards of a site side by side, so that an
@@ -56,7 +57,7 @@ func describeSites(m moment) (sites []sitePanel) {
 func describeServer(m moment, d *api.Database, s api.Server) serverCard {
 	postfix := serverPart{Name: "Postfix", Condition: s.Postfix}
 	if s.HasPostfix && !s.Silent {
-		postfix.Detail = countOf(s.Queued, "message") + " queued"
+		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeCopies())
 	}
 
 	disk := serverPart{Name: "Disk", Condition: s.Disk}

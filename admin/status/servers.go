@@ -80,6 +80,15 @@ var faults = map[api.FindingKind]fault{
 		text: "mail for mailboxes piles up in Postfix", part: postfixPart, condition: doubtful("has a backlog"),
 		remedies: []remedy{advise("Let Postfix try again", "postqueue -f"), advise("See why the mail waits", "postqueue -p")},
 	},
+	api.FindingSpoolUncopied: {
+		text: "the mail that waits in Postfix gets no copy on the other server", part: postfixPart, condition: doubtful("has no copies"),
+		remedies: []remedy{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("See which mail waits", "postqueue -p")},
+	},
+	api.FindingSpoolStranded: {
+		text: "it has copies of mail that has waited in the Postfix of the other server",
+		remedies: []remedy{advise("If that server will not return soon, send this mail", "mailraft host take-over").
+			withEffect("That server does not send it again.")},
+	},
 	api.FindingProxyDown: {
 		text: "HAProxy does not answer", part: proxyPart, condition: failing("does not answer"),
 		remedies: []remedy{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
@@ -223,6 +232,8 @@ func (s *site) isExplained(x *server, kind api.FindingKind) bool {
 		return lacksDatabase || x.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
 	case api.FindingPostfixBacklog:
 		return lacksDatabase || x.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
+	case api.FindingSpoolUncopied:
+		return s.find(func(y *server) bool { return y.Silent }) != nil
 	case api.FindingUncompared: // if both servers report it, the first one stands for both
 		isUnable := func(y *server) bool { return y.Silent || y.stopsReplication() }
 		return s.find(isUnable) != nil || s.find(func(y *server) bool { return y.Has(kind) }) != x
@@ -274,7 +285,13 @@ func (j *judgement) reportFinding(s *site, x *server, f api.Finding) {
 		}
 
 	case api.FindingPostfixBacklog:
-		p.delivered = yesBut("", unknownSince, "Mail waits in Postfix on "+x.Name+", without a second copy.")
+		p.delivered = yesBut("", unknownSince, "Mail waits in Postfix on "+x.Name+".")
+
+	case api.FindingSpoolUncopied:
+		p.protected = yesBut("not in Postfix", unknownSince, "Mail that waits in Postfix on "+x.Name+" can be lost with its disk.")
+
+	case api.FindingSpoolStranded:
+		p.delivered = yesBut("", unknownSince, "The mail that has waited in the other Postfix is kept on "+x.Name+", and is not sent yet.")
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
 		p.readable = j.answerReadable(s)

@@ -54,6 +54,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Host:              m.Host,
 			State:             stateOfMember(m, away != 0),
 			UnreachableFor:    away,
+			Reach:             findReach(m.ID, reports, b.Voters),
 			Role:              api.RoleNonVoter,
 			Since:             m.Since,
 			Joined:            m.Joined,
@@ -97,6 +98,24 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	}
 	slices.SortFunc(list, func(a, b api.MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return list
+}
+
+// findReach joins what all members that have replied know about one member.
+func findReach(id mail.MemberID, reports api.Reports, voters []mail.MemberID) api.MemberReach {
+	var replies int
+	for from, r := range reports.ByMember {
+		if from == id || slices.Contains(r.Connected, id) {
+			return api.ReachHeard
+		}
+		if slices.Contains(voters, from) {
+			replies++
+		}
+	}
+
+	if replies > len(voters)/2 {
+		return api.ReachUnheard
+	}
+	return ""
 }
 
 // awayMin is how long a member may be disconnected before it counts as down. Connections that fail

@@ -61,6 +61,18 @@ func hostCommand() *cli.Command {
 			onHost(mailhost.Compare),
 			listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
 			boolFlag("accept-all", "accept all differences that the servers have now")),
+		newCommand("take-over",
+			"send the mail that has waited in the Postfix of the other server\n"+
+				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
+				"Copies that may be stale need consent, and the command then says how old they are.\n\n"+
+				example("mailraft host take-over"),
+			onHost(mailhost.TakeOver),
+			stringFlag("consent", "`CHOICE` for copies that may be stale: send-stale or discard-copies")),
+		newCommand("mirror on|off",
+			"turn the copying of the mail that waits in Postfix on or off\n"+
+				"It is on after the installation. If it is off on either server, neither sends copies to the other.\n\n"+
+				example("mailraft host mirror off"),
+			setMirror),
 		newCommand("disconnect",
 			"go back to one server without mailraft\n"+
 				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
@@ -68,6 +80,11 @@ func hostCommand() *cli.Command {
 				example("mailraft host disconnect"),
 			onHost(mailhost.Disconnect),
 			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere"), verbose),
+		hide(newCommand("fence",
+			"move the mail aside that the other server has taken over\n"+
+				"It runs at boot as mailraft-fence.service, before Postfix, and waits at most 30 seconds for the other server.\n\n"+
+				example("mailraft host fence"),
+			expect(noArguments, func(s *session) error { return mailhost.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("serve",
 			"try what users use on this server, and report to its member\n"+
 				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+
@@ -76,6 +93,14 @@ func hostCommand() *cli.Command {
 			serveHost,
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"})),
 	)
+}
+
+func setMirror(c *cli.Context) error {
+	choice := c.Args().First()
+	if c.NArg() != 1 || (choice != "on" && choice != "off") {
+		return usageError("the argument must be on or off")
+	}
+	return mailhost.SetMirror(c.Context, mailhost.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
 }
 
 func serveHost(c *cli.Context) error {

@@ -143,7 +143,7 @@ func printServers(w screen, st api.Status) {
 	for _, s := range st.Servers {
 		postfix, disk := s.Postfix.Short, s.Disk.Short
 		if s.Queued > 0 {
-			postfix += ", " + formatCount(s.Queued) + " queued"
+			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeCopies()
 		}
 		if s.DiskTotal > 0 {
 			disk += ", " + formatSize(s.DiskFree) + " free"

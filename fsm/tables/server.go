@@ -29,6 +29,9 @@ type ServerReport struct {
 	HasPostfix bool        `cbor:"7,keyasint,omitempty" json:"has_postfix,omitempty"` // mail reaches the members through Postfix
 	// the last comparison with the other server; missing if this server has not made one since its service started
 	Comparison *Comparison `cbor:"8,keyasint,omitempty" json:"comparison,omitempty"`
+	// queued messages that have no copy on the other server; one that is younger than five seconds may not be counted
+	Uncopied    int  `cbor:"9,keyasint,omitempty" json:"uncopied,omitempty"`
+	IsMirrorOff bool `cbor:"10,keyasint,omitempty" json:"mirror_off,omitempty"` // an administrator has turned these copies off
 }
 
 // UserService says whether a Dovecot can serve users.
@@ -56,6 +59,8 @@ const (
 	FindingPostfixDefers       FindingKind = "postfix-defers"       // Postfix greets, but tells each sender to try again later
 	FindingPostfixBypass       FindingKind = "postfix-bypass"       // Postfix no longer passes the mail for mailboxes to the members
 	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mail for mailboxes piles up in the queue of Postfix
+	FindingSpoolUncopied       FindingKind = "spool-uncopied"       // the mail in Postfix gets no copy on the other server
+	FindingSpoolStranded       FindingKind = "spool-stranded"       // this server has copies of mail that a lost Postfix has not sent
 	FindingProxyDown           FindingKind = "proxy-down"           // our HAProxy does not answer on a port for mail programs
 	FindingProxyMisleads       FindingKind = "proxy-misleads"       // HAProxy answers, but does not lead to the active Dovecot
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the Dovecot of this host does not greet on one of its ports

@@ -58,6 +58,7 @@ var importTable = []struct {
 	{pkg: "mailhost/dovecot", not: []string{"net/http"}, only: []string{"mailhost/doveadm", "internal"}, why: "changes settings, but no mail"},
 	{pkg: "mailhost/watchdog", only: []string{"mailhost/doveadm", "mailhost/dovecot", "mailhost/postfix", "admin/api", "internal"}, why: "tries the programs of its host, and leaves the judgement to the members"},
 	{pkg: "mailhost/drift", only: []string{"mailhost/doveadm", "mailhost/dovecot", "mailhost/postfix", "admin/api", "internal"}, why: "reads the programs of a server, and shows their settings to no member"},
+	{pkg: "mailhost/spool", only: []string{"internal"}, why: "shows a queue file to no member, and accepts none from a member"},
 	{pkg: "mailhost/rehearsal", only: []string{"mailhost/doveadm", "mailhost/dovecot", "internal"}, why: "needs only the programs of Dovecot"},
 	{pkg: "mailhost/pair", only: []string{"mailhost/doveadm", "mailhost/dovecot", "admin/api", "internal"}, why: "runs on a mailbox server, and needs only the programs of Dovecot and the API"},
 	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/rpc"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -110,31 +111,81 @@ func serveCalls(ctx context.Context, conn net.Conn, key ssh.Signer, methods *rpc
 
 // Call calls a method on the other server, over a new connection. It returns ErrSecret if that server has another secret.
 func (l Link) Call(ctx context.Context, host, method string, request, reply any) error {
-	key, err := deriveKey(l.Secret)
+	c, err := l.Dial(ctx, host)
 	if err != nil {
 		return err
+	}
+	defer c.Close()
+	return c.Call(ctx, method, request, reply)
+}
+
+// lastKey has the key of the last secret. A key is costly, and a server that is down is dialled every few seconds.
+var lastKey struct {
+	sync.Mutex
+	secret string
+	key    ssh.Signer
+}
+
+func (l Link) deriveKey() (ssh.Signer, error) {
+	lastKey.Lock()
+	defer lastKey.Unlock()
+
+	if lastKey.key == nil || lastKey.secret != l.Secret {
+		key, err := deriveKey(l.Secret)
+		if err != nil {
+			return nil, err
+		}
+		lastKey.secret, lastKey.key = l.Secret, key
+	}
+	return lastKey.key, nil
+}
+
+// LinkConn is a lasting connection to the other server.
+type LinkConn struct {
+	conn   net.Conn
+	client *rpc.Client
+}
+
+// Dial connects to the other server. It returns ErrSecret if that server has another secret. ctx limits only the handshake.
+func (l Link) Dial(ctx context.Context, host string) (_ *LinkConn, err error) {
+	key, err := l.deriveKey()
+	if err != nil {
+		return nil, err
 	}
 	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(l.Port.LinkNumber())))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	defer func() {
+		if err != nil {
+			conn.Close()
+		}
+	}()
 
 	_ = conn.SetDeadline(time.Now().Add(peerTimeout)) // fails only if conn is closed
 	t, _, err := openTunnel(conn, key)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	calls, _, err := t.OpenChannel("calls", nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	_ = conn.SetDeadline(time.Time{})
+	return &LinkConn{conn: conn, client: rpc.NewClient(calls)}, nil
+}
 
-	err = rpc.NewClient(calls).Call(method, request, reply)
+// Call calls a method on the other server. If ctx ends meanwhile, the connection is closed.
+func (c *LinkConn) Call(ctx context.Context, method string, request, reply any) error {
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+
+	err := c.client.Call(method, request, reply)
 	if err != nil && !errors.As(err, new(rpc.ServerError)) {
 		return fmt.Errorf("the connection has failed: %w", cmp.Or(ctx.Err(), err))
 	}
 	return err
 }
+
+// Close ends the connection and its calls.
+func (c *LinkConn) Close() error { return c.conn.Close() }

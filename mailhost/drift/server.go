@@ -91,9 +91,11 @@ func (p *programs) readLink(ctx context.Context) (doveadm.Link, error) {
 	return link, nil
 }
 
-// Serve offers the inventory to the other server until ctx ends.
-func (s *Server) Serve(ctx context.Context, log hclog.Logger) {
-	methods := rpc.NewServer()
+// ReadLink returns the present port and secret of the pair.
+func (s *Server) ReadLink(ctx context.Context) (doveadm.Link, error) { return s.readLink(ctx) }
+
+// Serve offers the inventory to the other server, beside the given methods, until ctx ends.
+func (s *Server) Serve(ctx context.Context, log hclog.Logger, methods *rpc.Server) {
 	_ = methods.RegisterName("Drift", &offer{ctx: ctx, server: s}) // fails only for a type without methods
 	doveadm.ServeLink(ctx, log, s.readLink, methods)
 }

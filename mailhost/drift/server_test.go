@@ -47,7 +47,7 @@ func startPair(t *testing.T) (a, b *testServer, link doveadm.Link) {
 			readLink:     func(context.Context) (doveadm.Link, error) { return own, nil },
 			readPrograms: s.readLimit,
 		}
-		go s.Serve(t.Context(), hclog.NewNullLogger())
+		go s.Serve(t.Context(), hclog.NewNullLogger(), rpc.NewServer())
 
 		for link.Call(t.Context(), addr, "Drift.TakeInventory", struct{}{}, new(Inventory)) != nil {
 			time.Sleep(10 * time.Millisecond)

@@ -32,6 +32,9 @@ contents:
   - src: ${STAGE}/mailraft-haproxy.service
     dst: /usr/lib/systemd/system/mailraft-haproxy.service
     expand: true
+  - src: ${STAGE}/mailraft-fence.service
+    dst: /usr/lib/systemd/system/mailraft-fence.service
+    expand: true
   - src: ${STAGE}/mailraft-host.service
     dst: /usr/lib/systemd/system/mailraft-host.service
     expand: true

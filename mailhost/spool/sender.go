@@ -1,0 +1,482 @@
+package spool
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"time"
+
+	"mailraft/internal/await"
+
+	"github.com/fxamacker/cbor/v2"
+)
+
+// This file keeps the copies of this server's mail up to date, in rounds.
+//
+// Postfix often passes a recipient on to a new file, the heir: behind a content filter, or as a bounce. Invariant: before a
+// copy loses a recipient or is dropped, all files that existed then have a copy, however young they are.
+
+const (
+	// ageMin lets a file wait for the round after the one that has found it. Most mail has left by then, and costs nothing.
+	ageMin = roundInterval / 2
+	// agePromised is the age from which a file counts as lacking a copy.
+	agePromised = 5 * time.Second
+	// heirListings is the longest chain of heirs that is followed while it grows: a filter, a forward, and a bounce.
+	heirListings = 3
+	pickupPoll   = 10 * time.Millisecond
+	// clockTick is the time in which a file can change again without a new ctime.
+	clockTick = 50 * time.Millisecond
+
+	// The copies may take a quarter of the room on the other server, up to these limits.
+	roomShare  = 4
+	bytesMax   = 4 << 30
+	filesMax   = 20_000
+	blockBytes = 4096 // the least that a copy takes
+
+	batchBytes = 8 << 20
+	batchFiles = 200
+
+	offInterval = 20 * time.Second // after which a server that has turned the mirror off is asked again
+	dialTimeout = 5 * time.Second
+	callTimeout = 30 * time.Second
+	slowestRate = 128 << 10 // bytes per second; a large call gets more time
+)
+
+// sender has the files of one spool, and what the other server has of them. One goroutine uses it.
+type sender struct {
+	*Mirror
+	spoolID string
+	files   map[string]*waiting
+	unread  int // files that the last listing has not opened
+
+	conn      Conn // nil while there is none
+	token     string
+	isPeerOff bool
+	orphans   map[string]orphan // the copies that have no entry in files
+	peerFree  int64             // bytes on the other server's disk
+	room      int64             // bytes that further copies may take
+	lacksRoom bool              // in this round
+}
+
+// waiting is a queue file. It stays open, because only that proves that it is gone, and keeps its name from being used again.
+type waiting struct {
+	file      *os.File
+	found     time.Time
+	state     fileState
+	isSettled bool // each further change gives it another ctime
+	queue     string
+
+	read   digest // of the message since the last change of state; zero if it must be read
+	copied digest // of its copy; zero if it has none
+}
+
+func (w *waiting) hasCopy() bool { return w.copied != digest{} }
+
+// orphan is a copy whose file is gone, or was not found since the connection began.
+type orphan struct {
+	copied     digest
+	roundsLeft int // until it is dropped
+}
+
+func newSender(m *Mirror) *sender { return &sender{Mirror: m, files: map[string]*waiting{}} }
+
+// reset forgets the spool.
+func (s *sender) reset() {
+	s.disconnect()
+	for _, w := range s.files {
+		w.file.Close()
+	}
+	clear(s.files)
+}
+
+// disconnect also forgets the copies, because the other server may be lost.
+func (s *sender) disconnect() {
+	if s.conn != nil {
+		s.conn.Close()
+	}
+	s.conn, s.orphans = nil, map[string]orphan{}
+	for _, w := range s.files {
+		w.copied = digest{}
+	}
+}
+
+// runRound looks at all files, and brings their copies up to date. Without the other server, it only counts the files.
+func (s *sender) runRound(ctx context.Context) error {
+	began := time.Now()
+	sp, err := s.openSpool(ctx)
+	if err == nil {
+		defer sp.Close()
+		err = s.scan(sp)
+	}
+	if err != nil {
+		s.reset() // the disk may have to be unmounted
+		reason := errNoQueue
+		if errors.Is(err, errHashed) {
+			reason = errHashed
+		}
+		s.publish(Status{Trouble: reason})
+		return err
+	}
+
+	if s.conn == nil {
+		err = s.connect(ctx, sp)
+	}
+	if err == nil && !s.isPeerOff {
+		err = s.updateCopies(ctx, sp, began)
+	}
+	if err != nil {
+		s.disconnect()
+	}
+	s.publish(s.count())
+
+	if err == nil && s.isPeerOff {
+		s.disconnect()
+		await.Sleep(ctx, offInterval)
+	}
+	return err
+}
+
+func (s *sender) count() Status {
+	st := Status{IsOff: s.isPeerOff, IsCounted: true, Waiting: len(s.files) + s.unread, Uncopied: s.unread}
+	for _, w := range s.files {
+		if !w.hasCopy() && time.Since(w.found) >= agePromised {
+			st.Uncopied++
+		}
+	}
+
+	switch {
+	case s.isPeerOff:
+	case s.conn == nil:
+		st.Trouble = errNoAnswer
+	case st.Uncopied == 0:
+	case s.lacksRoom || len(s.files) >= filesMax:
+		st.Trouble = errNoRoom
+	default:
+		st.Trouble = errSkipped
+	}
+	return st
+}
+
+// scan notes which files have changed or ended, and opens the new ones.
+func (s *sender) scan(sp *spool) error {
+	if sp.id != s.spoolID {
+		s.reset()
+		s.spoolID = sp.id
+	}
+
+	for name, w := range s.files {
+		if err := w.refresh(sp, name); err != nil {
+			return err
+		}
+		if w.queue != "" {
+			continue
+		}
+
+		w.file.Close()
+		delete(s.files, name)
+		if w.hasCopy() {
+			s.orphans[name] = orphan{copied: w.copied}
+		}
+	}
+	return s.openNew(sp)
+}
+
+// refresh finds out whether a file must be read again. Each write, rename and removal changes the ctime, but so does a retry.
+func (w *waiting) refresh(sp *spool, name string) error {
+	now := time.Now()
+	state, err := readState(w.file)
+	if err != nil || (state == w.state && w.isSettled) {
+		return err
+	}
+
+	w.state, w.read = state, digest{}
+	w.isSettled = now.Sub(time.Unix(state.changed.Sec, int64(state.changed.Nsec))) > clockTick
+	w.queue, err = sp.findQueueOf(w.file, name)
+	return err
+}
+
+// openNew opens the complete files that are not open yet.
+func (s *sender) openNew(sp *spool) error {
+	s.unread = 0
+	return sp.walk(queues, func(file string) error {
+		name := path.Base(file)
+		if s.files[name] != nil {
+			return nil
+		}
+		old, hasCopy := s.orphans[name]
+		if len(s.files) >= filesMax && !hasCopy {
+			s.unread++
+			return nil
+		}
+
+		f, state, err := sp.openFile(file)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			return nil
+		case err != nil:
+			s.unread++
+			if hasCopy { // it may be the last good one
+				s.orphans[name] = orphan{copied: old.copied, roundsLeft: listingsMax}
+			}
+			return nil
+		case !state.isReady():
+			return f.Close()
+		}
+
+		w := &waiting{file: f, found: time.Now(), copied: old.copied}
+		s.files[name] = w
+		delete(s.orphans, name)
+		return w.refresh(sp, name)
+	})
+}
+
+// connect greets the other server, and moves aside what that has taken over.
+func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
+	s.disconnect()
+	s.isPeerOff = false
+
+	greeting := Greeting{Spool: sp.id}
+	if greeting.Serial, err = sp.readSerial(serialFile); err != nil {
+		return err
+	}
+	dial, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := s.Dial(dial)
+	if err != nil {
+		return err
+	}
+	s.conn = conn
+
+	for {
+		var welcome Welcome
+		if err := s.call(ctx, "Greet", greeting, &welcome, 0); err != nil {
+			return err
+		}
+		if len(welcome.Takeovers) == 0 {
+			s.adopt(welcome)
+			return nil
+		}
+
+		for _, t := range welcome.Takeovers {
+			moved, err := sp.moveAside(t)
+			if err != nil {
+				return fmt.Errorf("move aside the mail that the other server has taken over: %w", err)
+			}
+			s.Logger.Warn("moved aside mail that the other server has taken over", "messages", moved, "to", path.Join(sp.Name(), asideDir))
+			greeting.MovedAside = append(greeting.MovedAside, t.Name)
+		}
+
+		// The files that were moved must not get new copies.
+		if s.spoolID == sp.id {
+			if err := s.scan(sp); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// adopt learns which copies the other server has from earlier connections.
+func (s *sender) adopt(welcome Welcome) {
+	s.token, s.isPeerOff, s.peerFree = welcome.Session, welcome.IsOff, welcome.Free
+	for name, copied := range welcome.Copies {
+		if w := s.files[name]; w != nil {
+			w.copied = copied
+		} else {
+			s.orphans[name] = orphan{copied: copied, roundsLeft: listingsMax}
+		}
+	}
+}
+
+func (s *sender) call(ctx context.Context, method string, request, reply any, size int) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+time.Duration(size/slowestRate)*time.Second)
+	defer cancel()
+	return s.conn.Call(ctx, "Spool."+method, request, reply)
+}
+
+// updateCopies sends what is new or changed, and then drops the copies of finished mail.
+func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) error {
+	s.measureRoom()
+
+	// Which copies lose recipients is decided first, because only the heirs that exist then are sure to be listed.
+	var ended []string
+	for name, o := range s.orphans {
+		if o.roundsLeft == 0 {
+			ended = append(ended, name)
+		} else {
+			s.orphans[name] = orphan{copied: o.copied, roundsLeft: o.roundsLeft - 1}
+		}
+	}
+
+	var changed batch
+	for name, w := range s.files {
+		if w.hasCopy() {
+			changed.add(sp, name, w)
+		}
+		if changed.isFull() {
+			if err := s.sendAfterHeirs(ctx, sp, &changed); err != nil {
+				return err
+			}
+		}
+	}
+
+	var err error
+	if len(changed.copies) > 0 || len(ended) > 0 {
+		err = s.sendAfterHeirs(ctx, sp, &changed)
+	} else {
+		err = s.sendNew(ctx, sp, 0, ageMin)
+	}
+	if err != nil {
+		return err
+	}
+	return s.finishRound(ctx, sp, ended, began)
+}
+
+func (s *sender) measureRoom() {
+	var used int64
+	for _, w := range s.files {
+		if w.hasCopy() {
+			used += w.state.Size + blockBytes
+		}
+	}
+	s.room, s.lacksRoom = min(bytesMax, (s.peerFree+used)/roomShare)-used, false
+}
+
+func (s *sender) sendAfterHeirs(ctx context.Context, sp *spool, changed *batch) error {
+	if err := s.awaitPickup(ctx, sp); err != nil {
+		return err
+	}
+	if err := s.sendNew(ctx, sp, heirListings, 0); err != nil {
+		return err
+	}
+	return s.send(ctx, sp, changed)
+}
+
+// awaitPickup gives Postfix a second to pick up the heirs in maildrop, which a filter has passed to the program sendmail.
+func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
+	if err := s.openNew(sp); err != nil {
+		return err
+	}
+
+	deadline := time.Now().Add(roundInterval)
+	for name, w := range s.files {
+		for w.queue == maildrop && time.Since(w.found) < agePromised && time.Now().Before(deadline) && await.Sleep(ctx, pickupPoll) {
+			if err := w.refresh(sp, name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// sendNew gives a copy to the files of some age that have none. It lists the queues again after it has read them, as often as
+// listings says.
+func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.Duration) error {
+	var fresh batch
+	for {
+		for name, w := range s.files {
+			if w.hasCopy() || time.Since(w.found) < age {
+				continue
+			}
+			size := w.state.Size + blockBytes
+			if size > s.room {
+				s.lacksRoom = true
+				continue
+			}
+
+			if fresh.add(sp, name, w) {
+				s.room -= size
+			}
+			if fresh.isFull() {
+				if err := s.send(ctx, sp, &fresh); err != nil {
+					return err
+				}
+			}
+		}
+
+		if listings == 0 {
+			return s.send(ctx, sp, &fresh)
+		}
+		listings--
+		if err := s.openNew(sp); err != nil {
+			return err
+		}
+	}
+}
+
+// batch has the copies for one call.
+type batch struct {
+	copies map[string][]byte
+	bytes  int
+}
+
+func (b *batch) isFull() bool { return len(b.copies) >= batchFiles || b.bytes >= batchBytes }
+
+// add adds a file whose copy is missing or outdated, and reports whether it has. The file counts as copied from then on,
+// because a failed call ends the connection.
+func (b *batch) add(sp *spool, name string, w *waiting) bool {
+	isCurrent := w.hasCopy() && w.read == w.copied
+	if isCurrent || w.queue == maildrop || w.queue == "" {
+		return false
+	}
+
+	msg, err := sp.readMessage(name, w)
+	if err != nil {
+		return false // it keeps its old copy, or is counted
+	}
+	encoded, _ := cbor.Marshal(msg) // these types cannot fail
+	if w.read = sha256.Sum256(encoded); w.read == w.copied {
+		return false
+	}
+
+	if b.copies == nil {
+		b.copies = map[string][]byte{}
+	}
+	b.copies[name], w.copied = encoded, w.read
+	b.bytes += len(encoded)
+	return true
+}
+
+// send stores a batch durably on the other server, and empties it.
+func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
+	if len(b.copies) == 0 {
+		return nil
+	}
+	serial, err := sp.raiseSerial()
+	if err != nil {
+		return err
+	}
+
+	began := time.Now()
+	if err := s.call(ctx, "Put", Delivery{Session: s.token, Serial: serial, Copies: b.copies}, new(struct{}), b.bytes); err != nil {
+		return err
+	}
+
+	// A flood gets half of the time of the network and the disks, so that the mailboxes are still synchronized.
+	if len(b.copies) > 1 && b.isFull() {
+		await.Sleep(ctx, min(time.Since(began), roundInterval))
+	}
+	*b = batch{}
+	return nil
+}
+
+// finishRound drops copies, and tells the other server how current the others are.
+func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, began time.Time) error {
+	// Files that vanish together with the spool were not delivered.
+	if id, err := os.Readlink(path.Join(sp.Name(), idFile)); id != sp.id {
+		return errors.Join(errors.New("the spool was replaced"), err)
+	}
+
+	end := RoundEnd{Session: s.token, Took: time.Since(began)}
+	for _, name := range ended {
+		if o, isStillGone := s.orphans[name]; isStillGone && o.roundsLeft == 0 {
+			end.Drop = append(end.Drop, name)
+			delete(s.orphans, name)
+		}
+	}
+	end.IsComplete = len(s.orphans) == 0
+	return s.call(ctx, "EndRound", end, &s.peerFree, 0)
+}

@@ -1,0 +1,301 @@
+package spool
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"mailraft/internal/files"
+)
+
+// This file stores the copies of the other server. The copies of one spool are a set, which is a directory that passes through
+// three places. Each copy in it is a file with a digest and the encoded message.
+
+const (
+	copiesDir = "copies" // the other server is responsible for the mail
+	takingDir = "taking" // this server is responsible, and gives the mail to its Postfix
+	takenDir  = "taken"  // only notes are left, which tell the other server what to move aside
+
+	// These files are in each set.
+	setSerial  = ".serial"  // the highest serial that the spool has had
+	setCurrent = ".current" // its time says when the set was last equal to the spool
+	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time
+)
+
+var errSessionEnded = errors.New("the other server has restarted, or has taken over mail")
+
+// Greeting begins a session.
+type Greeting struct {
+	Spool      string
+	Serial     uint64
+	MovedAside []string // names of the takeovers that the sender has obeyed
+}
+
+// Welcome is the answer to a Greeting. While it has Takeovers, there is no session.
+type Welcome struct {
+	IsOff     bool
+	Takeovers []Takeover
+	Session   string
+	Copies    map[string]digest
+	Free      int64 // bytes on the disk
+}
+
+// Takeover lists messages of the sender that are durably in the queue of the receiver.
+type Takeover struct {
+	Name     string
+	Messages map[string]Identity
+}
+
+// Delivery has encoded messages by their queue ids.
+type Delivery struct {
+	Session string
+	Serial  uint64
+	Copies  map[string][]byte
+}
+
+// RoundEnd is sent each second, and so is also the sign of life.
+type RoundEnd struct {
+	Session    string
+	Drop       []string
+	IsComplete bool // no copy is left whose file may be gone
+	Took       time.Duration
+}
+
+// store is the locked directory with the sets.
+type store struct {
+	disk
+	*Mirror
+}
+
+// useStore calls use while no other goroutine or process uses the store.
+func (m *Mirror) useStore(use func(store) error) error {
+	if err := os.MkdirAll(m.Dir, 0o700); err != nil {
+		return err
+	}
+	root, err := os.OpenRoot(m.Dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
+	m.storeMu.Lock()
+	defer m.storeMu.Unlock()
+	lock, err := root.Open(".")
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return err
+	}
+
+	st := store{disk: disk{Root: root, beforeStep: m.beforeStep}, Mirror: m}
+	if st.isMissing(takenDir) {
+		if err := errors.Join(files.SyncDir(path.Dir(m.Dir)), st.makeDirs(copiesDir, takingDir, takenDir)); err != nil {
+			return err
+		}
+	}
+	return use(st)
+}
+
+// receiver has the methods that net/rpc calls.
+type receiver struct {
+	ctx    context.Context
+	mirror *Mirror
+}
+
+// Greet tells a server what was taken over from it, or else begins a session.
+func (r *receiver) Greet(g Greeting, w *Welcome) error {
+	if w.IsOff = r.mirror.IsOff; w.IsOff {
+		return nil
+	}
+	if !isName(g.Spool) {
+		return fmt.Errorf("%q is no id of a spool", g.Spool)
+	}
+
+	return r.mirror.useStore(func(st store) (err error) {
+		st.session, st.peerSpool = "", g.Spool
+		if err := st.takeReplaced(g); err != nil {
+			return err
+		}
+		if w.Takeovers, err = st.listTakeovers(r.ctx, g); err != nil || len(w.Takeovers) > 0 {
+			return err
+		}
+		return st.beginSession(w)
+	})
+}
+
+func (st store) beginSession(w *Welcome) error {
+	dir := path.Join(copiesDir, st.peerSpool)
+	if err := st.makeDirs(dir); err != nil {
+		return err
+	}
+	if st.isMissing(path.Join(dir, setCurrent)) {
+		if err := st.replace(path.Join(dir, setCurrent), nil); err != nil {
+			return err
+		}
+		if err := st.noteCurrent(dir, time.Now()); err != nil {
+			return err
+		}
+	}
+
+	// The sender trusts the copies that are listed, and a crash of the service may have left some of them unsynced.
+	if err := errors.Join(st.clearFailure(dir), st.sync(dir)); err != nil {
+		return err
+	}
+	names, err := st.listCopies(dir)
+	if err != nil {
+		return err
+	}
+	w.Copies = map[string]digest{}
+	for _, name := range names {
+		w.Copies[name] = st.readDigest(path.Join(dir, name))
+	}
+
+	st.session = rand.Text()
+	w.Session = st.session
+	w.Free, err = st.measureFree()
+	return err
+}
+
+// useSession calls use with the set of a session. It refuses a late call from an earlier connection.
+func (r *receiver) useSession(session string, use func(st store, dir string) error) error {
+	return r.mirror.useStore(func(st store) error {
+		dir := path.Join(copiesDir, st.peerSpool)
+		if session == "" || session != st.session || st.isMissing(dir) {
+			return errSessionEnded
+		}
+		return use(st, dir)
+	})
+}
+
+// Put stores copies durably.
+func (r *receiver) Put(d Delivery, _ *struct{}) error {
+	return r.useSession(d.Session, func(st store, dir string) error {
+		if err := st.replace(path.Join(dir, setSerial), strconv.AppendUint(nil, d.Serial, 10)); err != nil {
+			return err
+		}
+
+		for name, encoded := range d.Copies {
+			if !isName(name) {
+				return fmt.Errorf("%q is no queue id", name)
+			}
+			if err := st.writeCopy(path.Join(dir, name), encoded); err != nil {
+				return err
+			}
+		}
+		return st.sync(dir)
+	})
+}
+
+// EndRound drops copies, and returns the free bytes of the disk.
+func (r *receiver) EndRound(end RoundEnd, free *int64) error {
+	return r.useSession(end.Session, func(st store, dir string) (err error) {
+		for _, name := range slices.DeleteFunc(end.Drop, func(name string) bool { return !isName(name) }) {
+			if err := st.remove(path.Join(dir, name)); err != nil {
+				return err
+			}
+		}
+		if len(end.Drop) > 0 {
+			if err := st.sync(dir); err != nil {
+				return err
+			}
+		}
+
+		if end.IsComplete {
+			if err := errors.Join(st.clearFailure(dir), st.noteCurrent(dir, time.Now().Add(-end.Took))); err != nil {
+				return err
+			}
+		}
+
+		// An administrator may have taken over the copies from before the spool was set back.
+		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
+			return errors.Join(errSessionEnded, err)
+		}
+		*free, err = st.measureFree()
+		return err
+	})
+}
+
+// Leave deletes the copies of a spool whose server stops copying, and returns the id of this server's spool.
+func (r *receiver) Leave(leaving string, own *string) error {
+	if r.mirror.IsOff {
+		return nil
+	}
+	if !isName(leaving) {
+		return fmt.Errorf("%q is no id of a spool", leaving)
+	}
+
+	sp, err := r.mirror.openSpool(r.ctx)
+	if err != nil {
+		return err
+	}
+	defer sp.Close()
+	*own = sp.id
+
+	return r.mirror.useStore(func(st store) error {
+		return errors.Join(st.remove(path.Join(copiesDir, leaving)), st.sync(copiesDir))
+	})
+}
+
+func (st store) writeCopy(name string, encoded []byte) error {
+	sum := sha256.Sum256(encoded)
+	return st.replace(name, append(sum[:], encoded...))
+}
+
+// unreadable is the digest of a damaged copy. No message has it, so the copy is replaced or dropped.
+var unreadable = digest{0: 1}
+
+func (st store) readDigest(name string) (d digest) {
+	f, err := st.Open(name)
+	if err != nil {
+		return unreadable
+	}
+	defer f.Close()
+
+	if _, err := io.ReadFull(f, d[:]); err != nil || d == (digest{}) {
+		return unreadable
+	}
+	return d
+}
+
+// listCopies returns the queue ids in a set.
+func (st store) listCopies(dir string) ([]string, error) {
+	names, err := st.list(dir)
+	return slices.DeleteFunc(names, func(name string) bool { return !isName(name) }), err
+}
+
+// listSetsOf returns the names of the sets in one place that came from a spool.
+func (st store) listSetsOf(place, spool string) ([]string, error) {
+	names, err := st.list(place)
+	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, spool+".") }), err
+}
+
+// noteCurrent needs no sync, because an earlier time only makes the copies look older.
+func (st store) noteCurrent(dir string, at time.Time) error {
+	return st.Chtimes(path.Join(dir, setCurrent), at, at)
+}
+
+// clearFailure records that the server of a set has been running since it was seen dead.
+func (st store) clearFailure(dir string) error {
+	if st.isMissing(path.Join(dir, setFailed)) {
+		return nil
+	}
+	return errors.Join(st.remove(path.Join(dir, setFailed)), st.sync(dir))
+}
+
+func (st store) measureFree() (int64, error) {
+	var fs syscall.Statfs_t
+	err := syscall.Statfs(st.Dir, &fs)
+	return int64(fs.Bavail) * int64(fs.Bsize), err
+}

@@ -1,0 +1,427 @@
+package spool
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/internal/await"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/fxamacker/cbor/v2"
+)
+
+// This file decides when this server sends the mail of the other one, and gives that mail to Postfix. Invariant: the other
+// server hears of the takeover of a message only after the message is durably in the queue of this server.
+
+const (
+	// quietAfter is the silence from which a server no longer counts as running.
+	quietAfter = 10 * time.Second
+	// staleAfter is how long a server may have run after its last round. Older copies may be of mail that it has sent or deleted.
+	staleAfter = time.Minute
+	// lostAfter is how long a dead server is waited for.
+	lostAfter = time.Hour
+
+	asideTime = 7 * 24 * time.Hour
+	notesTime = 90 * 24 * time.Hour // a server that returns later sends its mail again
+)
+
+// StaleError means that copies were left alone, because their server may have run on after they were made.
+type StaleError struct {
+	Messages int
+	Age      time.Duration
+}
+
+// Error says how old the copies are.
+func (e StaleError) Error() string {
+	return fmt.Sprintf("the copies of %s from the other server's Postfix are %s old, and that server may have sent or deleted them since",
+		english.Plural(e.Messages, "message", ""), e.Age.Round(time.Second))
+}
+
+// set is a directory in copiesDir.
+type set struct {
+	name      string
+	messages  int
+	current   time.Time
+	hasFailed bool
+}
+
+func (s set) dir() string        { return path.Join(copiesDir, s.name) }
+func (s set) age() time.Duration { return time.Since(s.current).Abs() }
+
+// isCurrent reports whether the set is as its server has left the spool.
+func (s set) isCurrent() bool { return s.messages == 0 || s.hasFailed || s.age() < staleAfter }
+
+func (st store) listSets() (sets []set, err error) {
+	names, err := st.list(copiesDir)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, name := range names {
+		s := set{name: name}
+		copies, err := st.listCopies(s.dir())
+		if err != nil {
+			return nil, err
+		}
+		s.messages = len(copies)
+
+		// Without these files, the set counts as stale.
+		if info, err := st.Lstat(path.Join(s.dir(), setCurrent)); err == nil {
+			s.current = info.ModTime()
+		}
+		_, err = st.Lstat(path.Join(s.dir(), setFailed))
+		s.hasFailed = err == nil
+		sets = append(sets, s)
+	}
+	return sets, nil
+}
+
+// tend watches a silent server, completes the takeovers that have begun, and deletes what has expired.
+func (m *Mirror) tend(ctx context.Context) error {
+	return m.useStore(func(st store) error {
+		sets, err := st.listSets()
+		if err != nil {
+			return err
+		}
+
+		var stranded int
+		for _, s := range sets {
+			isStranded, failure := st.watch(ctx, s)
+			if isStranded {
+				stranded += s.messages
+			}
+			err = errors.Join(err, failure)
+		}
+
+		// Mail that Postfix cannot be given is stranded too.
+		left, failure := st.restoreAll(ctx)
+		m.mu.Lock()
+		m.status.Stranded = stranded + left
+		m.mu.Unlock()
+		return errors.Join(err, failure, st.expireOld(ctx))
+	})
+}
+
+// watch takes over a set whose server is lost. It reports whether the set waits for that, or for an administrator.
+func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
+	if s.messages == 0 || s.age() < quietAfter {
+		st.memberUpSince = time.Time{}
+		return false, nil
+	}
+	isReplaced := strings.Contains(s.name, ".") || (st.peerSpool != "" && s.name != st.peerSpool)
+	if isReplaced {
+		return true, nil
+	}
+
+	// A server that has run again has sent mail. It gets a minute to connect, or to greet with a new spool.
+	member := st.AskQuorum(ctx, s.current)
+	if member == MemberUp {
+		if st.memberUpSince.IsZero() {
+			st.memberUpSince = time.Now()
+		}
+		if time.Since(st.memberUpSince) > staleAfter {
+			err = st.clearFailure(s.dir())
+		}
+		return false, err
+	}
+	st.memberUpSince = time.Time{}
+
+	// Port 25 is tried only when the answer decides something, because each try is a line in the log of a running Postfix.
+	isJustSilent := !s.hasFailed && s.age() < staleAfter
+	isOverdue := s.hasFailed && s.age() > lostAfter
+	isDead := (isJustSilent || isOverdue) && member == MemberDown && !st.AnswersSMTP(ctx)
+	switch {
+	case ctx.Err() != nil: // the probe has proved nothing
+		return false, nil
+	case isDead && isJustSilent:
+		return true, errors.Join(st.replace(path.Join(s.dir(), setFailed), nil), st.sync(s.dir()))
+	case isDead:
+		return false, st.takeSet(s, "the other server has been down for an hour")
+	}
+	return s.hasFailed || s.age() > staleAfter, nil
+}
+
+// takeReplaced takes over the sets whose spool the other server no longer has. Stale ones are left to the administrator.
+func (st store) takeReplaced(g Greeting) error {
+	// A spool that was set back lacks mail that has copies. These get another name, so that the sender does not drop them.
+	dir := path.Join(copiesDir, g.Spool)
+	serial, err := st.readSerial(path.Join(dir, setSerial))
+	if err != nil {
+		return err
+	}
+	if g.Serial < serial {
+		if err := errors.Join(st.rename(dir, dir+"."+rand.Text()), st.sync(copiesDir)); err != nil {
+			return err
+		}
+	}
+
+	sets, err := st.listSets()
+	for _, s := range sets {
+		if s.name != g.Spool && s.isCurrent() {
+			err = errors.Join(err, st.takeSet(s, "the other server has lost its spool"))
+		}
+	}
+	return err
+}
+
+// takeSet makes this server responsible for all messages of a set at once. The sender can no longer change the set.
+func (st store) takeSet(s set, reason string) error {
+	if s.messages == 0 {
+		return st.remove(s.dir())
+	}
+	st.Logger.Warn("taking over the mail that waited in the other server's Postfix", "messages", s.messages, "reason", reason)
+	return st.rename(s.dir(), path.Join(takingDir, s.name+"."+rand.Text()))
+}
+
+// restoreAll gives all messages that were taken over to Postfix, each once, also after a crash. After an error, it returns the
+// number of messages in the unfinished sets.
+func (st store) restoreAll(ctx context.Context) (left int, err error) {
+	sets, err := st.list(takingDir)
+	for _, name := range sets {
+		if failure := st.restoreSet(ctx, name); failure != nil {
+			copies, _ := st.listCopies(path.Join(takingDir, name)) // the failure is reported already
+			left += len(copies)
+			err = errors.Join(err, fmt.Errorf("give the mail of the other server to Postfix: %w", failure))
+		}
+	}
+	return left, err
+}
+
+func (st store) restoreSet(ctx context.Context, set string) error {
+	sp, err := st.openSpool(ctx)
+	if err != nil {
+		return err
+	}
+	defer sp.Close()
+	defer st.Wake(ctx)
+
+	// A power cut must undo neither the takeover nor the steps of an earlier attempt, once Postfix has the messages.
+	dir := path.Join(takingDir, set)
+	if err := errors.Join(st.sync(takingDir, copiesDir, dir), sp.sync(logs...)); err != nil {
+		return err
+	}
+	names, err := st.listCopies(dir)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		err = errors.Join(err, st.restoreMessage(sp, set, name))
+	}
+	if err := errors.Join(err, sp.sync(incoming, hold, stageDir)); err != nil {
+		return err
+	}
+
+	if err := st.rename(dir, path.Join(takenDir, set)); err != nil {
+		return err
+	}
+	return st.sync(takenDir, takingDir)
+}
+
+// restoreMessage stages a message, replaces its copy by a note, and releases it. So after a crash, a copy means that Postfix
+// has never had the message, and a note means that the staged file is the message.
+func (st store) restoreMessage(sp *spool, set, name string) error {
+	file, staged := path.Join(takingDir, set, name), set+"."+name
+	msg, err := st.readCopy(file)
+	if errors.Is(err, errDamaged) { // without a note, the other server keeps its file
+		st.Logger.Error("cannot take over a message, because its copy is damaged", "id", name)
+		return st.rename(file, file+".damaged")
+	}
+	if err != nil {
+		return err
+	}
+
+	if msg.NewID == "" {
+		id, err := sp.stage(staged, msg)
+		if err != nil {
+			return err
+		}
+
+		msg = message{Identity: msg.Identity, IsHeld: msg.IsHeld, NewSpool: sp.id, NewID: id}
+		note, _ := cbor.Marshal(msg) // these types cannot fail
+		if err := errors.Join(st.writeCopy(file, note), st.sync(path.Dir(file))); err != nil {
+			return err
+		}
+		st.Logger.Info("took over a message of the other server", "id", id, "was", name)
+	}
+	return sp.release(staged, msg)
+}
+
+var errDamaged = errors.New("the copy is damaged")
+
+func (st store) readCopy(name string) (msg message, err error) {
+	text, err := st.ReadFile(name)
+	if err != nil {
+		return msg, err
+	}
+
+	isIntact := len(text) > sha256.Size && digest(text) == sha256.Sum256(text[sha256.Size:])
+	if !isIntact || cbor.Unmarshal(text[sha256.Size:], &msg) != nil || (msg.NewID != "" && !isName(msg.NewID)) {
+		return msg, errDamaged
+	}
+	return msg, nil
+}
+
+// listTakeovers returns what a server must still move aside, and deletes the notes that it has obeyed.
+func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Takeover, err error) {
+	if taking, err := st.listSetsOf(takingDir, g.Spool); err != nil || len(taking) > 0 {
+		if _, failure := st.restoreAll(ctx); err != nil || failure != nil {
+			return nil, errors.Join(err, failure)
+		}
+	}
+
+	sets, err := st.listSetsOf(takenDir, g.Spool)
+	if err != nil || len(sets) == 0 {
+		return nil, err
+	}
+	sp, err := st.openSpool(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer sp.Close()
+
+	for _, name := range sets {
+		if slices.Contains(g.MovedAside, name) {
+			err = errors.Join(err, st.remove(path.Join(takenDir, name)))
+			continue
+		}
+		t, failure := st.readNotes(name, sp.id)
+		takeovers, err = append(takeovers, t), errors.Join(err, failure)
+	}
+	return takeovers, err
+}
+
+// readNotes returns the messages of a set that were given to a spool. If this server has lost that spool since, the other
+// server has their last files.
+func (st store) readNotes(set, spool string) (Takeover, error) {
+	t := Takeover{Name: set, Messages: map[string]Identity{}}
+	names, err := st.listCopies(path.Join(takenDir, set))
+	for _, name := range names {
+		if note, err := st.readCopy(path.Join(takenDir, set, name)); err == nil && note.NewSpool == spool {
+			t.Messages[name] = note.Identity
+		}
+	}
+	return t, err
+}
+
+func (st store) expireOld(ctx context.Context) error {
+	sp, err := st.openSpool(ctx)
+	if err != nil {
+		return nil // the sender reports that
+	}
+	defer sp.Close()
+	return errors.Join(st.expire(takenDir, notesTime), sp.expire(asideDir, asideTime))
+}
+
+// Choice is what an administrator wants done with the copies of a silent server.
+type Choice int
+
+// The choices.
+const (
+	SendCurrent Choice = iota // stale copies are left, and cause a StaleError
+	SendAll
+	Discard
+)
+
+// TakeOver gives the mail of the other server to Postfix, unless that server still sends copies. It returns the number of
+// messages, also together with a StaleError. It can be repeated.
+func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err error) {
+	// A server that has just failed looks like one that runs.
+	var wait time.Duration
+	err = m.useStore(func(st store) error {
+		sets, err := st.listSets()
+		for _, s := range sets {
+			if s.messages > 0 {
+				wait = max(wait, quietAfter-s.age())
+			}
+		}
+		return err
+	})
+	if err != nil || (wait > 0 && !await.Sleep(ctx, wait)) {
+		return 0, errors.Join(err, ctx.Err())
+	}
+
+	var stale StaleError
+	err = m.useStore(func(st store) error {
+		sets, err := st.listSets()
+		for _, s := range sets {
+			switch {
+			case s.messages == 0 || s.age() < quietAfter:
+			case choice == Discard:
+				messages += s.messages
+				err = errors.Join(err, st.remove(s.dir()), st.sync(copiesDir))
+			case choice == SendAll || s.isCurrent():
+				messages += s.messages
+				err = errors.Join(err, st.takeSet(s, "an administrator has ordered it"))
+			default:
+				stale = StaleError{Messages: stale.Messages + s.messages, Age: max(stale.Age, s.age())}
+			}
+		}
+		_, failure := st.restoreAll(ctx)
+		return errors.Join(err, failure)
+	})
+	if err == nil && stale.Messages > 0 {
+		err = stale
+	}
+	return messages, err
+}
+
+// ErrStranded means that this server may have the last copies of some mail.
+var ErrStranded = errors.New("this server has copies of mail from the other server's Postfix, which does not confirm that it has that mail")
+
+// Retire deletes the copies on both servers, so that none can become stale. It must not run beside Run. It returns
+// ErrStranded if that could lose mail. Files that were moved aside stay.
+func (m *Mirror) Retire(ctx context.Context) error {
+	peerSpool, err := m.leave(ctx)
+	if err != nil { // that server keeps its copies, which soon count as stale
+		m.Logger.Warn("cannot delete the copies on the other server", "error", err)
+	}
+
+	return m.useStore(func(st store) error {
+		if _, err := st.restoreAll(ctx); err != nil {
+			return err
+		}
+		sets, err := st.listSets()
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(sets, func(s set) bool { return s.messages > 0 && s.name != peerSpool }) {
+			return ErrStranded
+		}
+
+		for _, s := range sets {
+			err = errors.Join(err, st.remove(s.dir()))
+		}
+		return err
+	})
+}
+
+// leave lets the other server delete the copies of this spool, and returns the id of its own spool.
+func (m *Mirror) leave(ctx context.Context) (peerSpool string, err error) {
+	sp, err := m.openSpool(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer sp.Close()
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	conn, err := m.Dial(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+
+	err = conn.Call(ctx, "Spool.Leave", sp.id, &peerSpool)
+	return peerSpool, err
+}
