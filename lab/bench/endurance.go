@@ -180,7 +180,7 @@ and writes this page.
 `
 
 const enduranceGrowth = `
-In between, %s.
+In between, %s. During the whole run, one inbox was shared with a colleague, and one mailbox could not be synchronized.
 
 ![What the three hosts use during the run](pictures/endurance.svg)
 

@@ -20,6 +20,8 @@ type mailboxes struct {
 	*page.Page
 	inbox []string // subjects of the messages that anna should have
 	sent  int
+
+	failingUser string // whose mailbox is known not to be synchronized
 }
 
 // siteSettings are those that an administrator chooses before installing mailraft, by the version of Dovecot.
@@ -267,9 +269,14 @@ func (m *mailboxes) awaitComplete(name string) {
 	now := mail.At(time.Now())
 	m.awaitDatabase("copy "+name+" is complete", func(db api.Database) bool {
 		return slices.ContainsFunc(db.Copies, func(c api.DatabaseCopy) bool {
-			return c.Name == name && c.DataThrough > now && !c.Replication.NeedsRepair()
+			return c.Name == name && c.DataThrough > now && (!c.Replication.NeedsRepair() || m.hasOnlyKnownFailure(c))
 		})
 	})
+}
+
+func (m *mailboxes) hasOnlyKnownFailure(c api.DatabaseCopy) bool {
+	x := c.Replication.Exceptions
+	return x.Count == 1 && len(x.Named) == 1 && x.Named[0].Mailbox == m.failingUser && !c.Replication.Unfilled
 }
 
 // awaitDelivery waits until mailraft has delivered all mail to anna, and has ended all resubmit requests.

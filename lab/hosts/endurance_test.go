@@ -36,9 +36,12 @@ func TestEndurance(t *testing.T) {
 	defer stopSampling()
 	stopWork := runInBackground(t, e.users.work)
 	defer stopWork()
+	stopTeam := runInBackground(t, e.writeToTeam)
+	defer stopTeam()
 
-	// mbx1 loses its power only at first, so that leaks of its member and of the service can show.
+	// The programs of mbx1 restart only at first, so that leaks of its member and of the service can show.
 	events := []func(){
+		e.loseServerForGood,
 		e.cutPower, e.loseFileOfPassiveMailbox,
 		e.cutPower, e.damageContent,
 		e.switchOver, e.loseFileOfActiveMailbox,
@@ -53,16 +56,19 @@ func TestEndurance(t *testing.T) {
 		if missing := e.users.audit(time.Now()); missing != nil {
 			t.Errorf("both servers run, but these changes are missing: %q", missing)
 		}
+		e.auditTeam()
 		t.Logf("event %d has ended after %s", i+1, time.Since(e.began).Round(time.Second))
 	}
 	time.Sleep(time.Until(e.began.Add(length)))
 	stopSampling()
 	stopWork()
+	stopTeam()
 	e.chronicle.Time = max(length, e.chronicle.Samples[len(e.chronicle.Samples)-1].At.Truncate(time.Minute))
 
 	e.awaitEmptyQueues()
 	e.settle()
 	e.users.auditEverything()
+	e.auditTeam()
 	e.compareServers()
 }
 
@@ -70,6 +76,8 @@ func TestEndurance(t *testing.T) {
 type endurance struct {
 	*site
 	users     *users
+	team      team
+	packages  string // directory
 	began     time.Time
 	active    int // index in servers
 	chronicle bench.Chronicle
@@ -84,13 +92,10 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	a := &administrator{t: t, hasWitness: true}
 	t.Cleanup(a.printLogs)
 	e := &endurance{site: &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}, users: newUsers(t)}
+	e.packages, e.team.accepted = packageDir, map[string]time.Time{}
 	e.build()
-	var inserts strings.Builder
-	for _, u := range e.users.all {
-		fmt.Fprintf(&inserts, "insert into users values ('%s', 'secret', '1G');\n", u.address)
-	}
 	for _, server := range servers {
-		debianHosts(t, inserts.String(), "run", server.host, "--", "sqlite3", "/etc/mail.db")
+		e.addUsers(server.host)
 		e.users.trust(debianHosts(t, "", "run", server.host, "--", "cat", "/etc/dovecot/private/dovecot.pem"))
 	}
 	copyPackage(t, packageDir, allHosts...)
@@ -102,9 +107,19 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	// Mail must expire as fast as it arrives.
 	e.typeCommand("host1", "mailraft config set safety-net-hold-time=13m message-expiration-timeout=13m tracking-hold-time=13m")
 	e.users.createFolders()
+	e.beginLastingFaults()
 	e.settle()
 	e.began = time.Now()
 	return e
+}
+
+func (e *endurance) addUsers(host string) {
+	var inserts strings.Builder
+	for _, u := range e.users.all {
+		fmt.Fprintf(&inserts, "insert into users values ('%s', 'secret', '1G');\n", u.address)
+	}
+	debianHosts(e.t, inserts.String(), "run", host, "--", "sqlite3", "/etc/mail.db")
+	e.addTeam(host)
 }
 
 func (e *endurance) saveChronicle() {
@@ -117,6 +132,32 @@ func (e *endurance) saveChronicle() {
 	if err := e.chronicle.Save("../.."); err != nil {
 		e.t.Error(err)
 	}
+}
+
+// loseServerForGood replaces mbx2, which must be passive, after mail has piled up in its Postfix.
+func (e *endurance) loseServerForGood() {
+	e.typeCommand("host2", "postconf -e defer_transports=mailraft && postfix reload")
+	e.await("mail waits in Postfix", "host2", "test $(postqueue -j | wc -l) -ge 20")
+
+	// The mail of the last five seconds is not promised to survive.
+	e.typeCommand("host2", "postconf -e master_service_disable=inet && postfix reload && sleep 10")
+	waiting := strings.TrimSpace(e.typeCommand("host2", "postqueue -j | wc -l"))
+	certificate := debianHosts(e.t, "", "run", "host2", "--", "sh", "-c", "tar -chC /etc/dovecot private | base64")
+	debianHosts(e.t, "", "wipe", "host2")
+	e.await("the member of mbx2 is down", "host1", "mailraft check | grep voters_up=2")
+
+	debianHosts(e.t, "", "start", "host2")
+	e.typeCommand("host2", "ip route add blackhole 192.0.2.1") // senders and users must not reach it yet
+	e.buildServer("host2")
+	debianHosts(e.t, certificate, "run", "host2", "--", "sh", "-c", "base64 -d | tar -xC /etc/dovecot")
+	e.addUsers("host2")
+	copyPackage(e.t, e.packages, "host2")
+
+	blocks := e.Section("Replace a lost server")
+	e.play("host1", strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.12"))
+	e.play("host2", blocks[1])
+	e.typeCommand("host2", "ip route delete blackhole 192.0.2.1")
+	e.chronicle.Damages = append(e.chronicle.Damages, "mbx2 was lost for good with "+waiting+" messages in its Postfix")
 }
 
 func (e *endurance) cutPower() {
@@ -134,7 +175,7 @@ func (e *endurance) killDovecot() {
 }
 
 func (e *endurance) switchOver() {
-	command := fmt.Sprintf("mailraft database activate --away-from 192.0.2.%d", 11+e.active)
+	command := fmt.Sprintf("mailraft database activate --force --away-from 192.0.2.%d", 11+e.active) // one mailbox always fails
 	defer e.typeCommand("host1", "mailraft database resume-activation DB1 --copy "+servers[e.active].copy)
 	if move := e.failOver("planned switch", func() { e.typeCommand("host1", command) }); move.Missing > 0 {
 		e.t.Errorf("users miss %d changes after a planned switch", move.Missing)
@@ -242,7 +283,7 @@ func (e *endurance) awaitEmptyQueues() {
 
 // compareServers checks that the passive server has the same messages under the same UIDs.
 func (e *endurance) compareServers() {
-	const list = "set -o pipefail; doveadm -f tab fetch -A 'mailbox uid hdr.message-id' all | sort | sha256sum"
+	const list = "set -o pipefail; doveadm -f tab fetch -u 'user*' 'mailbox uid hdr.message-id' all | sort | sha256sum"
 	if e.typeCommand("host1", list) != e.typeCommand("host2", list) {
 		e.t.Error("the passive server is reported complete, but differs from the active one")
 	}
