@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site watchdog shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site watchdog spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -199,6 +199,14 @@ site:
 # Breaks the programs of a site one at a time, on each server, and repairs them with the remedies that the status prints. Requires root.
 watchdog:
 	$(MAKE) hosts HOSTTEST='TestWatchdogOnDebian1[23]' HOSTTIME=2h
+
+# Loses a server with all kinds of mail in its Postfix, and counts at the final receivers. "make spool-cost" measures what the
+# copies of that mail cost. Both require root.
+spool:
+	$(MAKE) hosts HOSTTEST='TestSpoolOnDebian1[23]' HOSTTIME=1h
+
+spool-cost:
+	$(MAKE) hosts HOSTTEST=TestSpoolCost HOSTTIME=1h
 
 # Tests a witness and shards with much mail, and prints the figures of docs/sizing.md. SHAPEFLAGS=-short sends
 # a tenth of the mail. Then it cuts the power of one of two fresh servers with a witness. Requires root.

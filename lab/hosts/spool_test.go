@@ -1,0 +1,267 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
+
+	"mailraft/admin/api"
+)
+
+// A server fails while all kinds of mail wait in its Postfix. Each final receiver must get its message once, with a valid
+// signature: when the server returns after the takeover, and when it is lost for good. "make spool" runs these tests.
+func TestSpoolOnDebian12(t *testing.T) { loseSpool(t, "bookworm", (*spoolSite).waitForAnHour) }
+func TestSpoolOnDebian13(t *testing.T) { loseSpool(t, "trixie", (*spoolSite).replaceLostServer) }
+
+func loseSpool(t *testing.T, release string, giveUp func(*spoolSite)) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+
+	s := newSpoolSite(t)
+	s.install(packages + "/this")
+	s.step("no takeover from a running server", s.disturbRunningServer)
+	s.step("return after a takeover", s.returnAfterTakeover)
+	s.loseForGood(giveUp)
+}
+
+// spoolSite is a site with DKIM, a content filter and a relay host.
+type spoolSite struct {
+	*site
+	relay *relay
+}
+
+// waitingMessages is the number of messages that fillQueue leaves in Postfix.
+const waitingMessages = 5
+
+func newSpoolSite(t *testing.T) *spoolSite { return &spoolSite{site: newSite(t), relay: startRelay(t)} }
+
+func (s *spoolSite) install(packages string) {
+	script, err := os.ReadFile("testdata/spool.sh")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	s.build()
+	for _, host := range s.mailboxHosts() {
+		s.installPackages(host, "opendkim")
+		s.writeFile(host, "/etc/dkim.key", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+		debianHosts(s.t, string(script), "run", host, "--", "sh")
+	}
+	copyPackage(s.t, packages, allHosts...)
+	s.followPage()
+}
+
+// fillQueue leaves mail in the Postfix of host1. The tag is in all its subjects and outside addresses.
+func (s *spoolSite) fillQueue(tag string) {
+	s.relay.setOpen(false)
+	s.typeCommand("host1", fmt.Sprintf(`touch /run/slow-filter && sqlite3 /etc/mail.db "insert into aliases values
+		('%[1]s@example.org', 'bert@example.org'), ('%[1]s@example.org', 'done-%[1]s@example.net'),
+		('%[1]s@example.org', 'later-alias-%[1]s@example.net')"`, tag))
+
+	send := func(port int, to string) (id string) {
+		const command = "swaks --server host1:%d --timeout 120 --from anna@example.org --to %s --header 'Subject: %s.'"
+		_, id, _ = strings.Cut(s.typeCommand("client", fmt.Sprintf(command, port, strings.ReplaceAll(to, "TAG", tag), tag)), "queued as ")
+		return strings.Fields(id)[0]
+	}
+	send(25, "TAG@example.org")
+	send(2526, "filtered-TAG@example.net")
+	owing := send(25, "unknown-TAG@example.net,hang-TAG@example.net")
+	held, deleted := send(25, "later-held-TAG@example.net"), send(25, "later-deleted-TAG@example.net")
+	s.typeCommand("host1", fmt.Sprintf(`printf 'Subject: %s.\n\nfrom cron\n' | sendmail later-cron-%[1]s@example.net`, tag))
+
+	// The administrator acts on messages that have copies already.
+	s.awaitOnHost("host1", "test $(find /var/spool/postfix/deferred -type f | wc -l) = 4 -a -s /var/spool/postfix/bounce/"+owing)
+	s.awaitOnHost("host2", "ls "+copiesOfOtherServer+held+" "+copiesOfOtherServer+deleted)
+	s.typeCommand("host1", "postsuper -h "+held+" && postsuper -d "+deleted)
+	s.awaitQueue("host1", waitingMessages, 0)
+	s.awaitOnHost("host2", "! ls "+copiesOfOtherServer+deleted)
+}
+
+const copiesOfOtherServer = "/var/lib/mailraft-host/spool/copies/*/"
+
+func (s *site) awaitOnHost(host, command string) {
+	s.t.Helper()
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", command)
+		return err
+	})
+}
+
+// awaitQueue waits until the status has the numbers of a server.
+func (s *site) awaitQueue(host string, queued, uncopied int) {
+	s.t.Helper()
+	s.awaitStatus(fmt.Sprintf("%d messages in Postfix on %s, %d without a copy", queued, host, uncopied), func(st api.Status) bool {
+		return slices.ContainsFunc(st.Servers, func(x api.Server) bool {
+			return x.Name == host && !x.Silent && x.Queued == queued && x.Uncopied == uncopied
+		})
+	})
+}
+
+// deliverAll lets a server send the mail of fillQueue. The held message must still be held.
+func (s *spoolSite) deliverAll(host, tag string) {
+	s.relay.setOpen(true)
+	s.awaitOnHost(host, `postqueue -f; sleep 2; test "$(postqueue -j | cut -d '"' -f 4)" = hold`)
+	if len(s.relay.list("later-held-"+tag+"@example.net")) > 0 {
+		s.t.Error("the held message was sent")
+	}
+	s.typeCommand(host, "postsuper -H ALL")
+	s.awaitEmptyPostfix(host)
+}
+
+func (s *site) awaitEmptyPostfix(host string) {
+	s.t.Helper()
+	s.awaitOnHost(host, `postqueue -f && sleep 1 && test -z "$(postqueue -j)"`)
+}
+
+// countAtReceivers checks the mail of fillQueue at the relay, and in the mailboxes on host2, which must be active.
+func (s *spoolSite) countAtReceivers(tag string) {
+	s.awaitDelivery()
+	received := map[string][]string{}
+	for _, name := range []string{"done", "later-alias", "filtered", "hang", "later-held", "later-cron"} {
+		received[name] = s.relay.list(name + "-" + tag + "@example.net")
+	}
+	for _, user := range []string{"anna", "bert"} {
+		command := fmt.Sprintf("for f in $(grep -rl '^Subject: %s\\.' /var/vmail/%s@example.org/Maildir/{new,cur}); do cat $f; printf '\\0'; done", tag, user)
+		texts := strings.Split(debianHosts(s.t, "", "run", "host2", "--", "bash", "-c", command), "\x00")
+		received[user] = texts[:len(texts)-1]
+	}
+
+	for name, texts := range received {
+		if len(texts) != 1 {
+			s.t.Fatalf("%s has got %d messages: %q", name, len(texts), texts)
+		}
+		s.verifySignature(name, texts[0])
+	}
+	if !strings.Contains(received["anna"][0], "Final-Recipient: rfc822; unknown-"+tag) {
+		s.t.Errorf("the sender has got no bounce, but\n%s", received["anna"][0])
+	}
+	if len(s.relay.list("later-deleted-"+tag+"@example.net")) > 0 {
+		s.t.Error("the deleted message was sent")
+	}
+}
+
+func (s *spoolSite) verifySignature(receiver, text string) {
+	block, _ := pem.Decode([]byte(debianHosts(s.t, "", "run", "host2", "--", "cat", "/etc/dkim.key")))
+	key, err := x509.ParsePKCS1PrivateKey(block.Bytes)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	lookUp := func(string) ([]string, error) {
+		public, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
+		return []string{"v=DKIM1; p=" + base64.StdEncoding.EncodeToString(public)}, err
+	}
+
+	results, err := dkim.VerifyWithOptions(strings.NewReader(strings.ReplaceAll(text, "\n", "\r\n")), &dkim.VerifyOptions{LookupTXT: lookUp})
+	if err != nil || len(results) != 1 || results[0].Err != nil {
+		s.t.Errorf("%s has got no valid signature: %v\n%s", receiver, err, text)
+	}
+}
+
+// ageCopies makes the copies on host2 look as if host1 had been silent for two hours. The tests cannot set the clock.
+func (s *spoolSite) ageCopies() {
+	s.typeCommand("host2", "touch -d '2 hours ago' "+copiesOfOtherServer+".current")
+}
+
+// disturbRunningServer does things that must cause no takeover, and turns the mirror off and on.
+func (s *spoolSite) disturbRunningServer() {
+	s.relay.setOpen(false)
+	s.typeCommand("host1", "echo | sendmail later-stays@example.net")
+	s.awaitOnHost("host2", "ls "+copiesOfOtherServer+"*")
+
+	s.typeCommand("host1", "mailraft host connect")
+	s.stayHealthy()
+	debianHosts(s.t, "", "kill", "host1")
+	debianHosts(s.t, "", "start", "host1")
+	s.awaitHealthy()
+	s.awaitQueue("host1", 1, 0)
+
+	s.typeCommand("host2", "nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }; "+
+		"add rule inet cut in ip saddr 192.0.2.11 drop'")
+	time.Sleep(time.Minute)
+	s.ageCopies()
+	time.Sleep(20 * time.Second)
+	s.typeCommand("host2", "! mailraft host take-over 2>/tmp/refusal && grep 'are 2h.* old.*--consent send-stale' /tmp/refusal")
+	s.typeCommand("host2", "nft delete table inet cut")
+	s.awaitHealthy()
+	s.awaitQueue("host1", 1, 0)
+
+	mirror := s.Section("Mail that waits in Postfix")
+	s.play("host2", mirror[1])
+	s.awaitQueue("host1", 1, 1)
+	s.typeCommand("host2", "! ls "+copiesOfOtherServer+"* && ! systemctl is-enabled mailraft-fence")
+	s.typeCommand("host2", "mailraft host mirror on")
+	s.awaitQueue("host1", 1, 0)
+
+	s.typeCommand("host2", `test -z "$(postqueue -j)$(find /var/lib/mailraft-host/spool -perm /077)"`)
+	s.typeCommand("host1", "postsuper -d ALL")
+}
+
+// awaitStrandedMail waits until the status names the command for the mail of host1, and returns it.
+func (s *spoolSite) awaitStrandedMail() api.Action {
+	command := strings.TrimSpace(s.Section("Mail that waits in Postfix")[0])
+	isTakeover := func(a api.Action) bool { return a.Command == command }
+	st := s.awaitStatus("the remedy "+command, func(st api.Status) bool { return slices.ContainsFunc(st.Actions, isTakeover) })
+	return st.Actions[slices.IndexFunc(st.Actions, isTakeover)]
+}
+
+func (s *spoolSite) returnAfterTakeover() {
+	s.fillQueue("return")
+	debianHosts(s.t, "", "kill", "host1")
+	s.awaitActive("b")
+	s.applyRemedy(s.awaitStrandedMail(), "host2")
+	s.deliverAll("host2", "return")
+	s.countAtReceivers("return")
+
+	debianHosts(s.t, "", "start", "host1")
+	s.typeCommand("host1", fmt.Sprintf(`test $(ls /var/spool/postfix/mailraft/aside/*/ | grep -vc '\.') = %d`, waitingMessages))
+	s.typeCommand("host1", "postsuper -H ALL")
+	s.awaitEmptyPostfix("host1")
+	s.awaitComplete("a")
+	s.countAtReceivers("return")
+}
+
+func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
+	s.fillQueue("lost")
+	debianHosts(s.t, "", "wipe", "host1")
+	s.awaitStrandedMail()
+	giveUp(s)
+	s.deliverAll("host2", "lost")
+	s.countAtReceivers("lost")
+
+	// Without an answer, Postfix starts anyway.
+	debianHosts(s.t, "", "kill", "host2")
+	debianHosts(s.t, "", "start", "host2")
+	s.typeCommand("host2", "postfix status")
+	if log := s.readLog("host2", "mailraft-fence"); !strings.Contains(log, "Postfix starts anyway") {
+		s.t.Errorf("the fence has logged\n%s", log)
+	}
+}
+
+func (s *spoolSite) waitForAnHour() {
+	s.ageCopies()
+	s.awaitOnHost("host2", "ls /var/lib/mailraft-host/spool/taken/*")
+}
+
+func (s *spoolSite) replaceLostServer() {
+	s.ageCopies()
+	s.typeCommand("host2", "mailraft host take-over")
+}
