@@ -41,9 +41,9 @@ const (
 )
 
 // hasMirror reports whether this server copies the mail of its Postfix.
-func (s savedHost) hasMirror() bool {
-	return !s.IsMirrorOff && len(s.Postfix) > 0 && len(s.Servers) == 2
-}
+func (s savedHost) hasMirror() bool { return s.hasPostfixPair() && !s.IsMirrorOff }
+
+func (s savedHost) hasPostfixPair() bool { return len(s.Postfix) > 0 && len(s.Servers) == 2 }
 
 // newMirror returns the mirror of this server. It trusts only the saved address of the other one, and needs no member.
 func (s savedHost) newMirror(server *drift.Server, log hclog.Logger) *spool.Mirror {
@@ -111,8 +111,9 @@ func (o ServiceOptions) askQuorum(ctx context.Context, addr string, since time.T
 
 	for _, m := range status.Members {
 		at, _, _ := net.SplitHostPort(m.Address)
+		isOtherDisk := m.State == api.MemberRetired || m.Joined.Std().After(since)
 		switch {
-		case at != addr || m.State == api.MemberRetired || m.Joined.Std().After(since):
+		case at != addr || isOtherDisk:
 		case m.Reach == api.ReachHeard:
 			return spool.MemberUp
 		case m.Reach == api.ReachUnheard:
@@ -174,7 +175,7 @@ func onMirror(ctx context.Context, o Options, run func(*host) error) (err error)
 	if h.saved, err = readSavedHost(); err != nil {
 		return err
 	}
-	if len(h.saved.Postfix) == 0 || len(h.saved.Servers) != 2 {
+	if !h.saved.hasPostfixPair() {
 		return errors.New(`no Postfix is connected on this host; see "mailraft host connect"`)
 	}
 	return run(h)
@@ -212,7 +213,8 @@ func (h *host) takeOverCopies() (messages int, err error) {
 
 	messages, err = h.openMirror().TakeOver(h.ctx, choice)
 	isStale := errors.As(err, new(spool.StaleError))
-	if messages > 0 && (err == nil || isStale) {
+	hasFailed := err != nil && !isStale
+	if messages > 0 && !hasFailed {
 		h.printf(done, english.Plural(messages, "message", ""))
 	}
 	if isStale {

@@ -58,8 +58,8 @@ type team struct {
 // addTeam adds the team to a server that does not have mailraft yet.
 func (e *endurance) addTeam(host string) {
 	for _, user := range []string{sharingUser, colleague, failingUser} {
-		inserts := fmt.Sprintf("insert into users values ('%s', 'secret', '1G'); insert into aliases values ('%s', '%[1]s');", user, teamAddress)
-		debianHosts(e.t, inserts, "run", host, "--", "sqlite3", "/etc/mail.db")
+		const inserts = "insert into users values ('%s', 'secret', '1G'); insert into aliases values ('%s', '%[1]s');"
+		debianHosts(e.t, fmt.Sprintf(inserts, user, teamAddress), "run", host, "--", "sqlite3", "/etc/mail.db")
 	}
 	debianHosts(e.t, sharingSettings, "run", host, "--", "sh", "-c", "cat >>/etc/dovecot/local.conf && systemctl restart dovecot")
 }

@@ -77,7 +77,8 @@ func (s *spoolSite) compareRates() {
 		}
 
 		ratio := seconds["STOP"] / seconds["CONT"]
-		s.t.Logf("%.0f messages per second with the service, %.0f without: %.3f", rateMessages/seconds["CONT"], rateMessages/seconds["STOP"], ratio)
+		s.t.Logf("%.0f messages per second with the service, %.0f without: %.3f",
+			rateMessages/seconds["CONT"], rateMessages/seconds["STOP"], ratio)
 		sum, squares = sum+ratio, squares+ratio*ratio
 	}
 

@@ -60,10 +60,12 @@ func (s *spoolSite) install(packages string) {
 		s.t.Fatal(err)
 	}
 
+	keyFile := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
+
 	s.build()
 	for _, host := range s.mailboxHosts() {
 		s.installPackages(host, "opendkim")
-		s.writeFile(host, "/etc/dkim.key", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+		s.writeFile(host, "/etc/dkim.key", string(keyFile))
 		debianHosts(s.t, string(script), "run", host, "--", "sh")
 	}
 	copyPackage(s.t, packages, allHosts...)
@@ -140,7 +142,8 @@ func (s *spoolSite) countAtReceivers(tag string) {
 		received[name] = s.relay.list(name + "-" + tag + "@example.net")
 	}
 	for _, user := range []string{"anna", "bert"} {
-		command := fmt.Sprintf("for f in $(grep -rl '^Subject: %s\\.' /var/vmail/%s@example.org/Maildir/{new,cur}); do cat $f; printf '\\0'; done", tag, user)
+		const script = `for f in $(grep -rl '^Subject: %s\.' /var/vmail/%s@example.org/Maildir/{new,cur}); do cat $f; printf '\0'; done`
+		command := fmt.Sprintf(script, tag, user)
 		texts := strings.Split(debianHosts(s.t, "", "run", "host2", "--", "bash", "-c", command), "\x00")
 		received[user] = texts[:len(texts)-1]
 	}
@@ -170,15 +173,18 @@ func (s *spoolSite) verifySignature(receiver, text string) {
 		return []string{"v=DKIM1; p=" + base64.StdEncoding.EncodeToString(public)}, err
 	}
 
-	results, err := dkim.VerifyWithOptions(strings.NewReader(strings.ReplaceAll(text, "\n", "\r\n")), &dkim.VerifyOptions{LookupTXT: lookUp})
+	message := strings.NewReader(strings.ReplaceAll(text, "\n", "\r\n"))
+	results, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{LookupTXT: lookUp})
 	if err != nil || len(results) != 1 || results[0].Err != nil {
 		s.t.Errorf("%s has got no valid signature: %v\n%s", receiver, err, text)
 	}
 }
 
-// ageCopies makes the copies on host2 look as if host1 had been silent for two hours. The tests cannot set the clock.
-func (s *spoolSite) ageCopies() {
-	s.typeCommand("host2", "touch -d '2 hours ago' "+copiesOfOtherServer+".current")
+// ageCopies makes the copies on host2 look as if host1 had been silent for some time. The tests cannot set the clock.
+func (s *spoolSite) ageCopies(age string) {
+
+	s.typeCommand("host2", "touch -d '"+age+" ago' "+copiesOfOtherServer+".current")
+
 }
 
 // disturbRunningServer does things that must cause no takeover, and turns the mirror off and on.
@@ -197,7 +203,7 @@ func (s *spoolSite) disturbRunningServer() {
 	s.typeCommand("host2", "nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }; "+
 		"add rule inet cut in ip saddr 192.0.2.11 drop'")
 	time.Sleep(time.Minute)
-	s.ageCopies()
+	s.ageCopies("2 hours")
 	time.Sleep(20 * time.Second)
 	s.typeCommand("host2", "! mailraft host take-over 2>/tmp/refusal && grep 'are 2h.* old.*--consent send-stale' /tmp/refusal")
 	s.typeCommand("host2", "nft delete table inet cut")
@@ -257,11 +263,11 @@ func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
 }
 
 func (s *spoolSite) waitForAnHour() {
-	s.ageCopies()
+	s.ageCopies("2 hours")
 	s.awaitOnHost("host2", "ls /var/lib/mailraft-host/spool/taken/*")
 }
 
 func (s *spoolSite) replaceLostServer() {
-	s.ageCopies()
-	s.typeCommand("host2", "mailraft host take-over")
+	s.ageCopies("30 minutes") // the copies were current at the failure, so their age needs no consent
+	s.play("host2", s.Section("Replace a lost server")[0])
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // Each server has both roles: it sends the files of its own Postfix (sender.go), and stores the copies of the other server
-// (store.go). This file has what the service and the commands call.
+// (store.go). This file has the loops of the service, and their status.
 
 const (
 	roundInterval = time.Second
@@ -36,7 +36,7 @@ type Mirror struct {
 
 	// FindQueue returns the queue directory of Postfix, or the error of CheckHashing.
 	FindQueue func(context.Context) (string, error)
-	// Wake tells Postfix that it has new mail.
+	// Wake lets Postfix look for new mail.
 	Wake func(context.Context)
 	// Dial connects to the other server, which must prove that it has the secret of the pair.
 	Dial func(context.Context) (Conn, error)
@@ -62,7 +62,7 @@ type Conn interface {
 	Close() error
 }
 
-// MemberState is what a quorum knows about a member.
+// MemberState is the state of a member as a quorum sees it.
 type MemberState int
 
 // The states of a member.
@@ -125,7 +125,8 @@ func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Durat
 	for {
 		began := time.Now()
 		err := work(ctx)
-		if err != nil && !hasFailed && ctx.Err() == nil {
+		isFirstFailure := err != nil && !hasFailed
+		if isFirstFailure && ctx.Err() == nil {
 			m.Logger.Warn(warning, "error", err)
 		}
 		hasFailed = err != nil
@@ -160,8 +161,9 @@ func (m *Mirror) Status() Status {
 	defer m.mu.Unlock()
 
 	s := m.status
+	wasHealthyLately := m.lastHealthy.IsZero() || time.Since(m.lastHealthy) < troubleAfter
 	switch {
-	case s.IsOff || m.lastHealthy.IsZero() || time.Since(m.lastHealthy) < troubleAfter:
+	case s.IsOff || wasHealthyLately:
 		s.Trouble = nil
 	case s.Trouble == nil: // a round does not end
 		s.Trouble = errSlow

@@ -46,7 +46,7 @@ const (
 	slowestRate = 128 << 10 // bytes per second; a large call gets more time
 )
 
-// sender has the files of one spool, and what the other server has of them. One goroutine uses it.
+// sender has the files of one spool, and the digests of their copies. One goroutine uses it.
 type sender struct {
 	*Mirror
 	spoolID string
@@ -76,7 +76,7 @@ type waiting struct {
 
 func (w *waiting) hasCopy() bool { return w.copied != digest{} }
 
-// orphan is a copy whose file is gone, or was not found since the connection began.
+// orphan is a copy without a file. The file is gone, or was not found since the connection began.
 type orphan struct {
 	copied     digest
 	roundsLeft int // until it is dropped
@@ -189,7 +189,8 @@ func (s *sender) scan(sp *spool) error {
 func (w *waiting) refresh(sp *spool, name string) error {
 	now := time.Now()
 	state, err := readState(w.file)
-	if err != nil || (state == w.state && w.isSettled) {
+	isUnchanged := state == w.state && w.isSettled
+	if err != nil || isUnchanged {
 		return err
 	}
 
@@ -234,7 +235,7 @@ func (s *sender) openNew(sp *spool) error {
 	})
 }
 
-// connect greets the other server, and moves aside what that has taken over.
+// connect greets the other server, and moves aside the mail that it has taken over.
 func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	s.disconnect()
 	s.isPeerOff = false
@@ -297,7 +298,7 @@ func (s *sender) call(ctx context.Context, method string, request, reply any, si
 	return s.conn.Call(ctx, "Spool."+method, request, reply)
 }
 
-// updateCopies sends what is new or changed, and then drops the copies of finished mail.
+// updateCopies sends the new and the changed files, and then drops the copies of finished mail.
 func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) error {
 	s.measureRoom()
 
@@ -363,7 +364,11 @@ func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 
 	deadline := time.Now().Add(roundInterval)
 	for name, w := range s.files {
-		for w.queue == maildrop && time.Since(w.found) < agePromised && time.Now().Before(deadline) && await.Sleep(ctx, pickupPoll) {
+		isYoung := time.Since(w.found) < agePromised
+		for isYoung && w.queue == maildrop {
+			if time.Now().After(deadline) || !await.Sleep(ctx, pickupPoll) {
+				return ctx.Err()
+			}
 			if err := w.refresh(sp, name); err != nil {
 				return err
 			}
@@ -372,8 +377,8 @@ func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 	return nil
 }
 
-// sendNew gives a copy to the files of some age that have none. It lists the queues again after it has read them, as often as
-// listings says.
+// sendNew gives a copy to the files of some age that have none. After it has read them, it lists the queues again, for the
+// given number of times.
 func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.Duration) error {
 	var fresh batch
 	for {
@@ -415,11 +420,12 @@ type batch struct {
 
 func (b *batch) isFull() bool { return len(b.copies) >= batchFiles || b.bytes >= batchBytes }
 
-// add adds a file whose copy is missing or outdated, and reports whether it has. The file counts as copied from then on,
+// add adds a file with a missing or outdated copy, and reports whether it has. The file counts as copied from then on,
 // because a failed call ends the connection.
 func (b *batch) add(sp *spool, name string, w *waiting) bool {
 	isCurrent := w.hasCopy() && w.read == w.copied
-	if isCurrent || w.queue == maildrop || w.queue == "" {
+	isInQueue := w.queue != maildrop && w.queue != ""
+	if isCurrent || !isInQueue {
 		return false
 	}
 
@@ -463,7 +469,7 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 	return nil
 }
 
-// finishRound drops copies, and tells the other server how current the others are.
+// finishRound drops copies, and confirms that the remaining ones are current.
 func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, began time.Time) error {
 	// Files that vanish together with the spool were not delivered.
 	if id, err := os.Readlink(path.Join(sp.Name(), idFile)); id != sp.id {

@@ -64,7 +64,7 @@ func CheckHashing(hashed []string) error {
 	return nil
 }
 
-// RemoveOwnFiles removes our files from a queue directory, unless they have mail. It returns the path of what is left, or "".
+// RemoveOwnFiles removes our files from a queue directory, unless they have mail. It returns the path of our directory if that is left.
 func RemoveOwnFiles(dir string) (left string) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -92,13 +92,13 @@ type message struct {
 	NewSpool, NewID string
 }
 
-// Identity tells a file from a later one with the same name, because Postfix uses its short queue ids again.
+// Identity distinguishes a file from a later one with the same name, because Postfix uses its short queue ids again.
 type Identity struct {
 	Size int64 // Postfix changes a complete file only in place
 	Born int64 // in nanoseconds; zero if the file system does not record it
 }
 
-// fileState is what the inode says about a queue file.
+// fileState has the fields of a queue file's inode.
 type fileState struct {
 	Identity
 	changed unix.StatxTimestamp
@@ -264,7 +264,8 @@ func (sp *spool) findQueueOf(f *os.File, name string) (string, error) {
 
 // readContent returns the bytes of a file of Postfix. A hard link to a file of another user is refused.
 func (sp *spool) readContent(f *os.File, state fileState) ([]byte, error) {
-	if !state.isRegular() || state.uid != sp.postfix.uid || state.Size > fileSizeMax {
+	isOfPostfix := state.isRegular() && state.uid == sp.postfix.uid
+	if !isOfPostfix || state.Size > fileSizeMax {
 		return nil, errSkipped
 	}
 
@@ -323,7 +324,7 @@ func (sp *spool) stage(staged string, msg message) (string, error) {
 	return id, sp.sync(stageDir, ownDir)
 }
 
-// release gives a staged message to Postfix. It skips what was done before a crash. The caller must sync the queues.
+// release gives a staged message to Postfix. It skips the steps from before a crash. The caller must sync the queues.
 func (sp *spool) release(staged string, msg message) error {
 	staged = path.Join(stageDir, staged)
 

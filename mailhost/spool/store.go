@@ -24,11 +24,11 @@ import (
 const (
 	copiesDir = "copies" // the other server is responsible for the mail
 	takingDir = "taking" // this server is responsible, and gives the mail to its Postfix
-	takenDir  = "taken"  // only notes are left, which tell the other server what to move aside
+	takenDir  = "taken"  // only notes are left, which name the files that the other server must move aside
 
 	// These files are in each set.
 	setSerial  = ".serial"  // the highest serial that the spool has had
-	setCurrent = ".current" // its time says when the set was last equal to the spool
+	setCurrent = ".current" // its mtime is the time at which the set was last equal to the spool
 	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time
 )
 
@@ -67,7 +67,7 @@ type Delivery struct {
 type RoundEnd struct {
 	Session    string
 	Drop       []string
-	IsComplete bool // no copy is left whose file may be gone
+	IsComplete bool // each remaining copy is known to have a file
 	Took       time.Duration
 }
 
@@ -114,7 +114,7 @@ type receiver struct {
 	mirror *Mirror
 }
 
-// Greet tells a server what was taken over from it, or else begins a session.
+// Greet returns the takeovers from the sender's spool, or else begins a session.
 func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	if w.IsOff = r.mirror.IsOff; w.IsOff {
 		return nil
@@ -172,7 +172,8 @@ func (st store) beginSession(w *Welcome) error {
 func (r *receiver) useSession(session string, use func(st store, dir string) error) error {
 	return r.mirror.useStore(func(st store) error {
 		dir := path.Join(copiesDir, st.peerSpool)
-		if session == "" || session != st.session || st.isMissing(dir) {
+		isLatest := session != "" && session == st.session
+		if !isLatest || st.isMissing(dir) {
 			return errSessionEnded
 		}
 		return use(st, dir)
@@ -227,7 +228,7 @@ func (r *receiver) EndRound(end RoundEnd, free *int64) error {
 	})
 }
 
-// Leave deletes the copies of a spool whose server stops copying, and returns the id of this server's spool.
+// Leave deletes the copies of a server that stops copying, and returns the id of this server's spool.
 func (r *receiver) Leave(leaving string, own *string) error {
 	if r.mirror.IsOff {
 		return nil

@@ -38,7 +38,7 @@ type StaleError struct {
 	Age      time.Duration
 }
 
-// Error says how old the copies are.
+// Error names the age of the copies.
 func (e StaleError) Error() string {
 	return fmt.Sprintf("the copies of %s from the other server's Postfix are %s old, and that server may have sent or deleted them since",
 		english.Plural(e.Messages, "message", ""), e.Age.Round(time.Second))
@@ -83,7 +83,7 @@ func (st store) listSets() (sets []set, err error) {
 	return sets, nil
 }
 
-// tend watches a silent server, completes the takeovers that have begun, and deletes what has expired.
+// tend watches a silent server, completes the takeovers that have begun, and deletes expired files.
 func (m *Mirror) tend(ctx context.Context) error {
 	return m.useStore(func(st store) error {
 		sets, err := st.listSets()
@@ -109,14 +109,15 @@ func (m *Mirror) tend(ctx context.Context) error {
 	})
 }
 
-// watch takes over a set whose server is lost. It reports whether the set waits for that, or for an administrator.
+// watch takes over the set of a lost server. It reports whether the set waits for that, or for an administrator.
 func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	if s.messages == 0 || s.age() < quietAfter {
 		st.memberUpSince = time.Time{}
 		return false, nil
 	}
-	isReplaced := strings.Contains(s.name, ".") || (st.peerSpool != "" && s.name != st.peerSpool)
-	if isReplaced {
+	wasSetBack := strings.Contains(s.name, ".")
+	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
+	if wasSetBack || isReplaced {
 		return true, nil
 	}
 
@@ -136,7 +137,11 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	// Port 25 is tried only when the answer decides something, because each try is a line in the log of a running Postfix.
 	isJustSilent := !s.hasFailed && s.age() < staleAfter
 	isOverdue := s.hasFailed && s.age() > lostAfter
-	isDead := (isJustSilent || isOverdue) && member == MemberDown && !st.AnswersSMTP(ctx)
+	var isDead bool
+	if isJustSilent || isOverdue {
+		isDead = member == MemberDown && !st.AnswersSMTP(ctx)
+	}
+
 	switch {
 	case ctx.Err() != nil: // the probe has proved nothing
 		return false, nil
@@ -148,7 +153,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	return s.hasFailed || s.age() > staleAfter, nil
 }
 
-// takeReplaced takes over the sets whose spool the other server no longer has. Stale ones are left to the administrator.
+// takeReplaced takes over the sets of the spools that the other server has lost. Stale ones are left to the administrator.
 func (st store) takeReplaced(g Greeting) error {
 	// A spool that was set back lacks mail that has copies. These get another name, so that the sender does not drop them.
 	dir := path.Join(copiesDir, g.Spool)
@@ -266,18 +271,23 @@ func (st store) readCopy(name string) (msg message, err error) {
 	}
 
 	isIntact := len(text) > sha256.Size && digest(text) == sha256.Sum256(text[sha256.Size:])
-	if !isIntact || cbor.Unmarshal(text[sha256.Size:], &msg) != nil || (msg.NewID != "" && !isName(msg.NewID)) {
+	if !isIntact || cbor.Unmarshal(text[sha256.Size:], &msg) != nil {
+		return msg, errDamaged
+	}
+	if msg.NewID != "" && !isName(msg.NewID) { // it becomes part of a path
 		return msg, errDamaged
 	}
 	return msg, nil
 }
 
-// listTakeovers returns what a server must still move aside, and deletes the notes that it has obeyed.
+// listTakeovers returns the messages that a server must still move aside, and deletes the notes that it has obeyed.
 func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Takeover, err error) {
-	if taking, err := st.listSetsOf(takingDir, g.Spool); err != nil || len(taking) > 0 {
-		if _, failure := st.restoreAll(ctx); err != nil || failure != nil {
-			return nil, errors.Join(err, failure)
-		}
+	taking, err := st.listSetsOf(takingDir, g.Spool)
+	if err == nil && len(taking) > 0 {
+		_, err = st.restoreAll(ctx)
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	sets, err := st.listSetsOf(takenDir, g.Spool)
@@ -323,7 +333,7 @@ func (st store) expireOld(ctx context.Context) error {
 	return errors.Join(st.expire(takenDir, notesTime), sp.expire(asideDir, asideTime))
 }
 
-// Choice is what an administrator wants done with the copies of a silent server.
+// Choice is an administrator's decision about the copies of a silent server.
 type Choice int
 
 // The choices.
@@ -347,7 +357,7 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 		}
 		return err
 	})
-	if err != nil || (wait > 0 && !await.Sleep(ctx, wait)) {
+	if err != nil || !await.Sleep(ctx, wait) {
 		return 0, errors.Join(err, ctx.Err())
 	}
 
