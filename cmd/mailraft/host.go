@@ -67,7 +67,7 @@ func hostCommand() *cli.Command {
 				"Copies that may be stale need consent, and the command then says how old they are.\n\n"+
 				example("mailraft host take-over"),
 			onHost(mailhost.TakeOver),
-			stringFlag("consent", "`CHOICE` for copies that may be stale: send-stale or discard-copies")),
+			consentFlag("choice, send-stale or discard-copies", "copies that may be stale are sent or deleted")),
 		newCommand("mirror on|off",
 			"turn the copying of the mail that waits in Postfix on or off\n"+
 				"It is on after the installation. If it is off on either server, neither sends copies to the other.\n\n"+

@@ -1,0 +1,27 @@
+package view
+
+import (
+	"testing"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+)
+
+func TestMemberIsUnheardOnlyIfNoMemberOfAQuorumReachesIt(t *testing.T) {
+	const self, other, witness mail.MemberID = 1, 2, 3
+	type byMember = map[mail.MemberID]api.MemberReport
+	cases := map[string]struct {
+		reports byMember
+		want    api.MemberReach
+	}{
+		"it replies":      {reports: byMember{self: {}, other: {}}, want: api.ReachHeard},
+		"it is dead":      {reports: byMember{self: {}, witness: {}}, want: api.ReachUnheard},
+		"we are cut off":  {reports: byMember{self: {}}},
+		"one link is cut": {reports: byMember{self: {}, witness: {Connected: []mail.MemberID{other}}}, want: api.ReachHeard},
+	}
+	for name, c := range cases {
+		if got := findReach(other, api.Reports{Self: self, ByMember: c.reports}, []mail.MemberID{self, other, witness}); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
