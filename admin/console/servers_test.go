@@ -15,7 +15,7 @@ func newSiteStatus() api.Status {
 	st.Answers.Failover = api.StatusAnswer{Value: api.ValueNone, Short: "Unknown", Text: "m2 does not report."}
 
 	active := api.Server{Name: "m1", Database: "DB1", Copy: "a", Active: true, Problems: []string{"A certificate expires <soon>."}}
-	active.HasPostfix, active.Queued = true, 7
+	active.HasPostfix, active.Queued, active.Uncopied = true, 7, 2
 	active.Comparison = &api.Comparison{At: now, Count: 2, First: []string{"Postfix mynetworks"}}
 	st.Servers = []api.Server{active, {Name: "m2", Database: "DB1", Copy: "b", Silent: true, Reported: now - 120_000}}
 	return st
@@ -23,7 +23,8 @@ func newSiteStatus() api.Status {
 
 func TestOverviewShowsTheServersToAllButAHelpdesk(t *testing.T) {
 	answers := []string{"Can users read their mail?</h2>", "Would a failover work now? Unknown. m2 does not report."}
-	servers := []string{"7 messages queued", "A certificate expires &lt;soon&gt;.", "no report for", "not filled yet", "such as Postfix mynetworks"}
+	servers := []string{"7 messages queued, 2 without a copy", "A certificate expires &lt;soon&gt;.", "no report for", "not filled yet",
+		"such as Postfix mynetworks"}
 
 	for _, role := range []tables.Role{tables.RoleClient, tables.RoleReader, tables.RoleMonitor, tables.RoleHelpdesk} {
 		member := newFakeMember()

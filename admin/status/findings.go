@@ -74,7 +74,7 @@ func writeServers(w metric.Writer, st *api.Status) {
 		if s.HasPostfix && !s.Silent {
 			w.Gauge("server_postfix_messages", "Messages in the queue of a server's Postfix.",
 				float64(s.Queued), "database", s.Database, "server", s.Name)
-			w.Gauge("server_postfix_uncopied_messages", "Messages in the queue of a server's Postfix that have no copy on the other server.",
+			w.Gauge("server_postfix_uncopied_messages", "Messages in a server's Postfix that have no copy on the other server.",
 				float64(s.Uncopied), "database", s.Database, "server", s.Name)
 		}
 	}

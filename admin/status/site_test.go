@@ -82,6 +82,14 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "m2: Postfix accepts no mail", remedy: "mx2.test journalctl",
 			readable: "Yes, on m1", failover: "No",
 		}, {
+			name: "the mail in Postfix gets no copies", faults: []siteFault{find("a", api.FindingSpoolUncopied)},
+			health: "degraded", reason: "m1: the mail that waits in Postfix gets no copy", remedy: "mx1.test journalctl",
+			readable: "Yes, on m1", failover: "Yes, to m2",
+		}, {
+			name: "copies of a lost spool are left", faults: []siteFault{find("b", api.FindingSpoolStranded)},
+			health: "degraded", reason: "m2: it has copies of mail", remedy: "mx2.test mailraft host take-over",
+			readable: "Yes, on m1", failover: "Yes, to m2",
+		}, {
 			name:   "Postfix passes mailraft by",
 			faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
 			health: "critical", reason: "m2: Postfix no longer passes", remedy: "mx2.test mailraft host connect",
