@@ -9,7 +9,7 @@ import (
 )
 
 // A site behind Postfix has two servers, each with Postfix, HAProxy, Dovecot and a member. The service that "mailraft host
-// connect" starts on each of them tries these programs, and reports what it finds. This file has the documents about that.
+// connect" starts on each of them tries these programs, and reports their faults. This file has the documents about that.
 
 // ServerOrder is the body of POST /v1/databases/{name}/server. A server sends it to the member on its own host.
 type ServerOrder struct {

@@ -204,6 +204,7 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 			CanDrain:   x.State == api.MemberUp,
 			Stored:     describeStored(m, x),
 		}
+
 		switch {
 		case x.State == api.MemberDown && x.UnreachableFor != 0:
 			line.Mark, line.Word = markNo, "No contact"
@@ -216,6 +217,7 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 		default:
 			line.Mark, line.Word = markWarn, "Drained"
 		}
+
 		if daily > 0 {
 			line.Days = int(min(x.DiskFree/daily, daysMax))
 		}
@@ -270,6 +272,7 @@ func countVoters(st *api.Status) voters {
 		v.All = max(3, b.Voters)
 	}
 	v.Need = v.All/2 + 1
+
 	for i := range v.All {
 		switch {
 		case i < b.VotersUp:
@@ -280,6 +283,7 @@ func countVoters(st *api.Status) voters {
 			v.Pips = append(v.Pips, "free")
 		}
 	}
+
 	switch {
 	case !b.Opened:
 		v.May = fmt.Sprintf("%d more to join", v.All-b.Voters)

@@ -97,6 +97,7 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 		since:    active.Health.Since,
 		remedies: restartServer(active, waitingIsDelivered),
 	}
+
 	switch {
 	case d.State() == api.DatabaseDead:
 		p.headline = fmt.Sprintf("%s gets no mail, because %s %s, and no other copy was activated.",
@@ -119,6 +120,7 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 		p.headline = fmt.Sprintf("%s gets no mail, because none of its copies %s: %s.",
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
+
 	if !j.isSuspended(d) {
 		p.remedies = append(p.remedies,
 			advise("If it takes longer than a day, keep the mail", "mailraft queue suspend", "db/"+d.Name).
@@ -202,6 +204,7 @@ func (j *judgement) judgeActivation(d *api.Database) {
 		key := "database " + d.Name + ": another copy will be activated"
 		j.warnAs(key, key+": "+stuck.Reason)
 	}
+
 	// copyName is empty if the activation of all copies is suspended.
 	reportSuspension := func(s *api.Stop, copyName string) {
 		resume := mail.ShellCommand("mailraft database resume-activation", d.Name)
@@ -215,6 +218,7 @@ func (j *judgement) judgeActivation(d *api.Database) {
 			remedies: []remedy{advise("Allow automatic failover again", resume)},
 		})
 	}
+
 	if d.Suspended != nil {
 		reportSuspension(d.Suspended, "")
 		return

@@ -205,6 +205,7 @@ func (j *judgement) chooseActions() (actions []api.Action) {
 		problem int // index in j.problems
 		rank    int // index in the remedies of that problem
 	}
+
 	var all []candidate
 	var lastResort []remedy
 	for i, p := range j.problems {
@@ -215,10 +216,13 @@ func (j *judgement) chooseActions() (actions []api.Action) {
 			}
 		}
 	}
+
+	// Each problem gets its best remedy before any gets a second one.
 	lastResort = lastResort[:min(len(lastResort), 1)]
 	slices.SortStableFunc(all, func(a, b candidate) int { return a.rank - b.rank })
 	all = all[:min(len(all), actionsMax-len(lastResort))]
 	slices.SortStableFunc(all, func(a, b candidate) int { return a.problem - b.problem })
+
 	for _, c := range all {
 		actions = append(actions, api.Action(c.remedy))
 	}

@@ -113,6 +113,7 @@ func (j *judgement) judgeBoundary() {
 			remedies:  []remedy{advise("Start to deliver", resumeAll)},
 		})
 	}
+
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
 		j.warnAs("accepted mail may be missing",
 			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks",
@@ -120,6 +121,7 @@ func (j *judgement) judgeBoundary() {
 			advise("If you have a newer disk, send its mail", "mailraft salvage DIR"),
 			advise("Otherwise end this warning", "mailraft boundary confirm-loss"))
 	}
+
 	if b.Lost > 0 {
 		text := "no member has the content of " + english.Plural(b.Lost, "message", "")
 		j.add(problem{
@@ -129,6 +131,7 @@ func (j *judgement) judgeBoundary() {
 			remedies: []remedy{salvageContent, listMessages(api.StateLost)},
 		})
 	}
+
 	if !b.Protected {
 		text := "Other members do not store new mail, because shadow-redundancy-enabled is false."
 		j.add(problem{
@@ -138,6 +141,7 @@ func (j *judgement) judgeBoundary() {
 			remedies:  []remedy{advise("Protect mail again", "mailraft config set shadow-redundancy-enabled=true")},
 		})
 	}
+
 	replaceCA := advise("Replace the CA", "mailraft boundary ca rotate")
 	showRotation := advise("See what the rotation waits for", "mailraft boundary ca show")
 	if b.StolenMember != "" {
@@ -292,9 +296,11 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 			text = "At least " + text
 		}
 	}
+
 	if len(databases) == len(j.Databases) {
 		return no(since, text)
 	}
+
 	isDelayed := func(f api.Outflow) bool {
 		flows := f.State == api.FlowUp || f.State == api.FlowAgain
 		return !flows && !slices.Contains(databases, f.Queue.Name())
@@ -302,6 +308,7 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 	if !slices.ContainsFunc(j.Flow.Out, isDelayed) {
 		text += " All other mail is delivered."
 	}
+
 	if len(databases) > 2 { // the answer must be short, and its explanation lists the names
 		names = english.Plural(len(databases), "database", "")
 	}
@@ -373,6 +380,7 @@ func (j *judgement) judgeSuspensions() {
 	if len(j.suspensions) == 0 {
 		return
 	}
+
 	oldest := slices.MinFunc(j.suspensions, func(a, b tables.Suspension) int { return cmp.Compare(a.At, b.At) })
 	queues := j.Suspensions // their names
 	var databases []string
@@ -381,12 +389,14 @@ func (j *judgement) judgeSuspensions() {
 			databases = append(databases, s.Key.Name())
 		}
 	}
+
 	names := strings.Join(queues, " ")
 	resume := mail.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
 		text:     "queues are suspended, and their mail waits: " + names,
 		remedies: []remedy{advise("Deliver this mail again", resume).withEffect(waitingIsDelivered)},
 	}
+
 	subject := "The queue " + names + " has"
 	if len(queues) > 1 {
 		subject = fmt.Sprintf("%d queues have", len(queues))
@@ -399,6 +409,7 @@ func (j *judgement) judgeSuspensions() {
 		p.stopped = databases
 		p.since = oldest.At
 	}
+
 	p.headline = fmt.Sprintf("%s been suspended for %s%s, and mail waits%s.",
 		subject, j.formatAge(oldest.At), mail.Prefix(" by ", oldest.By), mail.Prefix(": ", oldest.Reason))
 	j.add(p)

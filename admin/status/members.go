@@ -72,12 +72,14 @@ func (j *judgement) judgeQuorum() {
 	if len(j.awaited) > 0 {
 		addAnother = replaceMember("Let "+j.awaited[0]+" join again, with its old content if its disk exists", j.awaited[0])
 	}
+
 	majority := b.Voters/2 + 1
 	lacksQuorum := b.VotersUp < majority || j.Member.Leader == 0
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
 	setBack := countSetBack(j.Members, j.reports) // they vote only after a leader was elected without them
 	reached := b.Voters - len(unreached)
 	cannotElect := lacksQuorum && len(unreached) > 0 && reached-setBack < majority
+
 	switch {
 	case lacksQuorum && j.othersHaveQuorum():
 		j.reportLeftOut()
@@ -95,6 +97,7 @@ func (j *judgement) judgeQuorum() {
 			remedies: []remedy{addAnother},
 		})
 	}
+
 	switch {
 	case b.Voters < j.MinVoters && b.Voters == 1:
 		j.add(problem{
@@ -208,6 +211,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	b := &j.Boundary
 	names := namesOf(down)
 	since := j.majorityLostSince(down, majority)
+
 	missing := min(majority-(b.Voters-len(down)), len(down))
 	needed := fmt.Sprintf("%d of them", missing)
 	switch {
@@ -218,6 +222,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	case missing == 1:
 		needed = "one of them"
 	}
+
 	anyDown := english.WordSeries(names, "or")
 	p := problem{
 		key:       "no quorum",
@@ -232,6 +237,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 			"mailraft boundary recover --help").
 			on(hostOf(&j.self)).withEffect("Explains how to continue without them.")},
 	}
+
 	const restartsShown = 3
 	for i, m := range down[:min(len(down), restartsShown)] {
 		a := j.restartMember(m)
@@ -430,9 +436,11 @@ func (j *judgement) judgeAcceptance() {
 	if j.Member.Leader == 0 {
 		return // judgeQuorum has the reason
 	}
+
 	if j.RequiresShadow() && countStoring(j.Members) < min(j.Boundary.Holders, j.Boundary.VotersUp) {
 		accepting = nil // a member with room passes its own checks, but finds no other holder
 	}
+
 	for _, c := range j.Checks { // this member reports its own checks, even while it is drained
 		if !c.OK {
 			j.reportRefusal(&j.self, j.Member.Name, c, accepting)
@@ -443,6 +451,7 @@ func (j *judgement) judgeAcceptance() {
 			j.reportRefusal(m, m.Name, *m.Refusal, accepting)
 		}
 	}
+
 	// Drained members report only their own refusal, so a witness would otherwise not notice that no member is left.
 	if len(accepting)+len(refusing) == 0 && j.self.Witness {
 		j.add(problem{
@@ -478,24 +487,28 @@ func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check,
 		key:  member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason)),
 		text: member + ": " + c.Describe(),
 	}
+
 	why := cmp.Or(refusals[c.Name], c.Describe())
 	others := english.WordSeries(accepting, "and")
 	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.",
 		member, why, others, english.PluralWord(len(accepting), "does", "do"))
 	p.accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
 		others, english.PluralWord(len(accepting), "accepts", "accept"), member))
+
 	cause := fmt.Sprintf("%s does not, because %s.", member, why)
 	if m.Witness {
 		cause = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
 		p.headline = cause
 		p.accepted = api.StatusAnswer{}
 	}
+
 	if len(accepting) == 0 {
 		p.critical = true
 		p.headline = "No member accepts mail. " + cause
 		p.accepted = no(unknownSince, sendersRetry)
 		p.remedies = j.endDrains()
 	}
+
 	switch {
 	case c.Name == api.CheckDisk && m.Witness:
 		p.remedies = append(p.remedies, j.freeWitness(m)...)

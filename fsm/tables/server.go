@@ -3,7 +3,7 @@ package tables
 import "mailraft/internal/mail"
 
 // A server is a host that has a member, a copy of a database, and the programs that users reach: Postfix, HAProxy and
-// Dovecot. Only a program on that host can try them all, so each server has a service that reports what it finds. The
+// Dovecot. Only a program on that host can try them all, so each server has a service that reports their faults. The
 // reports are replicated because a failover can depend on them, and because each member must notice a silent server.
 
 // ServerRecord is the last report of the server of one copy.

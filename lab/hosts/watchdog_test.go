@@ -123,7 +123,8 @@ var siteFaults = []siteFault{
 		repair:  "postconf -X message_size_limit && sed -i /mail_max_userip/d /etc/dovecot/local.conf"},
 	{name: "a quota differs", isOnlyPassive: true,
 		cause:   `mariadb mail -e "update users set quota = '2G' where name = 'bert@example.org'" && systemctl reload mailraft-host`,
-		problem: differences + "quota of bert@example.org", repair: `mariadb mail -e "update users set quota = '1G' where name = 'bert@example.org'"`},
+		problem: differences + "quota of bert@example.org",
+		repair:  `mariadb mail -e "update users set quota = '1G' where name = 'bert@example.org'"`},
 	{name: "a certificate lacks a name", isOnlyPassive: true, problem: differences + ".*" + sharedName,
 		causeFunc: func(s *site, host string) {
 			s.installCertificate(host, 89*day)

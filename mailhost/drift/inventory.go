@@ -47,7 +47,7 @@ const (
 
 const (
 	present  = "present"  // the value of an item that a server only has or lacks
-	disabled = "disabled" // the value of a user whom Dovecot lists, but does not know
+	disabled = "disabled" // the value of a user that Dovecot lists, but does not know
 )
 
 // takeInventory reads all programs of this host.

@@ -35,7 +35,7 @@ type userProbe struct {
 	*Watchdog
 	memory, saved userMemory
 
-	denied []string // the known users whom the database has denied in this try
+	denied []string // the known users that the database has denied in this try
 
 	// These describe the search for a user who works, after all known ones have failed.
 	listed, pending []string
