@@ -20,7 +20,7 @@ type Page struct {
 
 var (
 	codeBlock = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```")
-	fileName  = regexp.MustCompile(`(?m)^# (/[\w/.-]+\w)(, in addition|, at the end)?`)
+	fileName  = regexp.MustCompile(`(?m)^# (/[\w/.@-]+\w)(, in addition|, at the end)?`)
 )
 
 // Read reads documents by their name, such as "install" for docs/install.md. The package of the test
