@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site watchdog spool spool-cost shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -207,6 +207,10 @@ spool:
 
 spool-cost:
 	$(MAKE) hosts HOSTTEST=TestSpoolCost HOSTTIME=1h
+
+# Follows docs/second-server.md on a site, and lets its servers fail. Requires root and mbsync.
+recipes:
+	$(MAKE) hosts HOSTTEST='TestRecipesOnDebian1[23]' HOSTTIME=1h
 
 # Tests a witness and shards with much mail, and prints the figures of docs/sizing.md. SHAPEFLAGS=-short sends
 # a tenth of the mail. Then it cuts the power of one of two fresh servers with a witness. Requires root.

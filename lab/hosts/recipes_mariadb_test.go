@@ -1,0 +1,120 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+)
+
+// Users must keep their newest password whichever server fails. This file follows the recipe for MariaDB, and breaks its replication.
+
+func (r *recipes) replicateDatabases() {
+	tables, err := os.ReadFile("testdata/tables.sql")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.runSQL("host1", string(tables))
+
+	r.apply(r.mailboxHosts(), r.guide.Section(databaseRecipe)[:2]...)
+	r.copyDatabases("host1")
+	r.awaitSQL("host2", "select password from mail.users where name = 'carl@example.org'", "only-on-mbx1")
+}
+
+// copyDatabases overwrites the databases of the other server, and starts the replication in both directions.
+func (r *recipes) copyDatabases(from string) {
+	blocks := r.guide.Section(databaseRecipe)
+	r.apply([]string{from}, blocks[2])
+	r.writeFile(otherServer(from), "/root/mail.sql", debianHosts(r.t, "", "run", from, "--", "cat", "/root/mail.sql"))
+	r.apply([]string{from}, blocks[3])
+	r.awaitReplication()
+}
+
+func (r *recipes) awaitReplication() {
+	r.t.Helper()
+	for _, host := range r.mailboxHosts() {
+		r.awaitCommand(host, r.guide.Block("Slave_running"))
+	}
+}
+
+func (r *recipes) runSQL(host, statements string) {
+	r.t.Helper()
+	debianHosts(r.t, statements, "run", host, "--", "mariadb")
+}
+
+func (r *recipes) awaitSQL(host, query, want string) {
+	r.t.Helper()
+	retry(r.t, func() error {
+		out, err := tryDebianHosts(query, "run", host, "--", "mariadb", "--skip-column-names")
+		if strings.TrimSpace(out) != want {
+			return errors.Join(fmt.Errorf("%q gives %q on %s, want %q", query, out, host, want), err)
+		}
+		return nil
+	})
+}
+
+// writeAsPrograms writes the rows that Dovecot and a webmail write on each server, with the same keys on both.
+func (r *recipes) writeAsPrograms(host string) {
+	r.runSQL(host, `
+		insert into mail.quota values ('anna@example.org', 10) on duplicate key update bytes = bytes + 10;
+		insert into mail.last_login values ('bert@example.org', unix_timestamp()) on duplicate key update time = unix_timestamp();
+		update mail.users set last_seen = unix_timestamp() where name = 'bert@example.org';
+		delete from roundcube.session where id = 'expired';
+		insert into roundcube.session values (@@hostname);
+		insert into roundcube.contacts (name) values (@@hostname);`)
+}
+
+func (r *recipes) setPassword(host, password string) {
+	r.runSQL(host, "update mail.users set password = '"+password+"' where name = 'bert@example.org'")
+}
+
+// awaitPassword logs in by submission, because each Postfix asks the database of its own server.
+func (r *recipes) awaitPassword(host, password string) {
+	r.t.Helper()
+	r.awaitSQL(host, "select password from mail.users where name = 'bert@example.org'", password)
+	r.awaitCommand("client", fmt.Sprintf("curl -ksS --ssl-reqd --user bert@example.org:%s -X NOOP smtp://%s:587", password, host))
+}
+
+// breakReplication changes a table on both servers, as an upgrade of a webmail can.
+func (r *recipes) breakReplication() {
+	const change = "alter table roundcube.contacts add phone text"
+	r.runSQL("host2", "set sql_log_bin = 0; "+change)
+	r.runSQL("host1", change)
+	r.setPassword("host1", "while-it-is-broken")
+
+	r.awaitCommand("host2", "! "+r.guide.Block("Slave_running"))
+	r.typeCommand("host2", `mariadb -e 'show slave status\G' | grep 'Duplicate column'`)
+	r.typeCommand("host2", "mailraft host compare && mailraft check")
+
+	r.copyDatabases("host1")
+	r.awaitPassword("host2", "while-it-is-broken")
+	r.checkBothDirections()
+}
+
+// replaceKeyAndDatabase gives the passive first server what a new one has: another key, and an empty MariaDB.
+func (r *recipes) replaceKeyAndDatabase() {
+	old := strings.TrimSpace(r.typeCommand("host1", "wg show wg0 public-key"))
+	r.typeCommand("host1", `sed -i "s|^PrivateKey.*|PrivateKey = $(wg genkey)|" /etc/wireguard/wg0.conf && systemctl restart wg-quick@wg0`)
+	key := strings.TrimSpace(r.typeCommand("host1", "wg show wg0 public-key"))
+	for _, host := range allHosts[1:] {
+		r.typeCommand(host, "sed -i 's|"+old+"|"+key+"|' /etc/wireguard/wg0.conf && systemctl reload wg-quick@wg0")
+	}
+
+	r.typeCommand("host1", "systemctl stop mariadb && rm -r /var/lib/mysql/* && mariadb-install-db --user=mysql >/dev/null")
+	r.apply([]string{"host1"}, r.guide.Section(databaseRecipe)[1])
+	r.runSQL("host1", "grant select on mail.* to mail@'127.0.0.1' identified by 'sql-password'")
+	r.setPassword("host2", "before-the-join")
+
+	r.copyDatabases("host2")
+	r.awaitPassword("host1", "before-the-join")
+	r.checkBothDirections()
+}
+
+func (r *recipes) checkBothDirections() {
+	for _, host := range r.mailboxHosts() {
+		r.setPassword(host, "set-on-"+host)
+		r.awaitPassword(otherServer(host), "set-on-"+host)
+	}
+}

@@ -1,0 +1,400 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"mailraft/lab/page"
+)
+
+// An administrator follows docs/second-server.md on one site, whose servers then fail. "make recipes" runs these tests.
+func TestRecipesOnDebian12(t *testing.T) { followRecipes(t, "bookworm") }
+func TestRecipesOnDebian13(t *testing.T) { followRecipes(t, "trixie") }
+
+const (
+	tunnelRecipe      = "Encrypt the network between the hosts"
+	addressRecipe     = "One address for mail programs"
+	databaseRecipe    = "Users and passwords in MariaDB"
+	certificateRecipe = "Certificates from certbot"
+
+	commonName     = "mail.example.org" // has the address that keepalived moves
+	twoAddressName = "both.example.org" // has the addresses of both servers
+	certificateDir = "/etc/letsencrypt/live/mail"
+
+	tryInterval = 5 * time.Second // of keepalived
+)
+
+func followRecipes(t *testing.T, release string) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+
+	r := newRecipes(t)
+	r.buildWithMariaDB()
+	r.prepareHosts()
+	r.buildTunnel()
+	r.replicateDatabases()
+
+	copyPackage(t, packages+"/this", allHosts...)
+	r.followPage()
+
+	r.step("keepalived and certbot are set up", func() { r.shareAddress(); r.obtainCertificates() })
+	r.step("the network shows no secret", r.listenToNetwork)
+	r.step("programs stop", r.stopPrograms)
+	r.step("the servers lose each other", r.separateServers)
+	r.step("the active server dies", r.loseActiveServer)
+	r.step("the replication breaks", r.breakReplication)
+	r.step("the first server is replaced", r.replaceKeyAndDatabase)
+	r.guide.CheckComplete("")
+}
+
+// recipes is a site whose administrator also reads docs/second-server.md.
+type recipes struct {
+	*site
+	guide *page.Page
+}
+
+func newRecipes(t *testing.T) *recipes {
+	s := newSite(t)
+	s.Replace("192.0.2.1", "10.25.0.1") // the installation uses the tunnel
+	return &recipes{site: s, guide: page.Read(t, "second-server").Replace("eth0", "host0")}
+}
+
+// prepareHosts gives the machines what real ones get from the Internet.
+func (r *recipes) prepareHosts() {
+	const common = "192.0.2.10 " + commonName + "\n"
+	for _, host := range allHosts {
+		debianHosts(r.t, common, "run", host, "--", "tee", "-a", "/etc/hosts")
+		debianHosts(r.t, "", "download", host, "--no-install-recommends", "wireguard-tools", "wireguard-go")
+	}
+	for _, host := range r.mailboxHosts() {
+		debianHosts(r.t, "", "download", host, "keepalived", "certbot", "nginx")
+		r.typeCommand(host, "systemctl disable --now fail2ban") // it would ban the test, which reads certificates without a login
+	}
+
+	both := "192.0.2.11 " + twoAddressName + "\n192.0.2.12 " + twoAddressName + "\n"
+	debianHosts(r.t, common+both, "run", "client", "--", "tee", "-a", "/etc/hosts")
+}
+
+var secondValue = regexp.MustCompile(`= 1 +# 2 on mbx2`)
+
+// adapt changes a block for mbx1 into one for any host, as the page tells its reader to.
+func adapt(host, block string) string {
+	switch host {
+	case "host2":
+		block = secondValue.ReplaceAllString(block, "= 2")
+		return strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1", ".11", ".12", ".12", ".11").Replace(block)
+	case "host3":
+		return strings.NewReplacer("mbx1", "witness", "witness", "mbx1", ".11", ".13", ".13", ".11").Replace(block)
+	}
+	return block
+}
+
+// apply writes the blocks that are files, and types the others, on one host after the other.
+func (r *recipes) apply(hosts []string, blocks ...string) {
+	r.t.Helper()
+	for _, host := range hosts {
+		for _, block := range blocks {
+			if path, _ := page.FileName(block); path != "" {
+				r.writeFile(host, path, adapt(host, block))
+			} else {
+				r.play(host, adapt(host, block))
+			}
+		}
+	}
+}
+
+// awaitCommand repeats a command until it succeeds.
+func (r *recipes) awaitCommand(host, command string) {
+	r.t.Helper()
+	retry(r.t, func() error {
+		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", command)
+		return err
+	})
+}
+
+func (r *recipes) buildTunnel() {
+	blocks := r.guide.Section(tunnelRecipe)
+	install, generate, _ := strings.Cut(blocks[0], "\n")
+
+	var keys []string
+	for host, name := range map[string]string{"host1": "mbx1", "host2": "mbx2", "host3": "witness"} {
+		r.play(host, install+" wireguard-go")
+		printed := strings.Fields(r.typeCommand(host, generate))
+		keys = append(keys, "PRIVATE_KEY_OF_"+name, printed[0], "PUBLIC_KEY_OF_"+name, printed[1])
+	}
+
+	for _, host := range allHosts {
+		path, _ := page.FileName(blocks[1])
+		r.writeFile(host, path, strings.NewReplacer(keys...).Replace(adapt(host, blocks[1])))
+	}
+	r.apply(allHosts, blocks[2:]...)
+
+	// A slow tunnel shows a wrong order at boot.
+	for _, host := range r.mailboxHosts() {
+		r.writeFile(host, "/etc/systemd/system/wg-quick@wg0.service.d/slow.conf", "[Service]\nExecStartPre=sleep 8\n")
+		r.typeCommand(host, "systemctl daemon-reload")
+	}
+}
+
+// listenToNetwork uses the passive server as a webmail does, and searches all packets for the password and the mail.
+func (r *recipes) listenToNetwork() {
+	const password, text, unprotected = "password-of-bert", "text-of-a-letter", "sent-beside-the-tunnel"
+	stop := r.capturePackets()
+
+	r.setPassword("host1", password)
+	r.awaitPassword("host2", password)
+	r.typeCommand("host2", "echo Subject: "+text+" | sendmail bert@example.org")
+	r.awaitCommand("host2", "curl -sS --user bert@example.org:"+password+" 'imap://127.0.0.1/INBOX;MAILINDEX=1' | grep "+text)
+	r.awaitComplete("b")
+	r.typeCommand("host2", "curl -sS -X NOOP smtp://192.0.2.11/"+unprotected)
+
+	packets := stop()
+	if !bytes.Contains(packets, []byte(unprotected)) {
+		r.t.Error("the capture lacks a plain text that was sent between the servers")
+	}
+	login := base64.StdEncoding.EncodeToString([]byte("\x00bert@example.org\x00" + password)) // RFC 4616
+	for _, secret := range []string{password, login, text, "bert@example.org"} {
+		if bytes.Contains(packets, []byte(secret)) {
+			r.t.Errorf("the network shows %q", secret)
+		}
+	}
+
+	r.typeCommand("host3", "ip route add default via 192.0.2.1 && systemctl stop wg-quick@wg0 && ! ip route get 10.25.0.11")
+	r.typeCommand("host3", "ip route delete default && systemctl start wg-quick@wg0")
+}
+
+// capturePackets reads all ports of the bridge until the returned function is called.
+func (r *recipes) capturePackets() (stop func() []byte) {
+	allProtocols := binary.NativeEndian.Uint16([]byte{0, syscall.ETH_P_ALL})
+	fd, err := syscall.Socket(syscall.AF_PACKET, syscall.SOCK_RAW|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, int(allProtocols))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	if err := syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_RCVBUFFORCE, 64<<20); err != nil {
+		r.t.Fatal(err)
+	}
+	socket := os.NewFile(uintptr(fd), "packets")
+
+	var packets []byte
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		packet := make([]byte, 1<<17)
+		for n, err := socket.Read(packet); err == nil; n, err = socket.Read(packet) {
+			packets = append(packets, packet[:n]...)
+		}
+	})
+
+	return func() []byte {
+		_ = socket.SetReadDeadline(time.Now().Add(time.Second)) // the last packets may be unread
+		wg.Wait()
+		socket.Close()
+		return packets
+	}
+}
+
+func (r *recipes) shareAddress() {
+	r.apply(r.mailboxHosts(), r.guide.Section(addressRecipe)...)
+	r.awaitLogin(commonName)
+}
+
+// checkHolder returns nil if one server alone has the common address.
+func (r *recipes) checkHolder(want string) error {
+	var holders []string
+	for _, host := range r.mailboxHosts() {
+		if strings.Contains(debianHosts(r.t, "", "run", host, "--", "ip", "address"), "192.0.2.10/") {
+			holders = append(holders, host)
+		}
+	}
+
+	if !slices.Equal(holders, []string{want}) {
+		return fmt.Errorf("%q have the address, want %s", holders, want)
+	}
+	return nil
+}
+
+func (r *recipes) awaitHolder(want string) {
+	r.t.Helper()
+	retry(r.t, func() error { return r.checkHolder(want) })
+}
+
+// awaitReadingAndSending waits until a mail program works with the common name.
+func (r *recipes) awaitReadingAndSending() {
+	r.t.Helper()
+	r.awaitLogin(commonName)
+	r.awaitCommand("client", "echo Subject: sent | curl -ksS --ssl-reqd --user anna@example.org:secret -T - "+
+		"--mail-from anna@example.org --mail-rcpt anna@example.org smtp://mail.example.org:587")
+}
+
+// moveAddressTo leaves the address on a server, while both are healthy.
+func (r *recipes) moveAddressTo(host string) {
+	other := otherServer(host)
+	retry(r.t, func() error {
+		if r.checkHolder(host) != nil {
+			r.typeCommand(other, "systemctl stop keepalived")
+			r.awaitHolder(host)
+			r.typeCommand(other, "systemctl start keepalived")
+		}
+
+		time.Sleep(tryInterval) // the address leaves again if the last try of this server has failed
+		return r.checkHolder(host)
+	})
+}
+
+func otherServer(host string) string {
+	return map[string]string{"host1": "host2", "host2": "host1"}[host]
+}
+
+// stopPrograms stops each program of the passive server while that server has the address.
+func (r *recipes) stopPrograms() {
+	for _, unit := range []string{"mailraft-haproxy", "postfix", "mariadb"} {
+		r.moveAddressTo("host2")
+		r.typeCommand("host2", "systemctl stop "+unit)
+		r.awaitHolder("host1")
+		r.awaitReadingAndSending()
+		r.typeCommand("host2", "systemctl start "+unit+" && doveadm reload")
+	}
+
+	// Users can still read if neither server can send.
+	for _, host := range r.mailboxHosts() {
+		r.typeCommand(host, "systemctl stop postfix")
+	}
+	time.Sleep(4 * tryInterval)
+	r.awaitLogin(commonName)
+	for _, host := range r.mailboxHosts() {
+		r.typeCommand(host, "systemctl start postfix")
+	}
+}
+
+// separateServers lets both servers reach the users and the witness, but not each other.
+func (r *recipes) separateServers() {
+	r.moveAddressTo("host2")
+	r.typeCommand("host2", "nft 'table ip apart { chain in { type filter hook input priority 0; ip saddr 192.0.2.11 drop; }; "+
+		"chain out { type filter hook output priority 0; ip daddr 192.0.2.11 drop; }; }'")
+	time.Sleep(45 * time.Second) // mailraft may fail over meanwhile
+	r.awaitHolder(r.findServer(true))
+	r.awaitReadingAndSending()
+
+	r.typeCommand("host2", "nft delete table ip apart")
+	if r.findServer(true) != "host1" {
+		r.awaitHealthy()
+		r.play("host1", r.Section("Test a failover")[1])
+	}
+}
+
+// loseActiveServer cuts the power of the server that has the users and the address, and later that of the survivor too.
+func (r *recipes) loseActiveServer() {
+	r.moveAddressTo("host1")
+	r.awaitReplication()
+	r.runSQL("host2", "stop slave") // the last writes of the dying server do not arrive in time
+	r.writeAsPrograms("host1")
+	r.awaitComplete("b")
+
+	r.timeMailPrograms(r.cutPowerOfFirst)
+	r.awaitReadingAndSending()
+	r.renewCertificate("host2")
+	r.awaitCertificate("host2", readIMAPCertificate)
+
+	// The survivor must also boot alone.
+	debianHosts(r.t, "", "kill", "host2")
+	r.boot("host2")
+	r.awaitReadingAndSending()
+	r.setPassword("host2", "after-the-failover")
+	r.writeAsPrograms("host2")
+
+	r.boot("host1")
+	r.awaitReplication()
+	for _, host := range r.mailboxHosts() {
+		r.awaitPassword(host, "after-the-failover")
+		r.awaitSQL(host, "select group_concat(name order by name) from roundcube.contacts", "host1,host2")
+		r.awaitSQL(host, "select group_concat(id order by id) from roundcube.session", "host1,host2")
+	}
+	r.awaitSQL("host1", "select bytes from mail.quota", "110")
+	r.awaitSQL("host2", "select bytes from mail.quota", "10")
+}
+
+// cutPowerOfFirst also pulls the cable, because the kernel that all machines share would go on answering for a while.
+func (r *recipes) cutPowerOfFirst() {
+	debianHosts(r.t, "", "cut", "host1")
+	debianHosts(r.t, "", "kill", "host1")
+}
+
+// boot starts a server. No program may fail because the tunnel's address is still missing, and MariaDB must not be public.
+func (r *recipes) boot(host string) {
+	debianHosts(r.t, "", "start", host)
+	r.typeCommand(host, "! journalctl --boot | grep -i 'cannot [a]ssign requested address'")
+	r.typeCommand("client", "! (exec 3<>/dev/tcp/"+host+"/3306)")
+}
+
+// timeMailPrograms prints the figures of the page: when mbsync works again after a fault, with each of the two names.
+func (r *recipes) timeMailPrograms(fault func()) {
+	// Users are behind a router, so they get no answer from a dead server, instead of "no route to host".
+	mac := strings.TrimSpace(r.typeCommand("host1", "cat /sys/class/net/host0/address"))
+	r.typeCommand("client", "ip neighbour replace 192.0.2.11 dev hosts nud permanent lladdr "+mac)
+	defer r.typeCommand("client", "ip neighbour delete 192.0.2.11 dev hosts")
+
+	runs := map[string]func() error{commonName: r.setUpMbsync(commonName), twoAddressName: r.setUpMbsync(twoAddressName)}
+	for _, run := range runs {
+		retry(r.t, run)
+	}
+
+	fault()
+	began := time.Now()
+	var wg sync.WaitGroup
+	for name, run := range runs {
+		wg.Go(func() {
+			for err := run(); err != nil; err = run() {
+				if time.Since(began) > 5*time.Minute {
+					r.t.Errorf("mbsync does not work with %s: %v", name, err)
+					return
+				}
+				time.Sleep(time.Second)
+			}
+
+			back := time.Now()
+			err := run()
+			r.t.Logf("mbsync works with %s after %.0f s, and its next run takes %.1f s: %v",
+				name, back.Sub(began).Seconds(), time.Since(back).Seconds(), err)
+		})
+	}
+	wg.Wait()
+}
+
+// setUpMbsync returns a function that synchronizes Anna's mail once.
+func (r *recipes) setUpMbsync(name string) (run func() error) {
+	dir := r.t.TempDir()
+	trusted := r.readAuthority()
+	for _, host := range r.mailboxHosts() { // they lack twoAddressName
+		trusted += debianHosts(r.t, "", "run", host, "--", "cat", certificateDir+"/cert.pem")
+	}
+
+	settings := fmt.Sprintf(mbsyncSettings, name, "anna@example.org", dir+"/trusted.pem", dir)
+	err := errors.Join(os.Mkdir(dir+"/imap", 0o700), os.WriteFile(dir+"/trusted.pem", []byte(trusted), 0o600),
+		os.WriteFile(dir+"/settings", []byte(settings), 0o600))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+
+	return func() error {
+		if out, err := exec.Command("mbsync", "--config", dir+"/settings", "--all").CombinedOutput(); err != nil {
+			return fmt.Errorf("mbsync: %w\n%s", err, out)
+		}
+		return nil
+	}
+}
