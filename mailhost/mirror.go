@@ -203,25 +203,31 @@ func (h *host) takeOverCopies() (messages int, err error) {
 		return 0, nil
 	}
 
-	choice, done := spool.SendCurrent, "Postfix has taken over %s from the other server.\n"
+	choice := spool.SendCurrent
+	var deleted int
 	switch {
 	case slices.Contains(h.Consents, consentSendStale):
 		choice = spool.SendAll
 	case slices.Contains(h.Consents, consentDiscard):
-		choice, done = spool.Discard, "Deleted the copies of %s.\n"
+		if deleted, err = h.openMirror().TakeOver(h.ctx, spool.Discard); err != nil {
+			return 0, err
+		}
+	}
+	if deleted > 0 {
+		h.printf("Deleted the copies of %s.\n", english.Plural(deleted, "message", ""))
 	}
 
 	messages, err = h.openMirror().TakeOver(h.ctx, choice)
 	isStale := errors.As(err, new(spool.StaleError))
 	hasFailed := err != nil && !isStale
 	if messages > 0 && !hasFailed {
-		h.printf(done, english.Plural(messages, "message", ""))
+		h.printf("Postfix has taken over %s from the other server.\n", english.Plural(messages, "message", ""))
 	}
 	if isStale {
 		err = fmt.Errorf("%w; to send them nevertheless, add --consent %s; to delete them, add --consent %s",
 			err, consentSendStale, consentDiscard)
 	}
-	return messages, err
+	return deleted + messages, err
 }
 
 // SetMirror turns the copying of Postfix's mail on or off, in both directions.

@@ -49,9 +49,10 @@ const (
 // sender has the files of one spool, and the digests of their copies. One goroutine uses it.
 type sender struct {
 	*Mirror
-	spoolID string
-	files   map[string]*waiting
-	unread  int // files that the last listing has not opened
+	spoolID  string
+	incoming fs.FileInfo // a spool that was copied to another disk keeps its id, but has other files
+	files    map[string]*waiting
+	unread   int // files that the last listing has not opened
 
 	conn      Conn // nil while there is none
 	token     string
@@ -68,6 +69,7 @@ type waiting struct {
 	found     time.Time
 	state     fileState
 	isSettled bool // each further change gives it another ctime
+	isListed  bool // since the last round began
 	queue     string
 
 	read   digest // of the message since the last change of state; zero if it must be read
@@ -163,15 +165,16 @@ func (s *sender) count() Status {
 
 // scan notes which files have changed or ended, and opens the new ones.
 func (s *sender) scan(sp *spool) error {
-	if sp.id != s.spoolID {
+	if sp.id != s.spoolID || !os.SameFile(sp.incoming, s.incoming) {
 		s.reset()
-		s.spoolID = sp.id
+		s.spoolID, s.incoming = sp.id, sp.incoming
 	}
 
 	for name, w := range s.files {
 		if err := w.refresh(sp, name); err != nil {
 			return err
 		}
+		w.isListed = false
 		if w.queue != "" {
 			continue
 		}
@@ -190,12 +193,16 @@ func (w *waiting) refresh(sp *spool, name string) error {
 	now := time.Now()
 	state, err := readState(w.file)
 	isUnchanged := state == w.state && w.isSettled
-	if err != nil || isUnchanged {
+	switch {
+	case err != nil:
 		return err
+	case !isUnchanged:
+		w.state, w.read = state, digest{}
+		w.isSettled = now.Sub(time.Unix(state.changed.Sec, int64(state.changed.Nsec))) > clockTick
+	case w.isListed: // otherwise its directory may have left the queue, which changes no ctime of a file
+		return nil
 	}
 
-	w.state, w.read = state, digest{}
-	w.isSettled = now.Sub(time.Unix(state.changed.Sec, int64(state.changed.Nsec))) > clockTick
 	w.queue, err = sp.findQueueOf(w.file, name)
 	return err
 }
@@ -205,7 +212,8 @@ func (s *sender) openNew(sp *spool) error {
 	s.unread = 0
 	return sp.walk(queues, func(file string) error {
 		name := path.Base(file)
-		if s.files[name] != nil {
+		if w := s.files[name]; w != nil {
+			w.isListed = true
 			return nil
 		}
 		old, hasCopy := s.orphans[name]
@@ -228,7 +236,7 @@ func (s *sender) openNew(sp *spool) error {
 			return f.Close()
 		}
 
-		w := &waiting{file: f, found: time.Now(), copied: old.copied}
+		w := &waiting{file: f, found: time.Now(), isListed: true, copied: old.copied}
 		s.files[name] = w
 		delete(s.orphans, name)
 		return w.refresh(sp, name)

@@ -125,8 +125,9 @@ func readState(f *os.File) (fileState, error) {
 // spool is the open queue directory of this server.
 type spool struct {
 	disk
-	id      string // a new disk has another one
-	postfix owner
+	id       string // a new disk has another one
+	incoming fs.FileInfo
+	postfix  owner
 }
 
 // openSpool opens the queue directory, and gives it an id if it has none. The caller must close it.
@@ -156,17 +157,21 @@ func (sp *spool) prepare() error {
 	if err != nil {
 		return err
 	}
-	sp.postfix = ownerOf(info)
+	sp.incoming, sp.postfix = info, ownerOf(info)
 
 	if info, err := sp.Lstat(ownDir); err == nil && ownerOf(info).uid != os.Geteuid() {
 		return fmt.Errorf("its entry %s must belong to root", ownDir)
 	}
 
-	// A link gets its name and its content at once, and only one process can create it.
-	if sp.isMissing(idFile) {
+	// An administrator or a backup program may have dropped an empty directory.
+	if slices.ContainsFunc([]string{idFile, stageDir, asideDir}, sp.isMissing) {
 		if err := sp.makeDirs(ownDir, stageDir, asideDir); err != nil {
 			return err
 		}
+	}
+
+	// A link gets its name and its content at once, and only one process can create it.
+	if sp.isMissing(idFile) {
 		err := sp.run(stepCreate, idFile, "", func() error { return sp.Symlink(rand.Text(), idFile) })
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
@@ -208,8 +213,8 @@ func (sp *spool) walk(dirs []string, visit func(file string) error) error {
 		for _, name := range names {
 			var err error
 			switch entry := dir + "/" + name; {
-			case len(name) == 1 && sp.isDir(entry): // Postfix hashes by single characters
-				err = sp.walk([]string{entry}, visit)
+			case len(name) == 1: // Postfix hashes by single characters
+				err = sp.walkHashed(entry, visit)
 			case isName(name):
 				err = visit(entry)
 			}
@@ -221,9 +226,17 @@ func (sp *spool) walk(dirs []string, visit func(file string) error) error {
 	return nil
 }
 
-func (sp *spool) isDir(name string) bool {
-	info, err := sp.Lstat(name)
-	return err == nil && info.IsDir()
+// walkHashed walks an entry if it is a directory. A damaged one is an error, because its mail would count as delivered.
+func (sp *spool) walkHashed(entry string, visit func(file string) error) error {
+	var info fs.FileInfo
+	err := sp.run(stepList, entry, "", func() (err error) {
+		info, err = sp.Lstat(entry)
+		return err
+	})
+	if err != nil || !info.IsDir() {
+		return ignoreMissing(err)
+	}
+	return sp.walk([]string{entry}, visit)
 }
 
 // openFile opens a regular file. It returns fs.ErrNotExist for all else, such as a link or a pipe.

@@ -29,7 +29,7 @@ const (
 	// These files are in each set.
 	setSerial  = ".serial"  // the highest serial that the spool has had
 	setCurrent = ".current" // its mtime is the time at which the set was last equal to the spool
-	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time
+	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time; its mtime is our last look at that server
 )
 
 var errSessionEnded = errors.New("the other server has restarted, or has taken over mail")

@@ -27,6 +27,8 @@ const (
 	staleAfter = time.Minute
 	// lostAfter is how long a dead server is waited for.
 	lostAfter = time.Hour
+	// unwatchedMax is how long this server may be away, as for a reboot. After that, the dead server may have run meanwhile.
+	unwatchedMax = 15 * time.Minute
 
 	asideTime = 7 * 24 * time.Hour
 	notesTime = 90 * 24 * time.Hour // a server that returns later sends its mail again
@@ -76,8 +78,9 @@ func (st store) listSets() (sets []set, err error) {
 		if info, err := st.Lstat(path.Join(s.dir(), setCurrent)); err == nil {
 			s.current = info.ModTime()
 		}
-		_, err = st.Lstat(path.Join(s.dir(), setFailed))
-		s.hasFailed = err == nil
+		if info, err := st.Lstat(path.Join(s.dir(), setFailed)); err == nil {
+			s.hasFailed = time.Since(info.ModTime()).Abs() < unwatchedMax
+		}
 		sets = append(sets, s)
 	}
 	return sets, nil
@@ -93,6 +96,9 @@ func (m *Mirror) tend(ctx context.Context) error {
 
 		var stranded int
 		for _, s := range sets {
+			if s.hasFailed {
+				err = errors.Join(err, st.noteWatched(s))
+			}
 			isStranded, failure := st.watch(ctx, s)
 			if isStranded {
 				stranded += s.messages
@@ -146,11 +152,17 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	case ctx.Err() != nil: // the probe has proved nothing
 		return false, nil
 	case isDead && isJustSilent:
-		return true, errors.Join(st.replace(path.Join(s.dir(), setFailed), nil), st.sync(s.dir()))
+		return true, errors.Join(st.replace(path.Join(s.dir(), setFailed), nil), st.noteWatched(s), st.sync(s.dir()))
 	case isDead:
 		return false, st.takeSet(s, "the other server has been down for an hour")
 	}
 	return s.hasFailed || s.age() > staleAfter, nil
+}
+
+// noteWatched records that this server still watches a dead one. It needs no sync, because an earlier time only asks for consent.
+func (st store) noteWatched(s set) error {
+	now := time.Now()
+	return st.Chtimes(path.Join(s.dir(), setFailed), now, now)
 }
 
 // takeReplaced takes over the sets of the spools that the other server has lost. Stale ones are left to the administrator.
@@ -340,7 +352,7 @@ type Choice int
 const (
 	SendCurrent Choice = iota // stale copies are left, and cause a StaleError
 	SendAll
-	Discard
+	Discard // only stale copies are deleted, and current ones are left
 )
 
 // TakeOver gives the mail of the other server to Postfix, unless that server still sends copies. It returns the number of
@@ -367,6 +379,7 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 		for _, s := range sets {
 			switch {
 			case s.messages == 0 || s.age() < quietAfter:
+			case choice == Discard && s.isCurrent():
 			case choice == Discard:
 				messages += s.messages
 				err = errors.Join(err, st.remove(s.dir()), st.sync(copiesDir))
