@@ -120,7 +120,6 @@ func (s *site) awaitQueue(host string, queued, uncopied int) {
 
 // deliverAll lets a server send the mail of fillQueue. The held message must still be held.
 func (s *spoolSite) deliverAll(host, tag string) {
-	s.relay.setOpen(true)
 	s.awaitOnHost(host, `postqueue -f; sleep 2; test "$(postqueue -j | cut -d '"' -f 4)" = hold`)
 	if len(s.relay.list("later-held-"+tag+"@example.net")) > 0 {
 		s.t.Error("the held message was sent")
@@ -142,7 +141,8 @@ func (s *spoolSite) countAtReceivers(tag string) {
 		received[name] = s.relay.list(name + "-" + tag + "@example.net")
 	}
 	for _, user := range []string{"anna", "bert"} {
-		const script = `for f in $(grep -rl '^Subject: %s\.' /var/vmail/%s@example.org/Maildir/{new,cur}); do cat $f; printf '\0'; done`
+		const script = `doveadm search -u %[2]s@example.org mailbox INBOX text '%[1]s.' | while read -r _ uid; do
+			doveadm fetch -u %[2]s@example.org text mailbox INBOX uid $uid | tail -n +2 | tr -d '\f\r'; printf '\0'; done`
 		command := fmt.Sprintf(script, tag, user)
 		texts := strings.Split(debianHosts(s.t, "", "run", "host2", "--", "bash", "-c", command), "\x00")
 		received[user] = texts[:len(texts)-1]
@@ -230,28 +230,30 @@ func (s *spoolSite) awaitStrandedMail() api.Action {
 }
 
 func (s *spoolSite) returnAfterTakeover() {
-	s.fillQueue("return")
+	s.fillQueue("comeback")
 	debianHosts(s.t, "", "kill", "host1")
+	s.relay.setOpen(true)
 	s.awaitActive("b")
 	s.applyRemedy(s.awaitStrandedMail(), "host2")
-	s.deliverAll("host2", "return")
-	s.countAtReceivers("return")
+	s.deliverAll("host2", "comeback")
+	s.countAtReceivers("comeback")
 
 	debianHosts(s.t, "", "start", "host1")
 	s.typeCommand("host1", fmt.Sprintf(`test $(ls /var/spool/postfix/mailraft/aside/*/ | grep -vc '\.') = %d`, waitingMessages))
 	s.typeCommand("host1", "postsuper -H ALL")
 	s.awaitEmptyPostfix("host1")
 	s.awaitComplete("a")
-	s.countAtReceivers("return")
+	s.countAtReceivers("comeback")
 }
 
 func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
-	s.fillQueue("lost")
+	s.fillQueue("forgood")
 	debianHosts(s.t, "", "wipe", "host1")
+	s.relay.setOpen(true)
 	s.awaitStrandedMail()
 	giveUp(s)
-	s.deliverAll("host2", "lost")
-	s.countAtReceivers("lost")
+	s.deliverAll("host2", "forgood")
+	s.countAtReceivers("forgood")
 
 	// Without an answer, Postfix starts anyway.
 	debianHosts(s.t, "", "kill", "host2")

@@ -22,7 +22,7 @@ exec /usr/sbin/sendmail -G -i "$@"
 END
 chmod 755 /usr/local/bin/filter
 postconf -e 'mynetworks = 127.0.0.0/8 192.0.2.1' smtpd_milters=inet:127.0.0.1:8891 non_smtpd_milters=inet:127.0.0.1:8891 \
-	internal_mail_filter_classes=bounce
+	internal_mail_filter_classes=bounce smtpd_recipient_restrictions=permit_mynetworks,permit_sasl_authenticated,reject_unauth_destination
 postconf -M 'filter/unix=filter unix - n n - - pipe user=nobody argv=/usr/local/bin/filter -f ${sender} -- ${recipient}' \
 	'2526/inet=2526 inet n - n - - smtpd -o content_filter=filter: -o smtpd_milters=' \
 	'2527/inet=2527 inet n - n - - smtpd -o smtpd_milters='
