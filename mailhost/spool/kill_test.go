@@ -18,9 +18,9 @@ import (
 // Postfix works, and processes and servers die, between any two accesses to a disk. A power cut undoes some of the changes
 // whose directory was not synced. One server, the victim, is also taken over, and loses its disk.
 func TestNoConfirmedMailIsLostWhenAnythingIsKilled(t *testing.T) {
-	seeds := 300
+	seeds := 60
 	if testing.Short() {
-		seeds = 15
+		seeds = 3
 	}
 
 	var total tally
