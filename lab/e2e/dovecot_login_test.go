@@ -3,8 +3,10 @@
 package e2e
 
 import (
+	"bytes"
 	"net"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -156,26 +158,73 @@ func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
 	}
 }
 
-func TestDovecotLocksThroughThePostLoginServiceOfTheSite(t *testing.T) {
+// The site's script must go on running as its own user, with its own groups, and must still be able to refuse a login.
+func TestDovecotLocksAndKeepsThePostLoginServiceOfTheSite(t *testing.T) {
 	t.Parallel()
-	const theirs = "service theirs {\nexecutable = script-login /usr/bin/env\nunix_listener theirs {\n}\n}\n"
-	d := startLoginSite(t, "service imap {\nexecutable = imap theirs\n}\n"+theirs, "")
+	const script = "#!/bin/sh\nid >>DIR/logins\n[ ! -e DIR/closed ] || exit 0\nexec \"$@\"\n"
+	internalUser := byVersion("$default_internal_user", "nobody") // the tree with Dovecot 2.4 lacks that user
 
-	remedy := "script-login -d " + d.dir + "/mailraft/mailraft-mailbox"
-	if out := d.setUpAndRestart(); !strings.Contains(out, remedy) {
-		t.Fatalf("the setup does not name the remedy:\n%s", out)
+	for _, theirs := range []string{
+		"executable = script-login DIR/script\nuser = mail\nextra_groups = nogroup",
+		"executable = script-login DIR/script\ngroup = nogroup\nuser = " + internalUser,
+		"executable = script-login DIR/script",
+		"executable = script-login -d DIR/script",
+	} {
+		d := startLoginSite(t, "service imap {\nexecutable = imap socket\n}\nservice theirs {\n"+theirs+"\nunix_listener socket {\n}\n}\n", "")
+		writeText(t, d.dir+"/script", strings.ReplaceAll(script, "DIR", d.dir), 0o755)
+		runCommand(t, "install", "-m", "666", "/dev/null", d.dir+"/logins")
+		d.imap("SELECT INBOX")
+
+		d.setUpAndRestart()
+		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
+			t.Errorf("%s: our script has not created the folder", theirs)
+		}
+		logins, _ := os.ReadFile(d.dir + "/logins")
+		if before, after, _ := strings.Cut(strings.TrimSpace(string(logins)), "\n"); after != before {
+			t.Errorf("%s: the site's script runs as %q, but ran as %q", theirs, after, before)
+		}
+
+		writeText(t, d.dir+"/closed", "", 0o644)
+		if c, err := d.logIn("ann"); err == nil {
+			c.Close()
+			t.Errorf("%s: the site's script cannot refuse a login", theirs)
+		}
 	}
-	d.editFile("dovecot.conf", "script-login", remedy)
-	d.setUpAndRestart()
-	if reply := (lockedSite{}).try(d, "ann", "SELECT Expunged")[0]; isOK(reply) {
-		t.Error("Ann can open the folder")
+}
+
+// A prefix, a quota and a search index each make Dovecot look at our folders. Dovecot 2.3 comes with no index that works.
+func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
+	t.Parallel()
+	const prefix = "namespace inbox {\ninbox = yes\nprefix = INBOX.\nseparator = .\n}\n"
+	a, b := startSyncPair(t, dovecotSite{settings: prefix + byVersion(
+		"mail_plugins = quota\nplugin {\nquota = maildir\nquota_rule = *:storage=1G\n}\n",
+		"mail_plugins = quota fts fts_flatcurve\nquota user {\nstorage_size = 1G\n}\nfts flatcurve {\n}\nfts_autoindex = yes\n"+
+			"language en {\ndefault = yes\n}\nlanguage_tokenizers = generic\n")})
+
+	for _, d := range []syncPeer{a, b} {
+		d.run("truncate", "-s", "0", d.dir+"/errors.log") // the test has reloaded Dovecot, and has tried its ports
 	}
 
-	// The way back must not take away a script that the site's own settings name. Removing needs the Dovecot of this host.
-	if *dovecot24Tree == "" {
-		d.removeSetup()
-		d.startAnew()
-		d.imap("SELECT Expunged")
+	a.deliverStamped("ann", 1, 0)
+	a.deliverStamped("ann", 2, 0)
+	for _, commands := range [][]string{
+		{"CREATE INBOX.Work"},
+		{"SELECT INBOX", "MOVE 1 INBOX.Work"},
+		{"SELECT INBOX.Work", "MOVE 1 INBOX"},
+		{"SELECT INBOX", "SEARCH TEXT word", "MOVE 1:2 INBOX.Work"},
+		{"SELECT INBOX.Work", `STORE 1 +FLAGS \Deleted`, "CLOSE"},
+		{"DELETE INBOX.Work"},
+		{"CREATE INBOX.P.Q"},
+	} {
+		a.imap(commands...)
+		a.mustSync(b)
+	}
+
+	for _, d := range []syncPeer{a, b} {
+		log, _ := os.ReadFile(d.dir + "/errors.log")
+		if found := regexp.MustCompile(`.*(Warning|Error|Fatal|Panic): .*`).FindAll(log, -1); found != nil {
+			t.Errorf("Dovecot has logged:\n%s", bytes.Join(found, []byte("\n")))
+		}
 	}
 }
 

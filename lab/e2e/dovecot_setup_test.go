@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"net/textproto"
 	"os"
@@ -180,13 +181,16 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	checkRefusal("address already in use", "--doveadm-port", imap)
 
 	_, port, _ := net.SplitHostPort(d.sync)
-	for want, settings := range map[string]string{
-		"doveadm backup":               "mail_location = mbox:~/mail\n",
-		"has a location of its own":    "namespace inbox {\n inbox = yes\n}\nnamespace old {\n prefix = Old.\n location = maildir:~/old\n}\n",
-		"settings of lazy_expunge":     "protocol pop3 {\n plugin {\n lazy_expunge = Downloaded\n }\n}\n",
-		"executable = script-login -d": "service imap {\n executable = imap theirs\n}\nservice theirs {\n executable = script-login /bin/true\n}\n",
-	} {
-		writeText(t, d.dir+"/etc/local.conf", settings, 0o644)
+	obstacles := map[string]string{
+		"doveadm backup":             "mail_location = mbox:~/mail\n",
+		"old has a location of its":  "namespace inbox {\n inbox = yes\n}\nnamespace old {\n prefix = Old.\n location = maildir:~/old\n}\n",
+		"more has a location of its": "namespace more {\n prefix = More.\n location = maildir:~/more\n}\n",
+		"settings of lazy_expunge":   "protocol pop3 {\n plugin {\n lazy_expunge = Downloaded\n }\n}\n",
+		"let it run script-login":    "service imap {\n executable = imap theirs\n}\nservice theirs {\n executable = /bin/true\n}\n",
+		"rules out ACLs":             "mail_full_filesystem_access = yes\n",
+	}
+	writeText(t, d.dir+"/etc/local.conf", strings.Join(slices.Sorted(maps.Values(obstacles)), ""), 0o644)
+	for want := range obstacles { // each run has all obstacles
 		checkRefusal(want, "--doveadm-port", port)
 	}
 	writeText(t, d.dir+"/etc/local.conf", "", 0o644)

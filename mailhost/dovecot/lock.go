@@ -69,17 +69,14 @@ func (a *additions) addLock(ctx context.Context) error {
 		return nil
 	}
 
-	obstacle := errors.Join(a.addLogins(), a.checkACLSettings(), a.checkUserFields(ctx))
-	switch {
-	case obstacle != nil:
-	case a.Version == "2.3":
-		obstacle = a.lockByFiles()
-	default:
-		obstacle = a.lockBySettings()
+	lockFolder := a.lockBySettings
+	if a.Version == "2.3" {
+		lockFolder = a.lockByFiles
 	}
+	obstacle := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
 	if obstacle != nil && a.DoveadmPort != 0 {
-		return fmt.Errorf("a pair must keep users out of the folder %s, but %w", a.Expunged, obstacle)
+		return explainEach("a pair must keep users out of the folder "+a.Expunged+", but", obstacle)
 	}
 	if obstacle != nil {
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.listFilesWithoutRules()}, nil
@@ -88,24 +85,37 @@ func (a *additions) addLock(ctx context.Context) error {
 	return nil
 }
 
+// explainEach puts a text before each error that errors.Join has joined, so that each can be listed alone.
+func explainEach(text string, err error) (all error) {
+	joined, isJoined := err.(interface{ Unwrap() []error })
+	if !isJoined {
+		return fmt.Errorf("%s %w", text, err)
+	}
+	for _, one := range joined.Unwrap() {
+		all = errors.Join(all, explainEach(text, one))
+	}
+	return all
+}
+
 // checkACLSettings returns an error if the lock would break the site, or if we cannot tell where the site has ACLs.
 func (a *additions) checkACLSettings() error {
+	var found obstacleList
 	for _, s := range a.own {
 		if s.name == "mail_full_filesystem_access" && s.value == "yes" {
-			return errors.New("mail_full_filesystem_access rules out ACLs; turn it off")
+			found.add("mail_full_filesystem_access rules out ACLs; turn it off")
 		}
 
 		isConditional := len(s.sections) > 0 && otherFilter.MatchString(s.sections[0])
 		if isConditional && s.concernsACL() {
-			return fmt.Errorf(`"%s" has settings for ACLs; set them outside of it, or in a section such as "protocol imap"`, s.sections[0])
+			found.add(`"%s" has settings for ACLs; set them outside of it, or in a section such as "protocol imap"`, s.sections[0])
 		}
 
 		matchesPrefix := s.value != "" && strings.HasPrefix(a.Prefix, strings.TrimSuffix(s.value, "*"))
 		if strings.HasPrefix(s.name, "acl_ignore_namespace") && matchesPrefix {
-			return fmt.Errorf("%s turns ACLs off for %s; remove that setting", s.name, a.inbox)
+			found.add("%s turns ACLs off for %s; remove that setting", s.name, a.inbox)
 		}
 	}
-	return nil
+	return found.join()
 }
 
 // otherFilter matches the sections whose settings apply under another condition than one protocol.
@@ -128,18 +138,22 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 		return nil
 	}
 
+	var found obstacleList
+	isNamed := map[string]bool{} // by field, because most users have the same ones
 	hasUID := a.own.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
 		hasUID = hasUID || a.hasUIDField(ctx, user)
 
-		if field := aclField.FindSubmatch(fields); field != nil {
-			return fmt.Errorf("the user database gives %s the field %s; set it in the configuration instead", user, field[1])
+		for _, field := range findNewFields(aclField, fields, isNamed) {
+			found.add("the user database gives %s the field %s; set it in the configuration instead", user, field)
 		}
-		if field := capitalField.FindSubmatch(fields); field != nil && a.Version == "2.4" {
-			return fmt.Errorf("the user database gives %s the field %s, which Dovecot loses in a login script; "+
-				"name that section in lower case", user, field[1])
+		if a.Version == "2.4" {
+			for _, field := range findNewFields(capitalField, fields, isNamed) {
+				found.add("the user database gives %s the field %s, which Dovecot loses in a login script; "+
+					"name that section in lower case", user, field)
+			}
 		}
 	}
 
@@ -147,10 +161,10 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	for _, l := range a.Logins {
 		hasOwnUID := l.User != "" || a.own.get(l.Service, "mail_uid") != ""
 		if hasOwnUID && !hasUID {
-			return fmt.Errorf("our login script would not know the owner of the mail in %s; set mail_uid and mail_gid globally", l.Service)
+			found.add("our login script would not know the owner of the mail in %s; set mail_uid and mail_gid globally", l.Service)
 		}
 	}
-	return nil
+	return found.join()
 }
 
 // hasUIDField reports whether the user database itself names the system user of a mailbox.

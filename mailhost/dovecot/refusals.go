@@ -2,29 +2,46 @@ package dovecot
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"mailraft/mailhost/doveadm"
 )
 
 // Some settings that work on a single Dovecot would cost mail in a failover. This file finds them, so that the setup can
 // refuse with the remedy. users.go and sieve.go have further checks.
 
+// obstacleList gathers all that a check finds, so that the administrator need not repeat the command for each.
+type obstacleList []error
+
+// add adds an obstacle, unless another setting has caused the same one.
+func (l *obstacleList) add(format string, args ...any) {
+	obstacle := fmt.Errorf(format, args...)
+	if !slices.ContainsFunc(*l, func(other error) bool { return other.Error() == obstacle.Error() }) {
+		*l = append(*l, obstacle)
+	}
+}
+
+func (l obstacleList) join() error { return errors.Join(l...) }
+
 // checkStorage returns an error if a pair cannot copy and merge all personal folders.
 func (a *additions) checkStorage() error {
+	var found obstacleList
 	if a.Format == "mbox" {
-		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
+		found.add("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
 			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
 			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
 	}
 
 	for _, n := range a.namespaces {
 		if n.kind == personal && n.hasOwnLocation {
-			return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", n.section, a.inbox)
+			found.add("%s has a location of its own, which a pair would not copy; move its folders into %s", n.section, a.inbox)
 		}
 	}
-	return nil
+	return found.join()
 }
 
 // CheckPublicFolders returns an error if a server of a pair has a public namespace, unless the administrator has consented.
@@ -74,8 +91,9 @@ func (a *additions) checkReplicator() error {
 // checkPrefixes returns an error if "doveadm sync" would mistake the namespaces. It copies the one with the empty prefix, or else
 // the one with the prefix INBOX.
 func (a *additions) checkPrefixes() error {
+	var found obstacleList
 	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
-		return fmt.Errorf("a pair cannot copy %s, because it has the prefix %s; use no prefix, or INBOX and the separator",
+		found.add("a pair cannot copy %s, because it has the prefix %s; use no prefix, or INBOX and the separator",
 			a.inbox, a.Prefix)
 	}
 
@@ -83,13 +101,13 @@ func (a *additions) checkPrefixes() error {
 		isSecondName := n.kind == personal && !n.hasOwnLocation
 		switch {
 		case n.prefix == "":
-			return fmt.Errorf("a pair would copy %s instead of %s, because it has no prefix; give it one, or remove it", n.section, a.inbox)
+			found.add("a pair would copy %s instead of %s, because it has no prefix; give it one, or remove it", n.section, a.inbox)
 		case isSecondName && !n.isAlias && a.Version == "2.3":
-			return fmt.Errorf("%s shows the folders of %s again, so a pair would copy them twice; add to it: alias_for = %s",
+			found.add("%s shows the folders of %s again, so a pair would copy them twice; add to it: alias_for = %s",
 				n.section, a.inbox, a.Prefix)
 		}
 	}
-	return nil
+	return found.join()
 }
 
 // checkHiddenNamespaces returns an error if a member that asks by IMAP would take shared mail for the user's own.
@@ -98,11 +116,45 @@ func (a *additions) checkHiddenNamespaces() error {
 		return nil
 	}
 
+	var found obstacleList
 	for _, n := range a.namespaces {
 		if n.kind != personal && n.isHidden && n.isListed {
-			return fmt.Errorf("%s is hidden but listed, so a master user that asks for missing mail would take its folders for "+
+			found.add("%s is hidden but listed, so a master user that asks for missing mail would take its folders for "+
 				"the user's own; set hidden = no or list = no there", n.section)
 		}
 	}
-	return nil
+	return found.join()
+}
+
+// CheckLMTP returns all that would go wrong if LMTP got the mail for these addresses, which another agent stores at present.
+// Postfix accepts each of the delimiters before a detail. The check needs no listener.
+func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters string) error {
+	if len(addresses) == 0 {
+		return nil
+	}
+
+	var found obstacleList
+	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
+		if s.own.get("lda", name) == "yes" && s.own.get("lmtp", name) != "yes" {
+			found.add(`mail will arrive by LMTP instead of dovecot-lda; set %s = yes also in "protocol lmtp"`, name)
+		}
+	}
+
+	asLMTP := map[string]string{"2.3": "service=lmtp", "2.4": "protocol=lmtp"}[s.Version]
+	isUnknown := func(name string) bool {
+		_, err := s.Server().Doveadm(ctx, "user", "-u", "-x", asLMTP, "--", name)
+		return doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
+	}
+	for _, address := range addresses {
+		if isUnknown(address) {
+			dropsDomain := map[string]string{"2.3": "%Ln", "2.4": "%{user | username | lower}"}[s.Version]
+			found.add("mail to %s would bounce, because Dovecot's LMTP knows no user with that name; "+
+				"for system users, set auth_username_format = %s", address, dropsDomain)
+		}
+	}
+
+	if strings.Trim(delimiters, s.Naming.Delimiters) != "" {
+		found.add("mail to an address with a detail would bounce; give Dovecot the value of Postfix: recipient_delimiter = %s", delimiters)
+	}
+	return found.join()
 }

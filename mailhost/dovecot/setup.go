@@ -58,6 +58,9 @@ type Options struct {
 	Moved   []UserPort `json:"moved,omitempty"` // these ports; only the command that also writes the firewall changes them
 }
 
+// A site may have the usual port on loopback only. That listener then stays as it is, and the members get another port.
+const usualLMTPPort, otherLMTPPort = 24, 924
+
 const optionsFile = "options.json"
 
 // ReadPort returns the doveadm port that the setup has opened on a server. Its number is 0 if there is none.
@@ -96,7 +99,7 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 		return nil, err
 	}
 	setup := &Setup{Layout: l, Dir: l.Server().OwnDir(), current: current}
-	setup.Options = Options{LMTPPort: 24, KeepDeletedDays: 7}
+	setup.Options = Options{LMTPPort: usualLMTPPort, KeepDeletedDays: 7}
 	options, err := os.ReadFile(filepath.Join(setup.Dir, optionsFile))
 	setup.isFirstRun = errors.Is(err, fs.ErrNotExist)
 	if !setup.isFirstRun {
@@ -107,6 +110,10 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 	if err := setup.readOwnSettings(ctx); err != nil {
 		return nil, fmt.Errorf("read your settings of Dovecot: %w", err)
 	}
+	if setup.isFirstRun && setup.hasPrivateLMTP() {
+		setup.LMTPPort = otherLMTPPort
+	}
+
 	secret, _ := os.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
 	setup.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
 	if own := setup.own.get("doveadm", "doveadm_password"); own != "" {
@@ -116,6 +123,15 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 	}
 	return setup, nil
 }
+
+// hasPrivateLMTP reports whether the site has a listener on the usual port that only this host can reach.
+func (s *Setup) hasPrivateLMTP() bool {
+	port, exists := s.own.findWith("service lmtp/inet_listener*/port", strconv.Itoa(usualLMTPPort))
+	get := func(name string) string { return s.own.get("", strings.Join(port.sections, "/")+"/"+name) }
+	return exists && onlyLoopback.MatchString(cmp.Or(get("address"), get("listen")))
+}
+
+var onlyLoopback = regexp.MustCompile(`^((127\.[0-9.]+|\[?::1]?|localhost)[ ,]*)+$`)
 
 // ListLMTPPorts returns the ports on which Dovecot serves LMTP now.
 func (s *Setup) ListLMTPPorts() (ports []string) {
@@ -182,7 +198,9 @@ type additions struct {
 	ProxyListen                    string // all addresses of the family that the proxies use
 	RequiresTLS                    bool
 
-	QuotaRules []quotaRule // only Dovecot 2.3 needs them
+	// Only Dovecot 2.3 needs these. It logs errors about RemovedFolder wherever that namespace is unknown.
+	QuotaRules     []quotaRule
+	IndexExclusion string // the name of the setting that keeps the indexer away from RemovedFolder, or empty
 }
 
 type listener struct {
@@ -197,14 +215,8 @@ type reader struct {
 	Folder     string // empty: the administrator has chosen one
 }
 
-// login is a service that runs our script after each login.
-type login struct {
-	Service, Executable, User string
-	EndsAfterSession          bool // the site reuses the processes, and we turn that off
-}
-
-// quotaRule exempts a folder from the quota.
-type quotaRule struct{ Name, Folder string }
+// quotaRule has the names of the settings that exempt our two folders from a quota.
+type quotaRule struct{ ForExpunged, ForRemoved string }
 
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
@@ -255,23 +267,8 @@ func (s *Setup) Remove() error {
 			return err
 		}
 	}
-	if err := os.RemoveAll(s.Dir); err != nil {
-		return err
-	}
-
-	// If the site has added our script to a post-login service of its own, each login would fail without that file.
-	script := filepath.Join(s.Dir, doveadm.MailboxScript)
-	if slices.ContainsFunc(s.own.find("service*/executable"), func(e setting) bool { return hasWord(e.value, script) }) {
-		return File{Path: script, Mode: 0o755}.write(idleLoginScript)
-	}
-	return nil
+	return os.RemoveAll(s.Dir)
 }
-
-// idleLoginScript only continues the login. Unlike sh, bash passes on all fields of the user database.
-const idleLoginScript = `#!/bin/bash
-# mailraft was removed. Take this script out of your post-login service, and then delete its directory.
-exec "$@"
-`
 
 // Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
 func (s *Setup) Sendmail(ctx context.Context) string {
@@ -347,7 +344,7 @@ func (a *additions) addLookup(ctx context.Context) error {
 	return err
 }
 
-func (a *additions) addListeners() error {
+func (a *additions) addListeners() (obstacles error) {
 	a.EnableLMTP = !hasWord(a.own.get("", "protocols"), "lmtp")
 	for _, l := range []listener{{Service: "lmtp", Port: a.LMTPPort}, {Service: "doveadm", Port: a.DoveadmPort}} {
 		if l.Port == 0 {
@@ -360,11 +357,12 @@ func (a *additions) addListeners() error {
 			continue
 		}
 		if err := a.checkPort(ports, l.Port); err != nil {
-			return fmt.Errorf("%w; choose another port with --%s-port", err, l.Service)
+			obstacles = errors.Join(obstacles, fmt.Errorf("%w; free that port, or choose another one with: "+
+				"mailraft dovecot setup --%s-port PORT", err, l.Service))
 		}
 		a.Listeners = append(a.Listeners, l)
 	}
-	return nil
+	return obstacles
 }
 
 // checkPort returns an error if a port is in use, unless by a listener of Dovecot that matches a pattern.
@@ -379,10 +377,10 @@ func (a *additions) checkPort(pattern string, port int) error {
 
 // addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge
 // removes it after some days, and it does not count for the quota.
-func (a *additions) addExpunged() error {
+func (a *additions) addExpunged() (obstacles error) {
 	a.Namespace = a.nameInbox()
 	if isNumber(a.Namespace) { // it changes when the administrator adds a section
-		return errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
+		obstacles = errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
 			`change its first line to "namespace inbox {"`)
 	}
 	autoexpunge := a.own.get("imap", a.inbox+"/mailbox "+mail.ExpungedFolder+"/autoexpunge")
@@ -391,18 +389,18 @@ func (a *additions) addExpunged() error {
 		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Expunged)
 	}
 	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
-	protocols, exempt := []string{"imap", "pop3"}, []string{a.Expunged}
+	protocols := []string{"imap", "pop3"}
 	if a.DoveadmPort != 0 {
-		protocols, exempt = append(protocols, "lmtp", "lda", "doveadm"), append(exempt, RemovedPrefix+"*")
+		protocols = append(protocols, "lmtp", "lda", "doveadm")
 	}
+	var refused []string
 	for _, protocol := range protocols {
 		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}
 		get := func(name string) string { return a.own.getOfPlugin(protocol, name) }
 		own := cmp.Or(get("lazy_expunge"), get("lazy_expunge_mailbox"), a.Expunged)
 		switch {
 		case a.DoveadmPort != 0 && (own != a.Expunged || get("lazy_expunge_only_last_instance") == "yes"):
-			return fmt.Errorf("a pair needs a copy of each deleted message in %s, to tell deletions from lost files; "+
-				"remove your settings of lazy_expunge for %s", a.Expunged, protocol)
+			refused = append(refused, protocol)
 		case protocol == "doveadm":
 			r.Folder = RemovedFolder
 		case own != a.Expunged:
@@ -412,13 +410,23 @@ func (a *additions) addExpunged() error {
 		}
 		a.Readers = append(a.Readers, r)
 	}
+	if len(refused) > 0 {
+		obstacles = errors.Join(obstacles, fmt.Errorf("a pair needs a copy of each deleted message in %s, "+
+			"to tell deletions from lost files; remove your settings of lazy_expunge for %s", a.Expunged, strings.Join(refused, ", ")))
+	}
+
 	for _, root := range append(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]")...) {
 		// The first rule is the limit, often from the userdb, so ours need further names.
-		for i, name := range a.own.findUnused(root.name+"_rule", len(exempt)) {
-			a.QuotaRules = append(a.QuotaRules, quotaRule{Name: name, Folder: exempt[i]})
+		names := a.own.findUnused(root.name+"_rule", 2)
+		a.QuotaRules = append(a.QuotaRules, quotaRule{ForExpunged: names[0], ForRemoved: names[1]})
+	}
+	if a.own.get("doveadm", "plugin/fts_autoindex") != "" {
+		a.IndexExclusion = "fts_autoindex_exclude"
+		if a.own.get("doveadm", "plugin/"+a.IndexExclusion) != "" {
+			a.IndexExclusion = a.own.findUnused(a.IndexExclusion, 1)[0]
 		}
 	}
-	return nil
+	return obstacles
 }
 
 // addPair adds the agent to a server of a pair. It refuses a server on which a pair cannot work.
@@ -426,65 +434,18 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 	if a.DoveadmPort == 0 {
 		return nil
 	}
-	if err := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx)); err != nil {
-		return err
+	obstacles := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx))
+	if a.RunsService {
+		return obstacles
 	}
 
-	if a.RunsService {
-		return nil
-	}
 	a.AgentPort = a.DoveadmPort + 1
 	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
-		return fmt.Errorf("a pair also needs the port after --doveadm-port: %w", err)
+		obstacles = errors.Join(obstacles, fmt.Errorf("a pair also needs the port after --doveadm-port: %w; free that port", err))
 	}
 	a.Agent, err = os.Executable()
-	return err
+	return errors.Join(obstacles, err)
 }
-
-// addLogins lets Dovecot run our script after each login.
-func (a *additions) addLogins() error {
-	script := filepath.Join(a.Dir, doveadm.MailboxScript)
-	for _, service := range []string{"imap", "pop3"} {
-		executable := cmp.Or(a.own.get("", "service "+service+"/executable"), service)
-		_, ownHook, hasHook := strings.Cut(programOptions.ReplaceAllString(executable, ""), " ")
-		hookScripts := a.own.get("", "service "+ownHook+"/executable")
-		switch {
-		case !a.own.serves(service):
-		case !hasHook:
-			if err := a.addLogin(service, executable); err != nil {
-				return err
-			}
-		case !hasWord(hookScripts, script) || !hasWord(hookScripts, "-d"):
-			return fmt.Errorf("%s has the post-login service %s, and can have only one; "+
-				"let that service begin with: executable = script-login -d %s", service, ownHook, script)
-		}
-	}
-	return nil
-}
-
-// addLogin adds our script to a service that has no post-login service. A process gives up root in its first session, and
-// afterwards it reaches the script only as the user of the service.
-func (a *additions) addLogin(service, executable string) error {
-	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
-	l := login{Service: service, Executable: executable, User: get("user")}
-
-	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
-	l.EndsAfterSession = sessions != "1" && l.User == ""
-	if l.EndsAfterSession && get("client_limit") != "1" {
-		return fmt.Errorf("a process of %s serves several clients, and could not reach our login script; "+
-			"set user in that service to the owner of the mail", service)
-	}
-	if l.EndsAfterSession {
-		a.addNote("Each session of %s now gets a new process, because a used one could not reach our login script. "+
-			"To reuse them, set user in that service to the owner of the mail, and run this command again.", service)
-	}
-
-	a.Logins = append(a.Logins, l)
-	return nil
-}
-
-// programOptions matches the options in the executable of a service. A word that remains names a post-login service.
-var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 
 func (a *additions) addNote(format string, args ...any) {
 	a.notes = append(a.notes, fmt.Sprintf(format, args...))

@@ -3,7 +3,6 @@ package dovecot
 import (
 	"cmp"
 	"crypto/rand"
-	"fmt"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -100,9 +99,10 @@ func (s *Setup) listProgramDirs() []string {
 
 // checkSieve returns an error if a setting of the site would keep our script or our program from running.
 func (a *additions) checkSieve() error {
+	var found obstacleList
 	for _, dir := range a.listProgramDirs() {
 		if strings.ContainsAny(dir, "%~") {
-			return fmt.Errorf("mailraft cannot add its program to %s, which differs by user; let %s and %s name fixed directories",
+			found.add("mailraft cannot add its program to %s, which differs by user; let %s and %s name fixed directories",
 				dir, executeDir, pipeDir)
 		}
 	}
@@ -112,11 +112,11 @@ func (a *additions) checkSieve() error {
 			continue
 		}
 		if filter := s.sections[0]; !plainProtocol.MatchString(filter) {
-			return fmt.Errorf(`%s in "%s" would replace the script of mailraft; set it outside of that section, or in "protocol lmtp"`,
+			found.add(`%s in "%s" would replace the script of mailraft; set it outside of that section, or in "protocol lmtp"`,
 				s.name, filter)
 		}
 	}
-	return nil
+	return found.join()
 }
 
 var plainProtocol = regexp.MustCompile(`^protocol \w+$`)

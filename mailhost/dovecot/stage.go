@@ -61,9 +61,7 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 	}
 	values := parseSettings(out)
 	expand := func(text string) string {
-		return settingVariable.ReplaceAllStringFunc(text, func(variable string) string {
-			return values.get("", strings.TrimPrefix(variable[1:], "SET:"))
-		})
+		return expandSettings(text, func(name string) string { return values.get("", name) })
 	}
 	get := func(name string) string { return expand(values.get("", "service lmtp/"+name)) }
 
@@ -81,6 +79,13 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 
 // settingVariable matches a reference to another setting that doveconf leaves in a service, such as $default_internal_group.
 var settingVariable = regexp.MustCompile(`\$(SET:)?\w+`)
+
+// expandSettings replaces each such reference in a text by the value that read returns.
+func expandSettings(text string, read func(name string) string) string {
+	return settingVariable.ReplaceAllStringFunc(text, func(variable string) string {
+		return read(strings.TrimPrefix(variable[1:], "SET:"))
+	})
+}
 
 // localPlugins are the plugins that decide how mail is stored and read, and that write only to the mailbox. A rehearsal turns
 // all others off, such as quota, last_login and fts, because they may write to a database, or send a notice.

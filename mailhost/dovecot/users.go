@@ -5,8 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"os/user"
 	"regexp"
 	"slices"
+	"strconv"
+	"syscall"
 
 	"mailraft/mailhost/doveadm"
 )
@@ -53,7 +57,35 @@ func (a *additions) checkUserList(ctx context.Context) error {
 	if err != nil {
 		return a.explainUserList(err)
 	}
-	return a.checkSomeUsers(ctx, users)
+	return errors.Join(a.checkSystemAccounts(users), a.checkSomeUsers(ctx, users))
+}
+
+// The range of the uids of people on Debian, and on most other systems.
+const firstUID, lastUID = 1000, 59999
+
+// checkSystemAccounts returns an error if Dovecot lists accounts of programs, such as nobody. They can have no mailbox,
+// so the service would report a failure in each round.
+func (a *additions) checkSystemAccounts(users []string) error {
+	if !slices.Contains(a.own.listDrivers("userdb"), "passwd") {
+		return nil
+	}
+
+	for _, name := range users {
+		account, err := user.Lookup(name)
+		if err != nil {
+			continue // it is a user of another database
+		}
+
+		uid, _ := strconv.Atoi(account.Uid) // it is a number on each system with Dovecot
+		home, err := os.Stat(account.HomeDir)
+		ownsHome := err == nil && int(home.Sys().(*syscall.Stat_t).Uid) == uid
+		isProgram := uid < firstUID || uid > lastUID
+		if isProgram && !ownsHome {
+			return fmt.Errorf("Dovecot lists accounts that can have no mailbox, such as %s; "+
+				"set first_valid_uid = %d and last_valid_uid = %d, or remove the userdb passwd if no system user has mail", name, firstUID, lastUID)
+		}
+	}
+	return nil
 }
 
 // checkSomeUsers looks up a sample of the listed users, because the user database can override our settings.
@@ -62,15 +94,17 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
 
 	var denied []string
+	var found obstacleList
+	isNamed := map[string]bool{} // by field, because most users have the same ones
 	sample := SampleUsers(users)
-	for _, user := range sample {
-		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user) // the service reports other failures
+	for _, name := range sample {
+		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", name) // the service reports other failures
 		if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
-			denied = append(denied, user)
+			denied = append(denied, name)
 		}
-		if field := overriding.FindSubmatch(fields); field != nil {
-			return fmt.Errorf("the user database gives %s the field %s, which would override the settings of a pair; "+
-				"set it in the configuration instead", user, field[1])
+		for _, field := range findNewFields(overriding, fields, isNamed) {
+			found.add("the user database gives %s the field %s, which would override the settings of a pair; "+
+				"set it in the configuration instead", name, field)
 		}
 	}
 
@@ -78,7 +112,17 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 		a.addNote("Dovecot lists users that it does not know, such as %s. Their mail is not copied. "+
 			"Unless they are disabled, let the list have the names with which users log in.", denied[0])
 	}
-	return nil
+	return found.join()
+}
+
+// findNewFields returns the names that a pattern captures in the output of "doveadm user", unless isNamed has them. It adds them there.
+func findNewFields(pattern *regexp.Regexp, output []byte, isNamed map[string]bool) (names []string) {
+	for _, match := range pattern.FindAllStringSubmatch(string(output), -1) {
+		if name := match[1]; !isNamed[name] {
+			names, isNamed[name] = append(names, name), true
+		}
+	}
+	return names
 }
 
 // SampleUsers returns up to ten users, from all parts of a list.

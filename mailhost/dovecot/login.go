@@ -1,0 +1,110 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// Our script must run after each login, and Dovecot has only one post-login service for a protocol. This file adds ours.
+// If the site has one, ours takes its place, and goes on with the site's scripts under the user that they had.
+
+// login is a service that runs our script after each login.
+type login struct {
+	Service, Executable, User string
+	EndsAfterSession          bool // the site reuses the processes, and we turn that off
+
+	// These describe the service that runs our script, and then the site's own post-login scripts.
+	Command, ExtraGroups string
+}
+
+// addLogins lets Dovecot run our script after each login.
+func (a *additions) addLogins(ctx context.Context) (obstacles error) {
+	for _, service := range []string{"imap", "pop3"} {
+		if a.own.serves(service) {
+			obstacles = errors.Join(obstacles, a.addLogin(ctx, service))
+		}
+	}
+	return obstacles
+}
+
+// addLogin adds our script to a service. A process gives up root in its first session, and afterwards it reaches the script
+// only as the user of the service.
+func (a *additions) addLogin(ctx context.Context, service string) (obstacles error) {
+	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
+	l := login{Service: service, User: get("user"), Command: "script-login -d " + filepath.Join(a.Dir, doveadm.MailboxScript)}
+
+	l.Executable = cmp.Or(a.own.get("", "service "+service+"/executable"), service)
+	if _, socket, hasOwn := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasOwn {
+		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
+		obstacles = a.continueWithOwnScripts(ctx, &l, socket)
+	}
+
+	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
+	l.EndsAfterSession = sessions != "1" && l.User == ""
+	if l.EndsAfterSession && get("client_limit") != "1" {
+		return errors.Join(obstacles, fmt.Errorf("a process of %s serves several clients, and could not reach our login script; "+
+			"set user in that service to the owner of the mail", service))
+	}
+	if l.EndsAfterSession {
+		a.addNote("Each session of %s now gets a new process, because a used one could not reach our login script. "+
+			"To reuse them, set user in that service to the owner of the mail, and run this command again.", service)
+	}
+
+	a.Logins = append(a.Logins, l)
+	return obstacles
+}
+
+// programOptions matches the options in the executable of a service. A word that remains names a post-login service.
+var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
+
+// continueWithOwnScripts adds the scripts of the site's post-login service with a socket to the command of a login.
+func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket string) error {
+	section := "service " + socket
+	if i := slices.IndexFunc(a.own, func(s setting) bool { return slices.Contains(s.sections, "unix_listener "+socket) }); i >= 0 {
+		section = a.own[i].sections[0]
+	}
+
+	read := func(name string) string {
+		value, _ := a.Server().ReadSetting(ctx, name) // NewSetup has shown that doveconf works
+		return value
+	}
+	get := func(name string) string { return expandSettings(a.own.get("", section+"/"+name), read) }
+
+	words := strings.Fields(get("executable"))
+	runsScripts := len(words) > 1 && filepath.Base(words[0]) == "script-login"
+	if !runsScripts || get("chroot") != "" {
+		return fmt.Errorf("%s has the post-login service %s, which mailraft cannot continue; let it run script-login, without chroot",
+			l.Service, socket)
+	}
+
+	scripts := slices.DeleteFunc(slices.Clone(words[1:]), func(word string) bool { return word == "-d" })
+	if len(scripts) > 0 && !filepath.IsAbs(scripts[0]) {
+		scripts[0] = filepath.Join(read("libexec_dir"), scripts[0])
+	}
+
+	groups := strings.Fields(strings.ReplaceAll(get("extra_groups"), ",", " "))
+	for _, group := range a.own.find(section + "/extra_groups/*") { // Dovecot 2.4 prints a list
+		groups = append(groups, expandSettings(group.name, read))
+	}
+
+	if runsAsMailUser := words[1] == "-d"; runsAsMailUser {
+		l.Command, l.ExtraGroups = l.Command+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
+		return nil
+	}
+
+	// Only root can act first as the owner of the mailbox, and then as the user of the site's service.
+	chroot, err := exec.LookPath("chroot")
+	owner := strings.TrimSuffix(cmp.Or(get("user"), "root")+":"+get("group"), ":")
+	l.Command = fmt.Sprintf("script-login %s as-root %s --userspec=%s --groups=%s --skip-chdir / %s",
+		filepath.Join(a.Dir, doveadm.MailboxScript), chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
+	return err
+}
