@@ -51,7 +51,7 @@ func (h *host) changeServer() error {
 
 	// findTransports asks Dovecot. If that has lost the settings of an earlier run, it first needs them back.
 	wasConnected := len(h.setup.Moved) > 0
-	if wasConnected && h.checkRecipients(nil) != nil {
+	if wasConnected && h.reachLMTP() != nil {
 		steps = append(steps, h.connectMember, h.connectUsers, h.findTransports, h.save)
 	} else {
 		steps = append(steps, h.findTransports, h.save, h.connectMember, h.connectUsers)

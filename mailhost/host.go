@@ -120,6 +120,8 @@ type host struct {
 type savedHost struct {
 	Allow   []string         `json:"allow,omitempty"`
 	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
+	// FilterUsers are the system users of a filter between Postfix and the member.
+	FilterUsers []int `json:"filter_users,omitempty"`
 
 	IsMirrorOff bool `json:"mirror_off,omitempty"` // the mail in Postfix gets no copy on the other server
 

@@ -2,18 +2,20 @@ package mailhost
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
-	"net/textproto"
+	"net/url"
+	"os"
+	"regexp"
 	"slices"
 	"strconv"
+	"syscall"
 
 	"mailraft/admin/api"
 	"mailraft/internal/program"
-	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
 )
 
@@ -24,54 +26,72 @@ func (h *host) checkTransports() error {
 	if !postfix.IsRunning(h.ctx) {
 		return nil
 	}
-	users, _ := doveadm.Server{}.ListUsers(h.ctx) // the plan for Dovecot reports a failure
-	_, err := postfix.FindWays(h.ctx, users, h.setup.ListLMTPPorts())
-	return errors.Join(err, postfix.CheckNoticePort(h.ctx))
+
+	users, _ := h.listRecipients() // the plan for Dovecot reports a failure
+	ways, err := postfix.FindWays(h.ctx, users, h.setup.ListLMTPPorts())
+	lacksWay := h.isBehindPostfix() && len(ways.Settings)+len(h.saved.Postfix) == 0
+	if err == nil && lacksWay {
+		err = errNoTransport
+	}
+	return errors.Join(err, h.setup.CheckLMTP(h.ctx, ways.Samples, ways.Delimiters), postfix.CheckNoticePort(h.ctx))
 }
 
-// findTransports adds the settings by which Postfix stores mail to those that an earlier run has changed.
+var errNoTransport = errors.New("no running Postfix passes mail to Dovecot here; " +
+	"start it, and set its virtual_transport or mailbox_transport")
+
+// listRecipients returns the users of Dovecot. The list begins with an enabled account, because the first user serves as a sample.
+func (h *host) listRecipients() ([]string, error) {
+	users, err := h.setup.Server().ListUsers(h.ctx)
+	for _, name := range dovecot.SampleUsers(users) {
+		if _, unknown := h.setup.Server().Doveadm(h.ctx, "user", "-u", "--", name); unknown == nil {
+			return append([]string{name}, users...), err
+		}
+	}
+	return users, err
+}
+
+func (h *host) findWays() (postfix.Ways, error) {
+	users, err := h.listRecipients()
+	if err != nil {
+		return postfix.Ways{}, err
+	}
+	ways, err := postfix.FindWays(h.ctx, users, h.setup.ListLMTPPorts())
+	if err != nil {
+		return ways, ConfigError{err}
+	}
+	return ways, nil
+}
+
+// findTransports adds the settings by which Postfix stores mail to those that an earlier run, or the other server, has changed.
 func (h *host) findTransports() error {
 	if postfix.IsRunning(h.ctx) {
-		users, err := doveadm.Server{}.ListUsers(h.ctx)
+		ways, err := h.findWays()
 		if err != nil {
 			return err
 		}
-		ways, err := postfix.FindWays(h.ctx, users, h.setup.ListLMTPPorts())
-		if err == nil {
-			err = errors.Join(h.checkRecipients(ways.Samples), h.checkTransports())
-		}
-		if err != nil {
+		if err := h.reachLMTP(); err != nil {
 			return ConfigError{err}
 		}
-		maps.Copy(ways.Settings, h.saved.Postfix)
-		h.saved.Postfix = ways.Settings
+
+		// If an installer has set a parameter anew, the way back restores that value.
+		all := postfix.Settings{}
+		maps.Copy(all, h.saved.Postfix)
+		maps.Copy(all, ways.Settings)
+		h.saved.Postfix = all
 	}
 	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
-		return errors.New("no running Postfix passes mail to Dovecot here; start it, and set its virtual_transport or mailbox_transport")
+		return errNoTransport
 	}
 	return nil
 }
 
-// checkRecipients returns an error unless the LMTP of this host accepts the addresses. It sends no message.
-func (h *host) checkRecipients(addresses []string) error {
-	c, err := textproto.Dial("tcp", net.JoinHostPort(h.Servers[0].Addr, strconv.Itoa(h.setup.LMTPPort)))
+// reachLMTP returns an error unless Dovecot has opened the port for the members.
+func (h *host) reachLMTP() error {
+	c, err := net.Dial("tcp", net.JoinHostPort(h.Servers[0].Addr, strconv.Itoa(h.setup.LMTPPort)))
 	if err != nil {
-		return fmt.Errorf("connect to Dovecot: %w", err)
+		return fmt.Errorf("connect to Dovecot: %w; start it, and let its LMTP listen on that address", err)
 	}
-	defer c.Close()
-	commands := []string{"LHLO localhost", "MAIL FROM:<>"}
-	for _, address := range addresses {
-		commands = append(commands, "RCPT TO:<"+address+">")
-	}
-	_, _, _ = c.ReadResponse(2) // after a failed greeting, the first command fails too
-	for _, command := range commands {
-		_ = c.PrintfLine("%s", command) // the reply shows a failure
-		if _, _, err := c.ReadResponse(2); err != nil {
-			return fmt.Errorf("mail would bounce, because Dovecot's LMTP answers %s with %w; on both servers, give Dovecot the "+
-				"recipient_delimiter of Postfix, and an auth_username_format that drops the domain of system users", command, err)
-		}
-	}
-	return nil
+	return c.Close()
 }
 
 // connectPostfix lets Postfix pass mail to the member of this host, and to the other one if that fails.
@@ -79,52 +99,86 @@ func (h *host) connectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
-	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
-	hop := func(addr string) string { return "[" + addr + "]:" + h.SMTPPort }
-	transport := postfix.Transport([]string{hop(cmp.Or(own, "127.0.0.1")), hop(h.Servers[1].Addr)})
-	fmt.Fprintf(h.Out, "\nPostfix gets the services mailraft and %s in master.cf, and in main.cf:\n", postfix.NoticeService)
-	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
-		fmt.Fprintf(h.Out, "- %s = %s\n+ %[1]s = %[3]s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"), transport)
+	ways, err := h.findWays()
+	if err != nil {
+		return err
 	}
+
+	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
+	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers[1].Addr, h.SMTPPort)}
+	plan := ways.Plan(h.saved.Postfix, postfix.Transport(members))
+	fmt.Fprintf(h.Out, "\nPostfix gets the services mailraft and %s in master.cf, and in main.cf:\n", postfix.NoticeService)
+	for _, name := range slices.Sorted(maps.Keys(plan)) {
+		fmt.Fprintf(h.Out, "+ %s = %s\n", name, plan[name])
+	}
+
 	if !h.IsDryRun {
-		if err := postfix.Connect(h.ctx, h.saved.Postfix, transport); err != nil {
+		if err := postfix.Connect(h.ctx, plan); err != nil {
 			return err
 		}
 	}
 	if err := h.runSystemctl("restart", "postfix"); err != nil {
 		return err
 	}
+
+	if ways.Filter != "" && postfix.AskFilter(ways.Filter) != postfix.SMTPBackend {
+		h.printf("ONE STEP IS LEFT, and mail waits in Postfix until then. Let the filter at %s deliver to %s instead of Dovecot\n"+
+			"(spampd: DESTPORT in /etc/default/spampd), and restart it. When it listens again, run: postqueue -f\n\n", ways.Filter, members[0])
+	}
 	return h.routeNotices()
 }
+
+// findFilterUsers returns the system users of the filter between Postfix and the member, if there is one. They are saved,
+// so that the firewall also admits a filter that does not run just now.
+func (h *host) findFilterUsers() []int {
+	_, port, err := net.SplitHostPort(postfix.FindFilter(h.ctx, h.setup.ListLMTPPorts()))
+	if err != nil {
+		return nil
+	}
+
+	var users []int
+	listeners, _ := program.Run(h.ctx, "", "ss", "-Hltnp", "sport = :"+port) // if it fails, the saved users stay
+	for _, match := range listeningProcess.FindAllStringSubmatch(listeners, -1) {
+		if info, err := os.Stat("/proc/" + match[1]); err == nil {
+			users = append(users, int(info.Sys().(*syscall.Stat_t).Uid))
+		}
+	}
+
+	if len(users) > 0 {
+		h.saved.FilterUsers = slices.Compact(slices.Sorted(slices.Values(users)))
+	}
+	return h.saved.FilterUsers
+}
+
+var listeningProcess = regexp.MustCompile(`,pid=(\d+),`)
 
 // routeNotices lets each member give its bounces to the Postfix on its own host, unless the administrator has chosen a server.
 // The witness has no Postfix, but it delivers no mail, and sends alerts only while no other member can lead.
 func (h *host) routeNotices() error {
 	const parameter = "notice-next-hop"
-	out, err := program.Run(h.ctx, "", "mailraft", "config", "show", parameter, "-o", "json")
-	if err != nil {
-		return err
-	}
-
 	var shown api.List[api.Parameter]
-	if err := json.Unmarshal([]byte(out), &shown); err != nil {
+	if err := h.Member.Get(h.ctx, "/v1/parameters", url.Values{"name": {parameter}}, &shown); err != nil {
 		return fmt.Errorf("read %s: %w", parameter, err)
 	}
+
 	if slices.ContainsFunc(shown.Items, func(p api.Parameter) bool { return p.Value != "" }) {
 		return nil
 	}
-
-	fmt.Fprintf(h.Out, "mailraft config set %s=%s\n", parameter, postfix.NoticeHop)
-	if h.IsDryRun {
-		return nil
-	}
-	return h.runProgram("mailraft", "config", "set", parameter+"="+postfix.NoticeHop)
+	return h.runMailraft("", "config", "set", parameter+"="+postfix.NoticeHop)
 }
 
 func (h *host) disconnectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
+
+	// The member would refuse the LMTP of Postfix, and the mail would bounce.
+	filter := postfix.FindFilter(h.ctx, h.setup.ListLMTPPorts())
+	if filter != "" && postfix.AskFilter(filter) == postfix.SMTPBackend {
+		return fmt.Errorf("first let the filter at %s deliver to Dovecot again, and restart it; "+
+			"mail then waits until you repeat this command", filter)
+	}
+
 	h.println("Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
 	for name, value := range h.saved.Postfix {
 		h.printf("+ %s = %s\n", name, cmp.Or(value, "(default)"))
@@ -132,7 +186,11 @@ func (h *host) disconnectPostfix() error {
 	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
 		return err
 	}
-	return h.runSystemctl("try-restart", "postfix") // ends its sessions with the members
+	if err := h.runSystemctl("try-restart", "postfix"); err != nil { // ends its sessions with the members
+		return err
+	}
+	_ = h.runProgram("postqueue", "-f") // for mail that has waited for the filter; it fails if Postfix is stopped
+	return nil
 }
 
 // closeNoticePort comes after disconnectPostfix, because the members may write bounces until their queue is empty.

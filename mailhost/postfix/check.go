@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -122,8 +121,8 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 		return nil
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(connected)) {
-		if !strings.HasPrefix(all[name], Transport(nil)) {
+	for _, name := range append(slices.Clone(transports), transportParameter) {
+		if _, isConnected := connected[name]; isConnected && !strings.HasPrefix(all[name], Transport(nil)) {
 			return fmt.Errorf("%s is %q", name, all[name])
 		}
 	}
@@ -138,10 +137,29 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	if ctx.Err() != nil {
 		return nil
 	}
-	if names := slices.Sorted(maps.Keys(ways.Settings)); err == nil && len(names) > 0 {
-		return fmt.Errorf("%s leads to Dovecot", names[0])
+	return cmp.Or(err, ways.findBypass())
+}
+
+// findBypass returns an error if a way leads to Dovecot without passing the members.
+func (w Ways) findBypass() error {
+	for _, name := range transports {
+		if _, isFound := w.Settings[name]; isFound {
+			return fmt.Errorf("%s leads to Dovecot", name)
+		}
 	}
-	return err
+
+	plan := w.planTranslations()
+	for _, list := range tableLists {
+		isTranslated := plan[list] == w.own[list] && plan[translationsList] == w.own[translationsList]
+		if len(w.rows[list]) > 0 && !isTranslated {
+			return fmt.Errorf("%s leads to Dovecot, by %s", list, strings.Join(w.rows[list], " and "))
+		}
+	}
+
+	if w.Filter != "" && AskFilter(w.Filter) == LMTPBackend {
+		return fmt.Errorf("the filter at %s delivers to Dovecot, so mail waits in Postfix", w.Filter)
+	}
+	return nil
 }
 
 // Queue describes the mail in Postfix.

@@ -56,7 +56,7 @@ func TestEachBypassIsFound(t *testing.T) {
 		connected + "transport_maps = hash:/nonexistent\n":            "<nil>",
 		"virtual_transport = dovecot\n":                               `virtual_transport is "dovecot"`,
 		connected + "mailbox_transport = lmtp:unix:private/lmtp\n":    "mailbox_transport leads to Dovecot",
-		connected + "transport_maps = inline:{example.org=dovecot}\n": "sends the mail of example.org past mailraft",
+		connected + "transport_maps = inline:{example.org=dovecot}\n": "transport_maps leads to Dovecot",
 	} {
 		useConfig(t, text)
 		addServices(t, service+"\n"+noticeAddress+noticeListener+"\n")

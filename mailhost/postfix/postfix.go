@@ -6,7 +6,9 @@ package postfix
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os/user"
 	"regexp"
@@ -17,12 +19,14 @@ import (
 )
 
 // service is the line for master.cf. Its options keep the site's rules for outgoing mail away from this hop. Because of
-// soft_bounce, Postfix keeps mail that a member refuses. The last two options keep it from taking a member for itself.
+// soft_bounce, Postfix keeps mail that a member refuses. It uses no TLS on loopback, where a filter could not read along.
+// The last two options keep it from taking a member for itself.
 const service = "mailraft unix - - n - - smtp -o syslog_name=postfix/mailraft -o soft_bounce=yes " +
 	"-o smtp_connect_timeout=5s -o smtp_helo_timeout=10s -o smtp_send_xforward_command=yes " +
 	"-o smtp_tls_security_level=may -o smtp_tls_wrappermode=no -o smtp_tls_policy_maps= -o smtp_sasl_auth_enable=no " +
 	"-o smtp_bind_address= -o smtp_bind_address6= -o smtp_fallback_relay= -o smtp_generic_maps= -o smtp_body_checks= " +
 	"-o smtp_header_checks= -o smtp_mime_header_checks= -o smtp_nested_header_checks= " +
+	"-o smtp_discard_ehlo_keyword_address_maps=inline:{{127.0.0.1=starttls,silent-discard}} " +
 	"-o inet_interfaces=localhost -o myhostname=postfix.localhost"
 
 // transports are the parameters that can name the way to the mailboxes.
@@ -31,8 +35,9 @@ var transports = []string{"virtual_transport", "mailbox_transport", "local_trans
 // dovecotProgram matches a command that stores mail in Dovecot.
 var dovecotProgram = regexp.MustCompile(`dovecot-lda|dovecot/deliver`)
 
-// tableName matches a table in a list, such as hash:/etc/postfix/transport or inline:{a=b, c=d}.
-var tableName = regexp.MustCompile(`[^\s,{]+(\{([^{}]|\{[^{}]*})*})?`)
+// verifyParameter names the way on which reject_unverified_recipient asks for a user. It must go on leading to Dovecot,
+// because the members accept each address.
+const verifyParameter = "address_verify_virtual_transport"
 
 // Settings has parameters of main.cf by their names. An empty value means that the file does not set the parameter.
 type Settings map[string]string
@@ -54,10 +59,15 @@ func SwallowsMail(ctx context.Context, sendmail string) bool {
 
 // Ways describes how Postfix stores mail in the mailboxes.
 type Ways struct {
-	Settings Settings // the parameters that must lead to the members instead, with their present values
+	Settings Settings // the parameters that must change, with the values that the way back restores
+	Filter   string   // the result of FindFilter
 	// Samples are addresses as Postfix will pass them on. Dovecot's LMTP must accept them, because it looks up users in
 	// another way than the present agent. There are none if Postfix uses LMTP already.
-	Samples []string
+	Samples    []string
+	Delimiters string // each of them can begin the detail of an address
+
+	own  Settings            // as main.cf has them
+	rows map[string][]string // the results of tables that lead to Dovecot, by the parameter that lists the tables
 }
 
 // agent is a kind of program that Postfix gives mail to.
@@ -70,44 +80,83 @@ const (
 	wrappedAgent              // dovecot-lda behind another program, such as a spam filter
 )
 
-// FindWays returns the ways to the mailboxes of these users of Dovecot. It returns an error if their mail takes a way that
-// no parameter controls, or one that does more than store it. lmtpPorts are the ports of Dovecot's LMTP on this host.
-func FindWays(ctx context.Context, users, lmtpPorts []string) (w Ways, err error) {
+// search is the state of FindWays.
+type search struct {
+	Ways
+	all              Settings // expanded, and with the defaults
+	users, lmtpPorts []string
+	obstacles        []error
+}
+
+// FindWays returns the ways to the mailboxes of these users of Dovecot. Its error has each way that mailraft cannot replace,
+// such as one that does more than store the mail. lmtpPorts are the ports of Dovecot's LMTP on this host.
+func FindWays(ctx context.Context, users, lmtpPorts []string) (Ways, error) {
 	all, err := readSettings(ctx, "-x")
 	own, failure := readSettings(ctx, "-n")
 	if err := cmp.Or(err, failure); err != nil {
-		return w, err
+		return Ways{}, err
 	}
-	agents := map[string]agent{}
-	for _, name := range transports {
-		agents[name] = all.findAgent(ctx, all[name])
-	}
+	s := &search{all: all, users: users, lmtpPorts: lmtpPorts}
+	s.Ways = Ways{Settings: Settings{}, Filter: all.findFilter(ctx, lmtpPorts), own: own, rows: map[string][]string{}}
+
+	s.Delimiters = all["recipient_delimiter"]
+
 	usesLocal := strings.HasPrefix(all["local_transport"], "local") && all["mailbox_transport"] == ""
-	if usesLocal {
-		agents["mailbox_transport"] = classifyCommand(all["mailbox_command"]) // the transport takes precedence over the command
-	}
-	w.Settings = Settings{}
-	for name, a := range agents {
-		switch a {
-		case wrappedAgent:
-			return w, fmt.Errorf("mail passes another program on its way to dovecot-lda, which %s = mailraft would leave out; "+
-				"run that program as a milter or a content filter", name)
-		case directAgent:
-			w.Samples = append(w.Samples, all.listSamples(users, name != "mailbox_transport")...)
-			w.Settings[name] = own[name]
-		case lmtpAgent:
-			if leadsHere(all[name], lmtpPorts) {
-				w.Settings[name] = own[name]
-			}
+	for _, name := range transports {
+		if name == "mailbox_transport" && usesLocal {
+			s.searchLocalAgent()
+		} else {
+			s.addParameter(name, all.findAgent(ctx, all[name]))
 		}
 	}
-	for _, name := range users {
-		if _, err := user.Lookup(name); err == nil && usesLocal && agents["mailbox_transport"] == otherAgent {
-			return w, fmt.Errorf("the mail of %s is stored by Postfix itself, also on the passive server; "+
-				"let mailbox_transport lead to Dovecot, or hide system users from Dovecot", name)
+	for _, list := range tableLists {
+		s.searchTables(ctx, list)
+	}
+	return s.Ways, errors.Join(s.obstacles...)
+}
+
+// searchLocalAgent finds the way of system users. mailbox_transport can replace it, because it precedes mailbox_command.
+func (s *search) searchLocalAgent() {
+	a := classifyCommand(s.all["mailbox_command"])
+	s.addParameter("mailbox_transport", a)
+
+	i := slices.IndexFunc(s.users, func(name string) bool {
+		_, err := user.Lookup(name)
+		return err == nil
+	})
+	if a == otherAgent && i >= 0 {
+		s.refuse("system users such as %s get their mail from Postfix or procmail, also on the passive server; hide them from Dovecot, "+
+			"or give up these ways with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
+		s.addSamples(false) // so that this run also finds the obstacles that follow
+	}
+}
+
+// addParameter records a parameter if its agent stores mail in Dovecot.
+func (s *search) addParameter(name string, a agent) {
+	isVirtual := name == "virtual_transport"
+	usesFilter := a == lmtpAgent && net.JoinHostPort(findLocalHop(s.all[name])) == s.Filter
+
+	switch {
+	case a == wrappedAgent:
+		s.refuse("mail passes another program on its way to dovecot-lda, which %s = mailraft would leave out; "+
+			"run that program as a milter or a content filter", name)
+	case a == directAgent:
+		s.Settings[name] = s.own[name]
+		s.addSamples(name != "mailbox_transport")
+	case usesFilter && isVirtual:
+		s.Settings[name] = s.own[name]
+	case usesFilter && s.own[name] != "$virtual_transport":
+		s.refuse("%s names the filter at %s too; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
+	case a == lmtpAgent && leadsHere(s.all[name], s.lmtpPorts):
+		s.Settings[name] = s.own[name]
+		if isVirtual && s.own[verifyParameter] == "" {
+			s.Settings[verifyParameter] = ""
 		}
 	}
-	return w, all.checkTables(ctx, users)
+}
+
+func (s *search) refuse(format string, args ...any) {
+	s.obstacles = append(s.obstacles, fmt.Errorf(format, args...))
 }
 
 func (all Settings) findAgent(ctx context.Context, transport string) agent {
@@ -126,22 +175,32 @@ func (all Settings) findAgent(ctx context.Context, transport string) agent {
 	return classifyCommand(command)
 }
 
-// leadsHere reports whether an LMTP transport names a Unix socket, or one of some ports of this host (see lmtp(8)).
+// leadsHere reports whether an LMTP transport names a Unix socket, or one of some ports of this host.
 func leadsHere(transport string, ports []string) bool {
 	_, hop, _ := strings.Cut(transport, ":")
+	_, port := findLocalHop(transport)
+	return strings.HasPrefix(hop, "unix:") || slices.Contains(ports, port)
+}
+
+// findLocalHop returns where an LMTP transport connects by TCP (see lmtp(8)). Both results are empty unless that is this host.
+func findLocalHop(transport string) (host, port string) {
+	_, hop, _ := strings.Cut(transport, ":")
 	if strings.HasPrefix(hop, "unix:") {
-		return true
+		return "", ""
 	}
 	hop = strings.TrimPrefix(hop, "inet:")
 	host, port, err := net.SplitHostPort(hop)
 	if err != nil {
 		host, port = strings.Trim(hop, "[]"), "24"
 	}
-	probe, err := net.ListenPacket("udp", net.JoinHostPort(cmp.Or(host, "localhost"), "0")) // only a local address can be bound
-	if err == nil {
-		probe.Close()
+
+	host = cmp.Or(host, "localhost")
+	probe, err := net.ListenPacket("udp", net.JoinHostPort(host, "0")) // only a local address can be bound
+	if err != nil {
+		return "", ""
 	}
-	return err == nil && slices.Contains(ports, port)
+	probe.Close()
+	return host, port
 }
 
 func classifyCommand(command string) agent {
@@ -155,73 +214,91 @@ func classifyCommand(command string) agent {
 	return otherAgent
 }
 
-// listSamples returns the address of one user, with and without each delimiter. Only virtual users have a domain in their name.
-func (all Settings) listSamples(users []string, isVirtual bool) (samples []string) {
-	i := slices.IndexFunc(users, func(name string) bool { return strings.Contains(name, "@") == isVirtual })
+// addSamples adds the address of one user. Only virtual users have a domain in their name.
+func (s *search) addSamples(isVirtual bool) {
+	i := slices.IndexFunc(s.users, func(name string) bool { return strings.Contains(name, "@") == isVirtual })
 	if i < 0 {
-		return nil
+		return
 	}
-	local, domain, _ := strings.Cut(users[i], "@")
-	domain = cmp.Or(domain, all["myhostname"])
-	for _, delimiter := range all["recipient_delimiter"] {
-		samples = append(samples, local+string(delimiter)+"detail@"+domain)
+	local, domain, _ := strings.Cut(s.users[i], "@")
+	domain = cmp.Or(domain, s.all["myhostname"])
+	if !slices.Contains(s.Samples, local+"@"+domain) {
+		s.Samples = append(s.Samples, local+"@"+domain)
 	}
-	return append(samples, local+"@"+domain)
 }
 
-// checkTables returns an error if a table sends the mail of a user, or of a user's domain, to Dovecot.
-func (all Settings) checkTables(ctx context.Context, users []string) error {
-	keys := slices.Clone(users)
-	for _, name := range users {
-		keys = append(keys, name[strings.LastIndex(name, "@")+1:])
+// Transport returns the value of a parameter that tries some servers in the given order. A server is "HOST:PORT".
+func Transport(servers []string) string {
+	var hops []string
+	for _, server := range servers {
+		host, port, _ := net.SplitHostPort(server)
+		hops = append(hops, "["+host+"]:"+port)
 	}
-	slices.Sort(keys)
-	input := strings.Join(slices.Compact(keys), "\n") + "\n"
-	isHarmless := map[string]bool{} // by transport, because most rows name the same one
-	for _, table := range tableName.FindAllString(all["transport_maps"]+" "+all["mailbox_transport_maps"], -1) {
-		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if it finds nothing
-		for row := range strings.Lines(rows) {
-			key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t")
-			isHarmless[transport] = isHarmless[transport] || all.findAgent(ctx, transport) == otherAgent
-			if !isHarmless[transport] {
-				return fmt.Errorf("the table %s sends the mail of %s past mailraft, to %s; "+
-					"remove such entries, and set virtual_transport to that value", table, key, transport)
-			}
+	return "mailraft:" + strings.Join(hops, ", ")
+}
+
+// Plan returns the parameters with which all ways lead to a transport. old has the Settings of this search and of earlier ones.
+func (w Ways) Plan(old Settings, transport string) Settings {
+	plan := Settings{}
+	for name := range old {
+		switch {
+		case name == translationsList:
+			maps.Copy(plan, w.planTranslations())
+		case name == verifyParameter:
+			plan[name] = old["virtual_transport"]
+		case name == "virtual_transport" && w.Filter != "":
+			plan[name] = Transport([]string{w.Filter})
+		default:
+			plan[name] = transport
 		}
 	}
-	return nil
+	return plan
 }
 
-// Transport returns the value of a parameter that tries the members in the given order. A member is "[HOST]:PORT".
-func Transport(members []string) string { return "mailraft:" + strings.Join(members, ", ") }
-
-// Connect adds our services to master.cf, and sets the parameters in old to a transport. The caller must restart Postfix.
-func Connect(ctx context.Context, old Settings, transport string) error {
+// Connect adds our services to master.cf, and sets the parameters of a plan. The caller must restart Postfix.
+func Connect(ctx context.Context, plan Settings) error {
 	for _, entry := range []string{"mailraft/unix=" + service, NoticeService + "=" + noticeAddress + noticeListener} {
 		if err := configure(ctx, "-M", entry); err != nil {
 			return err
 		}
 	}
-	for name := range old {
-		if err := configure(ctx, "-e", name+"="+transport); err != nil {
-			return err
-		}
-	}
-	return nil
+	return setParameters(ctx, plan)
 }
 
 // Disconnect gives the parameters their old values, and removes the transport. The caller must restart Postfix.
 func Disconnect(ctx context.Context, old Settings) error {
-	for name, value := range old {
-		flag, setting := "-e", name+"="+value
-		if value == "" {
-			flag, setting = "-X", name
-		}
-		if err := configure(ctx, flag, setting); err != nil {
-			return err
+	own, err := readSettings(ctx, "-n")
+	if err != nil {
+		return err
+	}
+
+	plan := maps.Clone(old)
+	for _, list := range tableLists {
+		if tables := removeTranslators(own[list]); tables != own[list] {
+			plan[list] = tables
 		}
 	}
+	if err := setParameters(ctx, plan); err != nil {
+		return err
+	}
 	return configure(ctx, "-MX", "mailraft/unix")
+}
+
+// setParameters sets all values in one step, and then removes the empty ones, because they may refer to each other.
+func setParameters(ctx context.Context, plan Settings) error {
+	var set, removed []string
+	for _, name := range slices.Sorted(maps.Keys(plan)) {
+		if plan[name] == "" {
+			removed = append(removed, name)
+		} else {
+			set = append(set, name+"="+plan[name])
+		}
+	}
+
+	if err := configure(ctx, "-e", set...); err != nil {
+		return err
+	}
+	return configure(ctx, "-X", removed...)
 }
 
 // CountQueued lets Postfix try all its mail, and returns the number of messages that it has. That works also if it is stopped.
@@ -231,8 +308,11 @@ func CountQueued(ctx context.Context) (int, error) {
 	return strings.Count(out, "\n"), err
 }
 
-func configure(ctx context.Context, flag, setting string) error {
-	_, err := program.Run(ctx, "", "postconf", flag, setting)
+func configure(ctx context.Context, flag string, settings ...string) error {
+	if len(settings) == 0 {
+		return nil
+	}
+	_, err := program.Run(ctx, "", append([]string{"postconf", flag}, settings...)...)
 	return err
 }
 

@@ -2,6 +2,7 @@ package postfix
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"os/exec"
@@ -10,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"mailraft/internal/program"
 )
 
 const masterFile = `smtp unix - - n - - smtp
@@ -38,12 +41,13 @@ func useConfig(t *testing.T, text string) {
 func TestEachWayToDovecotIsFound(t *testing.T) {
 	for text, want := range map[string]Settings{
 		"": {},
-		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp"},
+		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp", verifyParameter: ""},
 		"virtual_transport = dovecot":                           {"virtual_transport": "dovecot"},
 		"virtual_mailbox_maps = static:x":                       {"virtual_transport": ""},
 		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": ""},
 		"mailbox_transport = $ours\nours = lmtp:[127.0.0.1]:24": {"mailbox_transport": "$ours"},
-		"virtual_transport = lmtp:inet:127.0.0.1":               {"virtual_transport": "lmtp:inet:127.0.0.1"},
+		"virtual_transport = lmtp:inet:127.0.0.1":               {"virtual_transport": "lmtp:inet:127.0.0.1", verifyParameter: ""},
+		"virtual_transport = lmtp:[127.0.0.1]:10025":            {"virtual_transport": "lmtp:[127.0.0.1]:10025"},
 		"relay_transport = lmtp:inet:192.0.2.99:24":             {},
 		"relay_transport = lmtp:[127.0.0.1]:8024":               {},
 		"transport_maps = inline:{other.example=lmtp:x}":        {},
@@ -55,11 +59,37 @@ func TestEachWayToDovecotIsFound(t *testing.T) {
 	}
 }
 
-func TestDisconnectRestoresValuesAndDefaults(t *testing.T) {
-	useConfig(t, "mailbox_transport = $virtual_transport\n")
+const members = "mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525"
+
+var testUsers = []string{"anna@example.org", "ben@example.com", "cy@example.net"}
+
+// connect connects Postfix after an earlier run has saved old, and adds to old.
+func connect(t *testing.T, old Settings, transport string) {
+	t.Helper()
+	ways, err := FindWays(t.Context(), testUsers, nil)
+	maps.Copy(old, ways.Settings)
+	if err := errors.Join(err, Connect(t.Context(), ways.Plan(old, transport))); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"main.cf", "master.cf"} {
+		_ = os.Chtimes(filepath.Join(os.Getenv("MAIL_CONFIG"), name), time.Time{}, time.Unix(1, 0))
+	}
+}
+
+// The second run is that on a replacement, which has the settings of the survivor.
+func TestDisconnectRestoresValuesAndDefaultsAfterTwoRuns(t *testing.T) {
+	useConfig(t, "mailbox_transport = $virtual_transport\nvirtual_mailbox_maps = static:x\n"+
+		"transport_maps = inline:{ example.org=dovecot, a.example=smtp:x }, pipemap:{inline:{a=b}, inline:{b=c}}\n")
 	before, _ := readSettings(t.Context(), "-n")
-	old := Settings{"mailbox_transport": "$virtual_transport", "virtual_transport": ""}
-	if err := errors.Join(Connect(t.Context(), old, Transport([]string{"[::1]:2525"})), Disconnect(t.Context(), old)); err != nil {
+
+	old := Settings{}
+	connect(t, old, "mailraft:[127.0.0.1]:2525, [192.0.2.99]:2525")
+	connect(t, old, members)
+	if all, _ := readSettings(t.Context(), "-x"); strings.Contains(fmt.Sprint(all), "192.0.2.99") {
+		t.Error("the former address is left")
+	}
+
+	if err := Disconnect(t.Context(), old); err != nil {
 		t.Fatal(err)
 	}
 	if after, _ := readSettings(t.Context(), "-n"); !maps.Equal(after, before) {
@@ -67,24 +97,45 @@ func TestDisconnectRestoresValuesAndDefaults(t *testing.T) {
 	}
 }
 
-func TestAWayThatMailraftCannotReplaceIsRefused(t *testing.T) {
-	for text, cause := range map[string]string{
-		"transport_maps = inline:{ a.example=smtp:x, example.org=lmtp:x }\nmailbox_transport = lmtp:x": "example.org",
-		"mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda":                             "milter",
-		"home_mailbox = Maildir/": "root",
-	} {
-		useConfig(t, text+"\n")
-		if _, err := FindWays(t.Context(), []string{"anna@example.org", "root"}, nil); err == nil || !strings.Contains(err.Error(), cause) {
-			t.Errorf("%s: got %v, want an error that names %s", text, err, cause)
+func TestTablesLeadToTheMembersAndKeepTheirPrecedence(t *testing.T) {
+	useConfig(t, "transport_maps = inline:{ example.org=dovecot, example.com=smtp:far }\n"+
+		"  inline:{ example.com=dovecot, example.net=lmtp:unix:private/x, future.example=dovecot }\n")
+	old := Settings{}
+	connect(t, old, members)
+	if err := CheckConnected(t.Context(), old, testUsers, nil); err != nil {
+		t.Error(err)
+	}
+
+	all, _ := readSettings(t.Context(), "-x")
+	wanted := map[string]string{"example.org": members, "example.com": "smtp:far", "example.net": members, "future.example": members}
+	for key, want := range wanted {
+		got, err := program.Run(t.Context(), "", append([]string{"postmap", "-q", key}, splitTables(all["transport_maps"])...)...)
+		if got != want+"\n" {
+			t.Errorf("%s: got %q, want %q: %v", key, got, want, err)
+		}
+	}
+}
+
+func TestEachWayThatMailraftCannotReplaceIsNamedAtOnce(t *testing.T) {
+	useConfig(t, `transport_maps = $both
+both = inline:{ a.example=smtp:x, example.org=lmtp:192.0.2.99 } inline:{ anna@example.org=dovecot }
+virtual_transport = lmtp:[127.0.0.1]:10025
+fallback_transport = lmtp:[127.0.0.1]:10025
+mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda
+`)
+	_, err := FindWays(t.Context(), testUsers, nil)
+	for _, cause := range []string{"example.org to lmtp:192.0.2.99", "several tables", "fallback_transport names", "way to dovecot-lda"} {
+		if !strings.Contains(fmt.Sprint(err), cause) {
+			t.Errorf("got %v, want an error with %q", err, cause)
 		}
 	}
 }
 
 func TestSamplesHaveTheFormsThatOnlyTheOldAgentMayKnow(t *testing.T) {
 	for text, want := range map[string][]string{
-		"virtual_transport = lmtp:x\nrecipient_delimiter = +-":  nil,
-		"virtual_transport = dovecot\nrecipient_delimiter = +-": {"anna+detail@example.org", "anna-detail@example.org", "anna@example.org"},
-		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"no-account@mx.example.org"},
+		"virtual_transport = lmtp:x":                     nil,
+		"virtual_transport = dovecot":                    {"anna@example.org"},
+		"mailbox_command = /usr/lib/dovecot/dovecot-lda": {"no-account@mx.example.org"},
 	} {
 		useConfig(t, text+"\n")
 		if ways, err := FindWays(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.Samples, want) {
