@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site watchdog recipes spool spool-cost shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site installers watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -195,6 +195,10 @@ mailboxes: | $(DOVECOT24)
 # takes mailraft off again. Then it replaces each server. The same probes must give the same results each time. Requires root.
 site:
 	$(MAKE) hosts HOSTTEST='TestSite.*OnDebian1[23]' HOSTTIME=2h
+
+# Adds mailraft to sites with the settings of six popular installers, and counts the changes by hand. Requires root.
+installers:
+	$(MAKE) hosts HOSTTEST=TestInstallers HOSTTIME=2h
 
 # Breaks the programs of a site one at a time, on each server, and repairs them with the remedies that the status prints. Requires root.
 watchdog:

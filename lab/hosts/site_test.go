@@ -92,7 +92,10 @@ func addToSite(t *testing.T, release, keptHost string) {
 }
 
 // site is two servers with Postfix and Dovecot.
-type site struct{ *mailboxes }
+type site struct {
+	*mailboxes
+	afterConnect func() // makes the changes by hand that must wait until both servers are connected; may be nil
+}
 
 func newSite(t *testing.T) *site {
 	a := &administrator{t: t, hasWitness: true}
@@ -145,6 +148,11 @@ func (s *site) followPage() {
 	s.token = s.lastToken
 	s.play("host1", install[3])
 	s.play("host1", install[4])
+	if s.afterConnect != nil {
+		typed := s.commands
+		s.afterConnect()
+		s.commands = typed
+	}
 	s.awaitComplete("b")
 	s.awaitHealthy()
 	for i, block := range s.Section("Test a failover") {

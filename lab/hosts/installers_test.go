@@ -1,0 +1,432 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/smtp"
+	"net/textproto"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/emersion/go-imap/v2"
+	"github.com/emersion/go-imap/v2/imapclient"
+
+	"mailraft/lab/page"
+)
+
+// installer describes a site of docs/installers.md. testdata/installers has its settings.
+type installer struct {
+	name      string
+	packages  []string
+	obstacles []string // a part of each one that the first command must name
+	changes   []string // by hand, on each server, before the installation
+
+	hasFilter      bool // it needs a further change by hand, after the installation
+	hasSystemUsers bool // they have no quota, and no rule for spam
+
+	// tryFeature tries what is special about the site. It runs after the installation, and after the failover.
+	tryFeature func(s *installedSite, active string)
+}
+
+func listInstallers(guide *page.Page) []installer {
+	const settings = " >>/etc/dovecot/local.conf && systemctl restart dovecot"
+	rule, allow := strings.TrimSpace(guide.Block("ip saddr")), strings.TrimSpace(guide.Block("ufw allow"))
+
+	return []installer{
+		{name: "ISPmail", packages: []string{"dovecot-fts-xapian"}},
+		{name: "ISPConfig", tryFeature: (*installedSite).updatePanel},
+		{name: "Modoboa", tryFeature: (*installedSite).checkLoginScript},
+		{
+			name: "iRedMail", obstacles: []string{"lda_mailbox_autocreate"}, tryFeature: (*installedSite).addDomain,
+			changes: []string{
+				"sed -i '/iif lo accept/a " + rule + "' /etc/nftables.conf && systemctl reload nftables",
+				"sed -i '/^protocol lmtp/a lda_mailbox_autocreate = yes' /etc/dovecot/local.conf && systemctl restart dovecot",
+			},
+		},
+		{
+			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw"}, hasFilter: true,
+			changes: []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done"},
+		},
+		{
+			name: "Debian", hasSystemUsers: true, obstacles: []string{"mbox", "auth_username_format", "first_valid_uid", "mailbox_command"},
+			changes: []string{
+				`printf 'namespace inbox {\nseparator = /\n}\n'` + settings +
+					" && for u in anna bert; do doveadm backup -u $u maildir:~/Maildir; done && echo 'mail_location = maildir:~/Maildir'" + settings,
+				"echo 'auth_username_format = %Ln'" + settings,
+				`printf 'first_valid_uid = 1000\nlast_valid_uid = 59999\n'` + settings,
+				"postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload",
+			},
+		},
+	}
+}
+
+// An administrator adds mailraft to each site of docs/installers.md, loses the first server for a while, and goes back.
+// Anna must always find each message once, and where it belongs. "make installers" runs this test.
+func TestInstallers(t *testing.T) {
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+	newSite(t).saveEmptyServers(packages + "/this")
+
+	guide := page.Read(t, "installers")
+	for _, i := range listInstallers(guide) {
+		t.Run(i.name, func(t *testing.T) {
+			s := &installedSite{site: newSite(t), installer: i, guide: guide}
+			s.buildFromSavedServers()
+			s.removeObstacles()
+			s.install()
+			s.loseFirstServer()
+			s.leave()
+		})
+	}
+}
+
+// saveEmptyServers installs the programs that all sites have, and saves the disks.
+func (s *site) saveEmptyServers(packageDir string) {
+	s.writeNames()
+	copyPackage(s.t, packageDir, allHosts...)
+	for _, host := range s.mailboxHosts() {
+		s.installPackages(host, "postfix", "postfix-sqlite", "sqlite3", "haproxy", "nftables",
+			"dovecot-imapd", "dovecot-pop3d", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-sqlite")
+	}
+	for _, host := range allHosts {
+		s.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
+		s.typeCommand(host, "apt-get -q install ./mailraft_*.deb")
+		debianHosts(s.t, "", "save", host)
+	}
+}
+
+var passiveBeside = map[string]string{"host1": "host2", "host2": "host1"}
+
+// installedSite is a site with the settings of an installer.
+type installedSite struct {
+	*site
+	installer
+	guide    *page.Page
+	settings string   // before the installation
+	mail     []string // that Anna should have, as "FOLDER SUBJECT"
+}
+
+func (s *installedSite) buildFromSavedServers() {
+	common, err := os.ReadFile("testdata/installers/common.sh")
+	own, failure := os.ReadFile("testdata/installers/" + s.name + ".sh")
+	if err := errors.Join(err, failure); err != nil {
+		s.t.Fatal(err)
+	}
+
+	for _, host := range allHosts {
+		debianHosts(s.t, "", "restore", host)
+		debianHosts(s.t, "", "start", host)
+	}
+	for _, host := range s.mailboxHosts() {
+		if s.packages != nil {
+			s.installPackages(host, s.packages...)
+		}
+		s.writeFile(host, "/root/site.sh", string(common)+string(own))
+		s.typeCommand(host, "sh site.sh && systemctl restart dovecot postfix")
+	}
+	s.use("host1", "before")
+}
+
+// removeObstacles makes the changes by hand, and compares their number with the guide.
+func (s *installedSite) removeObstacles() {
+	if len(s.obstacles) > 0 {
+		out := s.typeCommand("host1", "! "+s.Block("mailraft host init"))
+		for _, obstacle := range append(s.obstacles, fmt.Sprintf("found %d obstacle", len(s.obstacles))) {
+			if !strings.Contains(out, obstacle) {
+				s.t.Errorf("the first command does not say %q", obstacle)
+			}
+		}
+	}
+
+	for _, change := range s.changes {
+		s.typeOnServers(change)
+	}
+	count := len(s.changes)
+	if s.hasFilter {
+		count++
+	}
+	if text, _ := os.ReadFile("../../docs/installers.md"); !regexp.MustCompile(fmt.Sprintf(`\| %s[^|]*\| %d \|`, s.name, count)).Match(text) {
+		s.t.Errorf("the site needs %d changes by hand, but the guide has another number", count)
+	}
+}
+
+func (s *installedSite) install() {
+	s.settings = s.readMailSettings()
+	if s.hasFilter {
+		s.afterConnect = func() {
+			s.send("host1", "anna@example.org", "waiting", "INBOX")
+			s.typeOnServers(s.guide.Block("DESTPORT"))
+		}
+	}
+	s.followPage()
+	s.typeOnServers("truncate -s 0 " + errorLog) // the installation has restarted Dovecot
+
+	s.use("host2", "passive")
+	if s.tryFeature != nil {
+		s.tryFeature(s, "host1")
+	}
+}
+
+// loseFirstServer cuts the power just after a delivery. The members send the mail of the last minutes again.
+func (s *installedSite) loseFirstServer() {
+	s.awaitComplete("b")
+	s.receive("host1", "last")
+	debianHosts(s.t, "", "kill", "host1")
+	s.awaitActive("b")
+	s.awaitLogin("host2")
+	s.awaitDelivery()
+	s.use("host2", "cut")
+
+	debianHosts(s.t, "", "start", "host1")
+	s.awaitComplete("a")
+	s.awaitHealthy()
+	if s.tryFeature != nil {
+		s.tryFeature(s, "host2")
+	}
+	s.expectMail("host1")
+	s.expectNoErrors()
+}
+
+func (s *installedSite) leave() {
+	if !s.hasSystemUsers { // the way back refuses while an account is disabled
+		s.typeOnServers(`sqlite3 -cmd ".timeout 60000" /etc/mail.db "update users set is_active = 1"`)
+		s.awaitComplete("a")
+	}
+
+	if s.hasFilter {
+		s.typeCommand("host2", "mailraft host disconnect --consent host2 2>&1 | grep 'first let the filter'")
+		s.typeOnServers(strings.Replace(s.guide.Block("DESTPORT"), "2525", "10026", 1))
+	}
+	s.goBackTo("host2")
+
+	if now := s.readMailSettings(); now != s.settings {
+		s.t.Errorf("the settings are\n%s\nbut were\n%s", now, s.settings)
+	}
+	s.use("host2", "back")
+}
+
+// updatePanel lets the panel write its settings anew. Mail that arrives meanwhile must wait for the one command.
+// It does so on the passive server, because the active one would fail over.
+func (s *installedSite) updatePanel(active string) {
+	host := passiveBeside[active]
+	s.expectNoErrors()
+	s.typeCommand(host, "sh update")
+	s.send(host, "anna@example.org", "update-of-"+host, "INBOX")
+	s.typeCommand(host, "mailraft host connect")
+
+	s.typeCommand(host, "postqueue -f && truncate -s 0 "+errorLog) // Dovecot has logged that it could not start
+	s.expectMail(host)
+	s.awaitHealthy()
+}
+
+func (s *installedSite) checkLoginScript(host string) {
+	s.typeCommand(host, "truncate -s 0 /var/log/logins")
+	s.awaitLogin(host)
+	if out := s.typeCommand(host, "sort -u /var/log/logins"); out != "anna@example.org panel panel\n" {
+		s.t.Errorf("the script of the panel has recorded %q", out)
+	}
+}
+
+// addDomain adds a domain as the panel does. Its mail enters at the passive server, and must reach the active one by mailraft.
+func (s *installedSite) addDomain(active string) {
+	passive := passiveBeside[active]
+	address := "dora@" + active + ".example"
+	rows := fmt.Sprintf("insert into domains (name) values ('%s.example'); insert into users (name) values ('%s')", active, address)
+	s.typeOnServers(`sqlite3 -cmd ".timeout 60000" /etc/mail.db "` + rows + `"`)
+
+	if err := sendText(passive, address, "Subject: new\r\n\r\n"); err != nil {
+		s.t.Fatal(err)
+	}
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", active, "--", "sh", "-c", "doveadm search -u "+address+" header X-Mailraft-Id activation | grep .")
+		return err
+	})
+
+	s.send(passive, "anna+Shop@example.org", "detail-for-"+active, "Shop")
+	s.expectMail(active)
+}
+
+// use does what senders and Anna do on an ordinary day. The tag marks the mail.
+func (s *installedSite) use(host, tag string) {
+	s.t.Helper()
+	var refusal *textproto.Error
+	if err := sendText(host, "nobody-here@example.org", "\r\n"); !errors.As(err, &refusal) || refusal.Code != 550 {
+		s.t.Errorf("mail to an unknown user on %s: got %v, want 550", host, err)
+	}
+
+	s.send(host, "anna@example.org", tag+"-deleted", "INBOX")
+	s.send(host, "anna@example.org", tag+"-moved", "INBOX")
+	s.receive(host, tag)
+	s.tidyInbox(host, tag)
+	s.expectMail(host)
+
+	if s.hasSystemUsers {
+		return
+	}
+	if err := sendText(host, "full@example.org", "Subject: "+tag+"-bounced\r\n\r\n"+strings.Repeat("too much text\r\n", 200)); err != nil {
+		s.t.Fatal(err)
+	}
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", host, "--", "grep", tag+"-bounced", "/var/tmp/outside")
+		return err
+	})
+}
+
+// receive sends a message and a spam, and waits for them. The Mail-in-a-Box marks the spam itself.
+func (s *installedSite) receive(host, tag string) {
+	s.t.Helper()
+	s.send(host, "anna@example.org", tag, "INBOX")
+	if !s.hasSystemUsers {
+		s.send(host, "anna@example.org", tag+"-offer", "Junk")
+	}
+	s.expectMail(host)
+}
+
+// send sends a message that Anna should find in a folder.
+func (s *installedSite) send(host, to, subject, folder string) {
+	s.t.Helper()
+	text := "Subject: " + subject + "\r\n\r\nhello\r\n"
+	if folder == "Junk" && !s.hasFilter {
+		text = "X-Spam-Flag: YES\r\n" + text
+	}
+	retry(s.t, func() error { return sendText(host, to, text) })
+	s.mail = append(s.mail, folder+" "+subject)
+}
+
+func sendText(host, to, text string) error {
+	c, err := smtp.Dial(net.JoinHostPort(host, "25"))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if err := errors.Join(c.Mail("you@example.net"), c.Rcpt(to)); err != nil {
+		return err
+	}
+
+	w, err := c.Data()
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(w, "From: you@example.net\r\nTo: %s\r\n%s", to, text)
+	return errors.Join(err, w.Close())
+}
+
+// tidyInbox moves one message to a new folder, and deletes another one after it has been there too.
+func (s *installedSite) tidyInbox(host, tag string) {
+	s.t.Helper()
+	err := s.runAsAnna(host, func(c *imapclient.Client) error {
+		inbox, err := readUIDs(c, "INBOX")
+		err = errors.Join(err, c.Create(tag, nil).Wait())
+		_, unmoved := c.Move(imap.UIDSetNum(inbox[tag+"-moved"][0], inbox[tag+"-deleted"][0]), tag).Wait()
+
+		folder, unread := readUIDs(c, tag)
+		deleted := &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}
+		return errors.Join(err, unmoved, unread, c.Store(imap.UIDSetNum(folder[tag+"-deleted"]...), deleted, nil).Close(), c.Expunge().Close())
+	})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	s.mail = slices.DeleteFunc(s.mail, func(m string) bool { return strings.HasPrefix(m, "INBOX "+tag+"-") })
+	s.mail = append(s.mail, tag+" "+tag+"-moved")
+}
+
+// expectMail waits until Anna has exactly the mail that she should have. She sees Expunged only after the way back.
+func (s *installedSite) expectMail(host string) {
+	s.t.Helper()
+	retry(s.t, func() error {
+		return s.runAsAnna(host, func(c *imapclient.Client) error {
+			var found []string
+			folders, err := c.List("", "*", nil).Collect()
+			for _, f := range folders {
+				if f.Mailbox == "Expunged" {
+					continue
+				}
+				bySubject, unread := readUIDs(c, f.Mailbox)
+				err = errors.Join(err, unread)
+				for subject, uids := range bySubject {
+					found = append(found, slices.Repeat([]string{f.Mailbox + " " + subject}, len(uids))...)
+				}
+			}
+
+			slices.Sort(found)
+			if slices.Sort(s.mail); !slices.Equal(found, s.mail) {
+				return errors.Join(err, fmt.Errorf("Anna has %q on %s, want %q", found, host, s.mail))
+			}
+			return err
+		})
+	})
+}
+
+// readUIDs selects a folder, and returns the UIDs of its messages by their subjects.
+func readUIDs(c *imapclient.Client, folder string) (map[string][]imap.UID, error) {
+	selected, err := c.Select(folder, nil).Wait()
+	if err != nil || selected.NumMessages == 0 {
+		return nil, err
+	}
+
+	messages, err := c.Fetch(imap.SeqSet{{Start: 1, Stop: selected.NumMessages}}, &imap.FetchOptions{UID: true, Envelope: true}).Collect()
+	uids := map[string][]imap.UID{}
+	for _, m := range messages {
+		uids[m.Envelope.Subject] = append(uids[m.Envelope.Subject], m.UID)
+	}
+	return uids, err
+}
+
+func (s *installedSite) runAsAnna(host string, run func(*imapclient.Client) error) error {
+	c, err := imapclient.DialTLS(net.JoinHostPort(host, "993"), &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+
+	name := "anna@example.org"
+	if s.hasSystemUsers {
+		name = "anna"
+	}
+	if err := c.Login(name, "secret").Wait(); err != nil {
+		return err
+	}
+	return run(c)
+}
+
+// errorLog has Dovecot's warnings and errors. common.sh names it.
+const errorLog = "/var/log/dovecot-errors"
+
+var loggedError = regexp.MustCompile(`.*(Error|Fatal|Panic): .*`)
+
+// disabledAccountError is a known flaw, which the guide admits.
+const disabledAccountError = "doveadm(absent@example.org): Error: User doesn't exist"
+
+func (s *installedSite) expectNoErrors() {
+	s.t.Helper()
+	for _, host := range s.mailboxHosts() {
+		log := strings.ReplaceAll(s.typeCommand(host, "cat "+errorLog), disabledAccountError, "")
+		if found := loggedError.FindAllString(log, -1); found != nil {
+			s.t.Errorf("Dovecot on %s has logged:\n%s", host, strings.Join(found, "\n"))
+		}
+	}
+}
+
+func (s *installedSite) typeOnServers(command string) {
+	s.t.Helper()
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, command)
+	}
+}
+
+func (s *installedSite) readMailSettings() (all string) {
+	for _, host := range s.mailboxHosts() {
+		all += debianHosts(s.t, "", "run", host, "--", "sh", "-c", "postconf -n; postconf -M; doveconf -n")
+	}
+	return all
+}

@@ -1,0 +1,85 @@
+# The row of each domain names a pipe to dovecot-lda, which files mail by the detail of its address. LMTP listens on loopback,
+# the shared namespace has no name, and the firewall drops all that it does not know.
+add_virtual_users '' 'acl mail_log notify'
+table transports "select transport from domains where name = '%s'"
+postconf -M 'dovecot/unix=dovecot unix - n n - - pipe flags=DRh user=vmail argv=/usr/lib/dovecot/deliver -f ${sender} -d ${user}@${domain} -m ${extension}'
+postconf -e transport_maps=proxy:sqlite:/etc/postfix/transports.cf virtual_transport=dovecot dovecot_destination_recipient_limit=1 \
+	'proxy_read_maps = $local_recipient_maps $transport_maps' smtpd_reject_unlisted_sender=yes enable_long_queue_ids=yes
+
+write_spam_rule /etc/dovecot/before.sieve
+echo 'boss:{PLAIN}secret' >/etc/dovecot/masters
+configure <<'END'
+ssl = required
+mail_uid = 2000
+mail_gid = 2000
+first_valid_uid = 2000
+last_valid_uid = 2000
+auth_master_user_separator = *
+passdb {
+  driver = passwd-file
+  args = /etc/dovecot/masters
+  master = yes
+}
+service auth {
+  unix_listener auth-userdb {
+    mode = 0660
+    user = vmail
+  }
+}
+service stats {
+  unix_listener stats-writer {
+    user = vmail
+  }
+}
+service lmtp {
+  user = vmail
+  process_min_avail = 2
+  inet_listener lmtp {
+    address = 127.0.0.1
+    port = 24
+  }
+}
+service managesieve-login {
+  inet_listener sieve {
+    address = 127.0.0.1
+  }
+}
+namespace inbox {
+  separator = /
+}
+namespace {
+  type = shared
+  separator = /
+  prefix = Shared/%%u/
+  location = maildir:%%h/Maildir:INDEX=~/Maildir/Shared/%%u
+  list = children
+}
+protocol imap {
+  mail_plugins = $mail_plugins imap_acl
+}
+protocol lda {
+  mail_plugins = $mail_plugins sieve
+  lda_mailbox_autocreate = yes
+}
+protocol lmtp {
+  lmtp_save_to_detail_mailbox = yes
+}
+plugin {
+  acl = vfile
+  acl_shared_dict = file:/var/vmail/shares
+  sieve_before = /etc/dovecot/before.sieve
+}
+END
+
+cat >/etc/nftables.conf <<'END'
+flush ruleset
+table inet site {
+	chain input {
+		type filter hook input priority 0; policy drop;
+		iif lo accept
+		ct state established,related accept
+		tcp dport { 25, 110, 143, 993, 995 } accept
+	}
+}
+END
+systemctl enable --now nftables
