@@ -23,6 +23,7 @@ import (
 type Stage struct {
 	Layout
 	Dir       string // exists only during a rehearsal; our scripts know a rehearsal by a home below it
+	LockFile  string // is locked during a rehearsal
 	IsPair    bool
 	IsRunning bool
 
@@ -74,6 +75,7 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 
 	_, err = os.Stat(filepath.Join(values.get("", "base_dir"), "master.pid"))
 	s.IsRunning = err == nil
+	s.LockFile = filepath.Join(values.get("", "base_dir"), "mailraft-rehearsal.lock")
 	return s, nil
 }
 

@@ -172,19 +172,19 @@ func findCause(messages string) string {
 
 // lock waits until no other rehearsal runs. The lock ends when the file is closed, or when the process dies.
 func (r *rehearsal) lock(ctx context.Context) (*os.File, error) {
-	parent, err := os.Open(filepath.Dir(r.Dir))
+	file, err := os.OpenFile(r.LockFile, os.O_CREATE|os.O_RDONLY, 0o600) // each user who can read a file can also lock it
 	if err != nil {
 		return nil, err
 	}
 
 	for {
-		err := syscall.Flock(int(parent.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
-			return parent, nil
+			return file, nil
 		}
 		if err != syscall.EWOULDBLOCK || ctx.Err() != nil {
-			parent.Close()
-			return nil, fmt.Errorf("lock %s: %w", parent.Name(), err)
+			file.Close()
+			return nil, fmt.Errorf("lock %s: %w", file.Name(), err)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
