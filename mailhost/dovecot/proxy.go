@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strconv"
 	"strings"
 )
@@ -44,8 +45,7 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 	for _, p := range []struct{ protocol, service string }{{"imap", "imap-login"}, {"pop3", "pop3-login"}, {"sieve", "managesieve-login"}} {
 		for _, found := range s.ownServices.find("service " + p.service + "/inet_listener*/port") {
 			get := func(name string) string { return s.ownServices.get("", strings.Join(found.sections, "/")+"/"+name) }
-			addresses := strings.NewReplacer(",", " ", "[", "", "]", "").Replace(cmp.Or(get("address"), get("listen"), listen))
-			port := UserPort{Service: p.service, Addresses: strings.Fields(addresses), HasTLS: get("ssl") == "yes"}
+			port := UserPort{Service: p.service, Addresses: s.listAddresses(found, listen), HasTLS: get("ssl") == "yes"}
 			port.Name = strings.TrimPrefix(found.sections[1], "inet_listener ")
 			port.Port, _ = strconv.Atoi(found.value) // doveconf has checked it
 			lacksTLS := port.HasTLS && s.own.get("", "ssl") == "no"
@@ -64,6 +64,55 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 	return ports, err
 }
 
+// ListOwnNetworks returns the addresses and networks at which the administrator's settings open a port for LMTP or doveadm.
+func (s *Setup) ListOwnNetworks(ctx context.Context, port int) (networks []string, err error) {
+	listeners := s.ownServices.find("service doveadm/inet_listener*/port")
+	if s.own.serves("lmtp") {
+		listeners = append(listeners, s.ownServices.find("service lmtp/inet_listener*/port")...)
+	}
+
+	for _, l := range listeners {
+		if l.value != strconv.Itoa(port) {
+			continue
+		}
+		listen, err := s.Server().ReadSetting(ctx, "listen")
+		if err != nil {
+			return nil, err
+		}
+
+		for _, name := range s.listAddresses(l, listen) {
+			if all, isWildcard := wildcards[name]; isWildcard {
+				networks = append(networks, all)
+				continue
+			}
+			addrs, err := net.DefaultResolver.LookupHost(ctx, name)
+			if err != nil {
+				return nil, fmt.Errorf("find the address of Dovecot's port %d: %w", port, err)
+			}
+			networks = append(networks, addrs...)
+		}
+	}
+	return networks, nil
+}
+
+// wildcards has the networks of the names that stand for all addresses of a family.
+var wildcards = map[string]string{"*": "0.0.0.0/0", "0.0.0.0": "0.0.0.0/0", "::": "::/0"}
+
+// listAddresses returns the addresses of the administrator's listener that has a setting. listen is Dovecot's global setting.
+func (s *Setup) listAddresses(ofListener setting, listen string) []string {
+	service, listener := ofListener.sections[0], strings.Join(ofListener.sections, "/")
+	get := func(section, name string) string { return s.ownServices.get("", section+"/"+name) }
+
+	list := cmp.Or(get(listener, "address"), get(listener, "listen"), get(service, "listen"), listen)
+	return strings.Fields(strings.NewReplacer(",", " ", "[", "", "]", "").Replace(list))
+}
+
+// localLogin is a protocol in which programs on the two servers may log in without TLS.
+type localLogin struct {
+	Protocol    string
+	RequiresTLS bool // from other clients, by "ssl = required"
+}
+
 // addProxy moves the ports for mail programs if the options name proxies.
 func (a *additions) addProxy() {
 	if len(a.Proxies) == 0 {
@@ -74,8 +123,15 @@ func (a *additions) addProxy() {
 	if strings.Contains(a.Proxies[len(a.Proxies)-1], ":") {
 		a.ProxyListen = "::"
 	}
-	// Dovecot 2.3 no longer sees that webmail is on the same host, and would demand TLS from it.
-	a.TrustedNetworks = strings.TrimSpace(a.own.get("", "login_trusted_networks") + " " + a.ProxyNetworks)
+
+	// Dovecot 2.3 no longer sees that webmail is on the same host, and would demand TLS from it. login_trusted_networks would
+	// also allow it, but would let each local user name a false address, and pass fields to the login.
+	for _, protocol := range []string{"imap", "pop3", "sieve"} {
+		if a.own.serves(protocol) {
+			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.own.get(protocol, "ssl") == "required"})
+		}
+	}
+
 	// Dovecot 2.4 takes each connection from a proxy for secure, unless TLS is required.
 	a.RequiresTLS = a.own.get("", "ssl") != "no" && a.own.get("", "auth_allow_cleartext") != "yes"
 }

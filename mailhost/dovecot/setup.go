@@ -194,9 +194,10 @@ type additions struct {
 	RemovedPrefix string
 
 	// Only a server behind HAProxy needs these.
-	ProxyNetworks, TrustedNetworks string
-	ProxyListen                    string // all addresses of the family that the proxies use
-	RequiresTLS                    bool
+	ProxyNetworks string
+	LocalLogins   []localLogin // only Dovecot 2.3 needs them
+	ProxyListen   string       // all addresses of the family that the proxies use
+	RequiresTLS   bool
 
 	// Only Dovecot 2.3 needs these. It logs errors about RemovedFolder wherever that namespace is unknown.
 	QuotaRules     []quotaRule
