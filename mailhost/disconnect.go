@@ -54,7 +54,7 @@ func (h *host) disconnect() error {
 	err := runSteps(h.removeMirror, h.setup.Remove,
 		func() error { return h.runSystemctl(restart...) },
 		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
-		func() error { return h.runProgram("nft", "table inet mailraft; delete table inet mailraft") })
+		func() error { return h.runProgram("nft", deleteTable) })
 	if err != nil {
 		return err
 	}

@@ -2,27 +2,90 @@ package mailhost
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"os/exec"
+	"os/user"
 	"slices"
 	"strconv"
+	"strings"
+	"syscall"
+	"time"
 
+	"mailraft/internal/files"
+	"mailraft/internal/program"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/postfix"
+	"mailraft/member/config"
 )
 
-// LMTP, the member's SMTP and Dovecot's moved ports trust their clients. This file keeps all other clients away from them.
+// LMTP, the member's SMTP and Dovecot's moved ports trust their clients, and their clients trust whatever answers there. We call
+// them inner ports. This file keeps strangers away from them, and also local users, such as that of a hacked webmail.
+//
+// Each server judges its own users, also when they connect to the other server, which sees only an address.
+
+const (
+	rootUID     = 0
+	pathTimeout = 15 * time.Second
+	deleteTable = "table inet mailraft; delete table inet mailraft"
+)
+
+// firewall has the values for files/firewall.nft.
+type firewall struct {
+	Hosts        []string // the addresses of the servers and of the witness
+	OwnAddresses []string // those that this host has; empty behind NAT
+	Monitors     []string // addresses and networks that may use the HTTP port
+	MemberUID    int
+	Inner        []innerPort
+}
+
+// innerPort names system users by their numbers, because a directory of users may not answer early in a boot.
+type innerPort struct {
+	Number      int
+	Owner       int      // the user that opens the port
+	Clients     []int    // the users that may connect, besides root
+	KeptAt      []string // the site had this port at these addresses before, so it may have clients that we do not know
+	carriesMail bool
+}
+
+// programUsers has the system users of the programs on this host. A program that is not installed has rootUID.
+type programUsers struct{ member, postfix, haproxy int }
 
 // checkFirewall returns all obstacles to protect. It changes nothing, and needs no member.
 func (h *host) checkFirewall() error {
-	if _, err := exec.LookPath("nft"); err != nil {
-		return fmt.Errorf("%w; on Debian, run: apt install nftables", err)
+	_, err := h.findProgramUsers()
+	if _, missing := exec.LookPath("nft"); missing != nil {
+		return errors.Join(err, fmt.Errorf("%w; on Debian, run: apt install nftables", missing))
 	}
-	return nil
+	return err
 }
 
-// protect closes the ports that ask for no password, or that believe a PROXY header, to all hosts but the members.
+func (h *host) findProgramUsers() (users programUsers, err error) {
+	findUID := func(name string) int {
+		found, failure := user.Lookup(cmp.Or(strings.TrimSpace(name), "root"))
+		if failure != nil {
+			err = errors.Join(err, fmt.Errorf("the firewall needs a system user: %w; create it with: useradd --system %s",
+				failure, strings.TrimSpace(name)))
+			return rootUID
+		}
+		uid, _ := strconv.Atoi(found.Uid) // it is a number on each system with nftables
+		return uid
+	}
+
+	// If one of these commands fails, that program cannot run either.
+	ofMember, _ := program.Run(h.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
+	ofPostfix, _ := program.Run(h.ctx, "", "postconf", "-xh", "mail_owner")
+	users.member, users.postfix = findUID(ofMember), findUID(ofPostfix)
+	if _, missing := exec.LookPath("haproxy"); missing == nil {
+		users.haproxy = findUID("haproxy") // files/haproxy.cfg names it
+	}
+	return users, err
+}
+
+// protect lets only the proper programs use the inner ports, and answer on them.
 func (h *host) protect() error {
 	if err := h.checkFirewall(); err != nil {
 		return err
@@ -30,35 +93,141 @@ func (h *host) protect() error {
 	if len(h.status.Members) < 3 && len(h.saved.Servers) == 0 {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
+
 	if len(h.Allow) > 0 {
 		h.saved.Allow = h.Allow
 	}
-	h.Allowed = slices.Clone(h.saved.Allow)
+	h.Firewall = firewall{Monitors: h.saved.Allow}
+	if err := runSteps(h.findHosts, h.findInnerPorts, h.tryRules); err != nil {
+		return err
+	}
+
+	h.saved.Hosts = h.Firewall.Hosts
+	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
+}
+
+// findHosts finds the addresses that may use the inner ports.
+func (h *host) findHosts() error {
+	var all []string
 	for _, s := range h.saved.Servers { // a server may not have joined yet
-		h.Allowed = append(h.Allowed, s.Addr)
+		all = append(all, s.Addr)
 	}
 	for _, m := range h.status.Members {
-		name, _, _ := net.SplitHostPort(m.Address)
-		addrs, err := net.DefaultResolver.LookupHost(h.ctx, name)
+		addrs, err := net.DefaultResolver.LookupHost(h.ctx, hostOf(m.Address))
 		if err != nil {
 			return fmt.Errorf("find the address of %s: %w", m.Name, err)
 		}
-		h.Allowed = append(h.Allowed, addrs...)
+		all = append(all, addrs...)
 	}
-	pair := doveadm.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
-	closed := []int{h.setup.LMTPPort, pair.Number, pair.Number + 1, pair.LinkNumber()}
-	for _, p := range h.Ports {
-		closed = append(closed, p.Moved(), cmp.Or(p.Direct(), p.Moved()))
+	h.Firewall.Hosts = slices.Compact(slices.Sorted(slices.Values(all)))
+
+	local, err := net.InterfaceAddrs()
+	for _, network := range local {
+		if addr, _, _ := strings.Cut(network.String(), "/"); slices.Contains(all, addr) {
+			h.Firewall.OwnAddresses = append(h.Firewall.OwnAddresses, addr)
+		}
 	}
-	h.Closed = []string{h.HTTPPort}
-	if h.isBehindPostfix() {
-		h.Closed = append(h.Closed, h.SMTPPort)
-	}
-	for _, port := range slices.Compact(closed) {
-		h.Closed = append(h.Closed, strconv.Itoa(port))
-	}
-	if err := h.writeTemplate(firewallFile, "nft", "--check", "-f"); err != nil {
+	return err
+}
+
+// findInnerPorts finds the inner ports with their programs. Dovecot, Postfix and HAProxy open their ports as root.
+func (h *host) findInnerPorts() error {
+	users, err := h.findProgramUsers()
+	if err != nil {
 		return err
 	}
-	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
+	member, haproxy := []int{users.member}, []int{users.haproxy}
+
+	pair := doveadm.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
+	inner := []innerPort{
+		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
+		{Number: pair.Number},
+		{Number: pair.Number + 1},
+		{Number: pair.LinkNumber()},
+		{Number: proxyCheckPort, Clients: haproxy},
+	}
+	if h.isBehindPostfix() {
+		number, _ := strconv.Atoi(h.SMTPPort) // the member has checked it
+		inner = append(inner,
+			innerPort{Number: number, Owner: users.member, Clients: []int{users.postfix}, carriesMail: true},
+			innerPort{Number: postfix.NoticePort, Clients: member})
+	}
+	for _, p := range h.Ports {
+		inner = append(inner, innerPort{Number: p.Moved(), Clients: haproxy})
+		if p.Direct() != 0 {
+			inner = append(inner, innerPort{Number: p.Direct(), Clients: member})
+		}
+	}
+
+	for i, p := range inner {
+		if inner[i].KeptAt, err = h.setup.ListOwnNetworks(h.ctx, p.Number); err != nil {
+			return err
+		}
+		if at := strings.Join(inner[i].KeptAt, " and "); at != "" {
+			h.printf("Note: port %d stays open at %s, because your own settings of Dovecot open it there.\n", p.Number, at)
+		}
+	}
+	h.Firewall.MemberUID, h.Firewall.Inner = users.member, inner
+	return nil
+}
+
+// tryRules writes and loads the rules. If they cut a path of the mail that has worked, it restores the old ones.
+func (h *host) tryRules() error {
+	old, _ := os.ReadFile(firewallFile) // there is none at the first run
+	if err := h.writeTemplate(firewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
+		return err
+	}
+
+	working := slices.DeleteFunc(h.listMailPaths(), func(p mailPath) bool { return !p.works(h.ctx) })
+	err := h.runProgram("nft", "-f", firewallFile)
+	for _, p := range working {
+		if !p.works(h.ctx) {
+			err = errors.Join(err, fmt.Errorf("the firewall would keep the user %d from port %d, so it is unchanged; check that the "+
+				`proper program has that port ("ss -ltnp"), and that net.ipv4.tcp_syncookies is not 2`, p.uid, p.port))
+		}
+	}
+
+	switch {
+	case err == nil:
+		return nil
+	case len(old) == 0:
+		return errors.Join(err, os.Remove(firewallFile), h.runProgram("nft", deleteTable))
+	}
+	return errors.Join(err, files.WriteFile(firewallFile, old), h.runProgram("nft", "-f", firewallFile))
+}
+
+// mailPath is a connection that a system user must be able to open.
+type mailPath struct {
+	uid, port int
+	addr      string
+}
+
+func (h *host) listMailPaths() (paths []mailPath) {
+	addr := cmp.Or(cmp.Or(h.Firewall.OwnAddresses...), "127.0.0.1")
+	for _, p := range h.Firewall.Inner {
+		for _, uid := range p.Clients {
+			if p.carriesMail {
+				paths = append(paths, mailPath{uid: uid, port: p.Number, addr: addr})
+			}
+		}
+	}
+	return paths
+}
+
+// works connects in another process, because all threads of this one have the same user.
+func (p mailPath) works(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, pathTimeout)
+	defer cancel()
+
+	cmd := exec.CommandContext(ctx, "bash", "-c", `exec 3<>"/dev/tcp/$0/$1"`, p.addr, strconv.Itoa(p.port))
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
+	return cmd.Run() == nil
+}
+
+// nameFamily returns the word of nftables for the family of an address or network.
+func nameFamily(addr string) string {
+	if strings.Contains(addr, ":") {
+		return "ip6"
+	}
+	return "ip"
 }

@@ -37,7 +37,7 @@ const (
 	haproxyService  = "mailraft-haproxy"
 
 	usualDoveadmPort = 12345
-	proxyCheckPort   = "8124" // files/haproxy.cfg opens it
+	proxyCheckPort   = 8124 // files/haproxy.cfg opens it
 )
 
 //go:embed files
@@ -45,7 +45,7 @@ var hostTemplates embed.FS
 
 // Options are what the commands of a host need from the command line.
 type Options struct {
-	// Allow lists further addresses and networks that may use the closed ports. If it is empty, the last list stays.
+	// Allow lists further addresses and networks that may use the port for monitoring. If it is empty, the last list stays.
 	Allow []string
 	// Consents name the dangers that the administrator accepts. An error names the value that it needs.
 	Consents []string
@@ -106,7 +106,7 @@ type host struct {
 
 	SMTPPort, HTTPPort string
 	Ports              []dovecot.UserPort
-	Allowed, Closed    []string // addresses and ports of the firewall
+	Firewall           firewall
 
 	// findDatabase sets these.
 	Database   api.Database
@@ -119,6 +119,7 @@ type host struct {
 // savedHost is the content of hostFile.
 type savedHost struct {
 	Allow   []string         `json:"allow,omitempty"`
+	Hosts   []string         `json:"hosts,omitempty"`   // the addresses of the servers and of the witness
 	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
 	// FilterUsers are the system users of a filter between Postfix and the member.
 	FilterUsers []int `json:"filter_users,omitempty"`
@@ -238,7 +239,8 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
 	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
-	all := template.Must(template.New("").Funcs(template.FuncMap{"isIPv6": isIPv6, "bracket": bracket}).ParseFS(hostTemplates, "files/*"))
+	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": nameFamily}
+	all := template.Must(template.New("").Funcs(functions).ParseFS(hostTemplates, "files/*"))
 	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
 		return err
 	}

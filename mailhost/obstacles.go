@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -88,7 +89,7 @@ func (h *host) checkMemberPorts() (err error) {
 		return nil
 	}
 
-	for _, port := range []string{h.SMTPPort, usualClusterPort, h.HTTPPort, proxyCheckPort} {
+	for _, port := range []string{h.SMTPPort, usualClusterPort, h.HTTPPort, strconv.Itoa(proxyCheckPort)} {
 		if !isPortFree(port) {
 			err = errors.Join(err, fmt.Errorf(`mailraft needs port %s; move the program that "ss -ltnp sport = :%[1]s" shows`, port))
 		}

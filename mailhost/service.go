@@ -58,7 +58,9 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		return o.askQuorum(ctx, saved.Servers[1].Addr, at)
 	}
 	mirror.Register(ctx, methods)
+	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // fails only for a type without methods
 	go server.Serve(ctx, o.Logger, methods)
+	go shareBans(ctx, o.Logger, server)
 	go mirror.Run(ctx)
 
 	send := func(ctx context.Context, database string, order api.ServerOrder) error {

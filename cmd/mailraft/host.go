@@ -40,11 +40,12 @@ func hostCommand() *cli.Command {
 			onHostWithAddress(mailhost.Replace), consent, dryRun, verbose),
 		newCommand("protect",
 			"close the ports that only members may use\n"+
-				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. "+
+				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports, "+
+				"which also keeps local users away from them. "+
 				"Your own rules stay. Run it again after a member has got another address.\n\n"+
 				example("mailraft host protect --allow 192.0.2.50"),
 			onHost(mailhost.Protect),
-			listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun, verbose),
+			listFlag("allow", "`ADDRESS` or network of your monitoring, which may use the HTTP port"), dryRun, verbose),
 		newCommand("connect",
 			"let mail and mail programs reach the active Dovecot\n"+
 				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+
