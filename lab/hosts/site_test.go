@@ -63,6 +63,7 @@ func addToSite(t *testing.T, release, keptHost string) {
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followPage()
 	s.failToConnectAgain()
+	s.attackAsWebmail()
 	s.probe("host1", "active")
 	s.probe("host2", "passive")
 	s.checkPassiveUnused()
@@ -70,6 +71,10 @@ func addToSite(t *testing.T, release, keptHost string) {
 	s.checkSearch()
 	s.typeCommand("host1", "systemctl restart nftables && sleep 2") // it deletes all tables
 	s.checkStranger("host1", "host2")
+	if release == "bookworm" { // these steps are slow
+		s.keepPaths()
+		s.guessThroughOtherServer()
+	}
 
 	debianHosts(t, "", "kill", "host1")
 	s.awaitActive("b")
@@ -78,6 +83,7 @@ func addToSite(t *testing.T, release, keptHost string) {
 	debianHosts(t, "", "start", "host1")
 	s.addIPv6("host1")
 	s.checkStranger("host1")
+	s.knockAsWebmail("host1")
 	s.awaitComplete("a")
 	s.awaitHealthy()
 

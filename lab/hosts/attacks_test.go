@@ -1,0 +1,247 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+)
+
+// A hole in a webmail gives an attacker the user www-data. These steps of the site test try what mailraft could add to that
+// user's power. They begin and end with host1 as the active server.
+
+const (
+	// innerPorts are open only to the proper programs. 12346 is open on host2, and 925 and 8124 on loopback.
+	innerPorts = "24 925 2525 8124 12345 12346 12347 10110 10143 10993 10995 14190 20143 20993"
+	asWebmail  = "setpriv --reuid www-data --regid www-data --clear-groups "
+)
+
+func (s *site) attackAsWebmail() {
+	began := time.Now()
+	s.knockAsWebmail("host1")
+	s.knockAsWebmail("host2")
+	s.knockFromContainer()
+	s.nameFalseAddress()
+	s.keepSessionOverFlush()
+	s.lockRehearsalOut()
+	s.takePorts()
+	s.knockAsMonitoring()
+	s.t.Logf("the attacks took %.0f seconds", time.Since(began).Seconds())
+}
+
+// runScript runs a script of bash on a host, and returns what it prints.
+func (s *site) runScript(host, script string) string {
+	s.t.Helper()
+	return strings.TrimSpace(debianHosts(s.t, "", "run", host, "--", "bash", "-c", script))
+}
+
+// knock returns a command that prints the inner ports that accept a connection at some addresses.
+func knock(addresses string) string {
+	return `bash -c 'for address in ` + addresses + `; do for port in ` + innerPorts + `; do
+		(exec 3<>/dev/tcp/$address/$port) 2>/dev/null && echo -n "$address:$port "; done; done; true'`
+}
+
+// knockAsWebmail also tries a second address of the other server, which the rules on this one do not know.
+func (s *site) knockAsWebmail(host string) {
+	other := map[string]string{"host1": "host2", "host2": "host1"}[host]
+	s.runScript(other, "ip address add 192.0.2.99/24 dev host0")
+	s.runScript(host, "ip neighbour flush to 192.0.2.99")
+
+	addresses := "127.0.0.1 127.0.0.2 ::1 ::ffff:127.0.0.1 192.0.2.11 192.0.2.12 192.0.2.99 2001:db8::11 2001:db8::12"
+	if open := s.runScript(host, asWebmail+knock(addresses)); open != "" {
+		s.t.Errorf("www-data on %s reaches %s", host, open)
+	}
+
+	s.runScript(host, asWebmail+"curl -sSf -o /dev/null http://127.0.0.1:8125/metrics") // as a local monitoring does
+	s.runScript(other, "ip address delete 192.0.2.99/24 dev host0")
+}
+
+// knockFromContainer tries a webmail in a container, whose connections get the address of its host.
+func (s *site) knockFromContainer() {
+	open := s.runScript("host1", `set -e
+		ip netns add box
+		ip link add box type veth peer box netns box
+		ip address add 198.51.100.1/24 dev box && ip link set box up
+		ip -n box address add 198.51.100.2/24 dev box && ip -n box link set box up && ip -n box route add default via 198.51.100.1
+		sysctl -qw net.ipv4.ip_forward=1
+		nft 'table ip box { chain nat { type nat hook postrouting priority 100; ip saddr 198.51.100.2 masquerade; }; }'
+		nsenter --net=/run/netns/box curl -ksSf -o /dev/null -X CAPABILITY imaps://192.0.2.12/
+		nsenter --net=/run/netns/box `+knock("192.0.2.11 192.0.2.12")+`
+		nft delete table ip box && ip netns delete box`)
+	if open != "" {
+		s.t.Errorf("a container reaches %s", open)
+	}
+}
+
+// nameFalseAddress uses the command by which a trusted proxy names its client. The login without TLS must work nevertheless.
+func (s *site) nameFalseAddress() {
+	const commands = `a ID ("x-originating-ip" "203.0.113.8")\r\nb LOGIN carl@example.org secret\r\nc LOGOUT\r\n`
+	for _, host := range s.mailboxHosts() {
+		replies := s.runScript(host, asWebmail+`bash -c 'exec 3<>/dev/tcp/127.0.0.1/143; printf "$0" >&3; cat <&3' '`+commands+`'`)
+		if !strings.Contains(replies, "b OK") {
+			s.t.Errorf("the webmail on %s cannot log in:\n%s", host, replies)
+		}
+	}
+
+	if strings.Contains(s.readLog("host1", "dovecot"), "rip=203.0.113.8") {
+		s.t.Error("Dovecot believes the address that www-data names")
+	}
+}
+
+// keepSessionOverFlush opens LMTP while the firewall is missing, and uses that session after the firewall is back.
+func (s *site) keepSessionOverFlush() {
+	reply := s.runScript("host1", `
+		coproc `+asWebmail+`bash -c 'read; exec 3<>/dev/tcp/127.0.0.1/24; head -n 1 <&3; read; echo NOOP >&3; head -n 1 <&3' 2>/dev/null
+		exec 4<&${COPROC[0]} 5>&${COPROC[1]}
+		nft flush ruleset && echo >&5 && head -n 1 <&4
+		systemctl restart nftables mailraft-firewall && echo >&5 && cat <&4`)
+	if !strings.HasPrefix(reply, "220 ") || strings.Contains(reply, "\n250 ") {
+		s.t.Errorf("www-data got these replies of LMTP, want only the greeting:\n%s", reply)
+	}
+}
+
+// lockRehearsalOut locks all that www-data can open among the data of Dovecot. The setup ends with a rehearsal.
+func (s *site) lockRehearsalOut() {
+	_, err := tryDebianHosts("", "run", "host2", "--", "bash", "-c", `
+		coproc `+asWebmail+`bash -c 'for path in /var/lib/dovecot{,/*} /run/dovecot{,/*}; do
+			[ -r $path -a ! -S $path -a ! -p $path ] && exec {file}<$path && flock --wait 10 $file; done; echo; read'
+		read <&${COPROC[0]} && mailraft dovecot setup && echo >&${COPROC[1]}`)
+	if err != nil {
+		s.t.Errorf("www-data keeps the rehearsal from running: %v", err)
+	}
+}
+
+// takePorts opens the ports of the passive server while its programs are stopped, as they are during an upgrade.
+func (s *site) takePorts() {
+	thief, err := os.ReadFile("testdata/thief.pl")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.writeFile("host2", "/tmp/thief.pl", string(thief))
+
+	// Root knocks twice, because only the second connection finds the queue full. Postfix must use the other member.
+	ports := strings.TrimPrefix(innerPorts, "24 925 ") + " 4190 8125"
+	taken := s.runScript("host2", `
+		systemctl stop mailraft-host mailraft-haproxy dovecot mailraft
+		coproc `+asWebmail+`perl /tmp/thief.pl `+ports+`
+		exec 4<&${COPROC[0]} 5>&${COPROC[1]}
+		read ready <&4 && [ $ready = ready ] || exit
+		for port in `+ports+` `+ports+`; do timeout 2 bash -c "exec 3<>/dev/tcp/127.0.0.1/$port" & done
+		echo Subject: code-4711 | sendmail anna@example.org
+		timeout 60 sh -c 'until sleep 1 && postqueue -p | grep -q "is empty"; do true; done'
+		echo >&5 && sort -u <&4 | xargs
+		systemctl start mailraft dovecot mailraft-haproxy mailraft-host`)
+	if taken != "" {
+		s.t.Errorf("www-data got connections on the ports %s", taken)
+	}
+
+	s.awaitDelivery()
+	if s.runScript("host1", "doveadm search -u anna@example.org mailbox INBOX subject code-4711") == "" {
+		s.t.Error("the mailbox lacks the message that was sent while www-data had the port of the member")
+	}
+}
+
+func (s *site) knockAsMonitoring() {
+	const monitoring = "192.0.2.50"
+	s.typeCommand("host1", "mailraft host protect --allow "+monitoring)
+	s.typeCommand("client", "ip address add "+monitoring+"/24 dev hosts")
+
+	dialer := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(monitoring)}}
+	var open []string
+	for port := range strings.FieldsSeq(innerPorts + " 8125") {
+		if c, err := dialer.Dial("tcp", "192.0.2.11:"+port); err == nil {
+			c.Close()
+			open = append(open, port)
+		}
+	}
+	if got := strings.Join(open, " "); got != "8125" {
+		s.t.Errorf("the monitoring reaches the ports %q, want only 8125", got)
+	}
+
+	s.typeCommand("client", "ip address delete "+monitoring+"/24 dev hosts")
+}
+
+// keepPaths checks that the firewall cuts no path that has worked: neither that of the mail, nor one to the site's own listener.
+func (s *site) keepPaths() {
+	// With this setting, no answer of a listener has an owner.
+	out := s.typeCommand("host2", `systemctl stop mailraft-host && mv /etc/mailraft/firewall.nft /root && nft flush ruleset &&
+		sysctl -qw net.ipv4.tcp_syncookies=2 && ! mailraft host protect && ! nft list table inet mailraft &&
+		sysctl -qw net.ipv4.tcp_syncookies=1`)
+	if !strings.Contains(out, "from port 2525") {
+		s.t.Error("the command does not name the path that it would cut")
+	}
+
+	const listener = "service lmtp {\n inet_listener own {\n port = 24\n address = localhost\n }\n}\n"
+	s.writeFile("host2", "/etc/dovecot/conf.d/99-own.conf", listener)
+	s.typeCommand("host2", "mailraft host protect")
+	if open := s.runScript("host2", asWebmail+knock("127.0.0.1 192.0.2.11 192.0.2.12")); open != "127.0.0.1:24" {
+		s.t.Errorf("a client of the site's own listener reaches %q, want only that listener", open)
+	}
+	s.typeCommand("host2", "rm /etc/dovecot/conf.d/99-own.conf && mailraft host protect && systemctl start mailraft-host")
+}
+
+// jail is that of a site that bans on all ports, and even its own addresses.
+const jail = `[DEFAULT]
+backend = systemd
+banaction = nftables-allports
+ignoreself = false
+maxretry = 2
+[sshd]
+enabled = false
+[dovecot]
+enabled = true
+`
+
+// guessThroughOtherServer lets the fail2ban of the active server ban a client that uses only the passive one.
+func (s *site) guessThroughOtherServer() {
+	s.installPackages("host1", "fail2ban", "python3-systemd")
+	s.writeFile("host1", "/etc/fail2ban/jail.d/mail.local", jail)
+	s.typeCommand("host1", "systemctl restart fail2ban && until fail2ban-client status dovecot; do sleep 1; done")
+
+	const ipv4, ipv6 = "192.0.2.12", "[2001:db8::12]"
+	for _, address := range []string{ipv4, ipv6} {
+		s.awaitClosed(address, "anna@example.org:wrong")
+	}
+	s.typeCommand("host1", "fail2ban-client unban 192.0.2.1")
+	s.awaitLogin(ipv4)
+	s.awaitClosed(ipv6, "anna@example.org:secret")
+
+	// The users of a webmail mistype their passwords, too.
+	for _, address := range []string{"127.0.0.1", "192.0.2.12"} {
+		s.typeCommand("host2", "for try in 1 2; do curl -s --user anna@example.org:wrong imap://"+address+"/ & done; wait")
+	}
+	for _, address := range []string{"127.0.0.1", "192.0.2.12"} {
+		retry(s.t, func() error {
+			_, err := tryDebianHosts("", "run", "host1", "--", "grep", "-F", "Unban "+address, "/var/log/fail2ban.log")
+			return err
+		})
+	}
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", "host2", "--", "curl", "-sSf", "--user", "anna@example.org:secret", "imap://192.0.2.12/")
+		return err
+	})
+
+	// A server that fails cannot say that its bans have ended.
+	s.awaitClosed(ipv6, "anna@example.org:secret")
+	s.typeCommand("host1", "systemctl stop mailraft-host && systemctl disable --now fail2ban")
+	s.awaitLogin(ipv6)
+	s.typeCommand("host1", "systemctl start mailraft-host")
+	s.awaitHealthy()
+}
+
+// awaitClosed logs in until the client can no longer connect to an address.
+func (s *site) awaitClosed(address, login string) {
+	s.t.Helper()
+	const cannotConnect = 7 // see curl(1)
+	retry(s.t, func() error {
+		curl := exec.Command("curl", "-ksS", "--user", login, "imaps://"+address+"/")
+		if out, _ := curl.CombinedOutput(); curl.ProcessState.ExitCode() != cannotConnect {
+			return fmt.Errorf("the client still reaches %s: %s", address, out)
+		}
+		return nil
+	})
+}
