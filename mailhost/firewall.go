@@ -148,8 +148,9 @@ func (h *host) findInnerPorts() error {
 	}
 	if h.isBehindPostfix() {
 		number, _ := strconv.Atoi(h.SMTPPort) // the member has checked it
+		senders := append([]int{users.postfix}, h.findFilterUsers()...)
 		inner = append(inner,
-			innerPort{Number: number, Owner: users.member, Clients: []int{users.postfix}, carriesMail: true},
+			innerPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
 			innerPort{Number: postfix.NoticePort, Clients: member})
 	}
 	for _, p := range h.Ports {
