@@ -212,7 +212,7 @@ func (s *site) readLog(host, unit string) string {
 }
 
 func (s *site) checkPassiveUnused() {
-	loginOrDelivery := regexp.MustCompile(`.*(-login: Log(in|ged in)|stored mail|saved mail).*`)
+	loginOrDelivery := regexp.MustCompile(`.*(-login: Log(in|ged in):|stored mail|saved mail).*`)
 	if use := loginOrDelivery.FindString(s.readLog("host2", "dovecot")); use != "" {
 		s.t.Errorf("the passive Dovecot was used: %s", use)
 	}
@@ -220,7 +220,7 @@ func (s *site) checkPassiveUnused() {
 
 func (s *site) checkAddressesOfUsers() {
 	log := s.readLog("host1", "dovecot")
-	if login := regexp.MustCompile(`.*-login: Log(in|ged in).* rip=192\.0\.2\.1[12],.*`).FindString(log); login != "" {
+	if login := regexp.MustCompile(`.*-login: Log(in|ged in):.* rip=192\.0\.2\.1[12],.*`).FindString(log); login != "" {
 		s.t.Errorf("Dovecot sees the address of a proxy: %s", login)
 	}
 	if !strings.Contains(log, "rip=2001:db8::1,") {
