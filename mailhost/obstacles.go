@@ -63,7 +63,7 @@ func (h *host) checkServer() error {
 		noProxy = errors.New("HAProxy is missing; on Debian, run: apt install haproxy")
 	}
 	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 && !postfix.IsRunning(h.ctx) {
-		noPostfix = errors.New("Postfix does not run; start it: systemctl start postfix")
+		noPostfix = errors.New("no Postfix runs here; start it: systemctl start postfix")
 	}
 
 	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsError, h.checkDovecot(), h.checkTransports())

@@ -81,7 +81,7 @@ func (a *additions) checkSystemAccounts(users []string) error {
 		ownsHome := err == nil && int(home.Sys().(*syscall.Stat_t).Uid) == uid
 		isProgram := uid < firstUID || uid > lastUID
 		if isProgram && !ownsHome {
-			return fmt.Errorf("Dovecot lists accounts that can have no mailbox, such as %s; "+
+			return fmt.Errorf("the list of users has accounts that can have no mailbox, such as %s; "+
 				"set first_valid_uid = %d and last_valid_uid = %d, or remove the userdb passwd if no system user has mail", name, firstUID, lastUID)
 		}
 	}
