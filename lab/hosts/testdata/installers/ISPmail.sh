@@ -31,4 +31,5 @@ plugin {
 }
 END
 echo 'require ["vnd.dovecot.pipe", "copy"]; pipe :copy "learn";' >/etc/dovecot/learn.sieve
+systemctl restart dovecot # sievec asks the running Dovecot for its settings
 sievec /etc/dovecot/learn.sieve
