@@ -95,8 +95,10 @@ func (s *Setup) ListOwnNetworks(ctx context.Context, port int) (networks []strin
 	return networks, nil
 }
 
-// wildcards has the networks of the names that stand for all addresses of a family.
-var wildcards = map[string]string{"*": "0.0.0.0/0", "0.0.0.0": "0.0.0.0/0", "::": "::/0"}
+// wildcards has the networks of the names by which the administrator's listeners take all addresses of a family.
+var wildcards = map[string]string{"*": anyIPv4 + "/0", anyIPv4: anyIPv4 + "/0", "::": "::/0"}
+
+var anyIPv4 = net.IPv4zero.String()
 
 // listAddresses returns the addresses of the administrator's listener that has a setting. listen is Dovecot's global setting.
 func (s *Setup) listAddresses(ofListener setting, listen string) []string {
