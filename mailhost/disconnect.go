@@ -26,7 +26,8 @@ func (h *host) disconnect() error {
 	case len(h.Consents) > 0:
 		return UsageError{fmt.Errorf("--consent must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
-		return errors.New(`no database has a copy on the host of a member; to restore the settings nevertheless, add --consent NAME`)
+		return fmt.Errorf("no database has a copy on the host of a member; to restore the settings nevertheless, add --consent %s",
+			h.member.Values.Name)
 	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
 		return fmt.Errorf("this server is active, so first run this command on %s; if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers[1].Addr, h.Database.Name, h.Servers[1].Copy)

@@ -154,7 +154,16 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	if err != nil {
 		return err
 	}
-	return runSteps(h.readStatus, h.readDovecot, func() error { return run(h) })
+
+	err = h.readStatus()
+	if err != nil && h.member.Values.Name == "" {
+		return errors.New(`this host is not a member yet; run "mailraft host init" on the server that has the mail, ` +
+			`or "mailraft host replace" on a survivor, and then "mailraft host join" on each new host`)
+	}
+	if err != nil {
+		return err
+	}
+	return runSteps(h.readDovecot, func() error { return run(h) })
 }
 
 // newHost reads the files of mailraft on this host.

@@ -67,6 +67,9 @@ func Init(ctx context.Context, o Options, second string) error {
 		return errors.New(`this server is installed already; "mailraft host connect" repairs its settings, ` +
 			`and "mailraft host replace" replaces the other server`)
 	}
+	if earlier := h.saved.Pairing; earlier != nil && !earlier.AddsDatabase {
+		return errors.New(`this server has begun to join another one; repeat "mailraft host join", or ` + beginAgain)
+	}
 
 	own, err := findOwnAddress(second)
 	if err != nil {
@@ -101,7 +104,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err != nil {
 		return err
 	}
-	return h.inviteHosts()
+	return runSteps(h.readStatus, h.inviteHosts)
 }
 
 // newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
@@ -144,6 +147,9 @@ func (h *host) inviteHosts() error {
 		return err
 	}
 
+	second := h.inviteServer(forServer.Token, forServer.Address)
+	second.Messages = h.countMessages()
+
 	h.printf(`This server can use mailraft, and has created the boundary. Postfix and Dovecot are not changed yet.
 
 1. On the witness, run "mailraft host join", and paste this token:
@@ -155,8 +161,7 @@ func (h *host) inviteHosts() error {
 %s
 
 3. On this server, run "mailraft host connect".
-`, invitation{Token: forWitness.Token, Member: forWitness.Address, Pairing: pairing{Consents: h.saved.Pairing.Consents}},
-		h.saved.Servers[1].Addr, h.inviteServer(forServer.Token, forServer.Address))
+`, h.invite(forWitness.Token, forWitness.Address), h.saved.Servers[1].Addr, second)
 	return nil
 }
 
@@ -182,7 +187,7 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	obstacles := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member))
+	obstacles := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
 
 	if boundary.IsWitnessToken(invited.Token) {
 		return h.joinAsWitness(invited, own, obstacles)
@@ -191,6 +196,10 @@ func Join(ctx context.Context, o Options) error {
 }
 
 func (h *host) joinAsWitness(invited invitation, own string, obstacles error) error {
+	if own == invited.Servers[0].Addr {
+		return fmt.Errorf(`this token is for the witness, but "mailraft host init" was told that %s is the second server; `+
+			"paste the other token, or repeat that command with the right address", own)
+	}
 	if err := listObstacles(obstacles); err != nil {
 		return err
 	}
@@ -213,11 +222,16 @@ func (h *host) joinAsServer(invited invitation, own string, obstacles error) err
 	if err := h.readDovecot(); err != nil {
 		return err
 	}
+	obstacles = errors.Join(obstacles, h.checkCurrent(invited), h.checkOrder(invited))
+
+	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
+	h.SMTPPort = invited.SMTPPort
 
 	// A replacement may have got the settings of the survivor, in which Postfix leads to mailraft already.
-	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
-	h.saved.Postfix = invited.Postfix
-	h.SMTPPort = invited.SMTPPort
+	// If this command is repeated, the own record stays, because the way back needs it.
+	if len(h.saved.Postfix) == 0 {
+		h.saved.Postfix = invited.Postfix
+	}
 
 	if err := listObstacles(obstacles, h.checkServer(), h.checkMemberPorts()); err != nil {
 		return err

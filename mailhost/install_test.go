@@ -37,6 +37,9 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 		Servers:  []mailboxServer{first, second},
 		Pairing:  &pairing{Secret: "secret", RunsService: true, AddsDatabase: true},
 	}}
+	if forWitness := h.invite("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
+		t.Error("the witness gets the secret")
+	}
 
 	got, err := parseInvitation(h.inviteServer("token", "10.0.0.1:8025").String())
 	want := invitation{

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/postfix"
-	"mailraft/member/boundary"
 )
 
 // A further host needs a token of the boundary, and a second server also the secret of the pair and the address of the first.
@@ -21,32 +21,47 @@ const invitationPrefix = "mailraft-host1."
 // invitationLifetime leaves time to remove the obstacles on a new server.
 var invitationLifetime = mail.DurationOf(24 * time.Hour)
 
-// invitation is the content of a token of "host init" or "host replace". A witness gets only Token, Member and the consents.
+// invitation is the content of a token of "host init" or "host replace". A witness never gets the secret.
 type invitation struct {
 	Token  string `json:"token,omitempty"` // of the boundary; empty if the invited server is a member already
 	Member string `json:"member"`          // HOST:PORT of the inviting member
 
+	// These let the invited host notice a mistake before it changes anything.
+	Boundary      string   `json:"boundary,omitempty"` // its ID
+	Names         []string `json:"names,omitempty"`    // of the members that stay
+	Messages      int      `json:"messages,omitempty"` // in the inboxes of the first server
+	IsReplacement bool     `json:"is_replacement,omitempty"`
+
 	Pairing  pairing          `json:"pairing,omitzero"`
 	SMTPPort string           `json:"smtp_port,omitempty"`
 	Database string           `json:"database,omitempty"`
-	Servers  []mailboxServer  `json:"servers,omitempty"` // the invited one comes first
+	Servers  []mailboxServer  `json:"servers,omitempty"` // the new one comes first
 	Postfix  postfix.Settings `json:"postfix,omitempty"` // as in savedHost, for the way back
+}
+
+// invite returns the part of an invitation that each host gets.
+func (h *host) invite(token, member string) invitation {
+	i := invitation{Token: token, Member: member, Boundary: h.status.Boundary.ID}
+	i.Servers = []mailboxServer{h.saved.Servers[1], h.saved.Servers[0]}
+	i.Pairing.Consents = h.saved.Pairing.Consents
+
+	for _, m := range h.status.Members {
+		if m.State != api.MemberRetired && hostOf(m.Address) != i.Servers[0].Addr {
+			i.Names = append(i.Names, m.Name)
+		}
+	}
+	return i
 }
 
 // inviteServer returns the invitation for the other server of the saved pairing.
 func (h *host) inviteServer(token, member string) invitation {
-	other := *h.saved.Pairing
-	other.RunsService, other.AddsDatabase = !other.RunsService, false
+	i := h.invite(token, member)
+	i.SMTPPort, i.Database, i.Postfix = h.SMTPPort, h.saved.Database, h.saved.Postfix
 
-	return invitation{
-		Token:    token,
-		Member:   member,
-		Pairing:  other,
-		SMTPPort: h.SMTPPort,
-		Database: h.saved.Database,
-		Servers:  []mailboxServer{h.saved.Servers[1], h.saved.Servers[0]},
-		Postfix:  h.saved.Postfix,
-	}
+	i.Pairing = *h.saved.Pairing
+	i.IsReplacement = !i.Pairing.AddsDatabase
+	i.Pairing.RunsService, i.Pairing.AddsDatabase = !i.Pairing.RunsService, false
+	return i
 }
 
 // String returns the token that the administrator carries.
@@ -66,8 +81,7 @@ func parseInvitation(token string) (i invitation, err error) {
 	if err == nil {
 		err = json.Unmarshal(text, &i)
 	}
-	isComplete := len(i.Servers) == 2 || boundary.IsWitnessToken(i.Token)
-	if err != nil || !isComplete {
+	if err != nil || len(i.Servers) != 2 {
 		return i, errors.New("the token is incomplete; paste all of it, as one line")
 	}
 	return i, nil

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/postfix"
 
 	"github.com/dustin/go-humanize/english"
@@ -19,8 +21,13 @@ import (
 // An administrator should learn all that is in the way in one run, and before anything is changed. This file has the checks
 // with which the commands begin. An obstacle is an error that names its remedy.
 
-// consentNetwork is the value of --consent that accepts plain text between hosts with public addresses.
-const consentNetwork = "plain-text"
+// These are values of --consent.
+const (
+	consentNetwork  = "plain-text" // between hosts with public addresses
+	consentMoreMail = "more-mail"  // the second server has more mail than the first one
+)
+
+const beginAgain = `see "Give up or begin again" in docs/behind-postfix.md`
 
 // listObstacles returns one error that lists the given ones, and those that they join. It returns nil if there are none.
 func listObstacles(found ...error) error {
@@ -81,6 +88,68 @@ func (h *host) checkDovecot() error {
 		printFileChanges(h.Out, h.setup, plan)
 	}
 	return err
+}
+
+// checkMember returns an obstacle unless this host is a member of the inviting boundary, or can become one at its address.
+func (h *host) checkMember(invited invitation, own string) error {
+	hostname, _ := os.Hostname() // "boundary join" reports a failure
+	name, _, _ := strings.Cut(hostname, ".")
+	isTaken := func(other string) bool { return strings.EqualFold(other, name) }
+	isMember, addr := h.readStatus() == nil, hostOf(h.member.Values.Cluster.Listen)
+
+	switch {
+	case isMember && h.status.Boundary.ID != invited.Boundary:
+		return errors.New("this host belongs to another installation than the token; check both, or " + beginAgain)
+	case isMember:
+		return nil
+	case addr != "" && addr != own:
+		return fmt.Errorf("/etc/mailraft is for the host %s; if you have copied it, run: "+
+			"rm -r /etc/mailraft && apt purge mailraft, and install the package again", addr)
+	case slices.ContainsFunc(invited.Names, isTaken) && h.member.Values.Name == "":
+		return fmt.Errorf("another host is also named %s; give this one its own name: hostnamectl set-hostname NAME", name)
+	}
+	return nil
+}
+
+// checkCurrent returns an obstacle if the inviting server has changed its secret since it has printed the token.
+func (h *host) checkCurrent(invited invitation) error {
+	// Both servers have the link. A first server opens it only in "host connect", so a closed port proves nothing.
+	link := doveadm.Link{Port: doveadm.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
+	c, err := link.Dial(h.ctx, invited.Servers[1].Addr)
+	if err == nil {
+		c.Close()
+	}
+
+	if errors.Is(err, doveadm.ErrSecret) {
+		return errors.New(`the secret in this token is out of date; only the token of the last "mailraft host replace" is valid`)
+	}
+	return nil
+}
+
+// checkOrder returns an obstacle if the administrator seems to have run Init on the empty server, which would become the active one.
+func (h *host) checkOrder(invited invitation) error {
+	if invited.IsReplacement || h.runsMember() || slices.Contains(h.Consents, consentMoreMail) {
+		return nil
+	}
+	if own := h.countMessages(); own > invited.Messages {
+		return fmt.Errorf(`users would be moved to %s, which has %d messages in its inboxes, but this server has %d; "mailraft host init" `+
+			"belongs on the server that has the mail, so %s; if users do not need the mail here, add --consent %s",
+			invited.Servers[1].Addr, invited.Messages, own, beginAgain,
+			strings.Join(append(slices.Clone(h.Consents), consentMoreMail), ","))
+	}
+	return nil
+}
+
+// countMessages returns the number of messages in all inboxes that Dovecot can read.
+func (h *host) countMessages() (sum int) {
+	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
+	for _, field := range strings.Fields(string(out)) {
+		if text, isCount := strings.CutPrefix(field, "messages="); isCount {
+			n, _ := strconv.Atoi(text) // doveadm prints a number
+			sum += n
+		}
+	}
+	return sum
 }
 
 // checkMemberPorts returns an obstacle for each port that another program has taken from a new member or from HAProxy.

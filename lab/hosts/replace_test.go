@@ -34,6 +34,7 @@ func replaceServers(t *testing.T, release string, killsCommands bool) {
 
 	copyPackage(t, packages+"/this", allHosts...)
 	s.checkObstacles()
+	s.checkMistakes()
 	s.killsCommands = killsCommands
 	s.followPage()
 	s.killsCommands = false
@@ -69,6 +70,29 @@ func (s *site) checkObstacles() {
 	}
 
 	s.typeCommand("host1", "ip address delete 1.2.3.4/24 dev host0 && rm /etc/dovecot/conf.d/99-short.conf")
+}
+
+// checkMistakes begins on the empty server, pastes wrong tokens, and gives up. It leaves the hosts without the package.
+func (s *site) checkMistakes() {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "apt install ./mailraft_*_amd64.deb dovecot-lmtpd dovecot-sieve haproxy nftables")
+	}
+	checkRefused := func(host, token, remedy string) {
+		if out := debianHosts(s.t, token, "run", host, "--", "sh", "-c", "! mailraft host join 2>&1"); !strings.Contains(out, remedy) {
+			s.t.Errorf("the refusal on %s lacks %q:\n%s", host, remedy, out)
+		}
+	}
+
+	tokens := printedToken.FindAllString(debianHosts(s.t, "", "run", "host2", "--", "mailraft", "host", "init", "192.0.2.11"), 2)
+	checkRefused("host1", tokens[0], "paste the other token")
+	checkRefused("host1", tokens[1], "--consent more-mail")
+
+	tokens = printedToken.FindAllString(debianHosts(s.t, "", "run", "host1", "--", "mailraft", "host", "init", "192.0.2.12"), 2)
+	checkRefused("host2", tokens[1], "another installation")
+
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "mailraft host disconnect --consent "+host+" && apt purge mailraft && rm -r /var/lib/mailraft")
+	}
 }
 
 // checkWitnessIsHarmless checks that the boundary lacks the secret of the pair, and that its witness cannot lead users elsewhere.

@@ -71,6 +71,8 @@ elif [ -z "$other_service" ]; then
 		mailraft is installed, but not started.
 		On a server with Postfix and Dovecot, to add a second one and a witness (see /usr/share/doc/mailraft):
 		  mailraft host init ADDRESS-OF-THE-SECOND-SERVER
+		On the witness, the second server or a replacement, with the token that you have got:
+		  mailraft host join
 		Otherwise, to create a boundary with this host as its first member:
 		  mailraft boundary init
 		To join a boundary, run the command that "init" has printed, or "mailraft boundary token" on a member:
