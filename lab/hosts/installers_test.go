@@ -220,7 +220,8 @@ func (s *installedSite) updatePanel(active string) {
 	host := passiveBeside[active]
 	s.expectNoErrors()
 	s.typeCommand(host, "sh update")
-	s.send(host, "anna@example.org", "update-of-"+host, "INBOX")
+	s.typeCommand(host, "echo Subject: update-of-"+host+" | sendmail anna@example.org") // port 25 defers, because it asks Dovecot
+	s.mail = append(s.mail, "INBOX update-of-"+host)
 	s.typeCommand(host, "mailraft host connect")
 
 	s.typeCommand(host, "postqueue -f && truncate -s 0 "+errorLog) // Dovecot has logged that it could not start
