@@ -37,6 +37,8 @@ type ServiceOptions struct {
 	Member *api.Client      // of the member on this host
 	Reload <-chan os.Signal // runs all checks at once
 	Logger hclog.Logger
+
+	LostAfter time.Duration // after which this server sends the mail that has waited in the Postfix of a dead one
 }
 
 // Serve runs the service of this server until the context ends.
@@ -54,6 +56,7 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 
 	server, methods := drift.NewServer(doveadm.Server{}, acceptedFile), rpc.NewServer()
 	mirror := saved.newMirror(server, o.Logger)
+	mirror.LostAfter = o.LostAfter
 	mirror.AskQuorum = func(ctx context.Context, at time.Time) spool.MemberState {
 		return o.askQuorum(ctx, saved.Servers[1].Addr, at)
 	}

@@ -92,7 +92,8 @@ func hostCommand() *cli.Command {
 				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
 				example("mailraft host serve"),
 			serveHost,
-			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"})),
+			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
+			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which the mail of a dead server's Postfix is sent"})),
 	)
 }
 
@@ -111,6 +112,9 @@ func serveHost(c *cli.Context) error {
 	if c.Duration("every") < time.Second {
 		return usageError("--every must be at least 1s")
 	}
+	if c.Duration("lost-after") < time.Minute {
+		return usageError("--lost-after must be at least 1m")
+	}
 
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
@@ -121,10 +125,11 @@ func serveHost(c *cli.Context) error {
 	defer member.Close()
 
 	return mailhost.Serve(c.Context, mailhost.ServiceOptions{
-		Every:  c.Duration("every"),
-		Member: member,
-		Reload: hangup,
-		Logger: newLogger("host", "info", false),
+		Every:     c.Duration("every"),
+		LostAfter: c.Duration("lost-after"),
+		Member:    member,
+		Reload:    hangup,
+		Logger:    newLogger("host", "info", false),
 	})
 }
 

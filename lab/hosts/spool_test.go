@@ -22,7 +22,7 @@ import (
 
 // A server fails while all kinds of mail wait in its Postfix. Each final receiver must get its message once, with a valid
 // signature: when the server returns after the takeover, and when it is lost for good. "make spool" runs these tests.
-func TestSpoolOnDebian12(t *testing.T) { loseSpool(t, "bookworm", (*spoolSite).waitForAnHour) }
+func TestSpoolOnDebian12(t *testing.T) { loseSpool(t, "bookworm", (*spoolSite).awaitAutomaticTakeover) }
 func TestSpoolOnDebian13(t *testing.T) { loseSpool(t, "trixie", (*spoolSite).replaceLostServer) }
 
 func loseSpool(t *testing.T, release string, giveUp func(*spoolSite)) {
@@ -181,10 +181,14 @@ func (s *spoolSite) verifySignature(receiver, text string) {
 }
 
 // ageCopies makes the copies on host2 look as if host1 had been silent for some time. The tests cannot set the clock.
+// They then seem older than the member of host1, so only a command can take them over.
 func (s *spoolSite) ageCopies(age string) {
-
 	s.typeCommand("host2", "touch -d '"+age+" ago' "+copiesOfOtherServer+".current")
+}
 
+// setLostAfter changes the time for which host2 waits for a dead server.
+func (s *spoolSite) setLostAfter(duration string) {
+	s.typeCommand("host2", "echo OPTIONS=--lost-after="+duration+" >/etc/mailraft/host.env && systemctl restart mailraft-host")
 }
 
 // disturbRunningServer does things that must cause no takeover, and turns the mirror off and on.
@@ -200,13 +204,14 @@ func (s *spoolSite) disturbRunningServer() {
 	s.awaitHealthy()
 	s.awaitQueue("host1", 1, 0)
 
+	s.setLostAfter("1m")
 	s.typeCommand("host2", "nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }; "+
 		"add rule inet cut in ip saddr 192.0.2.11 drop'")
-	time.Sleep(time.Minute)
+	time.Sleep(90 * time.Second)
 	s.ageCopies("2 hours")
-	time.Sleep(20 * time.Second)
 	s.typeCommand("host2", "! mailraft host take-over 2>/tmp/refusal && grep 'are 2h.* old.*--consent send-stale' /tmp/refusal")
 	s.typeCommand("host2", "nft delete table inet cut")
+	s.setLostAfter("1h")
 	s.awaitHealthy()
 	s.awaitQueue("host1", 1, 0)
 
@@ -264,8 +269,8 @@ func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
 	}
 }
 
-func (s *spoolSite) waitForAnHour() {
-	s.ageCopies("2 hours")
+func (s *spoolSite) awaitAutomaticTakeover() {
+	s.setLostAfter("1m")
 	s.awaitOnHost("host2", "ls /var/lib/mailraft-host/spool/taken/*")
 }
 

@@ -34,6 +34,9 @@ type Mirror struct {
 	IsOff  bool   // the server neither sends nor stores copies
 	Logger hclog.Logger
 
+	// LostAfter is how long a dead server is waited for, at least a minute. Zero means an hour.
+	LostAfter time.Duration
+
 	// FindQueue returns the queue directory of Postfix, or the error of CheckHashing.
 	FindQueue func(context.Context) (string, error)
 	// Wake lets Postfix look for new mail.

@@ -1,6 +1,7 @@
 package spool
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -25,7 +26,7 @@ const (
 	quietAfter = 10 * time.Second
 	// staleAfter is how long a server may have run after its last round. Older copies may be of mail that it has sent or deleted.
 	staleAfter = time.Minute
-	// lostAfter is how long a dead server is waited for.
+	// lostAfter is the default of Mirror.LostAfter.
 	lostAfter = time.Hour
 	// unwatchedMax is how long this server may be away, as for a reboot. After that, the dead server may have run meanwhile.
 	unwatchedMax = 15 * time.Minute
@@ -142,7 +143,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 
 	// Port 25 is tried only when the answer decides something, because each try is a line in the log of a running Postfix.
 	isJustSilent := !s.hasFailed && s.age() < staleAfter
-	isOverdue := s.hasFailed && s.age() > lostAfter
+	isOverdue := s.hasFailed && s.age() > cmp.Or(st.LostAfter, lostAfter)
 	var isDead bool
 	if isJustSilent || isOverdue {
 		isDead = member == MemberDown && !st.AnswersSMTP(ctx)
@@ -154,7 +155,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	case isDead && isJustSilent:
 		return true, errors.Join(st.replace(path.Join(s.dir(), setFailed), nil), st.noteWatched(s), st.sync(s.dir()))
 	case isDead:
-		return false, st.takeSet(s, "the other server has been down for an hour")
+		return false, st.takeSet(s, "the other server has not returned")
 	}
 	return s.hasFailed || s.age() > staleAfter, nil
 }
