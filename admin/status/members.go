@@ -34,6 +34,18 @@ func replaceMember(label, member string) remedy {
 	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a token with which the new host joins.")
 }
 
+// replaceHost returns the remedy for a lost member. If that was one of two servers, the survivor also replaces its Dovecot.
+func (j *judgement) replaceHost(label string, m *api.MemberInfo) remedy {
+	for _, s := range j.sites {
+		lost := slices.IndexFunc(s.servers, func(x *server) bool { return x.Name == m.Name })
+		if lost >= 0 && len(s.servers) == 2 {
+			return advise(label, "mailraft host replace NEW-ADDRESS").on(s.servers[1-lost].host).
+				withEffect("Prints a token with which the new server joins.")
+		}
+	}
+	return replaceMember(label, m.Name)
+}
+
 // hostOf returns the name of the host on which a member runs, or its address. It returns "" for an empty member.
 func hostOf(m *api.MemberInfo) string {
 	host, _, _ := net.SplitHostPort(m.Address)
@@ -340,10 +352,10 @@ func (j *judgement) reportVotersDown() {
 	}
 	for _, m := range silent {
 		if j.hasStrandedMail() {
-			p.lastResort = append(p.lastResort, replaceMember("Only if the disk of "+m.Name+" is destroyed, replace it", m.Name).
+			p.lastResort = append(p.lastResort, j.replaceHost("Only if the disk of "+m.Name+" is destroyed, replace it", m).
 				withEffect("Asks for consent, because mail that only this disk has is then lost."))
 		} else {
-			p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+m.Name+" is lost, replace it", m.Name))
+			p.remedies = append(p.remedies, j.replaceHost("Or, if the disk of "+m.Name+" is lost, replace it", m))
 		}
 	}
 	j.add(p)

@@ -266,3 +266,15 @@ func TestBoundaryWithoutReportingServersHasThreeAnswers(t *testing.T) {
 		t.Errorf("%d answers", n)
 	}
 }
+
+func TestSurvivorOfASiteIsToldToReplaceTheWholeServer(t *testing.T) {
+	b := admintest.NewSite(t)
+	for _, fault := range []siteFault{silenceSecondServer, stopSecondMember, stopDovecot("b"), failReplication} {
+		fault(b)
+	}
+
+	actions := currentStatus(t, b).Actions
+	if got := actions[len(actions)-1]; got.Host != "mx1.test" || got.Command != "mailraft host replace NEW-ADDRESS" {
+		t.Errorf("the last remedy is %+v", got)
+	}
+}
