@@ -190,7 +190,9 @@ func (s *site) failToConnectAgain() {
 func (s *site) awaitLogin(host string) {
 	s.t.Helper()
 	retry(s.t, func() error {
-		out, err := exec.Command("curl", "-ksS", "--user", "anna@example.org:secret", "imaps://"+host+"/").CombinedOutput()
+		// HAProxy 3.0 never closes a session whose server was marked down while it connected. A mail program has a timeout too.
+		login := exec.Command("curl", "-ksS", "--max-time", "20", "--user", "anna@example.org:secret", "imaps://"+host+"/")
+		out, err := login.CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("log in on %s: %w: %s", host, err, out)
 		}
