@@ -34,8 +34,9 @@ func hostCommand() *cli.Command {
 			onHost(mailhost.Join), consent, dryRun, verbose, tokenFlag),
 		newCommand("replace ADDRESS",
 			"give up the other server, and prepare this one for a new server\n"+
-				"ADDRESS is the IP address of the new server, which may be that of the lost one. The command changes the secret of the pair, "+
-				"the firewall, HAProxy and Postfix, and prints a token for \"host join\". Mail programs lose their connections once.\n\n"+
+				"ADDRESS is the IP address of the new server, which may be that of the lost one. The command changes the firewall, HAProxy, "+
+				"Postfix, and the secret of the pair unless that is your doveadm_password. It prints a token for \"host join\". "+
+				"Mail programs lose their connections once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
 			onHostWithAddress(mailhost.Replace), consent, dryRun, verbose),
 		newCommand("protect",
@@ -93,7 +94,7 @@ func hostCommand() *cli.Command {
 				example("mailraft host serve"),
 			serveHost,
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
-			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which the mail of a dead server's Postfix is sent"})),
+			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which a dead server's Postfix counts as lost"})),
 	)
 }
 
