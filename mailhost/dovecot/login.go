@@ -69,8 +69,9 @@ var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 // continueWithOwnScripts adds the scripts of the site's post-login service with a socket to the command of a login.
 func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket string) error {
 	section := "service " + socket
-	if i := slices.IndexFunc(a.own, func(s setting) bool { return slices.Contains(s.sections, "unix_listener "+socket) }); i >= 0 {
-		section = a.own[i].sections[0]
+	hasListener := func(s setting) bool { return slices.Contains(s.sections, "unix_listener "+socket) }
+	if i := slices.IndexFunc(a.ownServices, hasListener); i >= 0 {
+		section = a.ownServices[i].sections[0]
 	}
 
 	read := func(name string) string {

@@ -141,6 +141,9 @@ func (s *Setup) ListLMTPPorts() (ports []string) {
 	return ports
 }
 
+// emptyListener matches a Unix socket for which Dovecot 2.4 prints no setting. It needs one, or parseSettings would miss it.
+var emptyListener = regexp.MustCompile(`(unix_listener (\S+) \{\n)\s*}`)
+
 // readOwnSettings reads the settings without includeLine.
 func (s *Setup) readOwnSettings(ctx context.Context) error {
 	text, err := os.ReadFile(s.Config)
@@ -151,7 +154,7 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 
 	return s.withConfig(s.ownText, func(path string) (err error) {
 		services, _ := doveadm.RunProgram(ctx, "doveconf", "-c", path, "-a", "service") // ListUserPorts notices a failure
-		s.ownServices = parseSettings(services)
+		s.ownServices = parseSettings(emptyListener.ReplaceAllString(services, "${1}path = $2\n}"))
 		s.own, err = readSettings(ctx, path)
 		return err
 	})
