@@ -252,10 +252,10 @@ func anchorsOf(page string) (anchors []string) {
 
 // A reader must find each page from the index.
 func TestIndexLinksToEveryPage(t *testing.T) {
-	pages, _ := filepath.Glob("docs/*.md")
 	index := read(t, "docs/README.md")
-	for _, p := range pages {
-		if name := filepath.Base(p); name != "README.md" && !strings.Contains(index, "]("+name) {
+	for _, p := range documents(t) {
+		name, isPage := strings.CutPrefix(p, "docs/")
+		if isPage && name != "README.md" && !strings.Contains(index, "]("+name) {
 			t.Errorf("docs/README.md does not link to %s", name)
 		}
 	}
@@ -265,7 +265,7 @@ var goPath = regexp.MustCompile("`((?:cmd|mailhost|member|smtpd|deliver|resubmit
 
 // Packages that the documents name must exist.
 func TestNamedPackagesExist(t *testing.T) {
-	for _, p := range []string{"README.md", "CONTRIBUTING.md", "docs/flow.md"} {
+	for _, p := range []string{"README.md", "CONTRIBUTING.md", "docs/development/flow.md"} {
 		var named []string
 		for _, m := range goPath.FindAllStringSubmatch(read(t, p), -1) {
 			named = append(named, m[1])
@@ -279,14 +279,14 @@ func TestNamedPackagesExist(t *testing.T) {
 	}
 }
 
-// functionLink matches a link from docs/flow.md to a function or a method.
-var functionLink = regexp.MustCompile("\\[`(?:(\\w+)\\.)?(\\w+)`\\]\\(\\.\\./([^)]+\\.go)\\)")
+// functionLink matches a link from docs/development/flow.md to a function or a method.
+var functionLink = regexp.MustCompile("\\[`(?:(\\w+)\\.)?(\\w+)`\\]\\(\\.\\./\\.\\./([^)]+\\.go)\\)")
 
-// The functions that docs/flow.md names must be in the files to which it links.
+// The functions that docs/development/flow.md names must be in the files to which it links.
 func TestNamedFunctionsExist(t *testing.T) {
-	links := functionLink.FindAllStringSubmatch(read(t, "docs/flow.md"), -1)
+	links := functionLink.FindAllStringSubmatch(read(t, "docs/development/flow.md"), -1)
 	if len(links) == 0 {
-		t.Fatal("docs/flow.md names no function")
+		t.Fatal("docs/development/flow.md names no function")
 	}
 	for _, m := range links {
 		receiver, name, file := m[1], m[2], m[3]
@@ -295,7 +295,7 @@ func TestNamedFunctionsExist(t *testing.T) {
 		}
 		declaration := regexp.MustCompile(`(?m)^func ` + receiver + name + `\(`)
 		if !declaration.MatchString(read(t, file)) {
-			t.Errorf("docs/flow.md links to %s, but that file has no such function", m[0])
+			t.Errorf("docs/development/flow.md links to %s, but that file has no such function", m[0])
 		}
 	}
 }
