@@ -66,6 +66,8 @@ func (r *Reader) readRecord() {
 	if r.err != nil {
 		return
 	}
+
+	// A record begins with its kind and its length.
 	var head [5]byte
 	if _, err := io.ReadFull(r.in, head[:]); err != nil {
 		r.failRead(err)
@@ -76,6 +78,8 @@ func (r *Reader) readRecord() {
 		r.fail("a record has %d bytes, but at most %d are allowed", n, pieceMax)
 		return
 	}
+
+	// The payload and the checksum follow.
 	var sum [4]byte
 	_, err := io.ReadFull(r.in, r.buf[:n])
 	if err == nil {
@@ -85,11 +89,13 @@ func (r *Reader) readRecord() {
 		r.failRead(err)
 		return
 	}
+
 	computed := crc32.Update(crc32.Checksum(head[:], castagnoli), castagnoli, r.buf[:n])
 	if computed != binary.BigEndian.Uint32(sum[:]) {
 		r.fail("the checksum of a record is wrong")
 		return
 	}
+
 	r.next = record{kind: kind(head[0]), payload: r.buf[:n]}
 	if r.next.kind != kindTail {
 		r.sum.Write(head[:])

@@ -97,6 +97,7 @@ func (a *appender) prepareFile(r *request, n int64) error {
 			a.rollSegment()
 		}
 	}
+
 	// rollSegment may have failed to write an earlier chunk of this content.
 	if err := a.failed(); err != nil {
 		return err
@@ -107,6 +108,7 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	if r.writer.aborted.Load() {
 		return ErrClosed
 	}
+
 	if a.file != nil {
 		return nil
 	}

@@ -114,6 +114,7 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 		return Stats{}, fmt.Errorf("check content: %w", err)
 	}
 	defer s.Close()
+
 	damaged := map[mail.ContentID]bool{}
 	for next := uint32(1); next != 0; {
 		next, err = s.ReadThrough(next, func(int64) bool { return true }, func(c mail.Content, err error) {
@@ -124,6 +125,7 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 			return Stats{}, fmt.Errorf("check content: %w", err)
 		}
 	}
+
 	stats := s.Stats()
 	stats.Contents = 0
 	for c := range s.Contents {

@@ -30,11 +30,13 @@ func (c *copier) copyContent(id mail.ContentID) error {
 		return err
 	}
 	defer r.Close()
+
 	if c.file == nil {
 		if c.file, err = c.createFile(id); err != nil {
 			return c.failUnlessFull(err)
 		}
 	}
+
 	e := entry{Content: r.content, off: uint32(c.file.end)}
 	extents := make([]extent, 0, len(r.pieces))
 	for i, p := range r.pieces {
@@ -51,6 +53,7 @@ func (c *copier) copyContent(id mail.ContentID) error {
 			return err
 		}
 	}
+
 	if e.isLarge() {
 		e.off = uint32(c.file.end)
 		b := newBuffer(len(extents) * extentLen)
@@ -60,6 +63,7 @@ func (c *copier) copyContent(id mail.ContentID) error {
 			return err
 		}
 	}
+
 	c.entries = append(c.entries, e)
 	c.copied[id] = true
 	return nil

@@ -175,6 +175,8 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 		return nil, fmt.Errorf("open index %s: %w", segID, err)
 	}
 	defer f.Close()
+
+	// The trailer is at the end of the file.
 	st, err := f.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("index %s: %w", segID, err)
@@ -187,6 +189,8 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	if err != nil {
 		return nil, fmt.Errorf("index %s: %w", segID, err)
 	}
+
+	// The fences, the first id of each block, lie between the blocks and the trailer.
 	blocksLen := int64(0)
 	if seg.count > 0 {
 		off, k := seg.blockPosition(seg.blockCount() - 1)
@@ -202,6 +206,7 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	if checksum(b) != sum {
 		return nil, fmt.Errorf("index %s: fences: %w", segID, errRecord)
 	}
+
 	for ; len(b) > 0; b = b[fenceLen:] {
 		seg.fences = append(seg.fences, mail.ContentID(b[:fenceLen]))
 	}
@@ -277,6 +282,7 @@ func (s *Store) readBlock(seg *segment, i int, cache blockCache) ([]entry, error
 	if entries, ok := cache[at]; ok {
 		return entries, nil
 	}
+
 	f, err := s.FS.Open(s.path(seg.segmentID, indexSuffix))
 	if err != nil {
 		return nil, fmt.Errorf("open index %s: %w", seg.segmentID, err)
@@ -291,6 +297,7 @@ func (s *Store) readBlock(seg *segment, i int, cache blockCache) ([]entry, error
 	if err != nil {
 		return nil, fmt.Errorf("index %s block %d: %w", seg.segmentID, i, err)
 	}
+
 	if len(cache) >= blocksMax {
 		clear(cache)
 	}

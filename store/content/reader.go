@@ -81,10 +81,13 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 		loaded:   noPiece,
 	}
 	r.sum.Reset()
+
 	extents, err := s.readExtents(at, e)
 	if err != nil {
 		return nil, err
 	}
+
+	// Open all segments that have a part of the content.
 	v := s.newView(e.ID)
 	p := piece{kind: kindChunk}
 	if !e.isLarge() {
@@ -103,6 +106,7 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 			}
 			r.files[x.segment] = f
 		}
+
 		p.extent = x
 		p.at = segID
 		p.number = uint32(i)
@@ -189,6 +193,7 @@ func (r *Reader) loadPiece(i int) error {
 	if r.loaded == i {
 		return nil
 	}
+
 	p := r.pieces[i]
 	if r.buf == nil || cap(r.buf.b) < headerLen+int(p.length) {
 		r.buf.free()
@@ -197,6 +202,7 @@ func (r *Reader) loadPiece(i int) error {
 	r.loaded = noPiece
 	r.buf.b = r.buf.b[:headerLen+int(p.length)]
 	h, err := readRecord(r.files[p.segment], p.at, p.off, r.buf.b)
+
 	c := r.content
 	switch {
 	case err != nil:
@@ -209,6 +215,7 @@ func (r *Reader) loadPiece(i int) error {
 		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), why: err}
 	}
 	r.loaded = i
+
 	// The checksum of the whole content can be computed only while the records are read in order.
 	if p.start == r.summed {
 		r.sum.Write(r.buf.data())

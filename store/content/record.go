@@ -84,6 +84,7 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 	if len(b) < headerLen || le.Uint64(b) != marker || le.Uint32(b[68:]) != checksumAt(b[:68], off) {
 		return header{}, errRecord
 	}
+
 	h := header{
 		kind:    kind(b[8]),
 		chunk:   le.Uint32(b[12:]),
@@ -92,11 +93,13 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 		content: getContent(b[24:]),
 		dataSum: le.Uint32(b[64:]),
 	}
+
 	size := h.content.Size
 	isSizeValid := size >= 0 && size <= contentMax
 	if !isSizeValid || h.length > chunkMax || h.synced > off {
 		return header{}, errRecord
 	}
+
 	ok := false
 	switch h.kind {
 	case kindSmall:

@@ -32,10 +32,12 @@ func (s *Store) loadSegments() error {
 			return err
 		}
 	}
+
 	files, err := s.FS.List(s.Dir)
 	if err != nil {
 		return err
 	}
+
 	slices.Sort(files)
 	have := map[segmentID]bool{}
 	for _, f := range files {
@@ -43,6 +45,7 @@ func (s *Store) loadSegments() error {
 			have[segID] = true
 		}
 	}
+
 	var segments []*segment
 	for _, f := range files {
 		segID, suffix, ok := parseName(f)
@@ -100,6 +103,7 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 		}
 		err = fmt.Errorf("segment has %d bytes of %d", st.Size(), seg.end)
 	}
+
 	if errors.Is(err, errVersion) {
 		return nil, err
 	}
@@ -107,6 +111,7 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 		s.reportDamage("the index of a content segment is damaged, using the records instead",
 			"segment", segID.number, "error", err)
 	}
+
 	seg, err = s.recoverSegment(segID)
 	if err != nil {
 		return nil, err
@@ -121,12 +126,14 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	s.rebuilding.Lock()
 	defer s.rebuilding.Unlock()
+
 	s.mu.RLock()
 	current := s.sealed.segment(bad.number)
 	s.mu.RUnlock()
 	if current != bad {
 		return current, nil // another goroutine has rebuilt the index, or a sweep has deleted the segment
 	}
+
 	cannotBeOpened := errors.Is(cause, fs.ErrNotExist) || isUnreadable(cause)
 	isDamage := cannotBeOpened || errors.Is(cause, errRecord) || errors.Is(cause, errRead)
 	if !isDamage {
@@ -134,6 +141,7 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	}
 	s.Logger.Error("the index of a content segment is damaged, using the records instead",
 		"segment", bad.number, "error", cause)
+
 	seg, err := s.recoverSegment(bad.segmentID)
 	if errors.Is(err, fs.ErrNotExist) { // the segment is gone too, and all its contents are missing
 		seg, err = newSegment(bad.segmentID, segmentHeaderLen, nil), nil
@@ -141,6 +149,7 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// A higher Stats.Damages makes the member search for missing contents. That search must see the
 	// new index, so the count rises last. The new index is not written to disk: if the process ends
 	// before the search, the damage must be found again.
@@ -187,11 +196,13 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		return nil, fmt.Errorf("open segment %s: %w", segID, err)
 	}
 	defer f.Close()
+
 	watched := &readWatcher{File: f}
 	scanned, err := scanSegment(watched, segID)
 	if err != nil {
 		return nil, fmt.Errorf("scan segment %s: %w", segID, err)
 	}
+
 	for _, gap := range scanned.gaps {
 		// Before the proof, everything was durable, so a gap is damage. After it, a write
 		// was interrupted by a crash, and was never acknowledged.
@@ -206,12 +217,14 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		s.Logger.Warn("contents with missing or damaged records are skipped",
 			"segment", segID.number, "contents", scanned.lost)
 	}
+
 	if !s.ReadOnly {
 		if err := s.rewriteUnproven(f, segID, scanned); err != nil {
 			s.fail(err)
 			return nil, err
 		}
 	}
+
 	seg := newSegment(segID, scanned.end, scanned.entries)
 	seg.readFailed = watched.failed
 	return seg, nil
@@ -239,6 +252,7 @@ func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error
 	if from <= segmentHeaderLen {
 		from = 0 // no record is proven, so the header of the segment is written again too
 	}
+
 	end := min(scanned.end, scanned.size)
 	b := make([]byte, min(coalesceMax, max(0, end-from)))
 	for off := from; off < end; {
@@ -252,6 +266,7 @@ func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error
 		}
 		off += int64(k)
 	}
+
 	if err := f.SyncData(); err != nil {
 		return fmt.Errorf("sync segment %s: %w", segID, err)
 	}
@@ -268,6 +283,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 		return scan{}, err
 	}
 	scanned := scan{size: st.Size(), end: segmentHeaderLen}
+
 	b := make([]byte, headerLen+chunkMax)
 	k, _ := f.ReadAt(b[:segmentHeaderLen], 0)
 	number, marker, err := decodeSegmentHeader(b[:k])
@@ -277,6 +293,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	if err != nil || number != segID.number || marker != segID.marker {
 		scanned.gaps = append(scanned.gaps, gap{from: 0, to: segmentHeaderLen})
 	}
+
 	chunks := map[uint32]extent{} // chunk records by their offset
 	for off := int64(segmentHeaderLen); off < scanned.size; {
 		h, ok := readAnyRecord(f, segID, off, b)
@@ -347,6 +364,7 @@ func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 			off += sectorLen
 			continue
 		}
+
 		at := 0
 		for {
 			i := bytes.Index(window[at:k], marker[:])
@@ -359,6 +377,7 @@ func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 			}
 			at++
 		}
+
 		if err != nil && off+int64(k) < size {
 			off += int64(k) // the next read fails there and skips it
 			continue

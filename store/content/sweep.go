@@ -74,6 +74,8 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 	if err := s.failed(); err != nil {
 		return SweepStats{}, err
 	}
+
+	// Find out which segments can go.
 	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
 	sw.pinUploads()
 	sw.setDensity()
@@ -85,9 +87,11 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 	if len(dead)+len(sparse) == 0 {
 		return sw.stats, nil
 	}
+
 	if err := flush(); err != nil {
 		return sw.stats, fmt.Errorf("sweep: flush: %w", err)
 	}
+
 	err := sw.removeSegments(dead)
 	for len(sparse) > 0 && err == nil {
 		sparse, err = sw.copyBatch(sparse)
@@ -109,6 +113,7 @@ func (sw *sweep) pinUploads() {
 		// After a read error, the index may lack needed contents, so the segment must stay.
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
+
 	for _, u := range sw.uploads { // in any order
 		for _, x := range u.extents {
 			if use := sw.uses[x.segment]; use != nil {
@@ -116,12 +121,14 @@ func (sw *sweep) pinUploads() {
 			}
 		}
 	}
+
 	// A content that ends in the open segment cannot be copied, because the open index would still point to the old chunks.
 	for _, e := range sw.openIndex { // in any order
 		if e.span > 0 {
 			sw.pinSegments(e, sw.open)
 		}
 	}
+
 	// The marks of damaged instances (see Forget) are dropped when their segments are gone.
 	if len(sw.table.segments) > 0 {
 		oldest := sw.table.segments[0].number // the open segment may be older, because copies get their own segments
@@ -159,6 +166,7 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 			if e.span == 0 && (use.dense || use.pinned) {
 				return nil // the answer would not change what happens to a segment
 			}
+
 			isNewest, err := sw.isNewestInstance(e, seg.number, sw.cache)
 			if err != nil {
 				return err
@@ -168,6 +176,7 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 					return err // without an error, a valid instance is in another segment, so this one is not needed
 				}
 			}
+
 			sw.stats.Asked++
 			if !live(e.Content) {
 				return nil
@@ -341,6 +350,7 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 		count++
 	}
 	rest := uses[count:]
+
 	c := newCopier(sw.Store)
 	var done []*segmentUse
 	for _, use := range uses[:count] {
@@ -349,12 +359,14 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 			if _, at, err := sw.find(id); err == nil && sw.uses[at.number] == nil {
 				continue // copied with another segment
 			}
+
 			if c.file != nil && c.file.end >= sw.SegmentSize {
 				if err := sw.sealCopied(c); err != nil {
 					return rest, err
 				}
 				c = newCopier(sw.Store)
 			}
+
 			d := new(Damage)
 			switch err := c.copyContent(id); {
 			case errors.Is(err, ErrNotFound): // marked as damaged meanwhile (Forget); this may be the last instance
@@ -372,6 +384,7 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 			done = append(done, use)
 		}
 	}
+
 	if err := sw.sealCopied(c); err != nil {
 		return rest, err
 	}

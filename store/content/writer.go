@@ -36,6 +36,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	if w.size+int64(len(p)) > contentMax {
 		return 0, ErrTooLarge
 	}
+
 	n := 0
 	for len(p) > 0 {
 		// A full buffer is written only if more data follows, because a content of
@@ -45,6 +46,8 @@ func (w *Writer) Write(p []byte) (int, error) {
 				return n, err
 			}
 		}
+
+		// Make room in the buffer.
 		if w.buf == nil {
 			capacity := min(len(p), chunkMax)
 			if w.chunks > 0 {
@@ -55,6 +58,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 		if len(w.buf.b) == cap(w.buf.b) {
 			w.buf = w.buf.grow(min(len(w.buf.data())+len(p), chunkMax))
 		}
+
 		k := min(len(p), cap(w.buf.b)-len(w.buf.b))
 		w.buf.b = append(w.buf.b, p[:k]...)
 		w.sum.Write(p[:k])

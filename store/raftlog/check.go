@@ -34,12 +34,14 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 		return false, err
 	}
 	defer f.Close()
+
 	// A file that is being written looks damaged, so this takes the same lock as bbolt.
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return false, ErrInUse
 	} else if err != nil {
 		return false, err
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return false, err
@@ -47,6 +49,7 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	if info.Size() == 0 {
 		return true, nil // created, but nothing was written
 	}
+
 	p, err := openPages(f, info.Size())
 	if err != nil {
 		return false, err
@@ -61,6 +64,7 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 		default:
 			return damaged("bucket %q", bucket)
 		}
+
 		if len(key) != 8 {
 			return damaged("an index of %d bytes", len(key))
 		}

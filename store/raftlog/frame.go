@@ -97,6 +97,7 @@ type journalFrame struct {
 func parseFrame(half []byte, off int) *journalFrame {
 	le := binary.LittleEndian
 	b := half[off:]
+
 	if len(b) < frameHead {
 		return nil
 	}
@@ -107,6 +108,7 @@ func parseFrame(half []byte, off int) *journalFrame {
 	if le.Uint32(b[24:]) != uint32(off) || le.Uint32(b) != crc32.Checksum(b[4:length], castagnoli) {
 		return nil
 	}
+
 	f := &journalFrame{generation: le.Uint64(b[8:]), salt: le.Uint64(b[16:]), size: roundUpToPage(length)}
 	entries := int(le.Uint32(b[28:]))
 	b = b[frameHead:length]
@@ -118,6 +120,7 @@ func parseFrame(half []byte, off int) *journalFrame {
 		f.logs = append(f.logs, l)
 		b = rest
 	}
+
 	if len(b) > 0 {
 		return nil
 	}
@@ -149,10 +152,12 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	if fd := f.Fd(); fd != vfs.InvalidFd {
 		_ = unix.Fadvise(int(fd), 0, 0, unix.FADV_RANDOM) // makes the kernel cache single pages: see createJournal
 	}
+
 	b, err := readHalves(f)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	first := parseFrame(b[:journalHalf], 0)
 	second := parseFrame(b[journalHalf:], 0)
 	if first == nil || second != nil && second.generation > first.generation {
@@ -161,6 +166,7 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	if first == nil {
 		return 0, nil, damaged("the first frame of the journal is invalid")
 	}
+
 	for off := first.size; off < journalHalf; {
 		frame := findFrame(b, off, first)
 		if frame == nil {

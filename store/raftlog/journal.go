@@ -74,6 +74,7 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	if err != nil {
 		return err
 	}
+
 	if !found {
 		if err := createJournal(fs, path); err != nil {
 			return err
@@ -82,6 +83,7 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	if j.file, err = fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified); err != nil {
 		return err
 	}
+
 	generation, logs, err := readJournal(j.file)
 	if err != nil {
 		return err
@@ -96,6 +98,7 @@ func (j *journal) open(fs vfs.FS, path string) error {
 			return err
 		}
 	}
+
 	if j.found, err = missingInBolt(j.Bolt, logs); err != nil {
 		return err
 	}
@@ -161,12 +164,15 @@ func (j *journal) StoreLogs(logs []*raft.Log) error {
 		if err != nil {
 			return err
 		}
+
+		// Entries that do not continue the log, or do not fit into a frame, go to bbolt directly.
 		if !isNext || frameLen(logs) > frameMax {
 			if err := j.moveToBolt(); err != nil {
 				return err
 			}
 			return j.Bolt.StoreLogs(logs)
 		}
+
 		j.buf = appendFrame(j.buf[:0], logs)
 		if j.end+int64(len(j.buf)) > journalHalf {
 			if err := j.checkpoint(); err != nil {
@@ -178,6 +184,7 @@ func (j *journal) StoreLogs(logs []*raft.Log) error {
 			return err
 		}
 		j.end += int64(len(j.buf))
+
 		j.mu.Lock()
 		defer j.mu.Unlock()
 		j.tail = append(j.tail, logs...)

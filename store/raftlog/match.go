@@ -36,6 +36,7 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 	if err := errors.Join(err1, err2); err != nil {
 		return false, false, fmt.Errorf("compare the raft log with the state: %w", err)
 	}
+
 	switch {
 	case index == 0 && first <= 1: // nothing was applied yet, and the log is empty (first is 0) or complete
 		return false, false, nil
@@ -56,6 +57,7 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 			return false, false, nil
 		}
 	}
+
 	if !installed {
 		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing in the log (entries %d to %d)",
 			ErrMismatch, index, term, first, last)

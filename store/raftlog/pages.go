@@ -161,6 +161,7 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 	if depth > depthMax {
 		return damaged("the tree is deeper than %d", depthMax)
 	}
+
 	b, err := p.readTreePage(id, ahead)
 	if err != nil {
 		return err
@@ -168,11 +169,13 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 	if native.Uint16(b[8:]) == pageLeaf {
 		return walkLeaf(b, id, low, last, visit)
 	}
+
 	b = bytes.Clone(b) // the buffer is used again for the children
 	n := int(native.Uint16(b[10:]))
 	if n == 0 || pageHeaderLen+n*pageElementLen > len(b) {
 		return damaged("page %d has %d elements", id, n)
 	}
+
 	for i := range n {
 		at := pageHeaderLen + i*pageElementLen
 		k, ok := sliceAt(b, at, native.Uint32(b[at:]), native.Uint32(b[at+4:]))

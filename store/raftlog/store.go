@@ -65,6 +65,7 @@ type Store struct {
 // Open checks and opens the log at o.Path. It creates a missing one.
 func Open(o Options) (*Store, error) {
 	o.setDefaults()
+
 	var sizes sizes
 	_, err := checkFile(o.Path, func(index uint64, value []byte) {
 		sizes.addEntry(index, int64(len(value))+pageElementLen)
@@ -73,6 +74,7 @@ func Open(o Options) (*Store, error) {
 		return nil, fmt.Errorf("open raft log %s: %w", o.Path, err)
 	}
 	compactFile(o, sizes.total())
+
 	db, err := openBolt(o.Path)
 	if errors.Is(err, bolterrors.ErrTimeout) {
 		return nil, fmt.Errorf("open raft log %s: %w", o.Path, ErrInUse)
@@ -80,15 +82,18 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open raft log %s: %w", o.Path, err)
 	}
+
 	// The directory entry of a new or replaced file may not be on disk yet. Without it, a power
 	// failure would remove the file, with all votes and entries that are written from now on.
 	if err := syncDir(o.FS, filepath.Dir(o.Path)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open raft log %s: %w", o.Path, err), db.Close())
 	}
+
 	j, err := openJournal(db, o.FS, journalPath(o.Path), o.Salt)
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
+
 	s := Guard(j, o)
 	s.sizes.blocks = sizes.blocks
 	s.sizes.addLogs(j.found)

@@ -44,6 +44,7 @@ func pebbleOptions(o Options) *pebble.Options {
 			DataCorruption: func(pebble.DataCorruptionInfo) {},
 		},
 	}
+
 	// Half of the default file size. New keys are at the end of each index, and a
 	// compaction rewrites whole files. Smaller files write a quarter less.
 	po.TargetFileSizes[0] = 1 << 20 // doubles with each level
@@ -55,6 +56,7 @@ func pebbleOptions(o Options) *pebble.Options {
 		// space, and reading many rows takes a third less processor time.
 		po.Levels[i].BlockSize = 16 << 10
 	}
+
 	po.Experimental.CompactionScheduler = NewScheduler()
 	po.EnsureDefaults() // because Replace uses the same options
 	return po

@@ -51,10 +51,13 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 	if err != nil {
 		return err
 	}
+
+	// Each day is searched by a goroutine of its own.
 	stopped := make(chan struct{})
 	var searching sync.WaitGroup
 	defer searching.Wait() // before the view is closed
 	defer close(stopped)
+
 	var results []*dayResults
 	found := 0
 	for i := range days {
@@ -80,6 +83,7 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 				})
 			})
 		}
+
 		for record := range results[i].records {
 			found++
 			if !yield(record) {
@@ -119,11 +123,13 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 	if len(q.Terms) == 0 {
 		return scanDay(view, d, at, q.Since, yield)
 	}
+
 	matches, err := openLists(view, d, q.Terms, at)
 	defer matches.close()
 	if err != nil {
 		return err
 	}
+
 	for at != noRef {
 		var refs []ref
 		for len(refs) < batch {
@@ -137,10 +143,12 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 			at = at.next()
 		}
 		batch = recordsAhead
+
 		records, err := readRecords(view, d, refs)
 		if err != nil {
 			return err
 		}
+
 		for _, r := range records {
 			if r.ID.IsZero() {
 				continue // Trim has deleted the record, but not its terms

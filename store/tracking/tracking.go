@@ -85,6 +85,7 @@ func (s *Store) open() error {
 			},
 		},
 	}
+
 	for i := range o.Levels {
 		o.Levels[i].BlockSize = 32 << 10 // larger blocks compress better
 		o.Levels[i].Compression = func() *block.CompressionProfile { return block.FastestCompression }
@@ -93,6 +94,7 @@ func (s *Store) open() error {
 	// are rewritten soon.
 	o.Levels[len(o.Levels)-1].Compression = func() *block.CompressionProfile { return block.GoodCompression }
 	o.Experimental.CompactionScheduler = state.NewScheduler()
+
 	db, err := pebble.Open(s.dir, o)
 	if err != nil {
 		return fmt.Errorf("open tracking records in %s: %w", s.dir, err)
