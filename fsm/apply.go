@@ -26,16 +26,20 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer) {
 	default: // Raft's own entries change nothing
 		return command.Answer{}
 	}
+
 	kind, at, body, err := command.Header(l.Data)
 	if err != nil {
 		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
 		return command.Refuse(451, "4.3.0", "unknown entry")
 	}
+
 	recordOutage(t, at)
 	advanceTime(t, at)
+
 	t.MessagesCreated, t.RecipientsRead = 0, 0
 	t.CachedSettings = t.Settings() // a handler that changes a setting resets this to nil, which recordEvents notices
 	before := t.CachedSettings
+
 	record, malformed := command.DecodeRecord(l.Data) // an administrator's note for the audit trail, or nil
 	handle, ok := handlers[kind]
 	switch {
@@ -52,6 +56,7 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer) {
 		t.Fatal(fmt.Errorf("apply entry %d: kind %d: %w: this member runs an older version than its boundary",
 			l.Index, kind, command.ErrEntry))
 	}
+
 	if a.Refused != nil {
 		t.Log.Trace("entry refused", "index", l.Index, "kind", kind, "reason", a.Refused.String())
 	}
@@ -140,6 +145,7 @@ func saveRequests(t *tables.Tx) {
 			safetynet.UpdateState(t, r)
 		}
 	}
+
 	for _, id := range t.RequestIDs() {
 		t.SaveRequest(t.Edited[id])
 	}

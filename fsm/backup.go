@@ -66,6 +66,7 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 	v := f.View()
 	defer v.Close()
 	requests := slices.Collect(v.OpenRequests())
+
 	t, n := f.begin(), 0
 	for m := range v.Messages(mail.ID{}) {
 		_, isKept := safetynet.WhyKept(v.Tables, m, requests)
@@ -79,11 +80,13 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 		default:
 			continue
 		}
+
 		if n++; n%messagesPerCommit == 0 {
 			f.commit(t)
 			t = f.begin()
 		}
 	}
+
 	if withoutSafetyNet {
 		b, _ := t.Boundary()
 		b.HeldFrom = t.Now()
@@ -112,6 +115,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	case !slices.Equal(b.Voters, []mail.MemberID{c.First.ID}):
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", c.First.Name)
 	}
+
 	why := fmt.Sprintf("restored from the backup of %s", t.Now())
 	b.Restored = &tables.Restored{
 		PreviousID: b.Boundary,
@@ -120,6 +124,8 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 		By:         c.By,
 		Reason:     c.Reason,
 	}
+
+	// The boundary gets a new identity and a new CA.
 	b.Boundary = c.Boundary
 	b.CA, b.CAKey, b.Rotation = c.CA, c.CAKey, nil
 	b.Theft = nil    // a thief of the old boundary does not have the new CA
@@ -128,8 +134,11 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 		b.Name = c.Name
 	}
 	t.PutBoundary(b)
+
 	beginHistory(t, c.Index+1, c.Nonce) // from here on, the log differs from that of the old boundary
 	retireLost(t, c.First.ID, c.By, why)
+
+	// The first member is the only one that remains.
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
 	// The member counts as having the bytes of all messages so far. Earlier entries have marked those that it lacks
@@ -137,10 +146,12 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	m.Complete = t.At.Index
 	t.PutMember(m)
 	inheritLostName(t, m)
+
 	t.DeleteTokens() // the tokens name the old CA
 	t.DeletePeers()  // API clients have certificates from the old CA
 	// Without a Key, it covers all queues.
 	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
+
 	openBoundary(t)
 	return command.Changed
 }

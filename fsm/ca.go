@@ -39,6 +39,7 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 			return a
 		}
 		t.DeleteTokens() // a member that joins from now on gets the new secret
+
 		b.Rotation = &tables.CARotation{
 			Pin:         c.Pin,
 			PreviousPin: c.PreviousPin,
@@ -65,11 +66,13 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 			break
 		}
 		t.DeleteTokens() // a token contains the pin of the old CA
+
 		// The two CAs change places. The old key is deleted, because it must not sign anything any more.
 		b.CA, r.CA = r.CA, b.CA
 		b.CAKey, r.CAKey = r.CAKey, nil
 		r.NewCASigns, r.Since = true, t.Now()
 	}
+
 	t.PutBoundary(b)
 	return command.Changed
 }

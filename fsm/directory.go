@@ -30,6 +30,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
 		return command.Refuse(501, "5.5.4", "%s", used[0])
 	}
+
 	removed := removeObjects(t, c.Remove)
 	for _, d := range c.Domains {
 		d.Database = databaseName(t, d.Database)
@@ -51,6 +52,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 		r.At = t.Now()
 		t.PutImportRefusal(r)
 	}
+
 	return command.Answer{Count: len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + removed}
 }
 
@@ -74,6 +76,7 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 			return fmt.Errorf("domain %s: there is no database %q", d.Name, d.Database)
 		}
 	}
+
 	for _, m := range c.Mailboxes {
 		if err := m.Validate(); err != nil {
 			return fmt.Errorf("mailbox %s: %w", m.Address, err)
@@ -82,16 +85,19 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 			return fmt.Errorf("mailbox %s: there is no database %q", m.Address, m.Database)
 		}
 	}
+
 	for _, g := range c.Groups {
 		if err := g.Validate(); err != nil {
 			return fmt.Errorf("group %s: %w", g.Address, err)
 		}
 	}
+
 	for _, n := range c.Remove {
 		if !slices.Contains([]ops.Object{ops.Domain, ops.Mailbox, ops.Group}, n.Kind) {
 			return fmt.Errorf("unknown kind of object %q", n.Kind)
 		}
 	}
+
 	if conflicts := AddressConflicts(t.Tables, c); len(conflicts) > 0 {
 		first := conflicts[0]
 		return fmt.Errorf("%s %s: %s", first.Object.Kind, first.Object.Name, first.Reason)
@@ -135,6 +141,7 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 		}
 		conflicts = append(conflicts, AddressConflict{Object: object, Reason: reason})
 	}
+
 	for _, m := range c.Mailboxes {
 		object, keys := command.ObjectName{Kind: ops.Mailbox, Name: m.Address}, m.Keys()
 		claim(object, keys[0], ops.Group)
@@ -142,6 +149,7 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 			claim(object, alias, "")
 		}
 	}
+
 	for _, g := range c.Groups {
 		var sharesWith ops.Object
 		if g.KeepsMail() {
@@ -207,6 +215,7 @@ func setNextHops(t *tables.Tx, c command.NextHops) command.Answer {
 	if used := NextHopsInUse(t.Tables, c.Remove); len(used) > 0 && !c.Force {
 		return command.Refuse(501, "5.5.4", "%s", used[0])
 	}
+
 	n := len(c.Put)
 	for _, h := range c.Put {
 		t.PutNextHop(h)

@@ -66,6 +66,7 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 	after := DomainsAfter(t, c)
 	lost := map[string]*addressCount{} // by key of a domain that has no local addresses after the change
 	var names []string
+
 	consider := func(name string) {
 		key := directory.DomainKey(name)
 		old, exists := t.Domain(key)
@@ -82,6 +83,7 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 			names = append(names, name)
 		}
 	}
+
 	for _, n := range c.Remove {
 		if n.Kind == ops.Domain {
 			consider(n.Name)
@@ -93,6 +95,8 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 	if len(lost) == 0 {
 		return used
 	}
+
+	// Count the addresses that would be left without their domain.
 	countAddresses(t, lost, c)
 	for _, name := range names {
 		if count := lost[directory.DomainKey(name)]; count.n > 0 {

@@ -66,6 +66,7 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 			events = append(events, e)
 		}
 	}
+
 	isFounded := b.Boundary != "" // the first leader is elected earlier, when it has no name yet
 	add(isFounded && b.Leader != was.Leader, tables.BoundaryEvent{
 		Kind:   tables.BoundaryLeader,
@@ -78,6 +79,7 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 		From: nameMembers(before, was.Voters...),
 		To:   nameMembers(after, b.Voters...),
 	})
+
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
 		add(true, tables.BoundaryEvent{
 			Kind:   tables.BoundaryRecovered,
@@ -98,6 +100,7 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
 	}
+
 	step := tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA}
 	switch r, old := b.Rotation, was.Rotation; {
 	case b.Boundary != was.Boundary: // a restored boundary has another CA
@@ -123,10 +126,12 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 				events = append(events, e)
 			}
 		}
+
 		if was == nil {
 			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberJoined, To: m.JoinedFrom, By: m.InvitedBy})
 			continue
 		}
+
 		add(was.Up && !m.Up && m.Retired == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
 		add(!was.Up && m.Up, tables.BoundaryEvent{Kind: tables.BoundaryMemberUp})
 		add(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{
@@ -134,9 +139,11 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 			From: was.Addr,
 			To:   m.Addr,
 		})
+
 		// In PhasePrimaries, other members take over the queued messages of a member that is down.
 		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
 		add(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
+
 		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
 		if was.Retired == 0 && m.Retired != 0 {
 			former, _ := t.Former(m.ID)
@@ -148,6 +155,7 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 			})
 		}
 	}
+
 	return events
 }
 

@@ -17,9 +17,11 @@ import (
 // lease) may rely on this member having applied an entry, such as one that gave its messages to another member.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
+
 	f.forgetHashes()
 	f.SetOwn(rowInstalling, nil)
 	f.db.Sync()
+
 	s := &streamReader{r: r, position: f.checkNotOlder}
 	f.settings.Store(nil) // so that no view combines new rows with old settings
 	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.fault)
@@ -31,6 +33,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 		f.Settled() // the old state was kept
 		return err
 	}
+
 	// Everything that was derived from the old rows is invalid now.
 	clear(f.starts)
 	f.mu.Lock()
@@ -39,6 +42,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.coverage.Reset()
 	f.routes.Add(1)
 	f.setPosition(at)
+
 	if f.install != nil {
 		if err := f.install(at.Index, at.Term); err != nil {
 			return err

@@ -24,6 +24,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		t.DeleteToken(row)
 		return command.Changed
 	}
+
 	if name, byClient := strings.CutPrefix(c.By, tables.ClientPrefix); byClient {
 		// A member has the key of the CA, so a client must not be able to become one.
 		if c.Role == tables.RoleMember {
@@ -33,6 +34,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 			return command.Refuse(550, "5.7.1", "%s is not an enrolled client", name)
 		}
 	}
+
 	if c.Replace != "" {
 		if c.Role != tables.RoleMember {
 			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
@@ -49,11 +51,13 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		row.Replace = old.ID // zero if the member was lost before a recovery, which makes its name free
 		row.Uses = 1
 	}
+
 	for _, k := range slices.Collect(t.Tokens()) {
 		if k.Until <= t.Now() {
 			t.DeleteToken(k)
 		}
 	}
+
 	if _, repeated := t.Token(c.Hash); !repeated {
 		t.AddEvent(tables.BoundaryEvent{
 			Kind:   tables.BoundaryToken,
@@ -96,6 +100,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	if a := checkTexts(c.Member); a.Refused != nil {
 		return a
 	}
+
+	// Check the token.
 	k, ok := t.Token(c.Token)
 	old, known := t.Member(c.Member.ID)
 	notStarted := old.Starts == 0 && old.Retired == 0
@@ -112,6 +118,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
 		return command.Refuse(450, "4.3.2", "the member that was asked does not know the new CA yet; try again")
 	}
+
+	// A repetition keeps the row of the member.
 	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token is for replacing a different member
 	samePlace := k.Shard == old.Shard && k.Witness == old.Witness
 	if sameToken || isRepeated && samePlace && !replacesOther {
@@ -121,6 +129,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		putJoiner(t, c, old, k, sameToken)
 		return command.Answer{}
 	}
+
+	// A new member needs a name, an address and room in the boundary.
 	if a := checkName(t, c.Member, k); a.Refused != nil {
 		return a
 	}
@@ -134,6 +144,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	} else if len(t.Settings().Members) >= tables.MembersMax {
 		return command.Refuse(550, "5.5.0", "a boundary has at most %d members; remove one first", tables.MembersMax)
 	}
+
 	// Only these fields and those in putJoiner come from the command, because the host must not set those of the state machine.
 	m := tables.Member{
 		ID:         c.Member.ID,

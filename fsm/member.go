@@ -72,9 +72,11 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	case !ok:
 		return command.NoMember(c.Member)
 	}
+
 	if a := checkRemaining(t, m, c.Now); a.Refused != nil {
 		return a
 	}
+
 	if !c.Now {
 		m.Leaving = true
 		m.By, m.Reason = c.By, c.Reason
@@ -82,6 +84,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		t.PutMember(m)
 		return command.Changed
 	}
+
 	retireMember(t, m, tables.FormerMember{
 		Cause:  tables.CauseRemoved,
 		By:     cmp.Or(c.By, m.By),

@@ -22,6 +22,7 @@ import (
 func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	p := t.Params()
 	b, _ := t.Boundary()
+
 	names := slices.Sorted(maps.Keys(c.Set))
 	for _, name := range names {
 		param, ok := params.FindParameter(name)
@@ -36,6 +37,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 			return command.Refuse(501, "5.5.4", "%v", err)
 		}
 	}
+
 	err := checkParams(t, p)
 	if err == nil && slices.Contains(names, "shadow-message-preference") {
 		err = checkPreference(t, p.ShadowMessagePreference)
@@ -43,6 +45,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	if err != nil {
 		return command.Refuse(501, "5.5.4", "%v", err)
 	}
+
 	was := t.Params()
 	rememberOldParams(t, was, p)
 	if was.NoticeNextHop != p.NoticeNextHop {
@@ -56,6 +59,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 		param, _ := params.FindParameter(name)
 		t.PutParam(name, param.Text(p))
 	}
+
 	openBoundary(t) // a lower min-voters may let the cluster begin to accept mail
 	return command.Answer{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }

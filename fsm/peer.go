@@ -23,6 +23,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 	default:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	}
+
 	switch {
 	case !known && c.Stolen: // the thief may have enrolled another client, and removed this one
 		stopInvitations(t)
@@ -38,6 +39,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // the certificate that the peer has presented
 		return command.Refuse(535, "5.7.8", "this certificate of client %s is not valid any more", peer.Name)
 	}
+
 	// The presented certificate stays valid, because the answer with the new one may get lost.
 	peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 	peer.Renewed = t.Now()
@@ -94,6 +96,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 	case len(slices.Collect(t.Peers())) >= peersMax:
 		return command.Refuse(452, "4.3.1", "there are %d clients already, which is the maximum", peersMax)
 	}
+
 	if !isRepeated {
 		token.Uses--
 		t.PutToken(token)
@@ -106,6 +109,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 			By:     token.By,
 		})
 	}
+
 	peer.Name = c.Name
 	peer.Token = c.Token
 	peer.Serial, peer.PreviousSerial = c.Serial, ""

@@ -99,6 +99,7 @@ func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a
 	case r.Refused == 0 || t.Now().Sub(r.Repeated) > refusalGap:
 		r.Refused = t.Now() // a new period of refusals begins
 	}
+
 	if t.Now().Sub(r.Refused) >= refusedFor {
 		t.DeleteKnownRecipient(key)
 		totals.Count--

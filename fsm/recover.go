@@ -27,6 +27,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 	case !slices.Equal(b.Voters, []mail.MemberID{c.Survivor}):
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", self.Name)
 	}
+
 	b.Generation = c.Generation
 	b.Recovery = &tables.Recovery{
 		Generation:   c.Generation,
@@ -39,6 +40,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 		Config:       c.Config,
 	}
 	t.PutBoundary(b)
+
 	beginHistory(t, c.LastIndex+1, c.Nonce) // from here on, the log may differ from those of the lost members
 	if self.Draining {                      // its mail was being moved to other members, but none is left
 		queue.StopDrain(&self)

@@ -92,9 +92,11 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 			s.err = ErrSnapshot
 			return
 		}
+
 		sum := crc32.Checksum(b, castagnoli)
 		var last []byte
 		checkPosition := s.position // nil after the position was checked
+
 		for {
 			k, v, err := readRow(in, &b)
 			if err != nil {
@@ -105,21 +107,25 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 			if len(k) == 0 {
 				break
 			}
+
 			if string(k) <= string(last) || !bytes.HasPrefix(k, tables.ReplicatedLow) {
 				s.err = fmt.Errorf("%w: row out of order", ErrSnapshot)
 				return
 			}
+
 			if checkPosition != nil && bytes.Equal(k, tables.AppliedKey) {
 				if s.err = checkPosition(v); s.err != nil {
 					return
 				}
 				checkPosition = nil
 			}
+
 			last = append(last[:0], k...)
 			if !yield(k, v) {
 				return
 			}
 		}
+
 		s.err = checkChecksum(in, sum)
 		if s.err == nil && checkPosition != nil {
 			s.err = fmt.Errorf("%w: it has no position", ErrSnapshot)

@@ -18,6 +18,7 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	s.complete, s.databases = false, nil
 	s.count = c
 	s.mu.Unlock()
+
 	v := open() // only now that Follow collects the changes, so that none is missed
 	defer v.Close()
 	counted := Sums{databases: map[string]*series{}}
@@ -25,6 +26,8 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 		s.Reset()
 		return err
 	}
+
+	// Publish the sums, and add the changes that were applied during the count.
 	index := v.Applied().Index
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -132,6 +132,7 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 // Since returns the sum of the deliveries to a database from a time on. The sums are kept for short spans
 // of time. If start is within a span, Since reads the later deliveries of that span from t.
 func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum) {
+	// Add up the spans that begin at start or later.
 	s.mu.Lock()
 	x := s.read(database)
 	i := x.find(start)
@@ -150,6 +151,8 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 	if !isWithin {
 		return sum
 	}
+
+	// Add the rest of the span that contains start.
 	sizes := map[mail.ID]int64{} // a message with a thousand recipients has a large row and a thousand deliveries
 	for d := range t.SafetyNet(database, start, end) {
 		if _, ok := sizes[d.ID]; !ok {

@@ -33,6 +33,8 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	if refusal != nil {
 		return command.Answer{Refused: refusal}
 	}
+
+	// Request the mail that the new copy lacks. The same entry activates the copy, so no crash can separate the two.
 	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
 	if old := d.ActiveCopy(); old != nil && old.Name != c.Copy { // record up to when the replaced copy is complete
 		old.DataThrough = max(old.DataThrough, completeThrough(t, d))
@@ -40,6 +42,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	r := safetynet.RequestOfActivation(t.Tables, d, start.Earliest, start.Spared, t.Now())
 	r.By, r.Reason = c.By, c.Reason
 	r = safetynet.AddActivationRequest(t, r)
+
 	next := d.Copy(c.Copy)
 	// The copy is known to be complete only up to the start of its request. The margins are added here because
 	// MissingSince subtracts them again. If the copy is replaced later, completeThrough takes the progress of the
@@ -49,6 +52,8 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	if c.Auto && t.HealthOf(d, d.Active).Healthy { // checkAutomatic allows this only if the copy serves no user
 		d.UnservedAt = t.Now()
 	}
+
+	// Make the copy the active one.
 	d.Active, d.Activation = next.Name, r.Activation
 	d.Since, d.Switchover = t.Now(), 0
 	d.Request, d.MissingFrom = r.ID, 0
@@ -62,6 +67,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	d.Vacated = slices.DeleteFunc(d.Vacated, func(name string) bool { return name == d.Active || d.Copy(name) == nil })
 	recordProgress(t, &d)
 	t.PutDatabase(d)
+
 	if r.Start < start.Earliest {
 		start.Text += ", including mail that an earlier activation has not sent yet"
 	}
@@ -81,6 +87,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 		e.By = "Active Manager" // the part of the leader that fails over automatically
 	}
 	t.AddEvent(e)
+
 	text := fmt.Sprintf("request %s sends what was delivered since %s: %s", r.Name(), r.Start, start.Text)
 	return command.Answer{Count: 1, Text: text}
 }
@@ -151,6 +158,7 @@ func findStart(t tables.Tables, d tables.Database, name string, through, now mai
 	if c == nil {
 		c = &tables.Copy{Name: name}
 	}
+
 	word := "data-through"
 	s.Through = through
 	if through == 0 {
@@ -160,16 +168,19 @@ func findStart(t tables.Tables, d tables.Database, name string, through, now mai
 			s.Through, word = live, "seen healthy"
 		}
 	}
+
 	if s.Through == 0 {
 		s.At, s.Earliest = held, held
 		s.Text = fmt.Sprintf("it is unknown what copy %s has, so this is everything that the Safety Net holds, since %s", name, held)
 		return s
 	}
+
 	s.Through = min(s.Through, now) // the clock of the reporting system may be ahead
 	lag, slack := c.Lag.Std(), safetynet.Slack(t.Params(), *c)
 	s.At = max(s.Through.Add(-lag-slack), 1) // at least 1, because zero means that no time is set
 	s.Earliest = s.At
 	s.Text = fmt.Sprintf("%s %s − lag %s − slack %s", word, s.Through, mail.FormatDuration(lag), mail.FormatDuration(slack))
+
 	s.BeyondSafetyNet = max(s.At, t.Settings().Boundary.Created) < held
 	if s.BeyondSafetyNet {
 		s.Text += fmt.Sprintf(", but the Safety Net only holds mail delivered since %s", held)

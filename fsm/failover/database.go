@@ -31,6 +31,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	case c.Op == ops.Remove:
 		return removeDatabase(t, d)
 	}
+
 	e := &databaseEdit{Database: d}
 	if r := changeDatabase(t, e, c); r != nil {
 		return command.Answer{Refused: r}
@@ -38,8 +39,11 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	if len(e.Copies) < 2 { // no report could end the warning any more
 		e.Doubts = nil
 	}
+
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
+
+	// Delete the rows of copies that are gone.
 	dropOldHealth(t, e.Database)
 	dropOldServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
@@ -47,6 +51,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 			t.PutHealthyMailboxes(e.Name, name, nil)
 		}
 	}
+
 	answer := command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
 	if c.Op == ops.Put {
 		answer.Database = &e.Database

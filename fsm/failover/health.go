@@ -47,6 +47,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 		records = slices.Insert(records, i, tables.CopyRecord{Copy: result.Copy, Addr: result.Addr})
 	}
 	r := &records[i]
+
 	if !known || r.Healthy != result.Healthy {
 		e := tables.BoundaryEvent{
 			Kind:   tables.BoundaryCopyDown,
@@ -60,6 +61,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 		t.AddEvent(e)
 		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
+
 	// A copy that has failed to store a test message must pass such a test before it counts as healthy again.
 	r.StoresNothing = result.StoresNothing
 	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.StoresNothing)
@@ -68,6 +70,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 		r.Text = ""
 		r.LastHealthy = t.Now()
 	}
+
 	if result.Healthy && feedsLiveCopies(d) {
 		r.DataThrough = completeThrough(t, d) // now, unless the active copy itself still lacks mail
 		// An active copy that is down replicates nothing. So the other copies are
@@ -77,6 +80,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 			r.DataThrough = min(r.DataThrough, records[active].LastHealthy)
 		}
 	}
+
 	t.PutHealth(d.Name, records)
 }
 

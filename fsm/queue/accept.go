@@ -26,6 +26,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 	if a, ok := findAnswer(t, s.Content.ID); ok {
 		return a
 	}
+
 	// Salvages is set if an operator submits a message that was found on an old disk. The state lists such messages
 	// as stranded until they are accepted, so that each is accepted once, even if several disks have it.
 	from := c.Salvages
@@ -33,10 +34,12 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 		forOperator := command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished", from.ID)
 		return refuseSubmission(t, s.Content.ID, forOperator.Refused)
 	}
+
 	admitted, refusal := admitSubmission(t, s, (*tables.Member).CanDeliver)
 	if refusal != nil {
 		return refuseSubmission(t, s.Content.ID, refusal)
 	}
+
 	if from != nil {
 		t.DeleteStranded(from.Term, from.ID)
 	}
@@ -56,6 +59,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	if refusal = cmp.Or(CheckShape(s), checkPrimary(t, s, maySubmit)); refusal != nil {
 		return a, refusal
 	}
+
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
@@ -63,6 +67,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	if a.lacks.FewHolders && p.RequiresShadow() {
 		return a, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 	}
+
 	if !p.ShadowRedundancyEnabled {
 		return a, nil
 	}
@@ -131,10 +136,12 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Holders, e.Risks = s.Holders, a.lacks
 	e.Shard = t.Settings().Member(s.Primary).Shard
 	e.Origin = origin
+
 	e.NoteBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
 	NoteShadow(t, e.Message)
 	ReopenDrain(t, a.shadow)
 	addFilterResults(t, e.Message, s)
+
 	var lookup directory.Lookup = t.Tables
 	relay := s.Envelope.Relay
 	if !origin.IsZero() { // our own DSNs may go to any address
@@ -147,6 +154,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	if len(rest) > 0 {
 		BeginExpansion(t, e.Message, rest)
 	}
+
 	t.Charge(e.Trace.Client, e.ChargedBytes())
 	t.Save(e)
 	return e.ID
@@ -201,6 +209,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 			Via:         r.Via,
 			Resubmitted: m.Request != 0,
 		}
+
 		if r.Original != r.Address {
 			rc.Original = r.Original
 			kind := tables.EventResolve
@@ -211,6 +220,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 				m.Note(tables.Event{Kind: kind, At: t.Now(), Recipient: r.Address, Text: r.Original})
 			}
 		}
+
 		if r.Kind == directory.Failed {
 			// The recipient has no destination, so it waits in mail.FailQueue, where it fails with this reply.
 			rc.Reply = r.Reply

@@ -18,10 +18,12 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	if e.Request != 0 { // the message repeats delivered mail for a resubmit request
 		return false // senders are never notified of resubmissions
 	}
+
 	reply := mail.Replyf(550, "5.7.1", "returned by the administrator")
 	if c.Text != "" {
 		reply.Text += ": " + tables.Short(c.Text)
 	}
+
 	// Mail to large groups is expanded over many log entries into further messages, which wait until the
 	// expansion ends. The bounce stops the expansion, and Abort bounces these messages when they are queued.
 	expanding := e.Status == tables.StatusExpanding
@@ -30,6 +32,7 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 		e.PendingGroups = nil
 		e.Abort = &tables.Abort{Bounce: true, Reply: reply} // for the recipients that were expanded already
 	}
+
 	endSuspension(e.Message) // the bounce also ends a suspension or a quarantine
 	return bouncePending(t, e.Message, reply) || expanding
 }

@@ -40,6 +40,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 	case m.Draining != c.Stop: // the member is in the requested state already
 		return command.Answer{}
 	}
+
 	if c.Stop {
 		StopDrain(&m)
 		m.By, m.Reason = "", ""
@@ -61,6 +62,7 @@ func BeginDrain(t *tables.Tx, m *tables.Member) {
 			m.MaintenanceIndex = t.At.Index
 		}
 	}
+
 	// If the whole shard is being drained, it is being removed. Then no member is drained while the shard has mail.
 	members := t.Settings().Members
 	stays := func(o tables.Member) bool { return o.ID != m.ID && o.InShard(m.Shard) && o.Retired == 0 && !o.Draining }
@@ -114,8 +116,10 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d",
 			c.Number, m.HandOverNumber)
 	}
+
 	m.HandOverNumber++
 	t.PutMember(m)
+
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
 		next := findPrimary(t, e.Message, m.ID, c.To)
 		canMove := e.Active() && e.Primary == m.ID && next != 0
@@ -133,6 +137,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	if _, hasPartner := findPartners(t, m); m.MaintenanceIndex != 0 && !hasPartner {
 		m.MaintenanceIndex, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	}
+
+	// Read the next messages of the pass. They are changed only afterwards.
 	var after mail.ID
 	copy(after[:], m.DrainCursor)
 	looked, moved := 0, 0
@@ -158,6 +164,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 			break
 		}
 	}
+
+	// Move the messages that name the member.
 	for _, id := range named {
 		e := t.Open(id)
 		replaceMember(t, e.Message, m)
@@ -168,6 +176,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		}
 		t.Save(e)
 	}
+
 	if isPassOver {
 		endPass(t, m)
 	}

@@ -61,6 +61,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	if len(found) == 0 {
 		return
 	}
+
 	piece := t.CreateFrom(e.Message)
 	piece.Status, piece.Parent = tables.StatusPiece, e.ID
 	piece.Envelope, piece.Accepted = e.Envelope, e.Accepted
@@ -69,15 +70,18 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	piece.Holders, piece.Risks, piece.ContentLost = e.Holders, e.Risks, e.ContentLost
 	piece.Shard = e.Shard
 	piece.Request, piece.Origin = e.Request, e.Origin
+
 	kind := tables.EventReceive
 	if piece.Request != 0 {
 		kind = tables.EventResubmit
 	}
 	piece.NoteBy(e.Primary, t.Now(), kind, "piece of "+e.ID.String())
+
 	addRecipients(t, piece.Message, found)
 	// The piece does not repeat the whole envelope, but only the requests for notifications that its recipients use.
 	piece.Envelope.DSNParams = copyAsked(piece.Message)
 	piece.Envelope.Recipients = nil
+
 	for i := range piece.Recipients {
 		markReached(t, e.ID, &piece.Recipients[i])
 	}
@@ -97,6 +101,7 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 			break
 		}
 	}
+
 	changeMessages(t, ids[:min(len(ids), queuePiecesMax)], func(p *tables.Edit) bool {
 		p.Status = tables.StatusQueued
 		switch abort := parent.Abort; {

@@ -49,9 +49,11 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		primary = msg.Shadow
 		msg.Shadow, msg.Status = 0, tables.StatusFinished
 	}
+
 	if primary == 0 {
 		return
 	}
+
 	if m.Retired != 0 && msg.LostWith == 0 {
 		// m has left without handing the message over. LostWith makes a later resubmission count as sent by a shadow
 		// server in place of m, although the message has a new primary server.

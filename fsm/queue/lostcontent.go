@@ -20,9 +20,11 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
 		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
 	}
+
 	if c.FoundOn != 0 {
 		return addFinder(t, c)
 	}
+
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
 		awaited := t.FindAwaited(e.Message)
 		if e.ContentLost && slices.Equal(e.Holders, awaited) { // marked before, and not found since

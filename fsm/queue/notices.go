@@ -76,6 +76,7 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 			return mail.Replyf(451, "4.3.0", "the notice is not pending any more")
 		}
 	}
+
 	var adm admission
 	if r.Notice != nil {
 		var refusal *mail.Reply
@@ -83,6 +84,7 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 			return refusal
 		}
 	}
+
 	for _, x := range r.Notified {
 		if x.Event == 0 { // the notice is about a group, and x.Recipient is its position in the envelope
 			m.Expanded = slices.DeleteFunc(m.Expanded, func(i int) bool { return i == x.Recipient })
@@ -90,6 +92,7 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 			m.Recipients[x.Recipient].PendingNotices &^= x.Event
 		}
 	}
+
 	if r.Notice != nil {
 		createDSN(t, m, *r.Notice, adm)
 	}

@@ -23,10 +23,12 @@ func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 	if len(c.Key) > destinationMax {
 		return command.Refuse(501, "5.5.4", "destination too long: %d bytes", len(c.Key))
 	}
+
 	if c.Suspend {
 		t.PutSuspension(tables.Suspension{Key: c.Key, Reason: c.Reason, By: c.By, At: t.Now()})
 		return command.Changed
 	}
+
 	if c.Key == mail.EveryQueue {
 		markResumed(t)
 	}
@@ -76,6 +78,7 @@ func Message(t *tables.Tx, c command.MessageChange) command.Answer {
 			return command.Answer{Refused: refusal}
 		}
 	}
+
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
 		if !e.Active() || !change(t, e, c) {
 			return false

@@ -24,6 +24,7 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 	case !m.Active() && !m.NeedsNotice():
 		return // finished by another report
 	}
+
 	m.Faults = f.Count
 	if m.Faults < faultsMax || m.IsSuspended(tables.AsPoison) {
 		return
@@ -33,6 +34,7 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 		m.Suspension = &tables.MessageSuspension{Cause: tables.AsPoison, At: t.Now(), Text: tables.Short(f.Text)}
 		return
 	}
+
 	// The message is finished or suspended, so no delivery has caused the faults, but a notice to the sender.
 	// Only the notices are given up. If an operator or a filter has suspended the message, that reason stays.
 	m.Faults = 0

@@ -18,6 +18,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	if !ok {
 		return command.Answer{}
 	}
+
 	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows) // TabNeed lists these messages
 	n := 0
 	for _, k := range keys {
@@ -37,6 +38,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 			n++
 		}
 	}
+
 	if last {
 		b.ProtectCursor = nil
 	}
@@ -59,12 +61,14 @@ func repairMessage(t *tables.Tx, m *tables.Message) {
 			replacePrimary(t, m, m.Primary)
 		}
 	}
+
 	if m.Shadow == 0 && !m.Risks.NoOwner {
 		if s := findShadow(t, m); s != 0 {
 			m.Shadow = s
 			NoteShadow(t, m)
 		}
 	}
+
 	if m.Risks.FewHolders {
 		m.Risks.FewHolders = !t.Settings().HasEnoughHolders(m.Shard, func(id mail.MemberID) bool {
 			mb, ok := t.Member(id)

@@ -28,6 +28,7 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 	if (c.Database == "") == (c.To == "") {
 		return to, mail.Replyf(501, "5.5.4", "redirect: name either a database or an address")
 	}
+
 	if c.To == "" {
 		d, ok := t.Database(c.Database)
 		if !ok {
@@ -35,6 +36,7 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 		}
 		return directory.Resolved{Kind: directory.ToMailbox, Database: d.Name}, nil
 	}
+
 	found, ok := directory.ResolveOne(t, c.To)
 	switch {
 	case !ok:
@@ -73,6 +75,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 	if e.Request != 0 || e.Status == tables.StatusExpanding {
 		return false
 	}
+
 	target, _ := Redirection(t.Tables, c) // Message has checked it
 	all := len(c.Recipients) == 0
 	var from []int
@@ -84,6 +87,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 	if len(from) == 0 || len(e.Recipients)+len(from) > redirectedMax {
 		return false
 	}
+
 	for _, i := range from {
 		n, isOrdinary := addReplacement(t, e.Message, i, target)
 		r, to := &e.Recipients[i], &e.Recipients[n]
@@ -113,6 +117,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 	if n >= 0 {
 		return n, len(findReplaced(m, n)) == 0
 	}
+
 	r := &m.Recipients[i]
 	to := tables.Recipient{
 		Address:        r.Address,
@@ -151,6 +156,7 @@ func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
 	for r.RedirectedTo != 0 && m.Recipients[r.RedirectedTo-1].State == tables.Redirected {
 		r = &m.Recipients[r.RedirectedTo-1]
 	}
+
 	if r.RedirectedTo == 0 {
 		return
 	}
@@ -158,6 +164,7 @@ func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
 	if to.State != tables.Pending || !isUnnecessary(m, r.RedirectedTo-1) {
 		return
 	}
+
 	to.State, to.Done = tables.Deleted, t.Now()
 	to.Next, to.PendingNotices = 0, 0
 	to.Reply = mail.Replyf(250, "2.1.5", "delivered before it could be redirected")

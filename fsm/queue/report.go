@@ -53,6 +53,7 @@ const refusedPause = 10 * time.Second
 func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.MemberID) *mail.Reply {
 	m := t.Settings().Member(by)
 	owner := m != nil && m.Up && e.Primary == by
+
 	var dsn admission
 	var refusal *mail.Reply
 	if owner || r.Fault != nil { // a member that has crashed may have lost its messages to another one
@@ -67,6 +68,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	if hasFailures {
 		dsn, refusal = admitFailures(t, e.Message, r)
 	}
+
 	for _, o := range r.Outcomes {
 		if o.Recipient < 0 || o.Recipient >= len(e.Recipients) {
 			continue
@@ -84,15 +86,18 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 			e.Recipients[o.Recipient].Next = t.Now().Add(refusedPause)
 		}
 	}
+
 	failuresRecorded := hasFailures && refusal == nil
 	if failuresRecorded && r.DSN != nil && !e.Silent() {
 		createDSN(t, e.Message, *r.DSN, dsn)
 	}
+
 	if owner && len(r.Notified) > 0 { // the report includes a DSN about a success, a delay or a group
 		if noticeRefusal := applyNotices(t, e.Message, r); refusal == nil {
 			refusal = noticeRefusal
 		}
 	}
+
 	finishMessage(t, e.Message)
 	return refusal
 }
@@ -120,6 +125,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 			return a, mail.Replyf(451, "4.3.0", "the reply is from a database copy that is not active any more")
 		}
 	}
+
 	if r.DSN == nil || m.Silent() {
 		return a, nil
 	}
@@ -166,6 +172,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	if r.State == tables.Delivered || r.State == tables.Relayed {
 		return
 	}
+
 	ev := attemptEvent(t, tables.EventDeliver, by, r, o)
 	reached := *r // the recipient with the destination that the attempt has used
 	reached.SetDestination(o.Queue)
@@ -179,9 +186,11 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		}
 		return
 	}
+
 	if r.State == tables.Undelivered { // its resubmission had failed, and another request may be waiting to repeat it
 		stopWaiting(t, m, o.Recipient)
 	}
+
 	// The directory may have changed during the attempt. The Safety Net needs the database that has the message.
 	r.Database, r.NextHop = reached.Database, reached.NextHop
 	switch { // the state depends on the recipient, because only mail for mailboxes can be resubmitted
@@ -192,6 +201,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	default:
 		r.State = tables.Delivered
 	}
+
 	if m.Request != 0 {
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
 		// If the mailbox already had an old message, this delivery does not begin a new hold time. Otherwise
@@ -200,9 +210,11 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		wasOnlyFound := o.Duplicate && !r.InDoubt
 		r.LeftSafetyNet = wasOnlyFound && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
+
 	if !m.Silent() && !o.NotifiesSender && m.Asked(r).Notify.Wants(mail.NotifySuccess) {
 		r.PendingNotices |= mail.NotifySuccess
 	}
+
 	m.Note(ev)
 	finishRecipient(t, r, o)
 	dropReplacement(t, m, r)
@@ -221,12 +233,14 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	if r.State != tables.Pending {
 		return
 	}
+
 	// An operator has bounced the message. Either its DSN could not be written, or this is
 	// the outcome of an earlier attempt.
 	if r.BouncedByOperator {
 		r.Next = min(max(o.Next, t.Now()), t.Now().Add(refusedPause))
 		return
 	}
+
 	kind := tables.EventDefer
 	switch {
 	case o.Uncertain: // the recipient may have got the message all the same
@@ -235,10 +249,12 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		kind = tables.EventResubmitDefer
 	}
 	m.Note(attemptEvent(t, kind, by, r, o))
+
 	if hasMoved(r, o) || isOutdated(t, r.Database, o) { // the new destination may accept the message at once
 		r.Next = t.Now()
 		return
 	}
+
 	r.Attempts++
 	r.Next = min(max(o.Next, t.Now()), t.Now().Add(deferMax))
 	// Doubt is not related to InDoubt. It says why a refusal of the recipient was only taken as a deferral.

@@ -44,6 +44,7 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 	if !moved {
 		return false
 	}
+
 	text := string(to.Destination()) + ", because the directory has changed"
 	if to.Unrouted {
 		text = "waits, because the directory has no destination for it any more"
@@ -64,6 +65,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	if !isQueued || !isPending || !hasRoute {
 		return to, false
 	}
+
 	// An address whose own domain was in the directory must not fall back to the default route.
 	var lookup directory.Lookup = t
 	listed := to.Database != "" || to.HasDomainRoute
@@ -71,6 +73,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		lookup, listed = t.NoticeDirectory(), false
 	}
 	now, ok := directory.Relocate(lookup, to.Address, listed)
+
 	renamed := ok && to.Address != now.Address && directory.AddressKey(to.Address) != directory.AddressKey(now.Address)
 	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
 	switch {
@@ -81,6 +84,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	case isDatabaseChosen(m, i): // the operator's choice overrides the directory
 		return to, false
 	}
+
 	to.Unrouted = !ok
 	// The results of earlier attempts were about the old destination.
 	to.Attempts = 0
@@ -88,6 +92,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	if !ok {
 		return to, true
 	}
+
 	if renamed {
 		if to.Original == "" {
 			to.Original = to.Address

@@ -30,6 +30,7 @@ func Salvage(t *tables.Tx, c command.Salvage) command.Answer {
 			"the messages are not between entries %d and %d, or others are missing before them",
 			c.From, c.End)
 	}
+
 	list := FindStranded(t.Tables, c)
 	t.PutStranded(c.Term, c.From, c.End, list)
 	return command.Answer{Count: len(list)}
@@ -47,6 +48,7 @@ func FindStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
 	for _, s := range t.Stranded(c.Term, c.From, c.End) {
 		pending[s.ID] = s.Recipients
 	}
+
 	for _, s := range c.Messages {
 		if s.ID.Index() <= end {
 			others, ok := pending[s.ID]

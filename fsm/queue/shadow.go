@@ -33,6 +33,7 @@ func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	settings := t.Settings()
 	prefersLocal := settings.Params.ShadowMessagePreference == params.LocalOnly
+
 	var best, second []mail.MemberID
 	for _, m := range settings.Members {
 		if m.ID == other || !m.InService() || !qualifies(m) {

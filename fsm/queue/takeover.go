@@ -33,9 +33,11 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 	if c.Term != t.At.Term {
 		return command.Refuse(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
 	}
+
 	if !m.Up {
 		return command.Answer{}
 	}
+
 	m.Up, m.Since = false, t.Now()
 	m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	t.PutMember(m)
@@ -53,6 +55,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
 	case m.Phase != tables.PhaseDone:
 		return command.Refuse(450, "4.3.2", "the takeover of its messages is not finished")
 	}
+
 	if !m.Up {
 		m.Up, m.Since = true, t.Now()
 	}
@@ -94,12 +97,14 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	if movesPrimaries && m.TakeoverCursor == nil {
 		m.TakenOver = 0 // a new takeover begins; the number is for the event that reports it
 	}
+
 	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
 	for i, k := range keys {
 		if t.IsSpent() {
 			keys, last = keys[:i], false
 			break
 		}
+
 		m.TakeoverCursor = k
 		e := t.Open(tables.LastID(k))
 		if e == nil {
@@ -115,6 +120,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		}
 		t.Save(e)
 	}
+
 	if last {
 		m.TakeoverCursor = nil
 		switch {
@@ -167,11 +173,13 @@ func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []
 		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
 		return isAllowed && !mb.Witness && (needsNoContent || mb.Has(m))
 	}
+
 	shadow, ok := t.Member(m.Shadow)
 	shadowQualifies := ok && qualifies(shadow)
 	if shadowQualifies && shadow.InService() {
 		return shadow.ID
 	}
+
 	var up []mail.MemberID
 	for mb := range t.Members() {
 		if mb.InService() && mb.ID != from && qualifies(mb) {

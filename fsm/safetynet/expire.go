@@ -30,6 +30,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	limit := tables.LimitRows(c.Rows)
 	unpinned := unpinMessages(t, limit)
 	due := expiredMessages(t, limit)
+
 	n, requests := 0, slices.Collect(t.OpenRequests())
 	for i, id := range due {
 		if t.IsSpent() || i > 0 && id == due[i-1] {
@@ -40,9 +41,11 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 			n++
 		}
 	}
+
 	moreAnswers := t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
 	moreRequests := removeOldRequests(t, limit)
 	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
+
 	moreMessages := unpinned || len(due) == limit || t.IsSpent()
 	return command.Answer{Count: n, More: moreMessages || moreAnswers || moreRequests || moreEvents}
 }
@@ -66,6 +69,7 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 		cut := max(now.Add(-age), 0) // a negative time would sort after all keys
 		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cut)) != nil
 	}
+
 	p := t.Params()
 	_, paused := FindPause(t, now)
 	_, kept := t.PausedByRestore(now)
@@ -84,6 +88,7 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
 		t.Save(e)
 		return
 	}
+
 	p := t.Params()
 	cut := t.Ago(p.SafetyNetHoldTime)
 	for i := range e.Recipients {
@@ -94,6 +99,7 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
 			r.LeftSafetyNet = true
 		}
 	}
+
 	switch {
 	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
 		// The message stays, because it has pending recipients, or its own hold time is not over.

@@ -41,6 +41,7 @@ func FindPause(t tables.Tables, now mail.Time) (h Pause, ok bool) {
 	if h.Since == 0 || now >= h.Until {
 		return Pause{}, false
 	}
+
 	for d := range t.Databases() {
 		// The active copy is from before the end of the outage, and has not been found healthy since.
 		if d.Active != "" && d.Since < h.Since && t.HealthOf(d, d.Active).LastHealthy < h.Since {

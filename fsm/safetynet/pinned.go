@@ -56,6 +56,7 @@ func unpinMessages(t *tables.Tx, limit int) bool {
 			break
 		}
 	}
+
 	for _, k := range pins {
 		if t.IsSpent() {
 			return true

@@ -61,15 +61,18 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 		return Plan{}, refusal
 	}
 	d.planned = &plannedSends{recipients: map[uint64]struct{}{}, envelopes: map[mail.ID][]string{}}
+
 	r.Created, r.State = now, tables.RequestRunning
 	p := Plan{Rate: t.Params().ResubmitRate}
 	if r.Rate != 0 {
 		p.Rate = min(p.Rate, r.Rate)
 	}
+
 	// A member that was removed without handing over its delivered mail has a shadow request from the start.
 	for _, part := range lostParts(t, r, now) {
 		p.Shadows = append(p.Shadows, shadowRequest(&r, part))
 	}
+
 	for !r.Scanned && !stop() {
 		found := nextDeliveries(t, &r, planRows)
 		for i, m := range readMessages(t, found) {
@@ -99,6 +102,7 @@ func (p *Plan) add(d *decider, c choice) {
 	if c.source.onBehalf != 0 { // that member cannot send the message
 		r = p.shadowRequestFor(r, c)
 	}
+
 	count(r, c)
 	countPlanned(r, c, len(c.recipients))
 	if c.mayRecur() {
@@ -119,6 +123,7 @@ func (p *Plan) add(d *decider, c choice) {
 		countPlanned(r, c, len(recipients))
 		d.planned.add(c.origin, recipients)
 	}
+
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)
 	}

@@ -17,7 +17,9 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 		byID[i] = i
 	}
 	slices.SortFunc(byID, func(a, b int) int { return found[a].id.Compare(found[b].id) })
+
 	messages := make([]*tables.Message, len(found))
+
 	var readers sync.WaitGroup
 	for part := range slices.Chunk(byID, len(byID)/messageReaders+1) {
 		readers.Go(func() {

@@ -19,17 +19,20 @@ func Purge(t *tables.Tx, c command.Purge) (a command.Answer) {
 	held := HeldSince(t.Tables, t.Now())
 	for _, id := range c.IDs {
 		e := t.Open(id)
+
 		if e == nil {
 			continue
 		}
 		if _, isKept := WhyKept(t.Tables, e.Message, requests); isKept {
 			continue
 		}
+
 		for i := range e.Recipients {
 			if r := &e.Recipients[i]; r.Held() {
 				t.RecordPurged(r.Database, r.Done, held)
 			}
 		}
+
 		t.Drop(e)
 		a.Count++
 	}

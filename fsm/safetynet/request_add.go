@@ -28,6 +28,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if r, ok := requestByKey(t.Tables, c.IdempotencyKey); ok {
 		return command.Answer{Count: 1, Text: r.Name()}
 	}
+
 	r, refusal := parseRequest(t.Tables, c, t.Now())
 	if refusal != nil {
 		return command.Answer{Refused: refusal}
@@ -35,6 +36,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if n := len(slices.Collect(t.OpenIDs())); n >= requestsOpenMax || r.OwnMail && n >= ownMailOpenMax {
 		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
 	}
+
 	r = addRequest(t, r)
 	t.AddEvent(tables.BoundaryEvent{
 		Kind:   tables.BoundaryRequest,
@@ -44,6 +46,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 		By:     tables.Short(r.By),
 		Reason: tables.Short(r.Reason),
 	})
+
 	return command.Answer{Count: 1, Text: r.Name()}
 }
 
@@ -106,6 +109,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	if c.End != 0 {
 		r.End = min(c.End, r.End)
 	}
+
 	texts := []string{
 		c.Database, c.Recipient, c.Sender, c.MessageID, c.ResubmitTo,
 		c.Unresponsive, c.Correlation, c.Reason, c.By, c.IdempotencyKey,
@@ -115,6 +119,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 			return r, mail.Replyf(501, "5.5.4", "text too long: %d bytes, at most %d", len(s), requestTextMax)
 		}
 	}
+
 	switch {
 	case c.Database == "" && c.Recipient == "" && c.Sender == "" && c.MessageID == "":
 		return r, mail.Replyf(501, "5.5.4", "name a database, a recipient, a sender or a Message-ID")
@@ -123,6 +128,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	case r.Start >= r.End:
 		return r, mail.Replyf(501, "5.5.4", "the interval from %s to %s is empty", r.Start, r.End)
 	}
+
 	if c.Database != "" {
 		d, ok := t.Database(c.Database)
 		if !ok {
@@ -130,9 +136,11 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 		r.Database = d.Name
 	}
+
 	if refusal = parseAddresses(t, c, &r); refusal != nil {
 		return r, refusal
 	}
+
 	if c.Unresponsive != "" { // the operator names a member that the request must not wait for
 		m, ok := t.MemberNamed(c.Unresponsive)
 		if !ok {
@@ -140,6 +148,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
+
 	r.Gaps = findGaps(t, r, now)
 	return r, nil
 }
@@ -154,6 +163,7 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 		}
 		r.Recipient = directory.Key(a)
 	}
+
 	switch c.Sender {
 	case "", tables.NullSender:
 		r.Sender = c.Sender
@@ -164,6 +174,7 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 		}
 		r.Sender = directory.Key(a)
 	}
+
 	if c.ResubmitTo != "" {
 		if _, refusal := resolveResubmitTo(t, c.ResubmitTo); refusal != nil {
 			return refusal

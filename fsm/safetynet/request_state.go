@@ -39,6 +39,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	case !r.Open():
 		return command.Refuse(550, "5.5.0", "request %d is %s", r.ID, r.State)
 	}
+
 	isSuspended := r.State == tables.RequestSuspended
 	operatorOverrides := r.ByBackPressure && !c.ByBackPressure // an operator's order replaces that of back pressure
 	mayResume := r.ByBackPressure || !c.ByBackPressure         // back pressure does not resume what an operator has suspended
@@ -54,6 +55,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	default: // the request is in that state already, or back pressure may not change it
 		return command.Answer{}
 	}
+
 	return command.Changed
 }
 

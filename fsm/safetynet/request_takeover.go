@@ -69,6 +69,7 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 		}
 		return
 	}
+
 	// Otherwise everything is still held, except where r has found gaps itself:
 	// mail that its scan had not reached does not expire while r is open, and mail
 	// that it has sent was delivered within the hold time.
@@ -82,6 +83,7 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 			addGap(g)
 		}
 	}
+
 	// An operator may have purged mail that the scan of r had passed, because r did not pin that mail any more.
 	passed := tables.Request{Database: r.Database, Start: unsent, End: r.Position()}
 	for _, g := range purgedGaps(t, passed, HeldSince(t, now)) {
@@ -144,6 +146,7 @@ func findUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
 			break
 		}
 	}
+
 	gaps := slices.Clone(r.Gaps)
 	for _, id := range r.Children {
 		child, _ := t.Request(id)

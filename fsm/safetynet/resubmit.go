@@ -38,6 +38,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 	if !CanAdvance(t.Tables, r.Request, t.Now()) {
 		return command.Answer{}
 	}
+
 	rows := tables.LimitRows(c.Rows)
 
 	// If the request was made because another database copy became active (an activation), it begins with the mail
@@ -53,6 +54,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 		return command.Answer{}
 	}
 	d.silent = c.Silent
+
 	// Deliveries that waited for a member go before the rest of the scan.
 	if w, ok := nextServable(t.Tables, r.Request, t.Now()); ok {
 		resumeWaiting(t, r, d, w, rows)
@@ -135,6 +137,7 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 		// The original envelopes are looked up in the directory again, and each may lead to many recipients.
 		rows = min(rows, resolvedMessagesMax)
 	}
+
 	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil, min(rows, messagesMax))
 	var found []foundMessage
 	for _, k := range keys {
@@ -149,6 +152,7 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	if m := s.Member(w.Member); w.ContentMissing && m != nil && m.Up {
 		d.awaitFetch = t.Now() < fetchDeadline(s, w, m)
 	}
+
 	for _, f := range found {
 		resubmit(t, r, d, f)
 	}
@@ -184,9 +188,11 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 		addWaiting(t, r, c)
 		return
 	}
+
 	if c.source.onBehalf != 0 { // that member cannot send the message from its Primary Safety Net
 		r = shadowRequestFor(t, r, c)
 	}
+
 	count(r.Request, c)
 	if c.sends() {
 		createResubmission(t, r, c)

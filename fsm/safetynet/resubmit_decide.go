@@ -114,6 +114,7 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 			recipients = append(recipients, i)
 		}
 	}
+
 	for _, i := range recipients {
 		if matches(d.request, m, i) && !d.isSpared(&m.Recipients[i]) {
 			c.matched = append(c.matched, i)
@@ -192,6 +193,7 @@ func (d *decider) chooseSource(m *tables.Message) source {
 	case !primary.Up:
 		return d.shadowSource(m)
 	}
+
 	if id := d.findServer(m, m.Primary, m.Shadow); id != 0 {
 		return source{state: ready, member: id}
 	}
@@ -220,6 +222,7 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 			return id
 		}
 	}
+
 	var good, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
@@ -257,6 +260,7 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 			}
 		}
 	}
+
 	waitFor := cmp.Or(downWithContent, down)
 	if waitFor == 0 && d.Settings().Boundary.Recovery != nil { // this wait also ends when a running member has fetched the content
 		waitFor = findOldDisk(d.Tables, m)
@@ -264,6 +268,7 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 	if waitFor == 0 && (d.awaitFetch || isOnlyOnWitness(d.Settings(), m)) {
 		waitFor = up
 	}
+
 	if waitFor != 0 {
 		return source{state: waitsForContent, member: waitFor, onBehalf: onBehalf}
 	}
@@ -275,6 +280,7 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 // unless the request restores one mailbox, wherever that is.
 func (d *decider) selectSameRecipients(c *choice) {
 	followsMailbox := d.request.Recipient != "" && d.request.Database == ""
+
 	for _, i := range c.matched {
 		rc := &c.message.Recipients[i]
 		database, ok := directory.FindDatabase(d, rc.Address)
@@ -329,11 +335,13 @@ func (d *decider) selectFromEnvelope(c *choice) {
 		c.already = len(c.matched)
 		return
 	}
+
 	c.selected, c.resolvedAgain = c.matched, true
 	const relay = true // outside addresses are resolved, too, so that they can be counted
 	var found []directory.Resolved
 	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)
 	d.resolved += len(found)
+
 	for _, x := range found {
 		if x.Kind == directory.ToRelay {
 			c.outside++
@@ -355,6 +363,7 @@ func (d *decider) originalEnvelope(c *choice) []string {
 	if whole, ok := d.Message(c.message.Parent); ok {
 		return slices.Clone(whole.Envelope.Recipients)
 	}
+
 	var known []string
 	for _, i := range c.matched {
 		rc := &c.message.Recipients[i]

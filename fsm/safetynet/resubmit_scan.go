@@ -38,11 +38,13 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 	if r.MessageID != "" {
 		return nextByMessageID(t, r, limit)
 	}
+
 	var found []foundMessage
 	start := tables.Tab(tables.TabSafetyNet)
 	if r.Cursor != nil {
 		start = tables.KeyAfter(r.Cursor)
 	}
+
 	database := nextDatabase(t, r, start)
 	for database != nil && limit > 0 {
 		from, to := tables.DeliveredBetween(database, r.Start, r.End)
@@ -58,11 +60,13 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 			r.Cursor = slices.Clone(k)
 			limit--
 		}
+
 		start = database.End()
 		r.Cursor = start // no key is equal to it, so none is skipped
 		database = nextDatabase(t, r, start)
 		limit-- // a database without deliveries costs a lookup, too
 	}
+
 	r.Scanned = database == nil
 	return found
 }
@@ -75,6 +79,7 @@ func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []fou
 	if r.Cursor != nil {
 		start = tables.KeyAfter(r.Cursor)
 	}
+
 	for k := range t.Scan(start, base.End()) {
 		if len(found) == limit {
 			return found
@@ -111,6 +116,7 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 	if r.Scanned || r.MessageID != "" {
 		return 0, 0, false
 	}
+
 	database := nextDatabase(t, r, tables.Tab(tables.TabSafetyNet))
 	for database != nil {
 		for k := range t.Scan(tables.DeliveredBetween(database, r.Start, r.End)) {
@@ -146,6 +152,7 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 	if i >= len(m.Recipients) {
 		return false
 	}
+
 	rc := &m.Recipients[i]
 	switch {
 	case !rc.Held(): // the recipient is not in the Safety Net, for example because its delivery has expired

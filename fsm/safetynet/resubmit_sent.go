@@ -52,11 +52,13 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	if s.exists = d.resubmitted.contains(d.Tables, origin); !s.exists {
 		return s
 	}
+
 	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
 		// The Children of a request are its parts, and count as the request itself.
 		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request)
 		if own && m.Recategorized { // the recipients of m come from looking up the envelope again
+
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}
 		for i := range m.Recipients {

@@ -43,6 +43,7 @@ func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 	case !w.ContentMissing:
 		return m.Up || m.Draining || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
 	}
+
 	first, ok := firstWaiting(t, r, w)
 	if !ok {
 		return true
@@ -51,6 +52,7 @@ func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 	if former, isFormer := t.Former(w.Member); isFormer || m == nil {
 		return isContentBack || !former.MayHave(first)
 	}
+
 	hasTimedOut := m.Up && now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, first)
 	return isContentBack || hasTimedOut
 }

@@ -104,6 +104,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	if p.Last.Term == 0 {
 		return 0, true
 	}
+
 	var own, next, oldest Term // in this history: the other member's last term, the one after it, and the first
 	for n := range t.Terms() {
 		if oldest.Term == 0 {
@@ -117,6 +118,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 			break
 		}
 	}
+
 	hasTerm := own.Term != 0
 	hasLater := next.Term != 0
 	switch {

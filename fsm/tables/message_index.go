@@ -41,9 +41,11 @@ func (m *Message) Indexes() []Key {
 			ks = append(ks, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).Id(m.ID))
 		}
 	}
+
 	if m.KeptForRequest != 0 { // it does not expire, because a request to send it again still needs it
 		ks = append(ks, Tab(TabPinned).U64(m.KeptForRequest).Id(m.ID))
 	}
+
 	if m.ContentLost {
 		ks = append(ks, Tab(tabLost).Id(m.ID))
 	}
@@ -56,6 +58,7 @@ func (m *Message) Indexes() []Key {
 	if m.Request != 0 { // it repeats the delivered message Origin
 		ks = append(ks, Tab(TabOrigin).Id(m.Origin).Id(m.ID))
 	}
+
 	var expiring mail.Time // delivery time of the last expiry key; the recipients of one attempt share a key
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -68,6 +71,7 @@ func (m *Message) Indexes() []Key {
 			}
 		}
 	}
+
 	slices.SortFunc(ks, func(a, b Key) int { return bytes.Compare(a, b) })
 	return slices.CompactFunc(ks, func(a, b Key) bool { return bytes.Equal(a, b) })
 }

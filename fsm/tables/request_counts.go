@@ -25,6 +25,7 @@ func (m *Message) outcomes() (o outcomes) {
 	if m.Request == 0 {
 		return o
 	}
+
 	o.server = m.Primary
 	if m.Status == StatusExpanding {
 		o.expanding = 1
@@ -34,6 +35,7 @@ func (m *Message) outcomes() (o outcomes) {
 		o.bytes = m.Content.Size
 		o.sent = len(m.Recipients)
 	}
+
 	for i := range m.Recipients {
 		switch rc := &m.Recipients[i]; rc.State {
 		case Pending:

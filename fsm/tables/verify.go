@@ -14,6 +14,7 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 	t.Fatal = bad          // report a damaged row instead of stopping the process; t is a copy
 	keys := map[byte]int{} // number of expected index keys, by table
 	refs := map[mail.ContentID]int{}
+
 	// The lookups end at the first missing key. It may be in a damaged block, of which each read takes up to a second.
 	hasAllKeys := true
 	for m := range t.Messages(mail.ID{}) {
@@ -27,6 +28,7 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 			}
 		}
 	}
+
 	for _, table := range IndexTables {
 		n := 0
 		for range t.ScanPrefix(Tab(table)) {
@@ -36,6 +38,7 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 			bad(fmt.Errorf("index %q has %d keys, and the messages make %d", table, n, keys[table]))
 		}
 	}
+
 	for row := range t.ContentRows(mail.ContentID{}) {
 		if refs[row.Content.ID] != row.Refs {
 			bad(fmt.Errorf("content %s: %d references counted, %d messages", row.Content.ID, row.Refs, refs[row.Content.ID]))
@@ -45,6 +48,7 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 	for id, n := range refs { // the order does not matter here
 		bad(fmt.Errorf("content %s: %d messages, and not counted", id, n))
 	}
+
 	for range t.Scan(ReplicatedLow, ReplicatedHigh) { // let the storage check the blocks of all other tables
 	}
 	return messages
