@@ -82,18 +82,22 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 	if id == 0 {
 		return a.dial(ctx, addr, protocol)
 	}
+
 	others := a.others(id, addr)
 	timeout := attemptTime
 	if end, ok := ctx.Deadline(); ok {
 		// An old address may not answer at all, so each address gets only its share of the time.
 		timeout = min(timeout, time.Until(end)/time.Duration(len(others)+1))
 	}
+
+	// Try the given address first. If that fails, the first error is the one that is returned.
 	first, cancel := ctx, context.CancelFunc(func() {})
 	if len(others) > 0 {
 		first, cancel = context.WithTimeout(ctx, timeout)
 	}
 	c, err := a.dialMember(first, addr, protocol, id)
 	cancel()
+
 	for _, other := range others {
 		if err == nil || ctx.Err() != nil {
 			break
@@ -108,6 +112,7 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 	if err != nil {
 		return nil, err
 	}
+
 	a.prove(id, addr, c.RemoteAddr().String())
 	return c, nil
 }
@@ -177,10 +182,12 @@ func (a *Addresses) prove(id mail.MemberID, addr, remote string) {
 	if a.proven[id] == remote {
 		return
 	}
+
 	if recorded := a.recorded(id); recorded != "" && addr != recorded {
 		a.log.Info("a member has moved", "member", id, "from", recorded, "to", addr)
 	}
 	a.proven[id] = remote
+
 	b, err := json.Marshal(a.proven)
 	if err == nil {
 		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)

@@ -85,10 +85,12 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		reason := "the other members continue without this data directory (" + strings.Join(denials, "; ") + ")"
 		return condition{kind: unusable, reason: reason}
 	}
+
 	majorityWorks := self.served || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
 		return p.Served && p.Generation == self.generation && p.agrees()
 	})
+
 	rivals := 0
 	for _, p := range peers {
 		if p.isRival(self.generation) {
@@ -102,6 +104,7 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 			witnesses = append(witnesses, p.name)
 		}
 	}
+
 	if len(witnesses) > 0 {
 		slices.Sort(witnesses)
 		reason := "its disk was set back to an older image, as " + strings.Join(witnesses, " and ") + " can tell"
@@ -126,12 +129,14 @@ func (g *Greeter) review() {
 	b := &g.State.Settings().Boundary
 	self := member{id: g.Identity.ID, generation: b.Generation, served: g.hasServed()}
 	self.voters, _ = lastVoters(b, self.id)
+
 	recent := map[mail.MemberID]peer{}
 	for id, p := range g.peers {
 		if p.isRecent() {
 			recent[id] = p
 		}
 	}
+
 	next := decide(self, recent)
 	// Whether the majority works is known only when all voters were asked.
 	if next.kind > g.condition.kind && (g.greeted || next.kind != waiting) {
@@ -150,6 +155,7 @@ func (g *Greeter) enter(next condition) {
 		next.reason += "; this data directory has " + g.countUndelivered()
 	}
 	g.condition = next
+
 	var err error
 	switch next.kind {
 	case unusable:
@@ -165,6 +171,7 @@ func (g *Greeter) enter(next condition) {
 		g.Logger.Warn("this member does not vote until it has caught up", "reason", next.reason)
 		err = g.Identity.SetMark(datadir.MarkSetBack, next.reason)
 	}
+
 	if err != nil {
 		g.Fatal(err) // without the file, the member would vote after a restart
 	}
@@ -197,6 +204,7 @@ func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID,
 	if config == nil {
 		return nil, nil
 	}
+
 	for _, s := range raft.DecodeConfiguration(config).Servers {
 		if s.Suffrage != raft.Voter {
 			continue
@@ -224,6 +232,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 		if n.Lease().Valid() {
 			g.served.Store(int64(time.Since(g.started)))
 		}
+
 		leader, _ := n.Leader()
 		if leader == 0 || g.needsAnswers() {
 			g.survey(ctx)
@@ -232,6 +241,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 		if leader != 0 {
 			g.reportRollback(ctx) // returns soon, because other members may need answers for their votes
 		}
+
 		if !await.Sleep(ctx, surveyInterval) {
 			return
 		}
@@ -269,6 +279,7 @@ func (g *Greeter) survey(ctx context.Context) {
 	applied, _ := g.State.Applied() // before the voters are read
 	voters, contacts := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.greetAll(ctx, g.Addresses.Dial, contacts...)
+
 	own := g.newGreeting()
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -314,6 +325,7 @@ func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting
 			answers++
 		}
 	}
+
 	isOnlyVoter := len(g.State.Settings().Boundary.Voters) < 2
 	hasEnoughAnswers := answers >= len(voters)-len(voters)/2
 	// The log knows better when this member was last running, because an idle member rarely syncs its state.
@@ -331,6 +343,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	voters, _ := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	remembering := len(voters) // voters that have forgotten nothing
 	if g.condition.kind == setBack {
 		remembering--
@@ -340,6 +353,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 			remembering--
 		}
 	}
+
 	p := g.peers[id]
 	abstains := p.waits != "" || p.SetBack && remembering > len(voters)/2
 	return abstains && p.isRecent()
@@ -389,6 +403,7 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 	if id == g.Identity.ID {
 		return errors.New("this member has reached itself, or a clone of itself, at the address of another member")
 	}
+
 	if err := g.checkPeer(id); err == nil {
 		return nil
 	}

@@ -127,6 +127,7 @@ func (g *Greeter) Dialled(c net.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	mine := g.judge(who, &theirs.Greeting)
 	if err := sendMessage(c, mine); err != nil {
 		return err
@@ -149,6 +150,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	if err := readMessage(c, &theirs); err != nil {
 		return err
 	}
+
 	mine := g.judge(who, &theirs)
 	isClone := false
 	if !theirs.Question {
@@ -157,6 +159,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 			mine.Denied = fmt.Sprintf("%s already runs, and answers at %s", who.Name, addr)
 		}
 	}
+
 	if err := sendMessage(c, answer{Greeting: g.newGreeting(), Verdict: mine}); err != nil {
 		return err
 	}
@@ -166,6 +169,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	case isClone: // ignore the verdict of a clone
 		return g.refuseClone(who, c, mine.Denied)
 	}
+
 	var back verdict
 	if err := readMessage(c, &back); err != nil {
 		return err
@@ -177,13 +181,16 @@ func (g *Greeter) Accepted(c net.Conn) error {
 // installed snapshot is in the state before the log is emptied.
 func (g *Greeter) newGreeting() greeting {
 	own := greeting{sender: g.Identity.ID, Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
+
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
 	if err != nil && err.Error() != "not found" { // package raft recognizes a missing key by this text too
 		g.Logger.Error("cannot read the current term", "error", err)
 		term = math.MaxUint64 // no other member relies on this greeting then
 	}
 	own.Term = term
+
 	last, lastEntry := g.readLastEntry()
+
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
@@ -200,11 +207,13 @@ func (g *Greeter) newGreeting() greeting {
 	}
 	own.Time = at.Time
 	own.Last, own.LastTerm = max(last, at.Index), max(lastEntry.Term, at.Term)
+
 	if n := g.node.Load(); n != nil {
 		leader, _ := (*n).Leader()
 		own.Leads = leader == g.Identity.ID
 		own.Serving = (*n).Lease().Valid()
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	own.SetBack = g.condition.kind == setBack
@@ -239,6 +248,7 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 		skipped := sort.Search(int(last-index), func(n int) bool {
 			return g.Log.GetLog(index+1+uint64(n), &l) != nil || l.Term > term
 		})
+
 		index += uint64(skipped) + 1
 		if g.Log.GetLog(index, &l) != nil {
 			break
@@ -246,6 +256,7 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 		if l.Type != raft.LogCommand { // Raft's own entry precedes the first command of a term
 			continue
 		}
+
 		term = l.Term
 		var start command.TermStart
 		kind, _, body, _ := command.Header(l.Data) // an entry without a valid header has no body
@@ -262,11 +273,13 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	if reason, waits := g.Limits(); waits {
 		mine.Waiting = reason
 	}
+
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
 	row, _ := v.Member(who.Member)
 	mine.Commit = row.Commit
+
 	fork, known := v.FindFork(theirs.History)
 	// Raft replaces unapplied entries of earlier terms. Those of later terms could win an election, and then replace
 	// entries that this member has applied.
@@ -275,6 +288,7 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
 		}
 	}
+
 	former, isFormer := v.Former(who.Member)
 	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // each recovery begins a generation
 	switch {
@@ -342,6 +356,7 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	if mine.Behind && back.Behind { // neither history contains the other
 		p.denies, p.refused = "this member has another history", "it has another history"
 	}
+
 	v := g.State.View()
 	_, isFormer := v.Former(who.Member)
 	_, isListed := v.Member(who.Member)
@@ -350,17 +365,20 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	// When a rotation ends, the state forgets the theft a moment before the port stops trusting the stolen CA.
 	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
 	p.isSuspect = isFormer || !isListed && mayBeForged
+
 	// A member with a lease knows its leader, so it needs no entries from an unknown member. This is no denial, because a
 	// member that has just joined is unknown for a moment too, and denials would put its data directory out of use.
 	if !isListed && p.refused == "" && g.isServing() {
 		return fmt.Errorf("%s is not a member of this boundary, or not yet", who.Name)
 	}
+
 	own := g.newGreeting()
 	p.knowsMore = p.agrees() && back.Commit > own.Last
 	if p.refused == "" {
 		g.Addresses.learn(who.Member, theirs.Address)
 	}
 	g.remember(who.Member, p)
+
 	switch {
 	case p.refused != "":
 		return fmt.Errorf("%s is refused: %s", who.Name, p.refused)

@@ -86,6 +86,7 @@ func readMessage(r io.Reader, v any) error {
 	if n > messageMax {
 		return fmt.Errorf("read greeting: %d bytes are too many", n)
 	}
+
 	b := make([]byte, n)
 	_, err := io.ReadFull(r, b)
 	if err == nil {

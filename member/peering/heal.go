@@ -28,10 +28,12 @@ func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, dama
 	if err := id.MayHeal(); err != nil {
 		return err
 	}
+
 	h, err := awaitQuorum(id, dial, listAddresses(c, id, log))
 	if err != nil {
 		return err
 	}
+
 	h.Damage = damage.Error()
 	log.Error("the log or the state is damaged, both are put aside and fetched from the other members",
 		"error", damage, "to", c.Path(datadir.DirDamaged))
@@ -131,6 +133,7 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
 	defer cancel()
+
 	answers := map[mail.MemberID]greeting{}
 	var mu sync.Mutex
 	var calls sync.WaitGroup
@@ -143,6 +146,7 @@ func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.Member
 			defer c.Close()
 			_ = c.SetDeadline(time.Now().Add(surveyTime)) // the exchange fails if the connection is closed
 			a, err := exchange(c, greeting{Address: id.Addr, Question: true})
+
 			mu.Lock()
 			defer mu.Unlock()
 			if from := identityOf(c).Member; err == nil && from != id.ID && a.Verdict.Denied+a.Verdict.Waiting == "" {
@@ -150,6 +154,7 @@ func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.Member
 			}
 		})
 	}
+
 	calls.Wait()
 	return answers
 }

@@ -26,6 +26,7 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	v := g.State.View()
 	self, ok := v.Member(g.Identity.ID)
 	v.Close()
+
 	addr := g.Identity.Addr
 	if !g.MayMove() || g.Addresses.isTaken(addr) {
 		addr = self.Addr
@@ -34,6 +35,7 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	if !ok || isRecorded {
 		return ok && addr == g.Identity.Addr // otherwise try again when this member may move
 	}
+
 	ctx, cancel := p.WithCommitTimeout(ctx)
 	defer cancel()
 	change := command.MemberSet{Member: g.Identity.ID, Addr: addr, Settings: &settings}
@@ -46,6 +48,7 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 		g.Logger.Warn("the boundary refuses this member's configuration", "reason", a.Refused.String())
 		return true
 	}
+
 	g.Logger.Info("recorded this member's configuration",
 		"address", addr, "smtp", settings.SMTP, "hostname", settings.Host, "site", settings.Site)
 	return addr == g.Identity.Addr

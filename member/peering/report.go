@@ -37,6 +37,7 @@ func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error
 		host = c.RemoteAddr().String()
 	}
 	notice := api.Notice{Member: who.Member, Name: who.Name, Text: "a clone of this member at " + host + " was refused: " + reason}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.clones[notice].IsZero() {
@@ -51,8 +52,10 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	add := func(id mail.MemberID, name, text string) {
 		list = append(list, api.Notice{Member: id, Name: name, Text: text})
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if text := describe(g.condition.kind, g.condition.reason); text != "" {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
@@ -60,6 +63,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		add(g.Identity.ID, g.Identity.Name,
 			"waits up to a minute for the other members before it votes, because it was down for long")
 	}
+
 	for id, p := range g.peers {
 		isRecent := p.isRecent()
 		recorded := "" // the address in the state; empty if the peer is no member any more
@@ -83,6 +87,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 				"if this does not change, check advertise in [cluster] of its configuration")
 		}
 	}
+
 	maps.DeleteFunc(g.clones, func(_ api.Notice, at time.Time) bool { return time.Since(at) > cloneReported })
 	list = slices.AppendSeq(list, maps.Keys(g.clones))
 	slices.SortFunc(list, func(a, b api.Notice) int {

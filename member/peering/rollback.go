@@ -45,6 +45,7 @@ func (g *Greeter) reportRollback(ctx context.Context) {
 	if from == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
 	err := g.ReportRollback(ctx, from)
@@ -55,6 +56,7 @@ func (g *Greeter) reportRollback(ctx context.Context) {
 		g.Logger.Debug("cannot report that mail may be missing, will retry", "error", err)
 		return
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.rollback = 0

@@ -75,6 +75,7 @@ func (g *Greeter) reviewVotes(voters []mail.MemberID, began time.Time, own greet
 			remembering++
 		}
 	}
+
 	all := len(answers) == len(voters)
 	// With so many answers, a candidate that none of these voters knows cannot have a majority, not even with a
 	// vote that this member has forgotten.
@@ -82,6 +83,7 @@ func (g *Greeter) reviewVotes(voters []mail.MemberID, began time.Time, own greet
 	if all || enough {
 		g.reviewLeader(answers, own)
 	}
+
 	g.votes.candidates = nil
 	if all && remembering <= len(voters)/2 { // the exception, see voteRule
 		if !enough && !slices.ContainsFunc(answers, func(a greeting) bool { return a.Leads }) {
