@@ -88,15 +88,18 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 	if exists {
 		c.before = c.after
 	}
+
 	item := api.ChangeItem{Kind: ops.Group, Name: next.Address, From: formatGroup(old), To: formatGroup(next)}
 	c.item = d.checkChange(item, exists, next.Validate(), noDatabase)
 	if next.Validate() == nil {
 		d.changes = append(d.changes, c)
 	}
+
 	if domain := d.findHome(next.Address); next.IsCatchAll() && !domain.RefusesUnlisted() {
 		d.warnf("the catch-all %s gets no mail while its domain has --any-mailbox or --verify, "+
 			"because the directory does not know which addresses exist", next.Address)
 	}
+
 	return isChange(c.item)
 }
 
@@ -161,6 +164,7 @@ func (d *directoryPlan) checkAddresses() {
 	kept := map[string]bool{}                // keys of the addresses that the changed objects have afterwards
 	changed := map[command.ObjectName]bool{} // kinds and keys of the changed objects
 	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
+
 	for _, c := range d.changes {
 		c.write(&all)
 		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
@@ -170,6 +174,7 @@ func (d *directoryPlan) checkAddresses() {
 				d.failObject(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
+
 		_, isMailbox := d.findMailbox(c.key)
 		// A mailbox keeps its address when the group of the same name, which forwards its mail, is removed.
 		// changed already has all mailboxes here, because they are planned before groups.
@@ -178,9 +183,12 @@ func (d *directoryPlan) checkAddresses() {
 			kept[c.key] = true
 		}
 	}
+
 	for _, conflict := range fsm.AddressConflicts(d.v.Tables, all) {
 		d.failObject(conflict.Object.Kind, conflict.Object.Name, conflict.Reason)
 	}
+
+	// An address is removed if a changed object had it before, and none has it afterwards.
 	for _, c := range d.changes {
 		for _, k := range c.before {
 			if !kept[k] {
@@ -188,6 +196,7 @@ func (d *directoryPlan) checkAddresses() {
 			}
 		}
 	}
+
 	d.findMemberships(all.Groups, changed, domains)
 }
 
@@ -246,6 +255,7 @@ func (d *directoryPlan) addEntries() {
 	var entry command.Directory
 	size := 0
 	nextGroupVersion := b.LastGroupVersion + 1
+
 	endEntry := func() {
 		if size > 0 {
 			if len(d.removed) > 0 && !d.force {
@@ -259,6 +269,8 @@ func (d *directoryPlan) addEntries() {
 		}
 		entry, size = command.Directory{}, 0
 	}
+
+	// A set is never split. If it does not fit into the current entry, it begins the next one.
 	for _, set := range connectChanges(d.changes) {
 		n := 0
 		for _, c := range set {
@@ -269,6 +281,7 @@ func (d *directoryPlan) addEntries() {
 		if size+n > objectsPerEntry {
 			endEntry()
 		}
+
 		for _, c := range set {
 			d.add(c.item)
 			if isChange(c.item) {
@@ -291,6 +304,7 @@ func connectChanges(changes []addressChange) [][]addressChange {
 		}
 		return i
 	}
+
 	first := map[string]int{} // the first change that concerns an address, by the key of the address
 	for i, c := range changes {
 		parent[i] = i
@@ -303,6 +317,7 @@ func connectChanges(changes []addressChange) [][]addressChange {
 			}
 		}
 	}
+
 	sets := make([][]addressChange, len(changes)) // by their roots
 	for i, c := range changes {
 		root := find(i)

@@ -19,12 +19,14 @@ func serveBackup(c *call) error {
 	if err := c.refuseOnWitness("it has no mail to back up"); err != nil {
 		return err
 	}
+
 	if !c.isTrue("stale") {
 		if err := c.openCurrentView(); err != nil {
 			return c.explainNoQuorum(err)
 		}
 		c.closeView()
 	}
+
 	c.w.Header().Set("Content-Type", api.TypeBackup)
 	start := time.Now()
 	out := &backupWriter{reply: c.w, controller: http.NewResponseController(c.w)}
@@ -33,10 +35,12 @@ func serveBackup(c *call) error {
 	if err == nil {
 		err = buffer.Flush()
 	}
+
 	if err == nil {
 		c.Logger.Info("backup sent", "bytes", out.written, "took", time.Since(start).String())
 		return nil
 	}
+
 	c.Logger.Warn("backup failed", "bytes", out.written, "took", time.Since(start).String(), "error", err)
 	if out.written > 0 {
 		panic(http.ErrAbortHandler)

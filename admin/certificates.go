@@ -46,6 +46,7 @@ func planCA(p *plan, order api.CAOrder) error {
 		if b.Rotation != nil {
 			return api.Conflictf("a rotation of the CA is already in progress; see: mailraft boundary ca show")
 		}
+
 		c, err := p.CA.NewCA()
 		if err != nil {
 			return err
@@ -54,12 +55,14 @@ func planCA(p *plan, order api.CAOrder) error {
 		p.addChange(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
 		return nil
 	}
+
 	if b.Rotation == nil {
 		return api.Conflictf("no rotation of the CA is in progress")
 	}
 	if err := p.checkRotation(order.Now); err != nil {
 		return err
 	}
+
 	op := b.Rotation.Next()
 	if op == ops.Use {
 		p.warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
@@ -108,6 +111,7 @@ func planClientRemoval(p *plan, order api.PeerOrder) error {
 	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
+
 	p.addChange(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: p.op, From: f.Serial}, command.KindPeer, command.PeerChange{
 		Op:     ops.Remove,
 		Name:   f.Name,

@@ -106,6 +106,7 @@ func (p *plan) commit() (api.Change, error) {
 	if change.Items == nil {
 		change.Items = []api.ChangeItem{}
 	}
+
 	for _, i := range p.items {
 		if isChange(i) {
 			change.Count++
@@ -114,6 +115,7 @@ func (p *plan) commit() (api.Change, error) {
 	if change.Count == 0 {
 		return change, nil
 	}
+
 	if p.order.DryRun {
 		answers, err := p.trySteps(p.steps)
 		for i, answer := range answers {
@@ -121,6 +123,7 @@ func (p *plan) commit() (api.Change, error) {
 		}
 		return change, err
 	}
+
 	recorded := 0 // number of items that the earlier steps have carried out
 	for n, st := range p.steps {
 		items := p.items[recorded:st.done] // the items of this step, which go into the audit trail with it
@@ -137,6 +140,7 @@ func (p *plan) commit() (api.Change, error) {
 			}
 			return change, err
 		}
+
 		change.Index = answer.Index
 		p.logChanges(change.Index, items...)
 		recorded = st.done

@@ -39,6 +39,7 @@ func planDatabase(p *plan, order api.DatabaseOrder) error {
 	if !exists && order.Op != ops.Add {
 		return api.NotFoundf("there is no database %q", order.Name)
 	}
+
 	switch order.Op {
 	case ops.Add, ops.Set:
 		return planPut(p, old, order)
@@ -73,11 +74,14 @@ func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
 		}
 		put.Copies = append(put.Copies, c)
 	}
+
 	check := newVerifyCheck(p.call)
 	if err := p.putDatabase(check, put); err != nil {
 		return err
 	}
 	p.warn(check.warnings...)
+
+	// Refuse an "add" that would change something that exists.
 	for _, item := range p.items {
 		switch {
 		case order.Op == ops.Add && old.Name != "" && isChange(item):
@@ -102,10 +106,13 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 		return api.Problemf(http.StatusServiceUnavailable, "the state has changed meanwhile; try again")
 	}
 	next := *answers[len(steps)].Database
+
 	old, exists := p.v.Database(put.Name)
 	if err := check.checkDatabase(old, next); err != nil {
 		return err
 	}
+
+	// Describe the difference: the database itself, then its removed copies, then the others.
 	first := len(p.items)
 	namesSettings := put.Verify != nil || put.TestMailbox != nil
 	namesCopies := len(put.Copies)+len(put.RemoveCopies) > 0
@@ -115,6 +122,7 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 	for _, name := range put.RemoveCopies {
 		p.add(api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + name, Action: ops.Remove, From: formatCopy(old, name)})
 	}
+
 	var changed []api.Copy
 	for _, c := range put.Copies {
 		item := api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + c.Name, From: formatCopy(old, c.Name), To: formatCopy(next, c.Name)}
@@ -124,6 +132,7 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 			changed = append(changed, *next.Copy(c.Name))
 		}
 	}
+
 	if slices.ContainsFunc(p.items[first:], isChange) {
 		p.addStep(command.KindDatabase, put)
 		p.warnResends(next, changed...)
@@ -166,6 +175,7 @@ func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) err
 	if order.Op == ops.ResumeActivation {
 		op = ops.Resume
 	}
+
 	change := command.DatabaseChange{Op: order.Op, Name: d.Name, By: order.By, Reason: order.Reason}
 	addItem := func(kind ops.Object, name string, stop *api.Stop) {
 		item := newItem(kind, name, op)
@@ -174,6 +184,7 @@ func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) err
 		}
 		p.add(item)
 	}
+
 	if len(order.Copies) == 0 {
 		addItem(ops.Database, d.Name, d.Suspended)
 	}
@@ -185,6 +196,7 @@ func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) err
 		addItem(ops.Copy, d.Name+"/"+c.Name, known.Suspended)
 		change.Copies = append(change.Copies, api.Copy{Name: c.Name})
 	}
+
 	p.addStep(command.KindDatabase, change)
 	return nil
 }

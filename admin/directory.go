@@ -42,6 +42,7 @@ func uniqueMailboxes(v *tables.View) iter.Seq[api.Mailbox] {
 			} else {
 				pending[k] = left
 			}
+
 			if !known && !yield(m) {
 				return
 			}
@@ -81,6 +82,8 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 	rcpt, _ := directory.Verify(c.v.Tables, a, mayRelay).(*mail.Reply) // the refusal that a stranger would get at RCPT
 	seen := map[string]bool{}
 	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, true, membersPerStep)
+
+	// Large groups are expanded in steps, so that their members need not be in memory at once.
 	for {
 		for _, x := range resolved {
 			seen[x.Key()] = true
@@ -99,6 +102,7 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 				return false
 			}
 		}
+
 		if len(rest) == 0 {
 			return true
 		}
@@ -117,9 +121,11 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 		Groups:     []api.DocumentGroup{},
 		NextHops:   []api.NextHop{},
 	}
+
 	for _, x := range params.Parameters {
 		doc.Parameters[x.Name] = x.Text(c.v.Params())
 	}
+
 	for x := range c.v.Databases() {
 		copies := append([]api.Copy{}, x.Copies...)
 		for i := range copies {
@@ -128,6 +134,7 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 		database := api.DocumentDatabase{Name: x.Name, Verify: &x.Verify, TestMailbox: &x.TestMailbox, Copies: copies}
 		doc.Databases = append(doc.Databases, database)
 	}
+
 	doc.Domains = slices.AppendSeq(doc.Domains, c.v.Domains())
 	for m := range uniqueMailboxes(c.v) {
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{
@@ -140,5 +147,6 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
 	}
 	doc.NextHops = slices.AppendSeq(doc.NextHops, c.v.NextHops())
+
 	return api.ExportedDocument{AsOf: c.asOf, Document: doc}, nil
 }

@@ -25,6 +25,7 @@ func planDirectory(p *plan, order api.DirectoryOrder) error {
 	default:
 		return api.BadRequestf("mode: %q is neither add nor set", order.Mode)
 	}
+
 	d := &directoryPlan{plan: p, mode: order.Mode, force: order.Force, verifyCheck: newVerifyCheck(p.call)}
 	d.addNextHops(order.NextHops, order.Remove)
 	d.addDomains(order.Domains, order.Remove)
@@ -37,6 +38,7 @@ func planDirectory(p *plan, order api.DirectoryOrder) error {
 		d.putGroup(g)
 	}
 	d.removeAddresses(order.Remove)
+
 	return d.finishPlan()
 }
 
@@ -109,6 +111,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 			}
 		}
 	}
+
 	for _, n := range remove {
 		if n.Kind != ops.Domain {
 			continue
@@ -118,6 +121,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		}
 		d.domains.Remove = append(d.domains.Remove, command.ObjectName(n))
 	}
+
 	d.warnWithoutRoute(domains)
 }
 
@@ -151,6 +155,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		}
 		c.Put, c.Remove, size = nil, nil, 0
 	}
+
 	for _, x := range hops {
 		invalid := x.Validate()
 		if invalid == nil && x.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(x.CA)) {
@@ -159,6 +164,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		old, ok := d.v.NextHop(x.Address)
 		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address, From: old.Settings(), To: x.Settings()}
 		item = d.checkChange(item, ok, invalid, noDatabase)
+
 		d.add(item)
 		if isChange(item) {
 			c.Put = append(c.Put, x)
@@ -168,6 +174,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 			}
 		}
 	}
+
 	for _, n := range remove {
 		if n.Kind != ops.NextHop {
 			continue
@@ -179,9 +186,11 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
 		c.Remove = append(c.Remove, n.Name)
 	}
+
 	for _, text := range fsm.NextHopsInUse(d.v.Tables, c.Remove) {
 		d.requireForce(ops.NextHop, "", "%s", text)
 	}
+
 	end()
 }
 
@@ -212,6 +221,7 @@ func (d *directoryPlan) finishPlan() error {
 		d.guardImport()
 	}
 	d.checkDomains()
+
 	if len(d.problems) > 0 {
 		p := &api.Problem{Status: d.status, Objects: d.problems, Text: "nothing was changed:"}
 		if len(d.problems) == 1 {
@@ -219,6 +229,7 @@ func (d *directoryPlan) finishPlan() error {
 		}
 		return p
 	}
+
 	if len(d.needsForce) > 0 && !d.force {
 		p := &api.Problem{
 			Status:    http.StatusConflict,
@@ -231,14 +242,17 @@ func (d *directoryPlan) finishPlan() error {
 		}
 		return p
 	}
+
 	d.warn(d.verifyCheck.warnings...)
 	for _, u := range d.needsForce {
 		d.warn(u.Text)
 	}
+
 	for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {
 		d.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
 	}
 	d.addEntries()
+
 	for _, n := range d.domains.Remove {
 		old, _ := d.v.StoredDomain(directory.DomainKey(n.Name))
 		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})

@@ -61,6 +61,7 @@ func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
 	if _, existed := c.v.LastActivation(f.database); f.database != "" && !existed {
 		return nil, api.NotFoundf("there is no database %q, and there never was", f.database)
 	}
+
 	return func(yield func(api.BoundaryEvent) bool) {
 		for row := range c.v.BoundaryEvents(f.after) {
 			if row.At < f.start {

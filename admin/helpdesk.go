@@ -49,6 +49,8 @@ func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 // delivery (OwnMail).
 func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err error) {
 	order.OwnMail = true
+
+	// Copy only the fields that a helpdesk may set. If the order has any other field, it differs from the copy.
 	allowed := api.AddRequestOrder{
 		Order:     order.Order,
 		Recipient: order.Recipient,
@@ -62,12 +64,14 @@ func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequ
 	if order != allowed {
 		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the Message-ID and the time")
 	}
+
 	c.openView()
 	const listed = true
 	mailbox, ok := directory.Relocate(c.v, order.Recipient, listed)
 	if !ok || mailbox.Kind != directory.ToMailbox {
 		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user, and %q is none", order.Recipient)
 	}
+
 	order.Recipient = mailbox.Address // the caller may have named an alias
 	return addRequest(c, order)
 }

@@ -24,6 +24,7 @@ func importDirectory(c *call, order api.ImportOrder) (change api.Change, err err
 	if err := c.openCurrentView(); err != nil {
 		return change, err
 	}
+
 	p := &plan{call: c}
 	err = planImport(p, order)
 	isOfSource := func(refusal tables.ImportRefusal) bool { return refusal.Source == order.Source }
@@ -31,6 +32,8 @@ func importDirectory(c *call, order api.ImportOrder) (change api.Change, err err
 	if err == nil {
 		change, err = p.commit()
 	}
+
+	// Decide whether a refusal must be stored or removed.
 	var problem *api.Problem
 	refusal := tables.ImportRefusal{Source: order.Source, By: order.By}
 	switch {
@@ -45,6 +48,7 @@ func importDirectory(c *call, order api.ImportOrder) (change api.Change, err err
 	default: // a success with nothing to remove, or an error that "force" would not overcome
 		return change, err
 	}
+
 	_, failed := c.propose(command.KindDirectory, command.Directory{Refused: []tables.ImportRefusal{refusal}})
 	return change, cmp.Or(err, failed)
 }
@@ -58,6 +62,7 @@ func planImport(p *plan, order api.ImportOrder) error {
 	if order.Prune && order.Source != "" {
 		return api.BadRequestf("--prune is for the output of \"directory export\", without --source")
 	}
+
 	d := &directoryPlan{
 		plan:        p,
 		force:       order.Force,
@@ -68,6 +73,7 @@ func planImport(p *plan, order api.ImportOrder) error {
 	}
 	doc := order.Document
 	surplus := d.findSurplus(order)
+
 	parameters := &plan{call: p.call}
 	shortensHoldTime, err := importParameters(parameters, order, surplus)
 	if err != nil {
@@ -77,6 +83,7 @@ func planImport(p *plan, order api.ImportOrder) error {
 	if !shortensHoldTime {
 		p.extend(parameters)
 	}
+
 	for _, x := range doc.Databases {
 		put := d.newImportedPut(x, surplus)
 		d.guardCopies(put)
@@ -84,6 +91,7 @@ func planImport(p *plan, order api.ImportOrder) error {
 			return err
 		}
 	}
+
 	d.addNextHops(doc.NextHops, surplus.objects)
 	d.addDomains(doc.Domains, surplus.objects)
 	if order.Source == "" { // its objects count as made by hand
@@ -103,15 +111,18 @@ func planImport(p *plan, order api.ImportOrder) error {
 		own := d.dropForeign(doc, order.SkipForeign)
 		d.importAddresses(own, order.Source)
 	}
+
 	if err := d.finishPlan(); err != nil {
 		return err
 	}
+
 	for _, x := range surplus.databases {
 		p.removeDatabase(x)
 	}
 	if shortensHoldTime {
 		p.extend(parameters)
 	}
+
 	if len(doc.Parameters)+len(doc.Databases) > 0 { // so that a refusal of the state machine leaves no half of the settings
 		_, err = p.trySteps(p.steps)
 	}

@@ -31,6 +31,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 	if order.Source != "" {
 		return s
 	}
+
 	doc, v := order.Document, d.v
 	removes := func(kind ops.Object, name string, isLacking bool) bool {
 		if isLacking && !order.Prune {
@@ -38,12 +39,14 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 		}
 		return isLacking && order.Prune
 	}
+
 	for _, x := range params.Parameters {
 		_, isListed := doc.Parameters[x.Name]
 		if removes(ops.Parameter, x.Name, doc.Parameters != nil && !isListed && changesParameter(v, x.Name, "")) {
 			s.parameters = append(s.parameters, x.Name)
 		}
 	}
+
 	s.copies = map[string][]string{}
 	for x := range v.Databases() {
 		i := slices.IndexFunc(doc.Databases, func(listed api.DocumentDatabase) bool { return tables.SameName(listed.Name, x.Name) })
@@ -60,6 +63,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 			}
 		}
 	}
+
 	listed := listObjectKeys(doc)
 	check := func(kind ops.Object, name, key string, hasList bool) {
 		if removes(kind, name, hasList && !listed[api.ObjectName{Kind: kind, Name: key}]) {
@@ -78,6 +82,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 	for x := range v.Groups() {
 		check(ops.Group, x.Address, x.Key(), doc.Groups != nil && len(x.Sources) == 0)
 	}
+
 	return s
 }
 

@@ -27,6 +27,7 @@ import (
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	listed := listObjectKeys(doc)
 	used := usedAddresses(doc)
+
 	for _, m := range doc.Mailboxes {
 		x := api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
 		d.importMailbox(x, source, used)
@@ -35,6 +36,8 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 		x := api.AddressGroup{Address: g.Address, Members: g.Members}
 		d.importGroup(x, source, used)
 	}
+
+	// Withdraw this source from the mailboxes and groups that it no longer lists.
 	for m := range uniqueMailboxes(d.v) {
 		if listed[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
 			continue
@@ -45,6 +48,7 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 			d.removeObject(ops.Mailbox, m.Address, true, formatMailbox(m), m.Keys())
 		}
 	}
+
 	for g := range d.v.Groups() {
 		if listed[api.ObjectName{Kind: ops.Group, Name: g.Key()}] || !slices.Contains(g.Sources, source) {
 			continue
@@ -87,6 +91,7 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 		}
 		return err != nil
 	}
+
 	var mailboxes []api.DocumentMailbox
 	for _, m := range doc.Mailboxes {
 		m.Aliases = slices.DeleteFunc(m.Aliases, func(alias string) bool { return isForeign(ops.Mailbox, m.Address, alias) })
@@ -96,6 +101,7 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 			d.warnf("%s: left out together with the mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
 		}
 	}
+
 	doc.Mailboxes = mailboxes
 	doc.Groups = slices.DeleteFunc(doc.Groups, func(g api.DocumentGroup) bool { return isForeign(ops.Group, g.Address, g.Address) })
 	return doc
@@ -121,20 +127,24 @@ func (d *directoryPlan) countImported(source string) (n int) {
 // document.
 func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used map[string]bool) {
 	old, exists := d.findMailbox(mailbox.Address)
+
 	// Without a list of aliases the mailbox keeps its aliases, except those that the document uses elsewhere.
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	ours := old.AliasesFrom(source)
 	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
 		mailbox.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
 	}
+
 	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
 	if !exists && isBareAddress && d.isForeignAliasOrGroup(mailbox.Key(), source) {
 		return // a list of valid addresses does not tell a mailbox from an alias or a group
 	}
+
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
 	if changesDatabase && !d.force && hasOtherCreator(old.Sources, source) {
 		d.addConflict(ops.Mailbox, mailbox.Address, old.SourceNames(), "database "+old.Database)
 	}
+
 	if x, ok := d.completeMailbox(mailbox); ok {
 		d.writeMailbox(old, exists, x.MergeImport(old, exists, source))
 	}
@@ -148,6 +158,7 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 		d.warnf("%s is left out, because an administrator has made it an alias of %s", group.Address, m.Address)
 		return
 	}
+
 	d.checkMembers(group, used)
 	old, exists := d.v.Group(group.Key(), directory.CurrentVersion)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
@@ -163,6 +174,7 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 			group.Sources = append(slices.Clone(group.Sources), source)
 		}
 	}
+
 	d.writeGroup(old, exists, group)
 }
 
@@ -176,6 +188,7 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 		if err != nil || used[directory.AddressKey(member)] {
 			continue // writeGroup reports invalid addresses
 		}
+
 		var r *mail.Reply
 		switch {
 		case d.findHome(member).Name == "":
@@ -186,6 +199,7 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 				x.Address, member, r)
 		}
 	}
+
 	if len(outside) > 0 {
 		d.warnf("%s forwards to %s; providers that check SPF may refuse this mail, unless your relay rewrites senders (SRS)",
 			x.Address, mail.Truncate(strings.Join(outside, ", "), namesMax))

@@ -15,6 +15,7 @@ func Listen(path string, mode os.FileMode) (net.Listener, error) {
 		conn.Close()
 		return nil, fmt.Errorf("open socket %s: another member is using it", path)
 	}
+
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != os.ModeSocket {
 			return nil, fmt.Errorf("open socket %s: the file exists and is not a socket", path)
@@ -23,6 +24,7 @@ func Listen(path string, mode os.FileMode) (net.Listener, error) {
 			return nil, fmt.Errorf("replace socket: %w", err)
 		}
 	}
+
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("open socket: %w", err)
@@ -31,5 +33,6 @@ func Listen(path string, mode os.FileMode) (net.Listener, error) {
 		l.Close()
 		return nil, fmt.Errorf("open socket: %w", err)
 	}
+
 	return l, nil
 }

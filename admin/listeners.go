@@ -91,11 +91,13 @@ func (ls *Listeners) Open() (faults []string) {
 		if l.isOpen {
 			continue
 		}
+
 		opened, err := l.listen()
 		if err != nil {
 			faults = append(faults, fmt.Sprintf("%s is closed: %v", l.name, err))
 			continue
 		}
+
 		l.isOpen = true
 		ls.Go(func() {
 			if err := l.server.Serve(opened); !errors.Is(err, http.ErrServerClosed) {

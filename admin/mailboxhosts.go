@@ -34,6 +34,7 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 		p.reason = "away from " + strings.ToLower(p.host)
 	}
 	p.reason += mail.Prefix(": ", order.Reason)
+
 	var others []string // hosts of the other copies, as a hint if the name is misspelled
 	found := false
 	for d := range p.v.Databases() {
@@ -52,6 +53,7 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 			}
 		}
 	}
+
 	if !found {
 		slices.Sort(others)
 		return api.NotFoundf(

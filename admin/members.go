@@ -49,6 +49,7 @@ func planMember(p *plan, order api.MemberOrder) error {
 	if err != nil {
 		return err
 	}
+
 	item := newItem(ops.Member, m.Name, p.op)
 	drain := command.Drain{Member: m.ID, Stop: p.op == ops.Undrain, By: order.By, Reason: order.Reason}
 	switch p.op {
@@ -66,6 +67,7 @@ func planMember(p *plan, order api.MemberOrder) error {
 			item = skipItem(item, "not being drained")
 		}
 	}
+
 	p.addChange(item, command.KindDrain, drain)
 	return nil
 }
@@ -78,6 +80,7 @@ func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound err
 		if !isNamed || !order.Stolen && !f.IsAwaited() {
 			continue
 		}
+
 		warning := "mail that only the disk of " + f.Name + " has counts as lost, and resubmit requests no longer wait for it"
 		if order.Stolen {
 			warning = theftWarning
@@ -85,10 +88,12 @@ func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound err
 			return api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
 		}
 		p.warn(warning)
+
 		remove := command.MemberRemove{Member: f.ID, Now: !order.Stolen, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 		p.addChange(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return nil
 	}
+
 	if order.Stolen {
 		return api.NotFoundf("there is no member or former member %q", name)
 	}
@@ -105,14 +110,17 @@ func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err err
 	if err != nil {
 		return change, err
 	}
+
 	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Set, From: m.Addr, To: order.Address}
 	change = api.Change{AsOf: c.asOf, DryRun: order.DryRun, Count: 1, Items: []api.ChangeItem{item}}
 	if order.DryRun {
 		return change, nil
 	}
+
 	if err := c.FindMember(c.ctx, m.ID, order.Address); err != nil {
 		return change, api.Conflictf("%s does not answer at %s: %v", m.Name, order.Address, err)
 	}
+
 	if c.Host.Reports(c.ctx).Own().Leader != 0 { // the leader may still lack the new address
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
 		a, err := c.propose(command.KindMemberSet, set, item)
@@ -121,6 +129,7 @@ func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err err
 		}
 		change.Index = a.Index
 	}
+
 	c.logChanges(change.Index, item)
 	return change, nil
 }
@@ -129,10 +138,12 @@ func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err err
 // says otherwise.
 func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
 	p.warnTooFewMembers(m)
+
 	if order.Stolen {
 		order.Now = true
 		p.warnf(theftWarning)
 	}
+
 	// With "dead" the member must be down, which planContentLoss checks. With "now" it is removed without checks.
 	isDead := !order.Now
 	if m.Up {
@@ -143,12 +154,14 @@ func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
 	} else if !order.Now {
 		err = p.checkShadowServers(m)
 	}
+
 	if err == nil {
 		err = planSingleDisk(p, m, order)
 	}
 	if err != nil {
 		return err
 	}
+
 	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
@@ -165,6 +178,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 		return api.Conflictf("%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
 			"try again when shadow-resubmit-time-span is over", dead.Name)
 	}
+
 	list, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
@@ -174,6 +188,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 	if len(list) == 0 {
 		return nil
 	}
+
 	var ids []mail.ID
 	bytes := int64(0)
 	for i, u := range list {
@@ -198,6 +213,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 			ids = nil
 		}
 	}
+
 	text := fmt.Sprintf("only %s has the content of %s (%d bytes), such as %s; "+
 		"without it they stay in the queue, and are neither delivered nor bounced",
 		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
@@ -248,10 +264,12 @@ func transferLeader(c *call, order api.LeaderOrder) (l api.Leader, err error) {
 		to, err = findMember(c.v, order.Member)
 	}
 	c.closeView()
+
 	l = api.Leader{Member: to.Name, DryRun: order.DryRun}
 	if err != nil || order.DryRun {
 		return l, err
 	}
+
 	id, err := c.Boundary.TransferLeader(c.ctx, to.ID)
 	if err != nil {
 		c.Logger.Warn("cannot transfer the leadership", "to", to.Name, "by", order.By, "error", err)
@@ -261,6 +279,7 @@ func transferLeader(c *call, order api.LeaderOrder) (l api.Leader, err error) {
 	if id == before.Leader {
 		return l, nil // it led already
 	}
+
 	item := newItem(ops.Member, l.Member, ops.Lead)
 	// A Tick changes nothing. It only carries the record for the events of the boundary.
 	done, err := c.propose(command.KindTick, command.Tick{}, item)
@@ -301,6 +320,7 @@ func createToken(c *call, order api.TokenOrder) (t api.Token, err error) {
 	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > tokenLifeMax:
 		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	}
+
 	c.openView()
 	if err := c.checkShard(order, t.Role); err != nil {
 		return t, err
@@ -310,11 +330,13 @@ func createToken(c *call, order api.TokenOrder) (t api.Token, err error) {
 	}
 	self, _ := c.v.Member(c.Self)
 	c.closeView()
+
 	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime
 	if t.Token, err = c.Boundary.NewToken(c.ctx, order); err != nil {
 		return t, withoutQuorum(err, "no token was created")
 	}
 	t.Address = self.Addr
+
 	const noIndex = 0 // NewToken does not tell its log entry
 	limits := fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))
 	c.logChanges(noIndex, api.ChangeItem{

@@ -46,6 +46,7 @@ func planMessages(p *plan, order api.MessageOrder) error {
 	if order.Text != "" && op != ops.Bounce {
 		return api.BadRequestf("only bounce takes a text for the sender")
 	}
+
 	change := command.MessageChange{
 		Op:       op,
 		Reason:   tables.Short(order.Reason),
@@ -61,8 +62,10 @@ func planMessages(p *plan, order api.MessageOrder) error {
 	if err != nil {
 		return err
 	}
+
 	limit, _ := api.ParseLimit(p.query) // selectForChange has checked it
 	p.skipUnselected(selection)
+
 	waiting := map[mail.QueueKey]bool{} // queues of the messages that are to be delivered now
 	changed := 0
 	recipients := 0 // of the messages in change.IDs
@@ -70,12 +73,14 @@ func planMessages(p *plan, order api.MessageOrder) error {
 		if changed == limit {
 			break
 		}
+
 		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: op, To: formatRedirect(to)}
 		var redirected []string
 		hasOthers := false // a redirect must leave some recipients of the message alone
 		if change.Op == ops.Redirect {
 			redirected, hasOthers = findRedirectable(selection.Within(m), m, to)
 		}
+
 		if reason := explainSkip(m, &change, redirected); reason != "" {
 			if len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item
 				p.add(skipItem(item, reason))
@@ -86,11 +91,15 @@ func planMessages(p *plan, order api.MessageOrder) error {
 			p.add(skipItem(item, refusal))
 			continue
 		}
+
 		if hasOthers {
 			p.addMessages(&change, nil) // this message gets a command of its own, which names the recipients
 		}
+
 		changed++
 		p.add(item)
+
+		// Collect the messages in one command, until it is as large as a log entry may be.
 		if len(change.IDs) == 0 {
 			recipients = 0
 		}
@@ -102,11 +111,13 @@ func planMessages(p *plan, order api.MessageOrder) error {
 		case len(change.IDs) == idsPerEntry || recipients >= mail.RecipientsPerEntry:
 			p.addMessages(&change, nil)
 		}
+
 		if op == ops.Retry || op == ops.Resume {
 			addQueues(waiting, m)
 		}
 	}
 	p.addMessages(&change, nil)
+
 	p.warnSuspended(slices.Sorted(maps.Keys(waiting))...)
 	return nil
 }
@@ -133,6 +144,7 @@ func (c *call) selectForChange(order api.MessageOrder) (*view.Selection, error) 
 	if filter.Address != "" || filter.Words != "" { // a change for one recipient must not affect the others unnoticed
 		return nil, api.BadRequestf("a change must know whether it is for a sender or a recipient; use --sender, --recipient or --subject")
 	}
+
 	filter.IDs = append(filter.IDs, order.IDs...)
 	selected := filter.Given || len(filter.IDs) > 0
 	if order.To != "" && !selected {
@@ -142,6 +154,7 @@ func (c *call) selectForChange(order api.MessageOrder) (*view.Selection, error) 
 	if err := checkSelection(selected, order.All && order.To == ""); err != nil {
 		return nil, err
 	}
+
 	return view.NewSelection(c.v, filter)
 }
 

@@ -73,21 +73,25 @@ func serveContent(c *call) error {
 	if err := c.refuseOnWitness("it keeps no content"); err != nil {
 		return err
 	}
+
 	m, err := readView(c, findMessage)
 	if err != nil {
 		return err
 	}
 	c.closeView()
+
 	content, err := c.Contents.Open(c.ctx, m.Content.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable, "the content of %s cannot be read now: %v", m.ID, err)
 	}
 	defer content.Close()
+
 	// The stored content never changes. Our fields go on top of it, and the overlay corrects its header.
 	top, overlay := m.Top(), m.Overlay
 	if c.isTrue("raw") {
 		top, overlay = nil, nil
 	}
+
 	c.w.Header().Set("Content-Type", "message/rfc822")
 	c.w.Header().Set("Content-Length", strconv.FormatInt(int64(len(top))+overlay.Size(m.Content.Size), 10))
 	if _, err := io.Copy(c.w, io.MultiReader(bytes.NewReader(top), overlay.Apply(content))); err != nil {
@@ -111,11 +115,13 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 	if !filter.Given {
 		return nil, api.BadRequestf("id or message_id is missing")
 	}
+
 	var held []api.Event // of messages in the queue or the Safety Net
 	// The only possible error is an unknown ID. Such a message may have expired, and still have a record.
 	if selection, err := view.NewSelection(c.v, filter); err == nil {
 		held = findHeldEvents(c.v, selection)
 	}
+
 	var events []api.Event
 	c.silent = nil // of an earlier attempt of readView
 	// Several messages can have the same Message-ID, and some of them may have expired.
@@ -125,12 +131,14 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 			return nil, err
 		}
 	}
+
 	if len(events) == 0 {
 		events = held
 	}
 	if len(events) == 0 {
 		return nil, explainNoRecord(c.silent)
 	}
+
 	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
 	return slices.Values(events), nil
 }

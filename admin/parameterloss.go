@@ -35,6 +35,7 @@ func (p *plan) checkLosses(next params.Params, consent string) error {
 			losses = append(losses, fmt.Sprintf(format, amount))
 		}
 	}
+
 	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
 		n := countFinishedBefore(p.v, soon.Add(-next.SafetyNetHoldTime))
 		add("deletes %s from the Safety Net", n, n == lossCountMax)
@@ -51,6 +52,7 @@ func (p *plan) checkLosses(next params.Params, consent string) error {
 		}
 		add("deletes the tracking records of %s", len(found.Items), found.More || len(found.Unreachable) > 0)
 	}
+
 	if len(losses) == 0 {
 		return nil
 	}

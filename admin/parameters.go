@@ -27,6 +27,7 @@ func listParameters(c *call) (iter.Seq[api.Parameter], error) {
 			return nil, err
 		}
 	}
+
 	var list []api.Parameter
 	for _, d := range params.Parameters {
 		if len(wanted) == 0 || slices.Contains(wanted, d.Name) {
@@ -41,6 +42,7 @@ func listParameters(c *call) (iter.Seq[api.Parameter], error) {
 			})
 		}
 	}
+
 	return slices.Values(list), nil
 }
 
@@ -86,9 +88,11 @@ func planValues(p *plan, set map[string]string, consent string) (shortensHoldTim
 		}
 		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
+
 	if err := p.checkLosses(next, consent); err != nil {
 		return false, err
 	}
+
 	p.warnRisks(next)
 	p.warnRefusals(p.v.Settings(), next)
 	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: p.order.Reason})
@@ -102,6 +106,7 @@ func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
 	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // this preference allows every member
 		return
 	}
+
 	s := tables.Settings{Params: next, Boundary: current.Boundary, Members: current.Members}
 	for _, m := range s.Members {
 		canShadow := func(other tables.Member) bool { return s.CanShadow(&other, m.ID) }

@@ -79,6 +79,7 @@ func (c *call) explainNoQuorum(err error) error {
 	if p.Code != noQuorumCode || p.Enhanced != noQuorumEnhanced {
 		return err
 	}
+
 	c.openView()
 	var silent []string
 	for _, m := range view.Members(c.v, c.Host.Reports(c.ctx)) {
@@ -87,6 +88,7 @@ func (c *call) explainNoQuorum(err error) error {
 			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, away))
 		}
 	}
+
 	if len(silent) == 0 {
 		p.Text += `; "mailraft boundary members" shows the members`
 		return &p

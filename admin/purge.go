@@ -27,11 +27,13 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	if filter.Client == "" && filter.Sender == "" {
 		return api.BadRequestf("nothing is selected; use --client or --sender")
 	}
+
 	filter.States = []api.State{api.StateAll} // so that the preview also lists the messages that stay in the queue
 	selection, err := view.NewSelection(p.v, filter)
 	if err != nil {
 		return err
 	}
+
 	requests := slices.Collect(p.v.OpenRequests())
 	var ids []mail.ID
 	var kept []api.ChangeItem
@@ -46,12 +48,14 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 		ids = append(ids, m.ID)
 		bytes += m.ChargedBytes()
 	}
+
 	done := 0
 	for _, some := range p.v.Batches(ids, idsPerEntry) {
 		done += len(some)
 		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: some}, done: done})
 	}
 	p.add(kept...)
+
 	if len(ids) == 0 {
 		return nil
 	}

@@ -34,11 +34,13 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	if err != nil {
 		return nil, err
 	}
+
 	queues := map[string]api.Queue{}
 	for name, g := range groups {
 		d, _ := c.v.SharedDatabase(mail.QueueKey(name).Database())
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
+
 	for suspension := range c.v.Suspensions() {
 		isSelected := len(selection.Queues) == 0 || slices.Contains(selection.Queues, suspension.Key)
 		if !isSelected && suspension.Key != mail.EveryQueue {
@@ -53,6 +55,7 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 		q.SuspendedBy, q.SuspendedAt, q.Reason = suspension.By, suspension.At, suspension.Reason
 		queues[name] = q
 	}
+
 	byName := func(a, b api.Queue) int { return cmp.Compare(a.Name, b.Name) }
 	return slices.Values(slices.SortedFunc(maps.Values(queues), byName)), nil
 }
@@ -64,6 +67,7 @@ func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
 	if !slices.Contains(api.Groupings(), by) {
 		return nil, api.BadRequestf("by: %q is not one of %s", by, ops.List(api.Groupings()))
 	}
+
 	selection, err := c.parseSelection()
 	if err != nil {
 		return nil, err
@@ -72,6 +76,7 @@ func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var list []api.QueueGroup
 	for _, g := range groups {
 		list = append(list, g.QueueGroup)
@@ -89,11 +94,13 @@ func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[
 		if c.ctx.Err() != nil {
 			return nil, c.ctx.Err()
 		}
+
 		for i := range m.Recipients {
 			rc := &m.Recipients[i]
 			if rc.State != tables.Pending || !selection.MatchRecipient(rc) {
 				continue
 			}
+
 			name := groupName(by, m, rc, selection.Names, c.now)
 			if groups[name] == nil {
 				groups[name] = &groupCount{QueueGroup: newQueueGroup(name)}
@@ -101,6 +108,7 @@ func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[
 			groups[name].add(m, rc, c.now)
 		}
 	}
+
 	return groups, nil
 }
 
@@ -148,6 +156,7 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 			g.Oldest = m.Accepted
 		}
 	}
+
 	g.Recipients++
 	class, _ := slices.BinarySearch(api.QueueAges, now.Sub(m.Accepted))
 	g.Ages[class]++
@@ -178,6 +187,7 @@ func planQueues(p *plan, order api.QueueOrder) (err error) {
 	if op == ops.Retry {
 		return planQueueRetry(p, order)
 	}
+
 	suspended := map[mail.QueueKey]bool{}
 	for sp := range p.v.Suspensions() {
 		suspended[sp.Key] = true
@@ -189,6 +199,7 @@ func planQueues(p *plan, order api.QueueOrder) (err error) {
 	case order.All: // to resume all means to end each suspension
 		keys = slices.Sorted(maps.Keys(suspended))
 	}
+
 	for _, k := range keys {
 		if !suspended[k] { // the queue of a removed database can still be resumed
 			if k, err = view.QueueName(p.v, string(k)); err != nil {
@@ -198,6 +209,7 @@ func planQueues(p *plan, order api.QueueOrder) (err error) {
 		if k == mail.FailQueue || k == mail.UnroutedQueue {
 			return api.BadRequestf("the queue %s cannot be suspended", k)
 		}
+
 		item := newItem(ops.Queue, cmp.Or(string(k), api.AllQueues), op)
 		if op == ops.Resume && !suspended[k] {
 			item = skipItem(item, "not suspended")
@@ -225,16 +237,19 @@ func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
 			}
 		}
 	}
+
 	keys := order.Keys
 	if order.All {
 		keys = slices.Sorted(maps.Keys(waiting))
 	}
+
 	for _, k := range keys {
 		if waiting[k] == nil { // k may be a short name, such as that of a database
 			if k, err = view.QueueName(p.v, string(k)); err != nil {
 				return err
 			}
 		}
+
 		item := api.ChangeItem{
 			Kind:   ops.Queue,
 			Name:   string(k),
@@ -247,6 +262,7 @@ func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
 			p.warnSuspended(k)
 		}
 		p.add(item)
+
 		for _, batch := range p.v.Batches(waiting[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,

@@ -64,9 +64,11 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	if err := c.refuseOnWitness("it never connects to mailbox servers"); err != nil {
 		return err
 	}
+
 	if err := c.Recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
 		return api.Conflictf("domain %s: nothing was changed: %v", d.Name, err)
 	}
+
 	// An accepted domain never refuses postmaster at RCPT (RFC 5321 §4.5.1), so that address must lead to a mailbox.
 	postmaster := "postmaster@" + d.Key()
 	_, isMailbox := c.v.Mailbox(postmaster)

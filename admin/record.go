@@ -50,6 +50,7 @@ func newRecord(o api.Order, items []api.ChangeItem) command.Record {
 			r.Omitted++
 			continue
 		}
+
 		e := tables.BoundaryEvent{Object: i.Kind, Name: tables.Short(i.Name), Action: i.Action}
 		from, to := shortenValues(i.From, i.To)
 		size += len(from) + len(to)
@@ -58,6 +59,7 @@ func newRecord(o api.Order, items []api.ChangeItem) command.Record {
 		}
 		r.Changes = append(r.Changes, e)
 	}
+
 	return r
 }
 

@@ -25,10 +25,12 @@ func listRequests(c *call) (iter.Seq[api.Request], error) {
 	if _, ok := c.v.Database(database); database != "" && !ok {
 		return nil, api.NotFoundf("there is no database %q", database)
 	}
+
 	requests := c.v.OpenRequests()
 	if c.isTrue("all") {
 		requests = c.v.Requests(0)
 	}
+
 	n := view.NamesOf(c.v)
 	return func(yield func(api.Request) bool) {
 		for x := range requests {
@@ -69,6 +71,7 @@ func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err
 	}
 	added = api.AddedRequest{AsOf: c.asOf, DryRun: order.DryRun}
 	add := requestCommand(&order, c.now)
+
 	if order.DryRun {
 		isOver, cancel := limitPlanning(c.ctx)
 		defer cancel()
@@ -79,12 +82,14 @@ func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err
 		added.Plan = view.Plan(c.v, p, c.asOf)
 		return added, nil
 	}
+
 	added.Warnings = warnExpired(c.v, add, c.now)
 	add.IdempotencyKey = rand.Text() // if the command is committed twice, it still creates only one request
 	a, err := c.propose(command.KindRequestAdd, add)
 	if err != nil {
 		return added, err
 	}
+
 	added.Index, added.ID = a.Index, a.Text
 	scope := "database=" + add.Database + " start=" + add.Start.String()
 	c.logChanges(added.Index, api.ChangeItem{Kind: ops.Request, Name: added.ID, Action: ops.Add, To: scope})
@@ -96,6 +101,7 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 	if id != "" {
 		id = "<" + strings.Trim(id, "<>") + ">"
 	}
+
 	return command.RequestAdd{
 		Database:     o.Database,
 		Recipient:    o.Recipient,
@@ -131,11 +137,13 @@ func planRequests(p *plan, order api.ChangeRequestsOrder) error {
 	if len(order.IDs) == 0 {
 		return api.BadRequestf("ids: no request given")
 	}
+
 	for _, id := range order.IDs {
 		x, err := view.FindRequest(p.v, id)
 		if err != nil {
 			return err
 		}
+
 		item := api.ChangeItem{Kind: ops.Request, Name: x.Name(), Action: op, From: x.State.String()}
 		if reason := explainSkippedRequest(x, op); reason != "" {
 			item = skipItem(item, reason)

@@ -151,6 +151,7 @@ func writeList[T any](c *call, items iter.Seq[T], limit int) {
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprintf(w, `{"as_of_index":%d,"as_of_time":"%s","items":[`, c.asOf.Index, c.now)
 	}
+
 	e := mail.NewJSONEncoder(w)
 	n, more := 0, ""
 	for item := range items {
@@ -163,6 +164,7 @@ func writeList[T any](c *call, items iter.Seq[T], limit int) {
 		}
 		c.writeItem(e, item)
 	}
+
 	if asLines {
 		return
 	}

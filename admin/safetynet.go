@@ -21,6 +21,7 @@ func (c *call) measureDisk(items []api.Coverage) error {
 		items[i].Disk = &api.DiskUsage{}
 		usages[strings.ToLower(items[i].Database)] = items[i].Disk
 	}
+
 	for row := range c.v.HeldRows() {
 		if c.ctx.Err() != nil {
 			return c.ctx.Err()
@@ -36,6 +37,7 @@ func (c *call) measureDisk(items []api.Coverage) error {
 			size = 0 // the content counts only for the first delivery
 		}
 	}
+
 	b, _ := c.v.Boundary()
 	measured := min(max(c.now.Sub(b.Created), time.Minute), growthTime) // a new boundary has had less time to grow
 	for _, usage := range usages {

@@ -29,12 +29,14 @@ func findStranded(c *call, order api.SalvageOrder) (reply api.Salvage, err error
 	if err := c.openCurrentView(); err != nil {
 		return reply, err
 	}
+
 	b, _ := c.v.Boundary()
 	reply.Name, reply.Messages = b.Name, []api.StrandedMessage{}
 	if reply.CommonIndex, err = findCommonIndex(c.v, &b, order); err != nil {
 		return reply, err
 	}
 	reply.Absent = c.Repair.ListAbsent()
+
 	commands := listStranded(order, reply.CommonIndex)
 	if !order.DryRun {
 		count := english.Plural(len(order.Messages), "undelivered message", "")
@@ -51,11 +53,13 @@ func findStranded(c *call, order api.SalvageOrder) (reply api.Salvage, err error
 			return reply, err
 		}
 	}
+
 	for _, salvage := range commands {
 		for _, m := range queue.FindStranded(c.v.Tables, salvage) {
 			reply.Messages = append(reply.Messages, api.StrandedMessage{Stranded: m, Term: salvage.Term})
 		}
 	}
+
 	return reply, nil
 }
 
@@ -87,7 +91,9 @@ func listStranded(o api.SalvageOrder, common uint64) (list []command.Salvage) {
 	slices.SortFunc(messages, func(a, b api.StrandedEntry) int { return cmp.Compare(a.ID.Index(), b.ID.Index()) })
 	isKnown := func(m api.StrandedEntry) bool { return min(m.Root, m.ID.Index()) <= common }
 	messages = slices.DeleteFunc(messages, isKnown)
+
 	for i, term := range o.Terms {
+		// The range of log indexes that belongs to this term.
 		from, end := common+1, o.End
 		if i > 0 {
 			from = max(from, term.Begin)
@@ -98,6 +104,8 @@ func listStranded(o api.SalvageOrder, common uint64) (list []command.Salvage) {
 		if end < from {
 			continue
 		}
+
+		// Split the term into commands of limited size. Messages of one log entry stay in one command.
 		c := command.Salvage{Term: term, From: from, End: end}
 		for len(messages) > 0 && messages[0].ID.Index() <= end {
 			index := messages[0].ID.Index()

@@ -23,6 +23,7 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 		p.warnf("the tracking records of shard %d are lost with its last member; \"mailraft message track\" then no longer finds its mail",
 			removed.Shard.Number())
 	}
+
 	text := "without " + removed.Name + ", some mail is no longer on two disks"
 	switch p.countDisksLeft(removed, order.Now) {
 	case enoughDisks:
@@ -30,6 +31,7 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 	case 0:
 		text = "without " + removed.Name + ", some mail may be LOST, because no other member is known to have it"
 	}
+
 	if !order.Stolen && !p.hasConsent(order.Consent, removed.Name) {
 		return api.Forbiddenf(
 			"%s. First start the members that are down, or add one to the shard, and wait until they have fetched the mail. "+
@@ -96,6 +98,7 @@ func (c *call) countDisksLeft(m tables.Member, atOnce bool) int {
 	v, reports := c.v, c.Host.Reports(c.ctx).ByMember
 	lacksMail := func(o tables.Member) bool { return atOnce && (!reports[o.ID].HasAllMail() || v.IsFilling(&o, o.Since)) }
 	others := slices.DeleteFunc(findRemaining(v.Settings(), m), lacksMail)
+
 	// The messages, which may be millions, are read only if a shard is short of members.
 	isShort := func(shard tables.Shard) bool {
 		return tables.Count(others, func(o tables.Member) bool { return o.Up && o.InShard(shard) }) < enoughDisks
@@ -104,6 +107,7 @@ func (c *call) countDisksLeft(m tables.Member, atOnce bool) int {
 	if !slices.ContainsFunc(v.Settings().Shards(), isShort) {
 		return disks
 	}
+
 	for msg := range v.Messages(mail.ID{}) {
 		stores := func(o tables.Member) bool { return o.Has(msg) || o.Up && o.InShard(msg.Shard) }
 		if m.Keeps(msg) && !msg.Lost() {

@@ -82,11 +82,13 @@ func isWorking(r *tables.Replication, now mail.Time) bool {
 func (c *call) awaitLastRun(activate command.Activate, limit time.Duration) (fault string) {
 	ctx, cancel := context.WithTimeout(c.ctx, limit)
 	defer cancel()
+
 	for {
 		c.openView()
 		d, _ := c.v.Database(activate.Database)
 		isSourceHealthy := isKnownHealthy(c.v, d, activate.From)
 		c.closeView()
+
 		switch r := d.ReplicationOf(activate.Copy); {
 		case d.Activation != activate.Activation:
 			return ""
@@ -99,6 +101,7 @@ func (c *call) awaitLastRun(activate command.Activate, limit time.Duration) (fau
 		case !isSourceHealthy:
 			return "that copy has stopped answering"
 		}
+
 		if !await.Sleep(ctx, pollInterval) {
 			return "the service mailraft-dovecot has not ended a synchronization in time"
 		}

@@ -43,6 +43,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 			return f, api.BadRequestf("before: %v", err)
 		}
 	}
+
 	_, notIP := netip.ParseAddr(f.Client)
 	switch {
 	case f.Client != "" && notIP != nil:
@@ -52,6 +53,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	case len(f.IDs) > 1:
 		return f, api.BadRequestf("a search can have only one ID")
 	}
+
 	f.Limit = cmp.Or(f.Limit, trackingLimit)
 	// All members and all pages of the search must use the same period.
 	f.Newer, f.Older = api.MomentAt(f.Newer.Of(c.now)), api.MomentAt(f.Older.Of(c.now))
@@ -66,6 +68,7 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 	if len(ids) > 0 {
 		q.IDs = ids[:1]
 	}
+
 	found, err := c.Tracking(c.ctx, q)
 	if err != nil {
 		return nil, err
@@ -73,6 +76,7 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 	if found.More {
 		return nil, api.BadRequestf(`there are too many messages to list their events; add --limit N to "mailraft message track"`)
 	}
+
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
@@ -89,6 +93,7 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 			}
 		}
 	}
+
 	c.silent = found.Unreachable
 	return events, nil
 }

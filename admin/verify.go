@@ -40,26 +40,31 @@ func serveVerification(c *call) error {
 	if err := c.refuseOnWitness("it never connects to mailbox servers"); err != nil {
 		return err
 	}
+
 	job, err := readView(c, planVerification)
 	if err != nil {
 		return err
 	}
 	c.closeView()
+
 	checks := func(yield func(api.MailboxCheck) bool) {
 		failures := 0
 		for i, mailbox := range slices.Sorted(maps.Keys(job.deliveries)) {
 			check := job.checkMailbox(c, mailbox)
 			check.Remaining = len(job.deliveries) - i - 1
+
 			failures++
 			if check.Error == "" {
 				failures = 0
 			}
+
 			if !yield(check) || failures == failuresMax {
 				return
 			}
 			_ = http.NewResponseController(c.w).Flush() // after an error, the next write fails as well
 		}
 	}
+
 	writeList(c, checks, api.NoLimit)
 	return nil
 }
@@ -70,6 +75,7 @@ func planVerification(c *call) (job verification, err error) {
 	if err != nil {
 		return job, err
 	}
+
 	name := cmp.Or(c.query.Get("copy"), d.Active)
 	found := d.Copy(name)
 	if found == nil {
@@ -79,10 +85,12 @@ func planVerification(c *call) (job verification, err error) {
 		return job, api.Conflictf("copy %s of %s cannot be asked which mail it has; allow it with: %s",
 			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}
+
 	filter, err := api.ParseFilter(c.query)
 	if err != nil {
 		return job, err
 	}
+
 	job = verification{copy: *found, deliveries: map[string]map[mail.ID]mail.Time{}}
 	recipient := directory.AddressKey(c.query.Get("recipient"))
 	for x := range c.v.SafetyNet(d.Name, filter.Start.Of(c.now), 0) {
@@ -95,12 +103,14 @@ func planVerification(c *call) (job verification, err error) {
 		if database, ok := directory.FindDatabase(c.v, rc.Address); !ok || !tables.SameName(database, d.Name) {
 			continue // mailboxes that were moved or removed are not expected to be in this copy
 		}
+
 		if job.deliveries[rc.Address] == nil {
 			job.deliveries[rc.Address] = map[mail.ID]mail.Time{}
 		}
 		// Mail that was sent again has the queue id of the original message in its header.
 		job.deliveries[rc.Address][tables.OriginOf(m)] = x.At
 	}
+
 	return job, nil
 }
 
@@ -109,12 +119,14 @@ func (job *verification) checkMailbox(c *call, mailbox string) api.MailboxCheck 
 	delivered := job.deliveries[mailbox]
 	ids := slices.SortedFunc(maps.Keys(delivered), func(a, b mail.ID) int { return slices.Compare(a[:], b[:]) })
 	check := api.MailboxCheck{Mailbox: mailbox, Delivered: len(ids)}
+
 	oldest := ids[0].Time() // a queue id begins with the time of acceptance
 	folders, err := c.Inventory(c.ctx, job.copy, mailbox, oldest)
 	if err != nil {
 		check.Error = err.Error()
 		return check
 	}
+
 	for _, id := range ids {
 		switch folder, found := folders[id]; {
 		case !found:

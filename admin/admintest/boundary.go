@@ -70,11 +70,13 @@ func NewShape(t *testing.T, shards ...int) *Boundary {
 	t.Helper()
 	fatal := func(err error) { panic(err) }
 	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
+
 	if err != nil {
 		t.Fatal(err)
 	}
 	b := &Boundary{t: t, f: fsm.New(db, fatal, hclog.NewNullLogger()), Now: Start, Content: map[mail.ContentID]string{}}
 	t.Cleanup(func() { b.f.Close(); db.Close() })
+
 	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: api.RaftLeader, Leader: M1, Term: 4, CommitIndex: 99,
 		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30,
 		Pressure: api.Pressure{
@@ -87,6 +89,7 @@ func NewShape(t *testing.T, shards ...int) *Boundary {
 		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour)}
 	b.LeaderView = api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
+
 	b.createBoundary(shards)
 	return b
 }
@@ -97,11 +100,14 @@ func (b *Boundary) createBoundary(shards []int) {
 		Name:     "test",
 		First:    tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"},
 	})
+
 	var c raft.Configuration
 	for i := range shards {
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(mail.MemberID(i + 1).String()), Address: "x"})
 	}
 	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
+
+	// Each shard, and the witness, joins with a token of its own.
 	for i := 1; i < len(shards); i++ {
 		token := command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9}
 		member := tables.Member{ID: mail.MemberID(i + 1), Name: fmt.Sprint("m", i+1)}
@@ -115,6 +121,7 @@ func (b *Boundary) createBoundary(shards []int) {
 		}
 		b.Must(command.KindMemberAdd, command.MemberAdd{Member: member})
 	}
+
 	for i := range shards {
 		b.Must(command.KindMemberUp, command.MemberChange{
 			Member: mail.MemberID(i + 1),
@@ -124,6 +131,7 @@ func (b *Boundary) createBoundary(shards []int) {
 			Site:   "north",
 		})
 	}
+
 	b.Must(command.KindDatabase, command.DatabaseChange{
 		Op:     ops.Put,
 		Name:   "DB1",

@@ -153,6 +153,7 @@ func Each[T any](ctx context.Context, c *Client, path string, q url.Values, f fu
 		return err
 	}
 	defer body.Close()
+
 	d := json.NewDecoder(body)
 	for {
 		var item T
@@ -209,6 +210,7 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	if err != nil {
 		return nil, fmt.Errorf("make request: %w", err)
 	}
+
 	r.Header.Set("Accept", accept)
 	r.Header.Set(HeaderAdministrator, c.Administrator)
 	r.Header.Set(HeaderUser, UserOf(ctx))
@@ -217,6 +219,7 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 		// writing a large body fails on the closed connection, and the reason is not read.
 		r.Header.Set("Expect", "100-continue")
 	}
+
 	answer, err := c.http.Do(r)
 	if isCertificateRefused(err) {
 		return nil, Forbiddenf(
@@ -229,10 +232,13 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	if err != nil { // always a *url.Error, whose URL says nothing, because its host is "member"
 		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, errors.Unwrap(err))
 	}
+
 	c.role.Store(tables.Role(answer.Header.Get(HeaderRole)))
 	if answer.StatusCode/100 == 2 {
 		return answer.Body, nil
 	}
+
+	// The member describes a failure as a Problem in the body.
 	defer answer.Body.Close()
 	var e struct{ Error *Problem }
 	if err := json.NewDecoder(answer.Body).Decode(&e); err != nil || e.Error == nil {

@@ -26,6 +26,8 @@ const punctuation = `,;.!?/"'()[]„“”「」、。`
 func ParseSearch(text string, now time.Time) url.Values {
 	q := url.Values{}
 	text = strings.Join(strings.Fields(text), " ")
+
+	// Take the times out of the text first, because a time can have several words.
 	text = timePhrase.ReplaceAllStringFunc(text, func(phrase string) string {
 		parts := timePhrase.FindStringSubmatch(phrase)
 		keyword, when := parts[1], strings.Trim(parts[2]+parts[3], punctuation)
@@ -33,14 +35,18 @@ func ParseSearch(text string, now time.Time) url.Values {
 		if strings.EqualFold(keyword, "before") {
 			filter, edge = "older", End
 		}
+
 		moment, err := ParseLocalMoment(when, now, edge)
 		if err != nil || moment.IsZero() {
 			return phrase // perhaps a part of the subject
 		}
+
 		value, _ := moment.MarshalText()
 		q.Set(filter, string(value))
 		return " "
 	})
+
+	// Each remaining word goes into the filter that its form suggests.
 	roles := map[string]string{"from": "sender", "to": "recipient"}
 	var role string // that the previous word has announced
 	var words []string
@@ -62,6 +68,7 @@ func ParseSearch(text string, now time.Time) url.Values {
 		}
 		role = nextRole
 	}
+
 	if len(words) > 0 {
 		q.Set("words", strings.Join(words, " "))
 	}
@@ -104,6 +111,8 @@ func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 		day := now.AddDate(0, 0, -ago)
 		days[strings.ToLower(day.Weekday().String())] = day
 	}
+
+	// Turn the name of a day, or a time without a day, into a date.
 	local := text
 	name, _, _ := strings.Cut(text, " ")
 	if day, ok := days[strings.ToLower(name)]; ok {
@@ -111,6 +120,7 @@ func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 	} else if strings.Contains(name, ":") && !strings.Contains(name, "T") {
 		local = now.Format(time.DateOnly) + " " + text
 	}
+
 	layouts := []string{time.DateOnly, "2.1.2006", "2006-01-02 15:04", time.DateTime, "2006-01-02T15:04", "2006-01-02T15:04:05"}
 	for _, layout := range layouts {
 		if t, err := time.ParseInLocation(layout, local, now.Location()); err == nil {

@@ -17,10 +17,12 @@ func (st *Status) Shards() (shards []Shard) {
 		if m.Witness {
 			continue
 		}
+
 		k, isKnown := slices.BinarySearchFunc(shards, m.Shard, func(s Shard, number int) int { return s.Number - number })
 		if !isKnown {
 			shards = slices.Insert(shards, k, Shard{Number: m.Shard})
 		}
+
 		if m.State != MemberRetired {
 			shards[k].Members = append(shards[k].Members, m)
 		}
@@ -28,6 +30,7 @@ func (st *Status) Shards() (shards []Shard) {
 			shards[k].Running = append(shards[k].Running, m)
 		}
 	}
+
 	return shards
 }
 

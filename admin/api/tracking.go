@@ -21,6 +21,7 @@ func (m Message) ForRecipient(q url.Values) Message {
 	if i < 0 {
 		return m
 	}
+
 	detail := *m.Detail
 	detail.Recipients = detail.Recipients[i : i+1]
 	r := detail.Recipients[0]
@@ -29,12 +30,14 @@ func (m Message) ForRecipient(q url.Values) Message {
 	if r.State == StatePending {
 		return m
 	}
+
 	m.State = StateSafetyNet // the state of every finished message
 	m.Finished = r.Done
 	m.Reason = ""
 	if r.Reply != nil && r.State != StateDelivered && r.State != StateRelayed {
 		m.Reason = r.Reply.String()
 	}
+
 	return m
 }
 

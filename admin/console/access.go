@@ -66,27 +66,33 @@ func (a *access) announceKey() {
 func (a *access) protect(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		setSecurityHeaders(w.Header())
+
 		if a.isBehindProxy() {
 			a.serveProxy(w, r, h)
 			return
 		}
+
 		if r.Host != a.host {
 			refuse(w, http.StatusMisdirectedRequest, "Open the console at the address that it has printed: http://%s", a.host)
 			return
 		}
+
 		if r.URL.Path == "/favicon.ico" { // browsers ask for it on their own
 			w.WriteHeader(http.StatusNoContent)
 			return
 		}
+
 		if key, ok := strings.CutPrefix(r.URL.Path, enterPath); ok && r.Method == http.MethodGet {
 			a.enter(w, key)
 			return
 		}
+
 		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
 			refuse(w, http.StatusForbidden,
 				"This browser has no access. Open the newest address that the console has printed; each one works once.")
 			return
 		}
+
 		a.serveUnforged(w, r, h, "http://"+a.host)
 	})
 }
@@ -151,15 +157,18 @@ func (a *access) enter(w http.ResponseWriter, key string) {
 		a.sessions[hashSession(session)] = true
 	}
 	a.mu.Unlock()
+
 	if !valid {
 		refuse(w, http.StatusForbidden,
 			"This address was used before. Open the newest one that the console has printed; each one works once.")
 		return
 	}
+
 	home := a.base + "/"
 	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: session, Path: home, HttpOnly: true, SameSite: http.SameSiteStrictMode})
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	fmt.Fprintf(w, `<!doctype html><meta http-equiv="refresh" content="0;url=%s"><title>mailraft</title><a href="%[1]s">Continue</a>`, home)
+
 	a.announceKey()
 }
 

@@ -122,6 +122,7 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 	return func(w http.ResponseWriter, request *http.Request) {
 		r := &pageRequest{Console: c, Request: request}
 		text, back, err := r.commitAction(plan)
+
 		page := result{Mark: markOK, Title: "Done", Text: text, Back: back}
 		code := http.StatusOK
 		if err != nil {
@@ -132,12 +133,14 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 			page.Mark = markWarn
 			page.Title = "The result is not known"
 		}
+
 		if r.Header.Get("Accept") == "text/plain" {
 			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 			w.WriteHeader(code)
 			fmt.Fprint(w, mail.LocalizeTimes(page.Text, time.Local))
 			return
 		}
+
 		_ = r.readStatus() // without it, the page only lacks the name of the boundary and the footer
 		r.writePage(w, code, view{Title: "Result", Template: "result", Data: page})
 	}
@@ -157,10 +160,12 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	if !r.MayRetry { // the member checks whether the role allows this particular change
 		return "", "/", api.Forbiddenf("nothing can be changed now: there is no quorum, or your certificate allows only reading")
 	}
+
 	a, err := plan(r)
 	if err != nil {
 		return "", "/", err
 	}
+
 	o := api.Order{By: r.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
 	if o.Reason == "" && !a.harmless {
 		return "", a.back, api.BadRequestf("the reason is missing")
@@ -168,6 +173,7 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	if len(o.Reason) > reasonMax {
 		return "", a.back, api.BadRequestf("the reason has more than %d bytes", reasonMax)
 	}
+
 	text, err = a.commit(o)
 	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
 		err = fmt.Errorf("%w; %w", err, errResultUnknown)

@@ -32,11 +32,13 @@ func (r *pageRequest) planActivation() (*action, error) {
 	if d == nil {
 		return nil, api.NotFoundf("there is no database %s", name)
 	}
+
 	copy := r.FormValue("copy")
 	target := d.FindCopy(copy)
 	if target.Name == "" {
 		return nil, api.NotFoundf("database %s has no copy %s", name, copy)
 	}
+
 	through := r.FormValue("through")
 	dataThrough, err := api.ParseMoment(through)
 	if err != nil {
@@ -53,6 +55,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 			return nil, api.BadRequestf("from_activation: %v", err)
 		}
 	}
+
 	a := &action{
 		Title:   fmt.Sprintf("Activate copy %s of %s", copy, name),
 		Text:    "Active now: copy " + d.Active,
@@ -67,6 +70,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		},
 		back: "/databases",
 	}
+
 	if through != "" {
 		a.Command = mail.ShellCommand(a.Command, "--data-through", through)
 	}
@@ -77,6 +81,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		a.Danger = true
 		a.Note = fmt.Sprintf("Copy %s has failed. If you activate it, mail for %s waits until it works again.", copy, name)
 	}
+
 	path := "/v1/databases/" + url.PathEscape(name) + "/activate"
 	a.commit = func(o api.Order) (string, error) {
 		order.Order = o
@@ -87,9 +92,12 @@ func (r *pageRequest) planActivation() (*action, error) {
 		}
 		return text, err
 	}
+
 	if !r.isPreview() {
 		return a, nil
 	}
+
+	// The preview shows what a dry run would send again.
 	order.DryRun = true
 	planned, err := send[api.Activation](r, path, order)
 	if err != nil {
@@ -97,6 +105,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 	}
 	a.Steps = append([]string{fmt.Sprintf("From now on, mail for %s goes to copy %s at %s.", name, copy, target.Addr)},
 		describeResending(r.moment, &planned)...)
+
 	coverage, err := r.recentCoverage()
 	for _, held := range coverage.Items {
 		if held.Database == name {
@@ -129,6 +138,7 @@ func (r *pageRequest) planMember() (*action, error) {
 	op := r.pathOp()
 	a := &action{back: "/", Command: mail.ShellCommand("mailraft boundary", string(op), name)}
 	done := ""
+
 	switch op {
 	case ops.Drain:
 		a.Title = "Drain " + name
@@ -156,6 +166,7 @@ func (r *pageRequest) planMember() (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
+
 	a.commit = r.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberOrder{}, done)
 	if r.isPreview() { // the member refuses to drain if the other members could not accept mail
 		_, err := a.commit(api.Order{DryRun: true})

@@ -41,10 +41,12 @@ func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
 	}
+
 	unit, factor := "a second", 1.0
 	if r.IsQuiet() {
 		unit, factor = "in the last hour", r.Step.Std().Seconds()
 	}
+
 	top := factor * highest(r.Accepted) // the three rates have the same scale, so that a few deferrals look like a few
 	drawRate := func(title, class string, rates []float64) chart {
 		var values []float64
@@ -53,6 +55,7 @@ func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 		}
 		return drawChart(m, r, faults, chart{Title: title, Class: class, Unit: unit, isSum: r.IsQuiet()}, values, top)
 	}
+
 	return []chart{
 		drawRate("Accepted", "one", r.Accepted),
 		drawRate("Delivered", "two", r.Delivered),
@@ -73,6 +76,7 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 	c.Start = 60*start.Hour() + start.Minute()
 	c.From = m.Minute(r.Start)
 	c.Last = max(len(values)-1, 1)
+
 	isKnown := func(i int) bool { return i >= 0 && i < len(values) && values[i] >= 0 }
 	var numbers []string
 	var known []float64
@@ -83,9 +87,11 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 			numbers = append(numbers, "-")
 			continue
 		}
+
 		numbers = append(numbers, strconv.FormatFloat(math.Round(v*100)/100, 'f', -1, 64))
 		known = append(known, v)
 		sum += v
+
 		command := "L" // draw a line to the point
 		if !isKnown(i - 1) {
 			command = "M" // move to the point
@@ -94,6 +100,7 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 		point := fmt.Sprintf("%s%d %.1f", command, i, 100-96*v/top)
 		c.Line += point
 		c.Area += point
+
 		if !isKnown(i + 1) { // the piece ends
 			c.Area += fmt.Sprintf("L%d 100L%d 100z", i, begun)
 			if begun == i {
@@ -101,6 +108,7 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 			}
 		}
 	}
+
 	c.Values = strings.Join(numbers, " ")
 	c.Now = "–"
 	c.Label = c.Title + ", last hour: not known"
@@ -112,6 +120,7 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 			c.Now = formatRate(sum)
 		}
 	}
+
 	if len(values) == 0 {
 		return c
 	}
@@ -229,9 +238,11 @@ func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
 	for _, h := range c.Hours {
 		top = max(top, h.Deliveries)
 	}
+
 	first, hours := hoursShown(m, c)
 	hourWidth := 1 / float64(hours)
 	barWidth := hourWidth * 0.76 // the rest is a gap
+
 	for _, h := range c.Hours {
 		tall := max(1, float64(h.Deliveries)/float64(top)*float64(height-2))
 		lacks := min(max(1-start.Sub(h.Hour).Hours(), 0), 1) // the share of the hour after start
@@ -249,11 +260,13 @@ func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
 			one.LacksX = percent(x + barWidth*(1-lacks))
 			one.LacksW = percent(barWidth * lacks)
 		}
+
 		b.Bars = append(b.Bars, one)
 		if height == barsHigh && h.Hour.Std().In(m.zone).Hour() == 0 {
 			b.Days = append(b.Days, barLabel{X: percent(x), Text: m.format(h.Hour, "Mon 2 Jan")})
 		}
 	}
+
 	return b
 }
 

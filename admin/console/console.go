@@ -61,16 +61,19 @@ func New(config Config, l net.Listener) *Console {
 		members: members{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
 	}
 	c.templates = template.Must(template.New("").Funcs(c.templateFuncs()).ParseFS(files, "templates/*.html"))
+
 	for _, client := range config.Clients {
 		client.Administrator = config.By
 	}
 	c.members.learn(config.Members)
+
 	if _, isBehindProxy := l.(*net.UnixListener); isBehindProxy {
 		c.access = access{proxySecret: randomText()}
 	} else {
 		c.access = access{host: l.Addr().String(), base: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}}
 		c.access.announceKey()
 	}
+
 	c.addRoutes()
 	return c
 }
@@ -108,10 +111,12 @@ func (c *Console) addRoutes() {
 		c.pages[pattern] = load
 		c.mux.HandleFunc(pattern, c.servePage(load))
 	}
+
 	for path, plan := range actions {
 		c.mux.HandleFunc("GET "+base+path, c.servePage(loadDialog(plan)))
 		c.mux.HandleFunc("POST "+base+path, c.runAction(plan))
 	}
+
 	c.mux.HandleFunc("GET "+base+"/live", c.serveLive)
 	c.mux.Handle("GET "+base+"/assets/", http.StripPrefix(base, http.FileServerFS(files)))
 }

@@ -47,12 +47,14 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		Regions:  []string{"databases-list"},
 		Every:    2 * time.Second,
 	}
+
 	coverage, err := r.recentCoverage()
 	if err != nil {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Database), string(ops.Copy)}, "limit": {"1000"}}
 	events, err := read[api.List[api.BoundaryEvent]](r, searchTime, "/v1/events", q)
+
 	p := databasesPage{moment: r.moment}
 	for _, d := range r.Status.Databases {
 		line := describeDatabase(r.moment, &d, coverage.Items)
@@ -63,6 +65,7 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		}
 		p.Databases = append(p.Databases, line)
 	}
+
 	v.Data = &p
 	return v, err
 }
@@ -76,6 +79,7 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 			Active:       c.Name == d.Active,
 			Link:         "/databases/" + url.PathEscape(d.Name) + "/activate?copy=" + url.QueryEscape(c.Name),
 		}
+
 		if r := c.Replication; r != nil && r.Stale {
 			l.Warnings = append(l.Warnings, "Stale: "+r.Describe(m.Now))
 		}
@@ -88,6 +92,7 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if l.Active && d.Doubts != nil { // its users miss that mail
 			l.Warnings = append(l.Warnings, "In doubt: "+api.DescribeDoubts(d.Doubts))
 		}
+
 		switch {
 		case m.Stopped || c.Health == nil: // Stopped: there is no leader, so the known health is old
 			l.Mark, l.Word = markNone, "Not known"
@@ -98,6 +103,8 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		default:
 			l.Mark, l.Word = markOK, "Answers"
 		}
+
+		// For each passive copy, draw the deliveries that it may lack.
 		if i >= 0 && !l.Active {
 			for _, missing := range coverage[i].Missing {
 				if missing.Copy == c.Name {
@@ -106,6 +113,7 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 				}
 			}
 		}
+
 		line.Copies = append(line.Copies, l)
 	}
 	return line

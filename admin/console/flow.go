@@ -77,12 +77,14 @@ func drawFlow(st *api.Status) flowPicture {
 		}
 		p.In = append(p.In, row)
 	}
+
 	for _, out := range st.Flow.Out {
 		if st.Member.Leader == 0 {
 			out.Rate = 0 // nothing is delivered without a leader
 		}
 		p.Out = append(p.Out, describeOutflow(out))
 	}
+
 	p.In = joinRows(p.In)
 	p.Out = joinRows(p.Out)
 	p.Rows = max(len(p.In), len(p.Out), 2)
@@ -115,15 +117,18 @@ func joinRows(rows []flowRow) []flowRow {
 	for i := range rows {
 		rows[i].Share = rows[i].rate / max(sum, 1e-9)
 	}
+
 	if len(rows) <= flowRowsMax {
 		return rows
 	}
+
 	order := make([]int, len(rows))
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return compareImportance(&rows[a], &rows[b]) })
 	shown := order[:flowRowsMax-1]
+
 	rest := flowRow{Name: fmt.Sprintf("%d others", len(rows)-len(shown)), state: api.FlowUp}
 	var list []flowRow
 	for i, r := range rows {
@@ -161,24 +166,28 @@ const (
 func drawLinks(side string, rows []flowRow, count int) links {
 	const exponent = 0.62 // below 1, so that a small share stays visible
 	l := links{Side: side, Rows: count, Height: flowHeights[min(count, flowRowsMax)]}
+
 	widths := make([]float64, len(rows))
 	total := -float64(ribbonGap)
 	for i, r := range rows {
 		widths[i] = max(ribbonMin, ribbonWidth*math.Pow(r.Share, exponent))
 		total += widths[i] + ribbonGap
 	}
+
 	top := (float64(l.Height) - total) / 2 // of the next ribbon at the queue
 	for i, r := range rows {
 		half := widths[i] / 2
 		rowY := (float64(i) + 0.5) * float64(l.Height) / float64(len(rows))
 		queueY := top + half
 		top += widths[i] + ribbonGap
+
 		left, right := rowY, queueY
 		rowX := 0
 		if side == sideOut {
 			left, right = queueY, rowY
 			rowX = 100
 		}
+
 		drawn := ribbon{Class: string(r.state), Middle: fmt.Sprintf("M0 %.1f%s", left, curve(left, right, 100))}
 		if r.rate > 0 {
 			upperEdge := curve(left-half, right-half, 100)

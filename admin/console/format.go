@@ -64,6 +64,7 @@ func formatSpan(d time.Duration) string {
 	if d < time.Second {
 		return "less than 1 s"
 	}
+
 	d = d.Round(time.Second)
 	seconds, minutes, hours := int(d.Seconds())%60, int(d.Minutes())%60, int(d.Hours())
 	switch {

@@ -34,6 +34,7 @@ func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 		Seen:     r.At(r.Now),
 		Zone:     r.format(r.Now, "MST"),
 	}
+
 	if v.Regions != nil {
 		f.Live += "?page=" + url.QueryEscape(r.URL.RequestURI())
 	}

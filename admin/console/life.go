@@ -33,6 +33,7 @@ func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 			steps = append(steps, step)
 		}
 	}
+
 	for _, r := range x.Detail.Recipients {
 		if r.State == api.StateRejected && r.Reply != nil {
 			steps = append(steps, lifeStep{
@@ -44,6 +45,7 @@ func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 			})
 		}
 	}
+
 	return append(steps, describeFuture(m, x, held)...)
 }
 
@@ -55,6 +57,7 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 		by := joinTexts(mail.Prefix("by ", e.Member), mail.Prefix("server ", e.Server))
 		return lifeStep{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
 	}
+
 	switch e.Event {
 	case api.TrackReceive:
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(x.Detail.Helo, e.Text), "an unknown client"))
@@ -79,6 +82,7 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 	case api.TrackTakeover:
 		return lifeStep{Mark: markOK, Title: "Another member has taken over" + who, Text: mail.Prefix("now delivered by ", e.Member)}, true
 	}
+
 	step, ok = otherSteps[e.Event]
 	step.Title += who
 	step.Text = e.Describe()

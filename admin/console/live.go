@@ -34,6 +34,8 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusNotAcceptable, "This address is only for the script of the console.")
 		return
 	}
+
+	// Find the loader of the page that the browser shows.
 	load := loadNothing
 	request := &pageRequest{Console: c, Request: r.Clone(r.Context())}
 	if text := r.URL.Query().Get("page"); text != "" {
@@ -49,9 +51,11 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold events back
 	stream := http.NewResponseController(w)
+
 	sent := map[string]string{}
 	for {
 		v, err := request.sendRegions(w, load, sent)
@@ -76,6 +80,7 @@ func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[s
 		fmt.Fprintf(w, "event: lost\ndata: %s\n\n", text)
 		return view{}, nil
 	}
+
 	f := r.newFrame(v, "")
 	regions := map[string]any{"open": f, "foot": f} // the data for the template of each region
 	if v.Page != overviewPage {                     // whose headline already says that it is out of date
@@ -84,6 +89,7 @@ func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[s
 	for _, id := range v.Regions {
 		regions[id] = v.Data
 	}
+
 	for id, data := range regions {
 		html, err := r.render(id, data)
 		if err != nil {
@@ -92,10 +98,12 @@ func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[s
 		if was, ok := sent[id]; ok && was == string(html) {
 			continue
 		}
+
 		sent[id] = string(html)
 		event, _ := json.Marshal(region{ID: id, HTML: string(html)}) // strings cannot fail
 		fmt.Fprintf(w, "data: %s\n\n", event)
 	}
+
 	fmt.Fprint(w, "event: seen\ndata: \n\n") // the connection works, though nothing has changed
 	return v, nil
 }

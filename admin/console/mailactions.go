@@ -29,6 +29,7 @@ func (r *pageRequest) planQueue() (*action, error) {
 		order = api.QueueOrder{All: true}
 		selection = "--all"
 	}
+
 	a := &action{back: "/queues", Command: mail.ShellCommand("mailraft queue", string(op), selection)}
 	done := ""
 	switch op {
@@ -55,6 +56,7 @@ func (r *pageRequest) planQueue() (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
+
 	a.commit = r.commitChange("/v1/queues/"+string(op), &order, done)
 	return a, nil
 }
@@ -105,11 +107,13 @@ func (r *pageRequest) planRedirect() (*action, error) {
 	if err := r.completeMessageAction(a, ops.Redirect, order, "The message is redirected."); err != nil {
 		return nil, err
 	}
+
 	doc, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
 	a.Command = mail.ShellCommand(a.Command, "--to", cmp.Or(to, "ADDRESS"))
+
 	old := doc.FirstRecipient
 	if doc.RecipientsTotal > 1 {
 		old = "the recipients who have not got it yet"
@@ -130,13 +134,16 @@ func (r *pageRequest) planBounce() (*action, error) {
 		Danger:  true,
 		Note:    "This cannot be undone.",
 	}
+
 	if err := r.completeMessageAction(a, ops.Bounce, api.MessageOrder{}, "The message is returned to its sender."); err != nil {
 		return nil, err
 	}
+
 	doc, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
+
 	report := doc.Sender + " gets a report with the last reply."
 	if doc.Sender == "" {
 		report = "No report is sent, because the message has no sender."
@@ -155,12 +162,14 @@ func (r *pageRequest) planResend() (*action, error) {
 		return nil, api.Problemf(http.StatusUnprocessableEntity,
 			"this message has no Message-ID; send the mail of its recipient again instead, on the page “Resubmissions”")
 	}
+
 	a := &action{
 		Title:   "Send this message again",
 		Example: "the user has deleted it by mistake",
 		Command: mail.ShellCommand("mailraft resubmit add --message-id", doc.MessageID),
 		back:    "/messages/" + doc.ID.String(),
 	}
+
 	var choices []option
 	if !r.members.isHelpdesk() {
 		choices = append(choices, option{Text: "all mailboxes that got it"})
@@ -173,11 +182,13 @@ func (r *pageRequest) planResend() (*action, error) {
 	if len(choices) == 0 {
 		return nil, api.Problemf(http.StatusUnprocessableEntity, "no mailbox got this message")
 	}
+
 	to := cmp.Or(r.FormValue("recipient"), choices[0].Value)
 	a.Fields = []field{{Name: "recipient", Label: "To", Value: to, Options: choices}}
 	if to != "" {
 		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
 	}
+
 	return a, r.completeResubmission(a, api.AddRequestOrder{MessageID: doc.MessageID, Recipient: to})
 }
 
@@ -192,6 +203,7 @@ func (r *pageRequest) planRequest() (*action, error) {
 	if err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
+
 	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}, {"", "the oldest mail"}}
 	a := &action{
 		Title:   "Send mail again",
@@ -204,6 +216,7 @@ func (r *pageRequest) planRequest() (*action, error) {
 		},
 		back: "/requests",
 	}
+
 	return a, r.completeResubmission(a, api.AddRequestOrder{Recipient: recipient, Start: from})
 }
 
@@ -221,11 +234,13 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	if order.Again {
 		a.Command += " --again"
 	}
+
 	a.commit = func(o api.Order) (string, error) {
 		order.Order = o
 		added, err := send[api.AddedRequest](r, "/v1/requests", order)
 		return "Request " + added.ID + " sends the mail again.", err
 	}
+
 	if !r.isPreview() {
 		return nil
 	}
@@ -233,6 +248,7 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 		a.Steps = []string{"Enter an address to see how many messages match."}
 		return nil
 	}
+
 	order.DryRun = true
 	planned, err := send[api.AddedRequest](r, "/v1/requests", order)
 	a.Steps = []string{"Nothing matches, so nothing is sent."}
@@ -255,6 +271,7 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	a := &action{harmless: op != ops.Cancel, Command: mail.ShellCommand("mailraft resubmit", string(op), id), back: "/requests/" + id}
 	done := "Request " + id
 	switch op {
@@ -283,6 +300,7 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
+
 	a.commit = r.commitChange("/v1/requests/"+string(op), &api.ChangeRequestsOrder{IDs: []string{id}}, done)
 	return a, nil
 }

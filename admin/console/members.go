@@ -132,6 +132,7 @@ func (r *pageRequest) recentStatus() (api.Status, error) {
 func (r *pageRequest) findLeader(st api.Status, q url.Values) api.Status {
 	ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
+
 	var found sync.Once
 	var asked sync.WaitGroup
 	for _, client := range r.members.all()[1:] {
@@ -146,6 +147,7 @@ func (r *pageRequest) findLeader(st api.Status, q url.Values) api.Status {
 			})
 		})
 	}
+
 	asked.Wait()
 	return st
 }

@@ -70,6 +70,7 @@ const pageSize = "50"
 func (r *pageRequest) loadMessages() (view, error) {
 	q := r.URL.Query()
 	p := messagesPage{moment: r.moment, Query: strings.TrimSpace(q.Get("q"))}
+
 	var list []api.Message
 	var err error
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return q.Has(g.filter) }); i >= 0 {
@@ -84,6 +85,7 @@ func (r *pageRequest) loadMessages() (view, error) {
 			err = nil
 		}
 	}
+
 	for _, message := range list {
 		p.Messages = append(p.Messages, describeMessage(r.moment, &message))
 	}
@@ -120,6 +122,7 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 			Current: string(result.state) == state,
 		})
 	}
+
 	q := api.ParseSearch(p.Query, p.Now.Std().In(p.zone))
 	if err := selectDay(q, p.Day, p.zone); err != nil {
 		return nil, err
@@ -127,10 +130,12 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	q.Set("limit", pageSize)
 	setIfGiven(q, "state", state)
 	setIfGiven(q, "before", given.Get("before"))
+
 	found, err := read[api.Tracked](r, searchTime, "/v1/tracking", q)
 	if err != nil {
 		return nil, err
 	}
+
 	start, end, _ := api.ParsePeriod(q, p.Now) // the member has checked the period
 	p.Newer, p.Before = p.Minute(start), p.Minute(end)
 	p.Gaps = found.DescribeGaps()
@@ -142,6 +147,7 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 		given.Set("before", found.Next.String())
 		p.Older = "/messages?" + given.Encode()
 	}
+
 	for i := range found.Items {
 		found.Items[i] = found.Items[i].ForRecipient(q)
 	}
@@ -177,6 +183,7 @@ func describeMessage(m moment, x *api.Message) messageLine {
 		Title:   cmp.Or(x.Subject, "(no subject)"),
 		Others:  max(x.RecipientsTotal-1, 0),
 	}
+
 	// Of a message that is finished, the worst result of its recipients counts.
 	switch active, isActive := activeStates[x.State]; {
 	case isActive:
@@ -202,6 +209,7 @@ func describeMessage(m moment, x *api.Message) messageLine {
 	default:
 		l.Mark, l.Word = markOK, "Delivered"
 	}
+
 	return l
 }
 
@@ -266,11 +274,13 @@ func (r *pageRequest) loadMessage() (view, error) {
 		Regions:  []string{"message-state", "life"},
 		Every:    2 * time.Second,
 	}
+
 	doc, held, err := r.findMessage()
 	if err != nil {
 		return v, err
 	}
 	v.Final = !held // do not search for the record again and again, because each search is logged
+
 	p := messagePage{
 		moment:      r.moment,
 		messageLine: describeMessage(r.moment, &doc),
@@ -282,6 +292,7 @@ func (r *pageRequest) loadMessage() (view, error) {
 	for _, recipient := range doc.Detail.Recipients {
 		p.Recipients = append(p.Recipients, recipientLine{Recipient: recipient, Mark: cmp.Or(recipientMarks[recipient.State], markWarn)})
 	}
+
 	v.Data = &p
 	return v, nil
 }
@@ -293,6 +304,7 @@ func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
 	if err == nil || errorStatus(err) != http.StatusNotFound {
 		return one.Message, true, err
 	}
+
 	q := url.Values{"id": {id}}
 	found, err := read[api.Tracked](r, searchTime, "/v1/tracking", q)
 	if err != nil {
@@ -303,6 +315,7 @@ func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
 			return x, false, nil
 		}
 	}
+
 	if found.More || len(found.Unreachable) > 0 {
 		return doc, false, api.NotFoundf("found no record of message %s, but the search was incomplete", id)
 	}

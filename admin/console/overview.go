@@ -164,6 +164,7 @@ func groupMembers(m moment, daily int64) (groups []memberGroup) {
 		}
 		groups = append(groups, g)
 	}
+
 	for _, w := range m.Status.Members { // there are two while one of them replaces the other
 		if w.Witness && w.State != api.MemberRetired {
 			groups = append(groups, memberGroup{

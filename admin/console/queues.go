@@ -70,6 +70,7 @@ func (r *pageRequest) loadQueues() (view, error) {
 		Every:    queuesEvery,
 		Data:     &p,
 	}
+
 	by := r.URL.Query().Get("by")
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
@@ -77,6 +78,7 @@ func (r *pageRequest) loadQueues() (view, error) {
 		p.Groups = describeGroups(r.moment, p.Grouping, list.Items)
 		return v, err
 	}
+
 	list, err := read[api.List[api.Queue]](r, searchTime, "/v1/queues", nil)
 	p.Queues = describeQueues(r.moment, list.Items)
 	return v, err
@@ -87,6 +89,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 	for _, q := range queues {
 		most = max(most, q.Messages)
 	}
+
 	for _, q := range queues {
 		l := queueLine{Queue: q, OldestAge: m.Age(q.Oldest), Share: float64(q.Messages) / float64(most), Mark: markOK}
 		queue := mail.QueueKey(q.Name)
@@ -101,12 +104,14 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			l.Kind = ""
 			l.Link = "/messages?state=pending"
 		}
+
 		for _, u := range m.Status.Member.Unusable { // destinations that accept no mail from the member that replies
 			if u.Queue == queue && u.Queue != "" {
 				l.Since = m.Age(u.Since)
 			}
 		}
 		l.Next = describeNext(m, &l)
+
 		allDeferred := q.Deferred > 0 && q.Deferred >= q.Recipients
 		switch {
 		case m.Stopped: // there is no leader, so nothing is delivered
@@ -118,6 +123,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 		case queue.Kind() == mail.QueueResubmit:
 			l.Mark = markAgain
 		}
+
 		list = append(list, l)
 	}
 	return list
@@ -145,6 +151,7 @@ func describeGroups(m moment, g grouping, groups []api.QueueGroup) (list []group
 	for _, group := range groups {
 		most = max(most, group.Messages)
 	}
+
 	for _, group := range groups {
 		value := group.Name
 		switch {
@@ -153,6 +160,7 @@ func describeGroups(m moment, g grouping, groups []api.QueueGroup) (list []group
 		case g.By == api.BySender && value == "":
 			value = "<>" // the null sender of bounces
 		}
+
 		list = append(list, groupLine{
 			QueueGroup: group,
 			OldestAge:  m.Age(group.Oldest),

@@ -50,12 +50,14 @@ type settingsPage struct {
 func (r *pageRequest) loadSettings() (view, error) {
 	p := settingsPage{moment: r.moment, Topics: slices.Clone(topics)}
 	v := view{Page: "settings", Title: "Settings", Template: "settings", Regions: []string{"topics"}, Every: 2 * time.Second, Data: &p}
+
 	parameters, err := read[api.List[api.Parameter]](r, replyTime, "/v1/parameters", nil)
 	if err != nil {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Parameter)}}
 	changes, err := read[api.List[api.BoundaryEvent]](r, searchTime, "/v1/events", q)
+
 	for _, parameter := range parameters.Items {
 		s := setting{Parameter: parameter}
 		for _, e := range changes.Items { // the newest first
@@ -67,6 +69,7 @@ func (r *pageRequest) loadSettings() (view, error) {
 		i := slices.IndexFunc(topics, func(t topic) bool { return t.names == nil || slices.Contains(t.names, s.Name) })
 		p.Topics[i].Settings = append(p.Topics[i].Settings, s)
 	}
+
 	return v, err
 }
 
@@ -82,11 +85,13 @@ func (r *pageRequest) planSetting() (*action, error) {
 	if !r.Form.Has("value") {
 		value = p.Value
 	}
+
 	order := api.ParameterOrder{Order: api.Order{DryRun: true}, Set: map[string]string{p.Name: value}, Consent: r.PostFormValue("consent")}
 	planned, err := send[api.Change](r, "/v1/parameters", order)
 	if err != nil {
 		return nil, err
 	}
+
 	change := planned.Items[0]
 	next := cmp.Or(change.To, "none")
 	a := &action{
@@ -100,6 +105,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 		Danger:  planned.NeedsConsent,
 		back:    "/settings",
 	}
+
 	if planned.Count > 0 {
 		a.Steps = []string{fmt.Sprintf("The value changes from %s to %s, on all members at once.", cmp.Or(change.From, "none"), next)}
 	}
@@ -109,10 +115,12 @@ func (r *pageRequest) planSetting() (*action, error) {
 	if planned.Count > 0 && p.Name == holdTime {
 		a.Steps = append(a.Steps, r.describeHoldTime(change)...)
 	}
+
 	if planned.NeedsConsent {
 		a.Consent = r.Status.Boundary.Name
 		a.Command = mail.ShellCommand(a.Command, "--consent", a.Consent)
 	}
+
 	a.commit = func(o api.Order) (string, error) {
 		if planned.NeedsConsent && !strings.EqualFold(order.Consent, a.Consent) {
 			return "", api.Conflictf("nothing was changed: to accept the loss, type %s", a.Consent)

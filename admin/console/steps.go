@@ -28,6 +28,7 @@ func findSteps(st *api.Status, seenMail bool) []step {
 	if st.Boundary.Opened && seenMail {
 		return nil
 	}
+
 	self := st.Self()
 	steps := []step{{
 		Title: "Create the boundary",
@@ -58,6 +59,7 @@ func findSteps(st *api.Status, seenMail bool) []step {
 			{Host: "your computer", Command: mail.ShellCommand("swaks --server", smtpAddress(&self), "--to", "anna@example.test")},
 		},
 	}}
+
 	for i := range steps {
 		if !steps[i].Done {
 			steps[i].Next = true

@@ -42,6 +42,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Doubts:      d.Doubts,
 		Copies:      []api.DatabaseCopy{},
 	}
+
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		described := api.DatabaseCopy{Copy: c}
@@ -56,12 +57,14 @@ func Database(v *tables.View, d tables.Database) api.Database {
 				StoresNothing: r.StoresNothing,
 			}
 		}
+
 		if c.Name != d.Active {
 			described.Replication = describeReplication(v, d, c)
 		}
 		if r := d.ReplicationOf(c.Name); r.Exceptions != nil { // the exceptions show their own times
 			described.DataThrough = r.HealthyThrough
 		}
+
 		doc.Reported = max(doc.Reported, d.ReplicationOf(c.Name).Reported)
 		doc.Copies = append(doc.Copies, described)
 	}

@@ -71,6 +71,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	if text, ok := nameTexts[e.Kind]; ok {
 		return fmt.Sprintf(text, e.Name)
 	}
+
 	switch e.Kind {
 	case "": // changes by administrators have no kind
 		return describeChange(e)

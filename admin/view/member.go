@@ -25,15 +25,18 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	if leaderReplied { // prefer the leader's view, so that all members give the same answer
 		unreachable = leader.Unreachable
 	}
+
 	b, _ := v.Boundary()
 	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // without a leader, the state stands still
 	list := []api.MemberInfo{}
+
 	// A gap is the time whose delivered mail was lost with a disk. It is shown at the member that has replaced the disk.
 	gaps := map[mail.MemberID]*api.Gap{}
 	for f := range v.Gaps() {
 		gap := describeGap(f)
 		gaps[f.Successor] = &gap
 	}
+
 	for m := range v.Members() {
 		away := unreachable[m.ID]
 		works := reports.ByMember[m.ID].AcceptsMail()
@@ -43,6 +46,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		if self.Leader == 0 {
 			m.Up = true // the state may be old, so only the connections count
 		}
+
 		info := api.MemberInfo{
 			ID:                m.ID,
 			Name:              m.Name,
@@ -66,6 +70,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			RemainingMessages: m.Remaining,
 			Gap:               gaps[m.ID],
 		}
+
 		if away != 0 {
 			info.Since = now.Add(-away.Std())
 		}
@@ -75,6 +80,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		case slices.Contains(b.Voters, m.ID):
 			info.Role = api.RoleVoter
 		}
+
 		if m.Retired == 0 {
 			info.Contact = now.Add(-self.Unreachable[m.ID].Std())
 		}
@@ -94,8 +100,10 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			info.DiskFree, info.DiskTotal = max(r.DiskFree, 0), max(r.DiskTotal, 0) // api.DiskUnknown becomes 0
 			info.Sessions = r.Sessions
 		}
+
 		list = append(list, info)
 	}
+
 	slices.SortFunc(list, func(a, b api.MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return list
 }

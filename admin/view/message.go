@@ -39,6 +39,7 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 	case m.Status != tables.StatusQueued:
 		return api.StateExpanding
 	}
+
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		isDue := r.Attempts == 0 || r.Next <= now
@@ -69,6 +70,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		FewHolders:      m.Risks.FewHolders,
 		Acknowledged:    m.Status == tables.StatusAcknowledged,
 	}
+
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		if i == 0 {
@@ -85,6 +87,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 			doc.Reason = r.Reply.String()
 		}
 	}
+
 	switch {
 	case m.IsSuspended(tables.AsPoison):
 		doc.Reason = "poison: " + m.Suspension.Text
@@ -118,6 +121,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	if m.IsSuspended(tables.AsPoison) {
 		detail.Poison = m.Suspension
 	}
+
 	sentAgain := map[string]api.State{} // by address
 	for x := range v.Resubmissions(m.ID) {
 		detail.Resubmitted = append(detail.Resubmitted, x.ID)
@@ -125,6 +129,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			sentAgain[x.Recipients[i].Address] = api.State(x.Recipients[i].State.String())
 		}
 	}
+
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		detail.Recipients = append(detail.Recipients, api.Recipient{
@@ -146,6 +151,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			SentAgain:   sentAgain[r.Address],
 		})
 	}
+
 	return detail
 }
 

@@ -32,6 +32,7 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		}
 		return pattern
 	}
+
 	p = patterns{
 		address:      compile(f.Address, api.CompileAddress),
 		sender:       compile(f.Sender, api.CompileAddress),
@@ -43,6 +44,7 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		subjectWords: api.SubjectWords(f.Subject),
 		subjectParts: api.UnspacedParts(f.Subject),
 	}
+
 	for word := range strings.FieldsSeq(f.Words) {
 		if api.IsAddress(word) {
 			p.addressWords[word] = compile(word, api.CompileAddress)

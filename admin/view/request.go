@@ -39,6 +39,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		Parent:        RequestID(r.Parent),
 		Unresponsive:  n.Names(r.Unresponsive),
 	}
+
 	for _, id := range r.Children {
 		doc.Children = append(doc.Children, RequestID(id))
 	}
@@ -50,6 +51,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 			ContentMissing: w.ContentMissing,
 		})
 	}
+
 	doc.Progress = requestProgress(v, r)
 	if r.State == tables.RequestRunning && doc.Progress > 0 && doc.Progress < 1 {
 		doc.RemainingTime = mail.Duration(float64(now-r.Created) * (1 - doc.Progress) / doc.Progress)
@@ -88,6 +90,7 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 		Duration:      mail.Duration(p.Time().Milliseconds()),
 		Partial:       !p.Request.Scanned,
 	}
+
 	plan.Total.Add(&root)
 	for _, s := range p.Shadows {
 		shadow := Request(v, s, n, as.Time)
@@ -120,6 +123,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		Missing:    r.Counts.Missing,
 		Failed:     r.Counts.Failed,
 	}
+
 	c := api.RequestCounts{RequestTotal: total, First: r.First, Last: r.Last}
 	for _, s := range r.ServedBy {
 		net := "primary"
@@ -128,6 +132,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		}
 		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), SafetyNet: net, Count: s.Count})
 	}
+
 	for _, l := range []api.LeftOut{
 		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway}, // AlreadySent includes Underway
 		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
@@ -139,6 +144,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 			c.LeftOut = append(c.LeftOut, l)
 		}
 	}
+
 	for _, g := range r.Gaps {
 		gap := api.RequestGap{Start: g.Start, End: g.End, Member: n.Name(g.Member), Count: g.Count, Purged: g.Purged}
 		c.Gaps = append(c.Gaps, gap)
@@ -154,11 +160,13 @@ func requestProgress(v *tables.View, r tables.Request) float64 {
 	if !r.Open() && !wasAborted {
 		return 1
 	}
+
 	root := r
 	if r.Parent != 0 {
 		root, _ = v.Request(r.Parent) // a shadow request has no search of its own
 	}
 	share := scanProgress(v, root)
+
 	done, all := 0, 0
 	add := func(r tables.Request) {
 		done += r.Counts.Delivered + r.Counts.Failed
@@ -172,6 +180,7 @@ func requestProgress(v *tables.View, r tables.Request) float64 {
 		c, _ := v.Request(id)
 		add(c)
 	}
+
 	if all > 0 {
 		share *= float64(done) / float64(all)
 	}

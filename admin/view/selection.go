@@ -40,6 +40,7 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 	if s.patterns, err = compilePatterns(f); err != nil {
 		return nil, err
 	}
+
 	if err := s.checkNames(); err != nil {
 		return nil, err
 	}
@@ -49,6 +50,7 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 	if err := api.CheckInterval(f.Start, f.End, s.now); err != nil {
 		return nil, err
 	}
+
 	for _, id := range f.IDs {
 		if _, err := FindMessage(v, id); err != nil {
 			return nil, err
@@ -61,6 +63,7 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 		}
 		s.requests = append([]uint64{r.ID}, r.Children...)
 	}
+
 	return s, nil
 }
 
@@ -85,11 +88,13 @@ func (s *Selection) checkNames() (err error) {
 		}
 	}
 	s.Queues = queues
+
 	if s.Database != "" {
 		if _, existed := s.view.LastActivation(s.Database); !existed { // the Safety Net may have the mail of a removed one
 			return api.NotFoundf("there is no database %q; for another queue, use the filter \"queue\"", s.Database)
 		}
 	}
+
 	isMember := func(id mail.MemberID) bool { return s.Names.Matches(id, s.Member) }
 	if s.Member != "" && !slices.ContainsFunc(slices.Collect(maps.Keys(s.Names)), isMember) {
 		return api.NotFoundf("there is no member %q", s.Member)
@@ -156,6 +161,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 			m    *tables.Message
 			next func() (*tables.Message, bool)
 		}
+
 		var heads []head
 		for member := range v.Members() {
 			next, stop := iter.Pull(v.Active(member.ID))
@@ -164,6 +170,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 				heads = append(heads, head{m: m, next: next})
 			}
 		}
+
 		for len(heads) > 0 {
 			least := 0
 			for i := range heads {
@@ -171,6 +178,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 					least = i
 				}
 			}
+
 			h := &heads[least]
 			if !yield(h.m) {
 				return
@@ -209,6 +217,7 @@ func (s *Selection) matchState(m *tables.Message) bool {
 	if len(s.States) == 0 {
 		return s.isTracking || s.IncludesFinished() || m.Active()
 	}
+
 	state := StateOf(m, s.now)
 	return slices.ContainsFunc(s.States, func(wanted api.State) bool {
 		switch wanted {

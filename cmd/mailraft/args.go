@@ -88,12 +88,14 @@ func (a *arrangement) addFlag(arg string) error {
 	if a.command != nil {
 		flag = findFlag(a.command.Flags, name)
 	}
+
 	if flag == nil && len(a.subcommands) > 0 {
 		flag = findFlag(memberFlags(), name)
 		if flag == nil && !slices.Contains([]string{"help", "h", "version", "v"}, name) {
 			return usageError("flag %s must follow the name of its command", arg)
 		}
 	}
+
 	a.flags = append(a.flags, arg)
 	_, isBool := flag.(*cli.BoolFlag)
 	needsValue := flag != nil && !isBool && !includesValue

@@ -102,6 +102,7 @@ func printToken(w screen, token api.Token, replaced string) {
 		printMissingContent(w, token.Unstored)
 		return
 	}
+
 	life := mail.FormatDuration(token.Lifetime.Std())
 	command := "mailraft boundary join"
 	if token.Role.IsClient() {
@@ -113,6 +114,7 @@ func printToken(w screen, token api.Token, replaced string) {
 	} else {
 		w.printf("%s\n\nThe token can be used %s within %s.\n", token.Token, countTimes(token.Uses), life)
 	}
+
 	w.printf("It is shown only once. Run this on the other host, and paste the token:\n\n  %s\n",
 		mail.ShellCommand(command, cmp.Or(token.Address, "HOST:PORT")))
 	if token.Role == api.TokenMailbox {

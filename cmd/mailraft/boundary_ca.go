@@ -31,6 +31,7 @@ func showCA(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	return printDocument(s, ca, ca.Pin, func(w screen) {
 		w.printf("CA %s signs certificates, and is valid until %s\n", ca.Pin, formatTime(ca.Expires))
 		switch r := ca.Rotation; {
@@ -41,6 +42,7 @@ func showCA(s *session) error {
 		default:
 			w.printf("%s replaces it as soon as all members trust it\n", r.Pin)
 		}
+
 		w.println()
 		const pinShown = 13 // characters; a pin is the hash that identifies a CA
 		t := newTable(w, "member\ttrusts\tsigned by\tnote")

@@ -28,11 +28,13 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	if c.String("addr") != "" && c.String("socket") != "" {
 		return nil, usageError("--addr and --socket exclude each other")
 	}
+
 	if addr == "" || c.String("socket") != "" {
 		client := api.NewClient(socketPath(c.String("socket")))
 		client.Administrator = currentUser()
 		return client, nil
 	}
+
 	addrs := strings.Split(addr, ",")
 	dir, err := identityDir(c)
 	if err != nil {
@@ -49,6 +51,7 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	client := api.NewRemoteClient(addrs, dial)
 	if err := boundary.RenewClient(c.Context, dir, client, time.Now()); err != nil {
 		fmt.Fprintln(c.App.ErrWriter, "mailraft:", err)

@@ -29,12 +29,14 @@ func (s *setup) describeHost(draft *config.Draft) error {
 	if err != nil {
 		return fmt.Errorf("find the name of this host: %w", err)
 	}
+
 	hostname := s.String("hostname")
 	if hostname == "" && lacksHostname {
 		if hostname, err = s.findFullName(system); err != nil {
 			return err
 		}
 	}
+
 	address := s.String("address")
 	if address == "" && was.Cluster.Listen == "" {
 		if address, err = s.findAddress(); err != nil {
@@ -48,10 +50,12 @@ func (s *setup) describeHost(draft *config.Draft) error {
 		_, port, _ := net.SplitHostPort(was.Cluster.Listen)
 		address = net.JoinHostPort(address, cmp.Or(port, defaultClusterPort))
 	}
+
 	name := ""
 	if was.Name == "" {
 		name, _, _ = strings.Cut(system, ".")
 	}
+
 	for _, setting := range []struct{ key, value string }{
 		{"name", name},
 		{"hostname", hostname},
@@ -75,10 +79,12 @@ func (s *setup) findFullName(system string) (string, error) {
 	if hasDomain(system) {
 		return system, nil
 	}
+
 	full, err := net.DefaultResolver.LookupCNAME(s.ctx, system) // also reads /etc/hosts
 	if full = strings.TrimSuffix(full, "."); err == nil && hasDomain(full) {
 		return full, nil
 	}
+
 	if s.isWitness() {
 		return system, nil
 	}
@@ -97,12 +103,14 @@ func (s *setup) findAddress() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if len(all) == 0 {
 		return "", errors.New("this host has no address that other members could use; configure its network first")
 	}
 	if len(all) == 1 {
 		return all[0], nil
 	}
+
 	preset := all[0]
 	if route, err := net.Dial("udp", s.peer); err == nil { // sends nothing
 		if local := route.LocalAddr().(*net.UDPAddr).IP.String(); slices.Contains(all, local) {
@@ -110,6 +118,7 @@ func (s *setup) findAddress() (string, error) {
 		}
 		route.Close()
 	}
+
 	return s.ask(question{
 		problem: "This host has several addresses: " + strings.Join(all, ", ") + ".",
 		prompt:  "Address that the other members use",
@@ -126,6 +135,7 @@ func listAddresses() ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses of this host: %w", err)
 	}
+
 	var v4, v6 []string
 	for _, a := range interfaces {
 		n, ok := a.(*net.IPNet)
@@ -137,6 +147,7 @@ func listAddresses() ([]string, error) {
 			v6 = append(v6, n.IP.String())
 		}
 	}
+
 	if len(v4) > 0 {
 		return v4, nil
 	}

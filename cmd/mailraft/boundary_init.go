@@ -32,14 +32,17 @@ func initBoundary(base *session) error {
 	if err != nil {
 		return err
 	}
+
 	if err := s.prepare(); err != nil {
 		return err
 	}
+
 	// The command runs itself again with these arguments if another user owns the data directory.
 	args := []string{"init", "--name", s.String("name")}
 	for _, setting := range s.StringSlice("set") {
 		args = append(args, "--set", setting)
 	}
+
 	err = s.createMember(args, "", func() error {
 		id, err := boundary.Init(s.cfg, s.String("name"), set)
 		if err != nil {
@@ -52,6 +55,7 @@ func initBoundary(base *session) error {
 	if err != nil || !s.service {
 		return err
 	}
+
 	return s.inviteMembers()
 }
 
@@ -62,6 +66,7 @@ func (s *setup) inviteMembers() error {
 	if err != nil {
 		return err
 	}
+
 	s.printMembership(st)
 	if s.Bool("no-tokens") {
 		return nil
@@ -70,10 +75,12 @@ func (s *setup) inviteMembers() error {
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil
 	}
+
 	invitations := []invitation{{hosts: "the two other hosts", order: api.TokenOrder{Uses: 2}}}
 	if s.Bool("with-witness") {
 		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", order: api.TokenOrder{Witness: true}}}
 	}
+
 	for _, invited := range invitations {
 		t, err := post[api.Token](s.session, "/v1/tokens", nil, &invited.order)
 		if err != nil {

@@ -31,12 +31,14 @@ func joinBoundary(base *session) error {
 	if err != nil {
 		return err
 	}
+
 	token := ""
 	if !s.isMember {
 		if token, err = s.token(); err != nil {
 			return err
 		}
 	}
+
 	err = s.createMember([]string{"join", s.peer}, token, func() error {
 		id, err := boundary.Join(s.ctx, s.cfg, s.peer, token)
 		if err != nil {
@@ -49,6 +51,7 @@ func joinBoundary(base *session) error {
 	if err != nil || !s.service {
 		return err
 	}
+
 	st, err := s.startService()
 	if err != nil {
 		return err
@@ -56,6 +59,7 @@ func joinBoundary(base *session) error {
 	if err := s.checkJoined(st, s.peer); err != nil {
 		return err
 	}
+
 	s.printMembership(st)
 	s.printNextStep(st, s.peer)
 	return nil

@@ -29,6 +29,7 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				Consent: s.String("consent"),
 				Address: s.String("address"),
 			}
+
 			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &order)
 			hasBegun := err == nil && takesTime && !s.isDryRun
 			if hasBegun && s.output == outputTable {
@@ -76,6 +77,7 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	case m.Drained != 0:
 		notes = append(notes, "drained "+formatAge(now, m.Drained)+" ago")
 	}
+
 	if m.JoinedFrom != "" && now.Sub(m.Joined) < joinNoteTime {
 		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token of %s",
 			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
@@ -89,6 +91,7 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	if m.Refill != nil && m.Refill.IsPending() {
 		notes = append(notes, refillText(*m.Refill))
 	}
+
 	return localizeSentence(strings.Join(notes, ", "))
 }
 

@@ -41,6 +41,7 @@ func printRates(w screen, r api.Rates) {
 	step := r.Step.Std()
 	columns := [][]float64{r.Accepted, r.Delivered, r.Deferred, r.Rejected}
 	totals := make([]float64, len(columns))
+
 	t := newTable(w, "from\taccepted\tdelivered\tdeferred\trejected\tqueue")
 	for i := range r.Accepted {
 		row := cells{formatTime(r.Start.Add(time.Duration(i) * step))}
@@ -50,12 +51,14 @@ func printRates(w screen, r api.Rates) {
 		}
 		t.addRow(append(row, formatKnown(float64(r.Queue[i])))...)
 	}
+
 	row := cells{"total"}
 	for _, n := range totals {
 		row = append(row, formatKnown(n))
 	}
 	t.addRow(row...)
 	t.Flush()
+
 	w.printf("each line has the mail of %s\n", mail.FormatDuration(step))
 }
 

@@ -41,11 +41,13 @@ func recoverBoundary(s *session, cfg config.Config) error {
 	if err != nil && !errors.Is(err, recovery.ErrConsent) {
 		return err
 	}
+
 	if s.output == outputJSON {
 		err = errors.Join(err, writeJSON(s.out, r))
 	} else {
 		printRecovery(s.screen, r)
 	}
+
 	switch {
 	case r.Done:
 		directories := "empty data directories"
@@ -83,6 +85,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 		w.printf("Boundary %s was recovered with %s before; it has generation %d\n", r.Name, r.Member, r.Generation)
 		return
 	}
+
 	w.printf("Boundary %s, generation %d, according to the disk of %s\n\n", r.Name, r.Generation, r.Member)
 	t := newTable(w, "")
 	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime)
@@ -95,6 +98,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 	t.addFieldf("content missing here", "%s (%s), %s undelivered",
 		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount))
 	t.Flush()
+
 	w.println()
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
 	for _, lost := range r.Lost {
@@ -110,6 +114,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 		t.addRow(lost.Name, voter, lost.Address, messages, lastReport, lost.ID, note)
 	}
 	t.Flush()
+
 	printMissingContent(w, r.Unstored)
 	w.println()
 	for _, text := range r.Warnings() {

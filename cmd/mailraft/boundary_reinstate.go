@@ -26,6 +26,7 @@ Stop this member and the recovered one first. Otherwise this member finds out ag
 			if len(reasons) == 0 {
 				return errors.New("nothing was changed: this data directory is not out of use")
 			}
+
 			for _, reason := range reasons {
 				s.println("was out of use:", localizeSentence(reason))
 			}

@@ -57,17 +57,20 @@ func (s *setup) prepare() error {
 		return configurationError(err)
 	}
 	s.service = os.Geteuid() == 0 && s.hasService()
+
 	if err := s.describeHost(draft); err != nil {
 		return err
 	}
 	if s.cfg, err = draft.Complete(); err != nil {
 		return configurationError(err)
 	}
+
 	if s.service {
 		if err := s.checkHost(); err != nil {
 			return err
 		}
 	}
+
 	return draft.Save()
 }
 
@@ -148,6 +151,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if s.isMember {
 		return nil
 	}
+
 	if err := s.prepareDataDir(s.cfg.Dir); err != nil {
 		return err
 	}
@@ -158,6 +162,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if owner == nil {
 		return create()
 	}
+
 	exe, err := os.Executable()
 	if err != nil {
 		return err
@@ -170,6 +175,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if !s.service {
 		cmd.Stdout = s.out
 	}
+
 	err = cmd.Run()
 	if failed, ok := errors.AsType[*exec.ExitError](err); ok && failed.Exited() {
 		return exit{code: failed.ExitCode()} // the child has printed the reason
@@ -194,6 +200,7 @@ func (s *setup) startService() (st api.Status, err error) {
 	if err != nil {
 		return st, fmt.Errorf("start the service: %w", err)
 	}
+
 	s.client = api.NewClient(s.cfg.Socket)
 	for end := time.Now().Add(startTime); time.Now().Before(end); {
 		if st, err = s.getStatus(); err == nil {

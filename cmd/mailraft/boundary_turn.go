@@ -51,6 +51,7 @@ var errNoTurn = errors.New(
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, turnWaitMax, errNoTurn)
 	defer cancel()
+
 	began := time.Now()
 	mostReady := noQuorumSeen
 	var clock boundaryClock
@@ -67,6 +68,7 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 				return nil
 			}
 		}
+
 		if mostReady == noQuorumSeen && waited > noQuorumTime {
 			return nil // this member accepts no mail now either
 		}

@@ -95,6 +95,7 @@ func testAlert(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	failed := slices.ContainsFunc(t.Results, func(r api.AlertResult) bool { return r.Error != "" })
 	err = printDocument(s, t, t.Subject, func(w screen) {
 		if s.isDryRun {
@@ -108,6 +109,7 @@ func testAlert(s *session) error {
 			}
 		}
 	})
+
 	if err == nil && failed {
 		return exit{code: exitFailed}
 	}

@@ -31,14 +31,17 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
+
 	cfg, err := load()
 	if err != nil {
 		return configurationError(err)
 	}
+
 	d, err := start(cfg)
 	for err == nil {
 		log := d.log
 		go d.reportReady()
+
 		select {
 		case <-ctx.Done():
 			d.stop()
@@ -60,6 +63,8 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 				if ctx.Err() != nil {
 					return nil
 				}
+
+				// If the daemon does not start with the new configuration, start it with the old one again.
 				if d, invalid = startWithPorts(start, next, closed); invalid == nil {
 					cfg = next
 				} else {

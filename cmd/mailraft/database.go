@@ -74,6 +74,7 @@ func fillCopy(s *session, c *api.Copy) (err error) {
 	setFromFlag(s, "imap", &c.IMAP)
 	setFromFlag(s, "site", &c.Site)
 	setFromFlag(s, "preference", &c.Preference)
+
 	if s.IsSet("lag") {
 		err = c.Lag.UnmarshalText([]byte(s.String("lag")))
 	}
@@ -91,6 +92,7 @@ func fillCopy(s *session, c *api.Copy) (err error) {
 	if err != nil {
 		return usageError("%w", err)
 	}
+
 	if s.IsSet("data-through") {
 		c.DataThrough, err = s.parseTime("data-through")
 	}
@@ -146,6 +148,7 @@ func addDatabase(s *session) error {
 		}
 		copies = append(copies, c)
 	}
+
 	if len(copies) != 1 {
 		for _, flag := range copyFlags() {
 			name := flag.Names()[0]
@@ -155,6 +158,7 @@ func addDatabase(s *session) error {
 			}
 		}
 	}
+
 	return changeDatabase(s, ops.Add, copies...)
 }
 
@@ -221,6 +225,7 @@ func healthText(d api.Database) string {
 			dead = append(dead, c.Name)
 		}
 	}
+
 	switch {
 	case len(dead) > 0:
 		return "dead: " + strings.Join(dead, " ")
@@ -243,6 +248,7 @@ func showDatabase(s *session) error {
 	if s.output != outputTable {
 		return printDocument(s, one, one.Item.Name, nil)
 	}
+
 	d := one.Item
 	s.printf("%s: activation %d of copy %s, %s ago\n",
 		d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
@@ -261,6 +267,7 @@ func showDatabase(s *session) error {
 	if d.Doubts != nil {
 		s.println(api.DescribeDoubts(d.Doubts))
 	}
+
 	for _, c := range d.Copies {
 		if c.IMAP != "" {
 			s.printf("copy %s is asked at %s which mail it has\n", c.Name, c.IMAP)
@@ -278,6 +285,7 @@ func showDatabase(s *session) error {
 			s.printf("copy %s: %s\n", c.Name, localizeSentence(api.DescribeExceptions(r.Exceptions)))
 		}
 	}
+
 	s.println()
 	t := newTable(s.out, "copy\thealth\tsince\tseen\taddress\tsite\tlag\tpreference\tslack\tdata through\treplication\tlast error")
 	for _, c := range d.Copies {
@@ -296,6 +304,7 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) cells {
 	if name == d.Active {
 		name += " *"
 	}
+
 	health, since, seen := "unknown", "-", "-"
 	lastError := ""
 	if h := c.Health; h != nil {
@@ -307,6 +316,7 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) cells {
 		seen = formatAge(now, h.LastHealthy)
 		lastError = h.Error
 	}
+
 	replication, slack := "-", "default"
 	if c.Live {
 		replication = "live"
@@ -314,6 +324,7 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) cells {
 	if c.Slack != 0 {
 		slack = mail.FormatDuration(c.Slack.Std())
 	}
+
 	return cells{
 		name, health, since, seen, c.Addr, orDash(c.Site),
 		mail.FormatDuration(c.Lag.Std()), c.Preference, slack,

@@ -22,11 +22,13 @@ func activateCopy(s *session) error {
 	case s.NArg() == 0 || s.String("copy") == "":
 		return usageError("name a database and --copy, or use --away-from or --back-to")
 	}
+
 	o := api.ActivateOrder{Copy: s.String("copy"), Force: s.Bool("force")}
 	var err error
 	if o.DataThrough, err = s.parseMoment("data-through"); err != nil {
 		return err
 	}
+
 	a, err := post[api.Activation](s, apiPath("databases", s.argument, "activate"), nil, &o)
 	if err != nil {
 		return err

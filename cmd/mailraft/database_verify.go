@@ -63,6 +63,7 @@ func verifyDatabase(s *session) error {
 		return usageError("--restore: only the active copy %s gets mail; to fill copy %s, repair its replication or activate it",
 			d.Active, name)
 	}
+
 	v, err := checkMailboxes(s, name)
 	if err != nil {
 		return err
@@ -71,11 +72,13 @@ func verifyDatabase(s *session) error {
 		return api.NotFoundf("nothing was checked, because the Safety Net has no such delivery to %s in %s",
 			s.String("recipient"), d.Name)
 	}
+
 	out := s.screen
 	if s.output != outputTable {
 		out = s.errs
 	}
 	printVerdict(out, v, d.Name, name)
+
 	switch {
 	case v.notFound == 0:
 	case s.Bool("restore"):
@@ -88,6 +91,7 @@ func verifyDatabase(s *session) error {
 		// The time of the first missing message is no value for --data-through, because mail that was not checked may be older.
 		out.println("To fill this copy, let its replication catch up. Or activate it, and then add --restore.")
 	}
+
 	if v.notFound > 0 || v.unreadable > 0 {
 		return exit{code: exitFailed}
 	}
@@ -105,6 +109,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 		return v, err
 	}
 	q.Set("copy", copy)
+
 	printed := time.Now()
 	err = api.Each(s.ctx, s.client, apiPath("databases", s.argument, "verify"), q, func(c api.MailboxCheck) error {
 		v.add(c)
@@ -113,6 +118,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 			s.errs.printf("checked %s of %s\n",
 				formatCount(v.mailboxes), countItems(v.mailboxes+v.remaining, "mailbox"))
 		}
+
 		switch {
 		case s.output == outputLines:
 			return mail.NewJSONEncoder(s.out).Encode(c)

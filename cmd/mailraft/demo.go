@@ -62,6 +62,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	fmt.Fprintf(out, "Starting three members on this host, in %s …\n", dir)
 	b, err := loopback.Start(ctx, loopback.Options{Dir: dir, Members: 3, Domain: "example.test", Params: devParams})
@@ -76,17 +77,20 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 			err = os.RemoveAll(dir)
 		}
 	}()
+
 	d := &demo{out: out, bar: isTerminal(out), cluster: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
 	var addresses []string
 	for _, m := range b.Members {
 		addresses = append(addresses, m.Name+" accepts mail on "+m.SMTP)
 	}
 	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), strings.Join(addresses, ", "))
+
 	for _, step := range []func(context.Context) error{d.sendMail, d.wipeMember, d.failDatabase} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
+
 	return d.printResult()
 }
 
@@ -107,10 +111,12 @@ func (d *demo) sendMail(ctx context.Context) error {
 	for _, m := range d.cluster.Members {
 		sender.Targets = append(sender.Targets, m.SMTP)
 	}
+
 	var sending sync.WaitGroup
 	sending.Go(func() { sender.Run(ctx) })
 	err := d.killLeader(ctx)
 	sending.Wait()
+
 	fmt.Fprintln(d.out)
 	return err
 }
@@ -159,6 +165,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	const reason = "demo: the leader must have undelivered mail when it is killed"
 	if _, err := d.cluster.CLI(ctx, "queue", "suspend", "db/DB1", "--reason", reason); err != nil {
 		return err
@@ -169,11 +176,13 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.copyDatabase(ctx); err != nil {
 		return err
 	}
+
 	killed := time.Now()
 	if err := victim.Signal(syscall.SIGKILL); err != nil {
 		return err
 	}
 	d.printLine("  kill -9 %s, the leader", victim.Name)
+
 	if err := d.waitLeader(ctx, killed); err != nil {
 		return err
 	}
@@ -183,6 +192,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitTakeover(ctx, victim, killed); err != nil {
 		return err
 	}
+
 	if err := victim.Start(); err != nil {
 		return err
 	}
@@ -215,10 +225,12 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 		out, err := d.cluster.CLI(ctx, "message", "list", "--member", victim.Name, "--state", "active", "-o", "id")
 		return len(strings.Fields(out)), err
 	}
+
 	owned, err := countOwned()
 	if err != nil {
 		return err
 	}
+
 	err = waitUntil(ctx, "for the takeover", func() (bool, error) {
 		n, err := countOwned()
 		return n == 0, err
@@ -226,6 +238,7 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 	if err != nil {
 		return err
 	}
+
 	d.takeover = time.Since(killed)
 	d.printLine("  the others have taken over its %d messages after %s", owned, formatSeconds(d.takeover))
 	return nil
@@ -240,11 +253,13 @@ func (d *demo) wipeMember(ctx context.Context) error {
 	} else if leader == victim {
 		victim = d.cluster.Members[0]
 	}
+
 	d.printLine("  the disk of %s is wiped", victim.Name)
 	began := time.Now()
 	if err := d.cluster.Replace(ctx, victim); err != nil {
 		return err
 	}
+
 	return waitUntil(ctx, "until "+victim.Name+" has all content", func() (bool, error) {
 		if victim.Ready(ctx) != nil { // it still replays log entries about the member that it replaces
 			return false, nil
@@ -253,6 +268,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 		if err != nil || s.Member.Refill.IsPending() || s.Member.Lag > 0 {
 			return false, nil
 		}
+
 		for _, m := range s.Members {
 			if m.Name == victim.Name && isReadyVoter(&m) {
 				d.refill = time.Since(began)
@@ -272,6 +288,7 @@ func (d *demo) printResult() error {
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintln(d.out)
 	w := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "accepted\tin copy b\tlost\tdamaged\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall mail resent\t")
@@ -282,6 +299,7 @@ func (d *demo) printResult() error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
+
 	switch {
 	case len(audit.Lost) > 0 || len(audit.Damaged) > 0:
 		return errors.New("mail was lost")

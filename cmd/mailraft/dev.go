@@ -44,10 +44,12 @@ func runDev(s *session) error {
 	if shards < 1 || n < shards || n%shards != 0 {
 		return usageError("--members %d: want a multiple of the number of shards, %d", n, shards)
 	}
+
 	dir, err := filepath.Abs(s.String("dir"))
 	if err != nil {
 		return err
 	}
+
 	b, err := loopback.Start(s.ctx, loopback.Options{
 		Dir:      dir,
 		Members:  n,
@@ -63,6 +65,7 @@ func runDev(s *session) error {
 		return err
 	}
 	defer b.Stop()
+
 	d, err := b.Describe(s.ctx)
 	if err != nil {
 		return err
@@ -77,6 +80,7 @@ func runDev(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	l, err := console.Listen(0) // any free port
 	if err != nil {
 		return err
@@ -97,6 +101,7 @@ func describeDev(w io.Writer, d loopback.Description) error {
 		}
 		t.addRow(name, s.PID, s.SMTP, "http://"+s.HTTP+"/readyz", orDash(s.Socket))
 	}
+
 	for _, m := range d.Members {
 		addServer(m.Name, m)
 	}
@@ -106,6 +111,7 @@ func describeDev(w io.Writer, d loopback.Description) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	first := d.Members[0]
 	_, err := fmt.Fprintf(w, `
 Send a message:    swaks --server %s --to alice@%s

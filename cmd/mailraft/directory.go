@@ -140,6 +140,7 @@ func domainKind() objectKind[api.Domain] {
 			if d.Name == "" {
 				d.Name, d.Kind = s.argument, api.Accepted
 			}
+
 			if s.IsSet("next-hop") {
 				d.Kind, d.NextHop = api.Relay, s.String("next-hop")
 				d.Database, d.AnyMailbox = "", false
@@ -153,10 +154,12 @@ func domainKind() objectKind[api.Domain] {
 			setFromFlag(s, "verify", &d.Verify)
 			setFromFlag(s, "has-list", &d.HasList)
 			setFromFlag(s, "delimiters", &d.Delimiters)
+
 			hasMailboxes := s.IsSet("database") || s.Bool("any-mailbox")
 			if s.IsSet("next-hop") && hasMailboxes {
 				return usageError("--next-hop is for domains of other mail systems, and cannot be combined with --database or --any-mailbox")
 			}
+
 			o.Domains = []api.Domain{d}
 			return nil
 		},
@@ -271,6 +274,7 @@ func resolveAddresses(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	return printList(s, "/v1/resolve", url.Values{"address": names}, listing[api.Resolution]{
 		noun:   "recipient",
 		header: "recipient\tdelivered to\tkind\tdestination\tvia",

@@ -23,10 +23,12 @@ func exportDirectory(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	name := s.argument
 	if name == "" || name == "-" {
 		return writeJSON(s.out, d.Document)
 	}
+
 	var b bytes.Buffer
 	if err = writeJSON(&b, d.Document); err == nil {
 		err = os.WriteFile(name, b.Bytes(), 0o600)

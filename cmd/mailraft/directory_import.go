@@ -51,6 +51,7 @@ func importFile(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	order := api.ImportOrder{
 		Source:   s.String("source"),
 		Database: s.String("database"),
@@ -58,6 +59,7 @@ func importFile(s *session) error {
 		Prune:    s.Bool("prune"),
 		Consent:  s.String("consent"),
 	}
+
 	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never
 	// makes a file an export; only the command line does. A list on standard input always needs --source.
 	format := s.String("format")
@@ -72,12 +74,14 @@ func importFile(s *session) error {
 	default:
 		format = addressfile.Detect(name, content)
 	}
+
 	if format == "json" {
 		if order.Document, err = parseDocument(name, content); err != nil {
 			return err
 		}
 		return s.sendChange("/v1/import", nil, &order)
 	}
+
 	if order.Source == "" {
 		if name == "-" {
 			return usageError("standard input has no name; use --source NAME")
@@ -94,23 +98,27 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 		return usageError("%s: the format is not clear; use --format with one of %s",
 			name, strings.Join(addressfile.Formats(), ", "))
 	}
+
 	file := addressfile.Parse(content, addressfile.Options{
 		Format: format,
 		Domain: s.String("domain"),
 		Skip:   s.Bool("skip-unsupported"),
 	})
+
 	for _, p := range file.Skipped {
 		s.printWarnings(fmt.Sprintf("%s: %v; left out", name, p))
 	}
 	for _, p := range file.Warnings {
 		s.printWarnings(fmt.Sprintf("%s: %v", name, p))
 	}
+
 	order.Document = file.Document
 	order.ListsRecipients = format == addressfile.Recipients
 	order.SkipForeign = s.Bool("skip-unsupported")
 	if len(file.Problems) == 0 {
 		return explainProblems(name, file, s.sendChange("/v1/import", nil, &order))
 	}
+
 	// The rest of the file may have more problems, which only the boundary can find.
 	order.Order = api.Order{DryRun: true, Reason: s.String("reason"), By: currentUser()}
 	err := s.client.Post(s.ctx, "/v1/import", nil, order, new(api.Change))

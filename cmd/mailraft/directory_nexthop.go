@@ -47,6 +47,7 @@ func nextHopKind() objectKind[api.NextHop] {
 // stored with the next hop, so that the members need no copy of it.
 func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
 	h.Address = cmp.Or(h.Address, s.argument)
+
 	if s.IsSet("tls") {
 		h.TLS = 0
 		if t := s.String("tls"); t != "default" {
@@ -55,6 +56,7 @@ func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
 			}
 		}
 	}
+
 	if s.IsSet("ca") {
 		h.CA = ""
 		if name := s.String("ca"); name != "" {
@@ -65,6 +67,7 @@ func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
 			h.CA = string(pem)
 		}
 	}
+
 	setFromFlag(s, "tls-name", &h.TLSName)
 	setFromFlag(s, "credential", &h.Credential)
 	setFromFlag(s, "keep-detail", &h.KeepDetail)
@@ -73,6 +76,7 @@ func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
 	setFromFlag(s, "messages-max", &h.MessagesMax)
 	setFromFlag(s, "hello", &h.Hello)
 	setFromFlag(s, "no-dsn", &h.NoDSN)
+
 	o.NextHops = []api.NextHop{h}
 	return nil
 }

@@ -26,6 +26,7 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 		if slices.Contains(api.TimeFilters, filter) {
 			usage += ", such as " + momentForms
 		}
+
 		switch filter {
 		case "id": // IDs are arguments
 		case "limit":

@@ -29,6 +29,7 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 	if isJournal {
 		out = newJournalWriter(out)
 	}
+
 	log := hclog.New(&hclog.LoggerOptions{
 		Name:               name,
 		Level:              hclog.LevelFromString(level),
@@ -37,6 +38,7 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 		JSONEscapeDisabled: true,
 		DisableTime:        isJournal && !asJSON, // the journal records the time itself
 	})
+
 	logbuffer.Stderr.Use(func(lines int) {
 		log.Error("log lines were dropped, because the reader of the log had stalled", "lines", lines)
 	})

@@ -34,15 +34,18 @@ func serveMailbox(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+
 	l, err := net.Listen("tcp", c.String("listen"))
 	if err != nil {
 		return err
 	}
+
 	log := newLogger("mailbox", "info", false)
 	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Logger: log})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()
 	log.Info("serving Maildirs by LMTP", "address", l.Addr().String(), "dir", dir)
+
 	<-c.Context.Done()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()

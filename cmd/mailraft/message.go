@@ -94,6 +94,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	if err != nil || choosesStates || showsWholeQueue {
 		return
 	}
+
 	q = maps.Clone(q)
 	q.Set("state", string(api.StateSafetyNet))
 	q.Set("limit", fmt.Sprint(countMax))
@@ -101,6 +102,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	defer cancel()
 	var finished api.List[api.Message]
 	err = s.client.Get(ctx, "/v1/messages", q, &finished)
+
 	text := countItems(len(finished.Items), "finished message")
 	switch {
 	case err != nil: // probably too many messages to search in time
@@ -130,10 +132,12 @@ func showMessages(s *session) error {
 		}
 		return printDocument(s, m, m.ID, func(w screen) { printMessage(w, &m.Message) })
 	}
+
 	q.Set("detail", "true")
 	if s.output != outputTable {
 		return printList(s, "/v1/messages", q, messageListing)
 	}
+
 	shown := 0
 	err = api.Each(s.ctx, s.client, "/v1/messages", q, func(m api.Message) error {
 		printMessage(s.screen, &m)
@@ -183,6 +187,7 @@ func printMessage(w screen, m *api.Message) {
 		line("Risk", "accepted with too few holders")
 	}
 	t.Flush()
+
 	w.println()
 	t = newTable(w, "recipient\tstate\tdestination\tattempts\ttime\treply")
 	for _, r := range detail.Recipients {
@@ -193,6 +198,7 @@ func printMessage(w screen, m *api.Message) {
 		t.addRow(truncateText(r.Address, 60), r.State, r.Destination, r.Attempts, cmp.Or(r.Done, r.NextAttempt), reply)
 	}
 	t.Flush()
+
 	w.println()
 	events := newTable(w, eventHeader)
 	for _, e := range detail.Events {
@@ -249,6 +255,7 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 			if err != nil {
 				return err
 			}
+
 			o := api.MessageOrder{
 				All:      s.Bool("all"),
 				Database: s.String("to-database"),
@@ -262,6 +269,7 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				}
 				o.IDs = append(o.IDs, id)
 			}
+
 			q.Del("id") // ids are sent in the body, because a URL has a limited length
 			return s.sendChange(apiPath("messages", string(op)), q, &o)
 		},

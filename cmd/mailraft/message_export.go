@@ -31,10 +31,12 @@ func exportMessages(s *session) error {
 	if err := s.checkSelection(hasSelection(q)); err != nil {
 		return err
 	}
+
 	dir := s.String("dir")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("export: %w", err)
 	}
+
 	q.Set("detail", "true")
 	n := 0
 	err = api.Each(s.ctx, s.client, "/v1/messages", q, func(m api.Message) error {
@@ -42,12 +44,14 @@ func exportMessages(s *session) error {
 		if err := exportMessage(s, dir, m); err != nil {
 			return fmt.Errorf("export %s: %w", m.ID, err)
 		}
+
 		if s.output == outputTable {
 			return nil
 		}
 		_, err := fmt.Fprintln(s.out, m.ID)
 		return err
 	})
+
 	if err == nil && s.output == outputTable {
 		s.printf("%d exported to %s\n", n, dir)
 	}

@@ -91,6 +91,7 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 	if l.compare != nil {
 		slices.SortStableFunc(doc.Items, l.compare)
 	}
+
 	if len(doc.Items) > 0 {
 		var b bytes.Buffer
 		t := newTable(&b, l.header)
@@ -104,6 +105,7 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 		}
 		w.printf("%s", text)
 	}
+
 	more := ""
 	if doc.More {
 		more = "; there are more, use --limit N to show them"
@@ -193,6 +195,7 @@ func (s *session) printChange(c api.Change) error {
 		}
 		return nil
 	}
+
 	t := newTable(s.out, "")
 	rows := 0
 	for _, item := range c.Items {
@@ -208,6 +211,7 @@ func (s *session) printChange(c api.Change) error {
 	if rows > changesShown {
 		s.printf("… and %s more\n", formatCount(rows-changesShown))
 	}
+
 	switch {
 	case c.DryRun:
 		s.printf("dry run: %d would be changed\n", c.Count)

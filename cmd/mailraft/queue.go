@@ -41,6 +41,7 @@ func listQueues(s *session) error {
 	if api.Grouping(s.String("by")) != api.ByDestination || s.Bool("ages") {
 		return summarizeQueues(s, q)
 	}
+
 	return printList(s, "/v1/queues", q, listing[api.Queue]{
 		noun:   "queue",
 		header: "queue\tstate\t" + groupColumns + "\tlast error",
@@ -125,6 +126,7 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 			if err := s.checkSelection(len(keys) > 0); err != nil {
 				return err
 			}
+
 			order := api.QueueOrder{All: s.Bool("all")}
 			for _, key := range keys {
 				order.Keys = append(order.Keys, mail.QueueKey(key))

@@ -73,6 +73,7 @@ func addRequest(s *session) error {
 	if cmp.Or(order.Database, order.Recipient, order.Sender, order.MessageID) == "" {
 		return usageError("select the mail to send again with --database, --recipient, --sender or --message-id")
 	}
+
 	s.warnOfPatterns("recipient", "sender")
 	var err error
 	if order.Start, err = s.parseMoment("start"); err != nil {
@@ -86,6 +87,7 @@ func addRequest(s *session) error {
 			return usageError("--rate %s: want N/s, such as 100/s", text)
 		}
 	}
+
 	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &order)
 	if err != nil {
 		return err

@@ -55,12 +55,14 @@ func followRequest(s *session) (api.OneRequest, error) {
 	if hasBar {
 		defer s.println()
 	}
+
 	last := ""
 	for {
 		request, err := getRequest(s)
 		if err != nil {
 			return request, err
 		}
+
 		line := progressText(&request)
 		switch {
 		case hasBar:
@@ -71,10 +73,12 @@ func followRequest(s *session) (api.OneRequest, error) {
 		case s.output == outputTable:
 			s.printf("%s %s\n", formatTime(request.Time), line)
 		}
+
 		if err != nil || request.Ended != 0 {
 			return request, err
 		}
 		last = line
+
 		if !await.Sleep(s.ctx, watchInterval) {
 			return request, exit{code: exitFailed}
 		}
@@ -93,6 +97,7 @@ func progressText(request *api.OneRequest) string {
 	total := &request.Total
 	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
 		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
+
 	if total.Delivered > 0 {
 		text += " (" + findingsText(total) + ")"
 	}
@@ -108,6 +113,7 @@ func progressText(request *api.OneRequest) string {
 	if request.RemainingTime > 0 {
 		text += ", about " + shortDuration(request.RemainingTime.Std()) + " left"
 	}
+
 	return text
 }
 
@@ -144,11 +150,13 @@ func printRequest(w screen, request *api.OneRequest) {
 	line("Does not wait for", strings.Join(request.Unresponsive, " "))
 	line("Progress", progressText(request))
 	t.Flush()
+
 	w.println()
 	printCounts(w, &request.RequestCounts)
 	if len(request.Shadows) == 0 {
 		return
 	}
+
 	w.println()
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
 	for _, c := range request.Shadows {
@@ -181,6 +189,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		w.printf(", from %s to %s", formatTime(c.First), formatTime(c.Last))
 	}
 	w.println()
+
 	if len(c.ServedBy) > 0 {
 		w.println()
 		t := newTable(w, "served by\tfrom\tdeliveries")
@@ -189,6 +198,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		}
 		t.Flush()
 	}
+
 	if len(c.LeftOut) > 0 {
 		w.println()
 		t := newTable(w, "left out\treason")
@@ -197,6 +207,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		}
 		t.Flush()
 	}
+
 	for i, g := range c.Gaps {
 		if i == 0 {
 			w.println()
@@ -242,10 +253,12 @@ func printNeeded(w screen, p *api.Plan) {
 	for _, x := range p.Waiting {
 		w.println(waitingText(x))
 	}
+
 	for _, x := range p.Shadows {
 		w.printf("\nshadow request for %s, delivered %s\n", x.OnBehalfOf, intervalText(x.RequestFilter))
 		printCounts(w, &x.RequestCounts)
 	}
+
 	w.printf("\n%s to send, %s in total", countItems(p.Total.Messages, "message"), formatSize(p.Total.Bytes))
 	if t := p.Duration.Std(); t >= time.Second {
 		w.printf("; this takes at least %s at %d/s", shortDuration(t), p.Rate)

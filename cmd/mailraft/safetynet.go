@@ -52,10 +52,12 @@ func summarizeSafetyNet(s *session) error {
 	case s.Bool("hours"):
 		printTable = printHours
 	}
+
 	list, err := get[api.CoverageList](s, "/v1/safetynet", q)
 	if err != nil {
 		return err
 	}
+
 	var names []string
 	for _, c := range list.Items {
 		names = append(names, c.Database)
@@ -66,6 +68,7 @@ func summarizeSafetyNet(s *session) error {
 			w.println(`if "mailraft status" says that its log or state is damaged, ask another member`)
 			return
 		}
+
 		printTable(w, list)
 		w.printf("the hold time is %s\n", list.HoldTime)
 		for _, g := range list.Gaps {

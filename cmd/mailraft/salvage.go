@@ -45,10 +45,13 @@ func salvageMessages(s *session) error {
 		return err
 	}
 	defer dir.Close()
+
 	if err := dir.Damage(); err != nil && !s.Bool("force") {
 		return fmt.Errorf("%w; so some undelivered messages cannot be listed. Use the directories of other members first. "+
 			"Then add --force to send what can be read, and to give up the rest", err)
 	}
+
+	// Compare the directory with the boundary in a dry run first.
 	var report salvageReport
 	report.LastIndex, report.LastTerm, report.LastTime = dir.End()
 	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{DryRun: true})
@@ -58,6 +61,7 @@ func salvageMessages(s *session) error {
 			"Some of them may be known to the boundary, because no member could compare them: %w", err)
 		return errors.Join(s.printSalvage(report), err)
 	}
+
 	if s.String("consent") != report.Boundary || len(report.Messages) == 0 {
 		err := s.printSalvage(report)
 		if err == nil && len(report.Messages) > 0 {
@@ -66,9 +70,12 @@ func salvageMessages(s *session) error {
 		}
 		return err
 	}
+
+	// With consent, let the boundary record the list, so that it accepts these messages.
 	if _, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{By: currentUser()}); err != nil {
 		return err
 	}
+
 	for i := range report.Messages {
 		m := &report.Messages[i]
 		if m.Missing {
@@ -93,6 +100,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	if s.output == outputJSON {
 		return writeJSON(s.out, r)
 	}
+
 	var size int64
 	missing := 0
 	for _, m := range r.Messages {
@@ -108,6 +116,7 @@ func (s *session) printSalvage(r salvageReport) error {
 		}
 		s.println()
 	}
+
 	what := "undelivered in this directory"
 	if r.Boundary != "" {
 		what = "that boundary " + r.Boundary + " lacks"
@@ -120,6 +129,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	if r.Sent > 0 {
 		s.printf("%s sent\n", countItems(r.Sent, "message"))
 	}
+
 	s.printf("The log of this directory ends at entry %d of term %d (%s).\n",
 		r.LastIndex, r.LastTerm, formatTime(r.LastTime))
 	return nil
@@ -139,11 +149,13 @@ func printStranded(w screen, list []recovery.SalvagedMessage) {
 		case m.ContentOnly:
 			note = "only its content is needed"
 		}
+
 		const recipientsShown = 3
 		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), recipientsShown)], ", ")
 		if n := len(m.Recipients) - recipientsShown; n > 0 {
 			recipients += fmt.Sprintf(" and %d more", n)
 		}
+
 		t.addRow(m.ID, m.Accepted, formatSize(m.Size), senderText(m.Sender), recipients, note)
 	}
 	t.Flush()

@@ -82,10 +82,12 @@ func findOwner(dir string) (*syscall.Credential, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	owner := info.Sys().(*syscall.Stat_t)
 	if owner.Uid == 0 {
 		return nil, nil
 	}
+
 	c := &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}
 	u, err := user.LookupId(fmt.Sprint(owner.Uid))
 	if err != nil {
@@ -126,6 +128,7 @@ func (s *session) prepareDataDir(dir string) error {
 	if !setsUpService || datadir.CheckUnused(dir) != nil {
 		return nil
 	}
+
 	name, err := program.Run(s.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
 	if err != nil {
 		return fmt.Errorf("find the user of the service: %w", err)
@@ -134,6 +137,7 @@ func (s *session) prepareDataDir(dir string) error {
 	if err != nil {
 		return fmt.Errorf("find the user of the service: %w", err)
 	}
+
 	uid, err1 := strconv.Atoi(u.Uid)
 	gid, err2 := strconv.Atoi(u.Gid)
 	if err := errors.Join(err1, err2, os.MkdirAll(dir, 0o700), os.Chown(dir, uid, gid)); err != nil {

@@ -62,6 +62,7 @@ func outputFlag(forms ...string) cli.Flag {
 	if forms == nil {
 		forms = []string{outputTable, outputJSON, outputLines, outputID}
 	}
+
 	last := len(forms) - 1
 	choice := strings.Join(forms[:last], ", ") + " or " + forms[last]
 	return &cli.StringFlag{
@@ -200,6 +201,7 @@ func (s *session) readNames(skip int) ([]string, error) {
 			names = append(names, arg)
 			continue
 		}
+
 		lines := bufio.NewScanner(s.App.Reader)
 		for lines.Scan() {
 			if words := strings.Fields(lines.Text()); len(words) > 0 {

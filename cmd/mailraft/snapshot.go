@@ -68,6 +68,7 @@ func saveBackup(s *session) error {
 		return err
 	}
 	defer body.Close()
+
 	var head backup.Head
 	var tail backup.Tail
 	summary := s.screen
@@ -80,6 +81,7 @@ func saveBackup(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	return printBackup(s, summary, head, tail)
 }
 
@@ -151,6 +153,7 @@ func printBackupSummary(w screen, head backup.Head, tail backup.Tail) {
 	w.printf("Backup of boundary %s (%s), generation %d, as of %s\n",
 		head.Name, head.Boundary, head.Generation, formatTime(head.Time))
 	w.printf("made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
+
 	t := newTable(w, "")
 	t.addFieldf("messages", "%s, %s undelivered, %s in the Safety Net",
 		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished))
@@ -169,6 +172,7 @@ func printBackupSummary(w screen, head backup.Head, tail backup.Tail) {
 	}
 	t.addRow("not included", omitted)
 	t.Flush()
+
 	if len(counts.Databases) == 0 {
 		return
 	}
@@ -186,17 +190,20 @@ func restoreBackup(s *session) error {
 	if err != nil {
 		return configurationError(err)
 	}
+
 	f, err := openBackup(s)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	if err := s.prepareDataDir(cfg.Dir); err != nil {
 		return err
 	}
 	if err := useRightsOfOwner(cfg.Dir); err != nil { // after root has opened the backup
 		return err
 	}
+
 	order := recovery.RestoreOrder{
 		Name:     s.String("name"),
 		By:       currentUser(),
@@ -207,9 +214,11 @@ func restoreBackup(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	if s.output == outputJSON {
 		return writeJSON(s.out, r)
 	}
+
 	s.printf(
 		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
 		r.Name, r.Boundary, formatTime(r.Of.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
@@ -221,6 +230,7 @@ func restoreBackup(s *session) error {
 	if r.Of.WithoutSafetyNet {
 		s.println("all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")
 	}
+
 	s.printf("Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for each other member, which joins with an empty data directory; add --witness for a witness, and --shard N if there were several shards:\n\n  mailraft --socket %s boundary token\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
 		s.startCommand(), cfg.Socket, cfg.Socket)
 	return nil

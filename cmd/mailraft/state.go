@@ -24,6 +24,7 @@ func compareStateHashes(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	id := ""
 	if h.Equal {
 		id = h.Items[0].Hash
@@ -39,6 +40,7 @@ func compareStateHashes(s *session) error {
 		}
 		t.Flush()
 	})
+
 	if err == nil && !h.Equal {
 		err = errors.New("the states differ, or a member did not answer")
 	}

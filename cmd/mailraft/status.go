@@ -180,6 +180,7 @@ func printDatabases(w screen, st api.Status) {
 		w.printf("Mail    %s: %s; the Safety Net has mail delivered since %s\n",
 			countItems(len(st.Databases), "database"), strings.Join(states, ", "), orDash(formatTime(st.SafetyNet.HeldSince)))
 	}
+
 	r := &st.Requests
 	if r.Open > 0 {
 		var sent, delivered int
@@ -190,6 +191,7 @@ func printDatabases(w screen, st api.Status) {
 		w.printf("        %s open: %s sent, %s delivered; see: mailraft resubmit list\n",
 			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
 	}
+
 	for _, p := range st.SafetyNet.Pins {
 		w.printf("        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
 	}
@@ -246,6 +248,7 @@ func performanceData(st api.Status) string {
 		}
 		return fmt.Sprint(n) + unit
 	}
+
 	oldest := 0
 	if st.Queue.Oldest != 0 {
 		oldest = int(st.Time.Sub(st.Queue.Oldest).Seconds())
@@ -254,6 +257,7 @@ func performanceData(st api.Status) string {
 	for _, d := range st.Databases {
 		dead += len(d.Dead())
 	}
+
 	return fmt.Sprintf("voters_up=%d messages=%s deferred=%s oldest=%s disk_free=%dB pressure=%d copies_dead=%s requests=%s",
 		st.Boundary.VotersUp, known(st.Queue.Messages, ""), known(st.Queue.Deferred, ""), known(oldest, "s"),
 		st.Member.DiskFree, st.Member.Pressure.Number(), known(dead, ""), known(st.Requests.Open, ""))

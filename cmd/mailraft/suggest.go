@@ -79,6 +79,7 @@ const suggestionsMax = 3
 // findSimilar returns the commands whose last word is most similar to a word, or none if all differ much.
 func findSimilar(all []*cli.Command, word string) (names []string) {
 	best := 0.85 // similarity of Jaro and Winkler, up to 1
+
 	var visit func([]*cli.Command, string)
 	visit = func(commands []*cli.Command, group string) {
 		for _, c := range commands {
@@ -95,6 +96,7 @@ func findSimilar(all []*cli.Command, word string) (names []string) {
 			visit(c.Subcommands, group+c.Name+" ")
 		}
 	}
+
 	visit(all, "")
 	return names
 }

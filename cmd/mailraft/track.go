@@ -30,12 +30,15 @@ func trackMessages(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	text := strings.Join(s.Args().Slice(), " ")
 	q := api.ParseSearch(text, time.Now())
 	if s.Args().Present() && len(q) == 0 { // probably an unset variable of a script
 		return usageError("%q has no word to search for", text)
 	}
 	maps.Copy(q, flags)
+
+	// A queue ID or a Message-ID alone shows the events of that message. Anything else is a search.
 	isAlone := len(flags) == 0 && len(strings.Fields(text)) == 1
 	switch {
 	case isAlone && q.Has("id"):
@@ -44,6 +47,7 @@ func trackMessages(s *session) error {
 	default:
 		return searchTracking(s, q)
 	}
+
 	return printList(s, "/v1/track", q, listing[api.Event]{
 		noun:   "event",
 		header: eventHeader,
@@ -58,6 +62,7 @@ func searchTracking(s *session, q url.Values) error {
 	if err != nil {
 		return err
 	}
+
 	var ids []string
 	for _, m := range found.Items {
 		ids = append(ids, m.ID.String())
@@ -65,12 +70,14 @@ func searchTracking(s *session, q url.Values) error {
 	if s.output == outputID && (found.More || len(found.DescribeGaps()) > 0) {
 		s.errs.println("mailraft: the list is incomplete; to see why, leave out --output id")
 	}
+
 	return printDocument(s, found, strings.Join(ids, "\n"), func(w screen) {
 		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\tsubject\treply")
 		for _, m := range slices.Backward(found.Items) {
 			t.addRow(trackingRow(m, q)...)
 		}
 		t.Flush()
+
 		w.printf("%d found", len(found.Items))
 		if found.TimedOut {
 			reached := formatTime(found.Next.Time().Add(time.Second)) // formatTime rounds down
@@ -82,6 +89,7 @@ func searchTracking(s *session, q url.Values) error {
 			w.printf("; the records begin at %s", formatTime(found.Since))
 		}
 		w.println()
+
 		if len(found.Items) == 0 && s.NArg() > 1 {
 			w.println("each word must occur in the sender, a recipient or the subject; try fewer words")
 		}
@@ -99,6 +107,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 	if hasNoRecipient := others < 0; hasNoRecipient {
 		return cells{m.Accepted, m.ID, m.Detail.Client, senderText(m.Sender), "-", m.State, subject}
 	}
+
 	r := m.Detail.Recipients[0]
 	at := m.Accepted
 	recipient := truncateText(orDash(r.Address), 40)
@@ -117,5 +126,6 @@ func trackingRow(m api.Message, q url.Values) cells {
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}
+
 	return cells{at, m.ID, m.Detail.Client, senderText(m.Sender), recipient, result, subject, reply}
 }

@@ -31,6 +31,7 @@ func userCommand() *cli.Command {
 			}),
 			append([]cli.Flag{file}, own...)...)
 	}
+
 	return newGroup("user",
 		"manage the logins for sending mail\n"+
 			"You are asked for passwords, or they are read from the first line of standard input.\n"+
@@ -93,10 +94,12 @@ func listUsers(s *session) error {
 	if err != nil {
 		return err
 	}
+
 	items := []listedUser{}
 	for _, u := range list {
 		items = append(items, listedUser{Name: u.Name, Senders: u.Senders})
 	}
+
 	switch s.output {
 	case outputJSON:
 		return mail.NewJSONEncoder(s.out).Encode(map[string]any{"items": items})
@@ -108,6 +111,7 @@ func listUsers(s *session) error {
 		}
 		return nil
 	}
+
 	t := newTable(s.out, "user\tadditional sender addresses")
 	for _, u := range items {
 		t.addRow(u.Name, orDash(strings.Join(u.Senders, " ")))
@@ -124,6 +128,7 @@ func newPassword(s *session) (string, error) {
 	if password == "" {
 		return "", errors.New("the password must not be empty")
 	}
+
 	if isTerminal(s.App.Reader) {
 		again, err := readSecret(s.Context, "Repeat the password: ")
 		if err != nil {
@@ -169,6 +174,7 @@ func readLine(c *cli.Context, prompt string) (string, error) {
 	if isTerminal(c.App.Reader) {
 		fmt.Fprint(c.App.ErrWriter, prompt)
 	}
+
 	var line string
 	var err error
 	read := make(chan struct{})
@@ -181,6 +187,7 @@ func readLine(c *cli.Context, prompt string) (string, error) {
 	case <-c.Context.Done():
 		return "", c.Context.Err()
 	}
+
 	if err != nil && (err != io.EOF || line == "") {
 		return "", err
 	}

@@ -28,10 +28,12 @@ func (r *reader) readCSV(content []byte) {
 	if end := bytes.IndexByte(content, '\n'); end >= 0 && bytes.HasPrefix(content, []byte("#TYPE ")) {
 		content = content[end:]
 	}
+
 	c := csv.NewReader(bytes.NewReader(content))
 	c.Comma = findSeparator(content)
 	c.FieldsPerRecord = -1 // rows may differ in length
 	c.TrimLeadingSpace = true
+
 	var columns map[string]int // nil until the first row is read
 	var names []string         // of all columns; nil if the first row is data
 	for {
@@ -49,7 +51,10 @@ func (r *reader) readCSV(content []byte) {
 			r.fail("%v", err)
 			return
 		}
+
 		r.line, _ = c.FieldPos(0)
+
+		// The first row either names the columns, or is data already.
 		if columns == nil {
 			columns = findColumns(row)
 			if _, ok := columns["address"]; ok {
@@ -62,6 +67,7 @@ func (r *reader) readCSV(content []byte) {
 			}
 			columns["address"] = 0
 		}
+
 		r.addRow(columns, names, row)
 	}
 }
@@ -71,6 +77,7 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 	if strings.TrimSpace(strings.Join(row, "")) == "" {
 		return
 	}
+
 	cells := map[string]string{} // of the known columns
 	rest := slices.Clone(row)    // only the unknown columns stay in it
 	for column, i := range columns {
@@ -79,10 +86,12 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 			rest[i] = ""
 		}
 	}
+
 	address, ok := r.parseAddress(cells["address"])
 	if !ok {
 		return
 	}
+
 	// Addresses of other systems may contain spaces, so the words without "@" are no aliases.
 	proxies := slices.DeleteFunc(splitCell(cells["proxies"]), func(word string) bool { return !strings.Contains(word, "@") })
 	if len(proxies) == 0 && cells["proxies"] != "" {
@@ -94,6 +103,7 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 		class:     cells["class"],
 		others:    map[string][]string{},
 	}
+
 	for i, text := range rest {
 		name := fmt.Sprint("column ", i+1)
 		if i < len(names) {
@@ -101,6 +111,7 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 		}
 		x.others[name] = append(x.others[name], splitCell(text)...)
 	}
+
 	_, hasAliases := columns["aliases"]
 	_, hasProxies := columns["proxies"]
 	switch {

@@ -93,6 +93,7 @@ func Parse(content []byte, o Options) *File {
 	f := &File{objects: map[objectName]object{}}
 	r := reader{File: f, Options: o}
 	content = decodeText(content)
+
 	switch o.Format {
 	case Recipients:
 		r.readRecipients(content)
@@ -103,10 +104,12 @@ func Parse(content []byte, o Options) *File {
 	case CSV:
 		r.readCSV(content)
 	}
+
 	if len(f.Document.Mailboxes)+len(f.Document.Groups)+len(f.Problems) == 0 {
 		r.line = wholeFile
 		r.fail("the file contains no addresses")
 	}
+
 	slices.SortStableFunc(f.Problems, func(a, b Problem) int { return cmp.Compare(a.Line, b.Line) })
 	return f
 }
@@ -156,6 +159,8 @@ func Detect(name string, content []byte) string {
 	case strings.Contains(base, "aliases"):
 		return Aliases
 	}
+
+	// The name does not tell the format, so look at the lines.
 	lines, _ := logicalLines(content)
 	if len(lines) == 0 {
 		return ""
@@ -163,6 +168,7 @@ func Detect(name string, content []byte) string {
 	if aliasLine.MatchString(lines[0].text) {
 		return Aliases
 	}
+
 	for _, l := range lines {
 		if strings.ContainsAny(l.text, " \t") {
 			return "" // it may be a table of aliases or of recipients

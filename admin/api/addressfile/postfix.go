@@ -105,6 +105,7 @@ func (r *reader) readVirtual(content []byte) {
 	var aliases []*alias
 	byAddress := map[string]*alias{}
 	hasJoined := false
+
 	r.readTable(content, "|,", func(key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		switch {
@@ -114,6 +115,7 @@ func (r *reader) readVirtual(content []byte) {
 			r.warn("%s is taken for a domain, and is left out", key)
 			return
 		}
+
 		if len(splitTargets(value)) == 0 {
 			r.fail("%s has no value", key)
 			return
@@ -122,10 +124,12 @@ func (r *reader) readVirtual(content []byte) {
 			user, _, _ := strings.Cut(key, "@")
 			value = user + value
 		}
+
 		address, ok := r.parseAddress(key)
 		if !ok {
 			return
 		}
+
 		x := byAddress[strings.ToLower(address)]
 		if x == nil {
 			x = &alias{line: r.line, address: address}
@@ -137,6 +141,7 @@ func (r *reader) readVirtual(content []byte) {
 		}
 		x.targets = append(x.targets, r.parseTargets(key, value)...)
 	})
+
 	for _, x := range aliases {
 		r.line = x.line
 		r.addTargets(x.address, slices.Compact(x.targets))
@@ -195,6 +200,7 @@ func (r *reader) parseTargets(name, value string) (targets []string) {
 func splitTargets(value string) (targets []string) {
 	var b strings.Builder
 	quoted := false
+
 	end := func() {
 		t := strings.TrimSpace(b.String())
 		inner, hasQuote := strings.CutPrefix(t, `"`)
@@ -207,6 +213,7 @@ func splitTargets(value string) (targets []string) {
 		}
 		b.Reset()
 	}
+
 	for _, c := range value {
 		isProgram := strings.HasPrefix(strings.TrimSpace(b.String()), "|")
 		isSeparator := c == ',' || (c == ' ' || c == '\t') && !isProgram

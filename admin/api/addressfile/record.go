@@ -57,10 +57,12 @@ func (r *reader) isUnderstood(x record) bool {
 			}
 		}
 	}
+
 	if len(x.targets) == 0 && noMailbox.MatchString(strings.ToLower(x.class)) {
 		r.refuse("%s is no mailbox, and has no members with a mail address", name)
 		return false
 	}
+
 	return len(x.addresses) > 0
 }
 

@@ -93,6 +93,7 @@ func (b *Boundary) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if slices.ContainsFunc(b.Members, func(m *Member) bool { return !m.hasIdentity() }) {
 		err = b.createBoundary(ctx)
 	} else {
@@ -100,6 +101,7 @@ func (b *Boundary) start(ctx context.Context) error {
 			err = errors.Join(err, m.Start())
 		}
 	}
+
 	if err == nil {
 		err = b.Ready(ctx)
 	}
@@ -118,6 +120,7 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := first.Start(); err != nil {
 		return err
 	}
@@ -130,9 +133,11 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
+
 	if err := b.configure(ctx); err != nil {
 		return err
 	}
+
 	for _, m := range b.Members[1:] {
 		var err error
 		if m.hasIdentity() {

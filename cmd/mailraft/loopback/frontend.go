@@ -43,6 +43,7 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 	if err := fillAddresses("", &f.SMTP, &f.HTTP); err != nil {
 		return err
 	}
+
 	members := ""
 	for _, m := range b.Members {
 		if m.Proxied != "" {
@@ -52,6 +53,7 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 	if err := f.writeConfig(fmt.Sprintf(frontEndConfig, f.HTTP, f.SMTP, members)); err != nil {
 		return err
 	}
+
 	b.FrontEnd = f
 	if err := f.start("front end", filepath.Join(f.Dir, "frontend.log"), b.Exe, "frontend", "--config", f.Config); err != nil {
 		return err

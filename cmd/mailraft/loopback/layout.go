@@ -63,6 +63,7 @@ func (b *Boundary) CreateMember(place Place) error {
 	m.Dir = filepath.Join(b.Dir, m.Name)
 	m.Config = filepath.Join(m.Dir, "mailraft.toml")
 	m.Socket = socketPath(m.Dir)
+
 	host := ""
 	if b.Host != nil {
 		host = b.Host(i)
@@ -70,9 +71,11 @@ func (b *Boundary) CreateMember(place Place) error {
 	if b.Wrap != nil {
 		m.wrap = b.Wrap(i)
 	}
+
 	if err := m.chooseAddresses(host, b.smtpAddress(i)); err != nil {
 		return err
 	}
+
 	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.cluster, m.HTTP, b.Pprof)
 	if b.Options.FrontEnd && !place.Witness {
 		if err := fillAddresses("", &m.Proxied); err != nil {

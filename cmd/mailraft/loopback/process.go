@@ -24,11 +24,13 @@ func (p *process) start(name, logFile string, words ...string) error {
 	if p.Running() {
 		return nil
 	}
+
 	log, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
 	defer log.Close()
+
 	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Stdout, cmd.Stderr = log, log
 	// Use a separate process group, so that Ctrl-C does not reach the members directly.
@@ -37,6 +39,7 @@ func (p *process) start(name, logFile string, words ...string) error {
 	if err := startWithTimerSlack(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
+
 	done := make(chan struct{})
 	*p = process{name: name, cmd: cmd, done: done}
 	go func() {
