@@ -21,6 +21,7 @@ func (j *judgement) describeAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}
 	}
+
 	b := &j.Boundary
 	a := api.Answers{
 		Accepted:  yes(j.describeAccepted()),
@@ -28,6 +29,7 @@ func (j *judgement) describeAnswers() api.Answers {
 		Protected: yes(fmt.Sprintf("Every message is on at least %s. %d of %d members may fail.",
 			english.Plural(b.Holders, "member", ""), b.Tolerance, b.Voters)),
 	}
+
 	if b.Voters == 1 { // if min-voters asks for more, judgeQuorum also reports a problem
 		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}
 	}
@@ -44,6 +46,7 @@ func describeHealthy(st *api.Status) string {
 			isAnyDrained = true
 		}
 	}
+
 	switch n := st.Boundary.Tolerance; {
 	case n == 0 && isAnyDrained:
 		text += "No other member may fail. "
@@ -52,6 +55,7 @@ func describeHealthy(st *api.Status) string {
 	case n > 1:
 		text += fmt.Sprintf("Any %d members may fail. ", n)
 	}
+
 	return strings.TrimSpace(text + describeStorage(st))
 }
 
@@ -62,10 +66,12 @@ func (j *judgement) describeAccepted() string {
 	if n := len(accepting); n > 2 && n == j.Boundary.Voters {
 		on = fmt.Sprintf("on all %d members.", n)
 	}
+
 	rate := 0.0
 	for _, in := range j.Flow.In {
 		rate += in.Rate
 	}
+
 	if amount := describeAmount(rate, j.day.accepted, "message"); amount != "" {
 		return amount + ", " + on
 	}
@@ -81,6 +87,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
 	noQuorum := slices.ContainsFunc(j.Checks, lacksQuorum) ||
 		slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
+
 	for i := range j.Members {
 		m := &j.Members[i]
 		isSelf := m.ID == j.Member.ID
@@ -108,6 +115,7 @@ func (j *judgement) describeDelivered() (text string) {
 	if amount := describeAmount(rate, j.day.delivered, "delivery"); amount != "" {
 		text = amount + ". "
 	}
+
 	if j.Queue.Truncated {
 		text += "At least "
 	}

@@ -16,6 +16,7 @@ func (j *judgement) judgeClocks() {
 			advise("Synchronize it", "timedatectl set-ntp true").on(host).withEffect("mailraft notices it within seconds."),
 		}
 	}
+
 	switch {
 	case len(leader.Progress) == 0:
 		j.warn(j.Member.Name + ": the leader does not reply to this member")
@@ -32,6 +33,7 @@ func (j *judgement) judgeClocks() {
 		})
 		return
 	}
+
 	for _, m := range j.Members {
 		if m.Progress != nil && m.Progress.ClockOffset.Std() > clockOffsetMax {
 			offset := formatSpan(m.Progress.ClockOffset.Std())
@@ -43,6 +45,7 @@ func (j *judgement) judgeClocks() {
 			})
 		}
 	}
+
 	if at := j.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
 		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail then expires",
 			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(j.now), 0)))
@@ -50,6 +53,7 @@ func (j *judgement) judgeClocks() {
 			advise("Check the clocks, and correct the time server if they are wrong", "timedatectl"),
 			advise("If the clocks are right, follow them now", "mailraft boundary confirm-time"))
 	}
+
 	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
 		j.warnAs("the time of the boundary is ahead",
 			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up",

@@ -28,11 +28,13 @@ func (j *judgement) judgeDatabases() {
 		if why := j.findObstacle(d); why != "" {
 			j.reportWaitingMail(d, why)
 		}
+
 		j.judgeSwitchover(d)
 		j.judgeSuspicion(d)
 		j.judgeCopies(d)
 		j.judgeActivation(d)
 		j.judgeDoubts(d)
+
 		for _, c := range d.Copies {
 			j.judgeReplication(d, c)
 		}
@@ -45,6 +47,7 @@ func (j *judgement) judgeSwitchover(d *api.Database) {
 	if d.Switchover <= j.now {
 		return
 	}
+
 	left := formatSpan(d.Switchover.Sub(j.now))
 	key := "database " + d.Name + ": a planned switch waits for the replication"
 	j.add(problem{

@@ -26,6 +26,7 @@ type dayCounter struct {
 // countDay returns the mail of the 24 hours before the last minute that all members have reported.
 func (d *dayCounter) countDay(v *tables.View) dayCount {
 	const reportTime = 10 * time.Second
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if end := v.Tables.Applied().Time.Add(-reportTime).Truncate(time.Minute); end != d.end && end > 0 {

@@ -19,6 +19,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 	for queue, messages := range waiting {
 		out[queue] = api.Outflow{Queue: queue, Waiting: messages}
 	}
+
 	for i := range st.Members {
 		m := &st.Members[i]
 		if m.State == api.MemberRetired || m.Witness {
@@ -32,6 +33,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 			}
 		}
 	}
+
 	for _, f := range out {
 		f.Rate = roundRate(f.Rate)
 		f.State, f.Note = judgeOutflow(v, st, f)
@@ -86,6 +88,7 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 	case f.State == api.FlowDown || f.State == api.FlowSlow:
 		return f.State, f.Note
 	}
+
 	state = api.FlowUp
 	if f.Queue.Kind() == mail.QueueResubmit {
 		state = api.FlowAgain
@@ -93,9 +96,11 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 	if d == nil {
 		return state, ""
 	}
+
 	if fault := activeCopyError(d); fault != "" && f.Rate == 0 {
 		return api.FlowDown, fault
 	}
+
 	for _, r := range st.Requests.Items {
 		switch {
 		case r.Database != d.Name:
@@ -128,6 +133,7 @@ func limitOutflows(list []api.Outflow) []api.Outflow {
 		}
 		return 0
 	}
+
 	slices.SortFunc(list, func(a, b api.Outflow) int {
 		return cmp.Or(rank(a)-rank(b), cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Queue, b.Queue))
 	})

@@ -44,6 +44,7 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 			name = host
 		}
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
+
 		_, err := netip.ParseAddr(strings.Trim(name, "[]"))
 		isPublicName := err != nil && strings.Contains(name, ".")
 		if isPublicName && !slices.ContainsFunc(r.Names, func(n string) bool { return strings.EqualFold(n, name) }) {
@@ -51,6 +52,7 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 			http.Error(w, fmt.Sprintf(format, name), http.StatusMisdirectedRequest)
 			return
 		}
+
 		h.ServeHTTP(w, req)
 	})
 }
@@ -69,6 +71,7 @@ func (r *Reporter) serveReadiness(w http.ResponseWriter, req *http.Request) {
 			lines = append(lines, fmt.Sprintf("[+]%s ok", c.Name))
 		}
 	}
+
 	if ready {
 		lines = append(lines, "ok")
 	} else {
@@ -90,6 +93,7 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 		http.Error(w, "this member has no contact to a quorum; ask another member", http.StatusServiceUnavailable)
 		return
 	}
+
 	v := r.State.View()
 	defer v.Close()
 	d, ok := v.Database(req.PathValue("database"))

@@ -190,6 +190,7 @@ func (j *judgement) report(base api.Answers) {
 		st.Headline = api.Headline{Value: api.ValueOK, Text: j.describeFailovers() + describeHealthy(st)}
 		return
 	}
+
 	worst := j.problems[0]
 	st.Health = api.HealthName(worst.health())
 	st.Headline.Value = severities[max(worst.severity(), slices.Index(severities, api.ValueWarn))]

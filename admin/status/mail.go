@@ -151,12 +151,15 @@ func (j *judgement) judgeBoundary() {
 		}
 		j.warn(fmt.Sprintf("the thief of %s can make certificates until the CA is replaced", b.StolenMember), next)
 	}
+
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
 		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
 	}
+
 	for _, p := range j.peers {
 		j.judgePeer(p)
 	}
+
 	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
 		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", showRotation)
 	}
@@ -171,6 +174,7 @@ func (j *judgement) judgePeer(p tables.Peer) {
 		subject = "mailbox server " + p.Name
 		renew = advise("See why its service does not report", "journalctl -u mailraft-dovecot")
 	}
+
 	end := max(p.Joined, p.Renewed).Add(clientLife)
 	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
 	if j.now > end {
@@ -273,8 +277,10 @@ func (j *judgement) answerForStopped() {
 			}
 		}
 	}
+
 	slices.Sort(databases)
 	databases = slices.Compact(databases)
+
 	for i := range j.problems {
 		if p := &j.problems[i]; len(p.stopped) > 0 {
 			p.delivered = j.deliveredExcept(since, databases)
@@ -323,10 +329,12 @@ func (j *judgement) judgeQueue() {
 			fmt.Sprintf("queued mail has become too old during an outage or a jump of the time; it is tried until %s, and then returned", until),
 			advise("See which mail waits, and why", listQueues))
 	}
+
 	if q.Poison > 0 {
 		j.warnAs("messages are set aside as poison",
 			countMessages(q.Poison, "is", "are")+" set aside as poison", listMessages(api.StatePoison))
 	}
+
 	if q.Waiting > 0 {
 		text := english.Plural(q.Waiting, "message", "") + " cannot be delivered: no running member has the content"
 		j.add(problem{
@@ -337,11 +345,13 @@ func (j *judgement) judgeQueue() {
 			lastResort: j.giveUpAwaited(),
 		})
 	}
+
 	if q.Unrouted > 0 {
 		j.warnAs("messages have no destination",
 			countMessages(q.Unrouted, "waits", "wait")+" because a mailbox or domain is not in the directory any more",
 			listMessages(api.StateUnrouted))
 	}
+
 	reportUnprotected := func(n int, state api.State, predicate string) {
 		if n > 0 && j.Boundary.Protected {
 			text := english.Plural(n, "message", "") + " " + predicate

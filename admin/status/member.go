@@ -24,6 +24,7 @@ const (
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std()) // without a leader, the state stands still
 	members := view.Members(v, reports)
+
 	for i := range members {
 		m := &members[i]
 		j := judgement{now: now}
@@ -46,6 +47,7 @@ func (j *judgement) judgeReports() {
 		j.warnAs("resubmission waits because of back pressure",
 			"resubmission waits because of back pressure: "+reason)
 	}
+
 	for _, m := range j.Members {
 		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
 			j.judgeMember(&report.MemberStatus, &m)
@@ -56,14 +58,17 @@ func (j *judgement) judgeReports() {
 // judgeMember reports the problems in the report of one member. The remedies are to be run on its host.
 func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
+
 	for _, n := range m.Notices {
 		j.warnOf(n.Name, n.Text)
 	}
 	j.judgeCertificates(m, host)
+
 	for _, fault := range m.Faults {
 		check := advise("Check the configuration of "+m.Name, "mailraft config check").on(host).withEffect("Names the file and the error.")
 		j.warnOf(m.Name, fault, check)
 	}
+
 	for _, milter := range m.Milters {
 		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
 			j.add(problem{
@@ -74,10 +79,12 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 			})
 		}
 	}
+
 	if !info.Witness { // it has no clients and resubmits nothing; judgeAcceptance reports if its disk is full
 		j.judgePressure(m, host)
 		j.judgeSpace(m, host)
 	}
+
 	j.judgeFailedCheck(m, host)
 	j.judgeUrgentCheck(m, host)
 	j.judgeDamage(m, host)
@@ -97,12 +104,14 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter),
 			advise("See why "+m.Name+" could not renew it", "journalctl -u mailraft -p warning -g certificate").on(host))
 	}
+
 	for _, c := range m.SMTPCerts {
 		lifetime := c.NotAfter.Sub(c.NotBefore) // some certificates are valid for a few days only
 		left := c.NotAfter.Sub(j.now)
 		if left >= min(certWarnTime, lifetime/4) {
 			continue
 		}
+
 		p := problem{
 			text:     fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate of %s expires in %s.", m.Name, formatSpan(left)),
@@ -112,6 +121,7 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 				advise("Or see which certificate it is", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(host),
 			},
 		}
+
 		if left <= 0 {
 			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
 			p.headline = fmt.Sprintf("The SMTP certificate of %s has expired. Clients that check it send no mail.", m.Name)
@@ -129,6 +139,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	if level == api.PressureNormal || i < 0 {
 		return
 	}
+
 	r := &m.Pressure.Resources[i]
 	amount := r.Amount(r.Value)
 	limit := r.Medium
@@ -137,10 +148,12 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 		limit = r.High
 		effect = "no new mail is accepted"
 	}
+
 	p := problem{
 		key:  fmt.Sprintf("%s: back pressure is %s: %s", m.Name, level, r.Name),
 		text: fmt.Sprintf("%s: back pressure is %s, %s: %s: %s", m.Name, level, effect, r.Name, amount),
 	}
+
 	switch r.Name {
 	case api.ResourceDisk:
 		p.text += fmt.Sprintf(" is free, %s begins below %s", level, r.Amount(limit))
@@ -205,6 +218,7 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	if left <= 0 && !isRecent {
 		return
 	}
+
 	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
 	state := "Those found so far were replaced from other members."
 	var protected api.StatusAnswer
@@ -212,6 +226,7 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
 		protected = yesBut("", m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
 	}
+
 	key := m.Name + ": its disk has damaged stored content"
 	j.add(problem{
 		key:       key,

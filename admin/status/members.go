@@ -58,6 +58,7 @@ func (j *judgement) judgeSetup() api.Answers {
 	notYet := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
 	}
+
 	voters := j.Boundary.Voters
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.MinVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{
@@ -65,6 +66,7 @@ func (j *judgement) judgeSetup() api.Answers {
 		Delivered: notYet("No mail was accepted yet."),
 		Protected: notYet("Mail is protected as soon as all members have joined."),
 	}
+
 	j.add(problem{
 		key:       "SMTP is not open yet",
 		text:      fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.MinVoters),
@@ -175,6 +177,7 @@ func (j *judgement) limitToOwnView() {
 	if len(silent) <= j.Boundary.Voters/2 {
 		return
 	}
+
 	self := j.Member.Name
 	for i := range j.problems {
 		p := &j.problems[i]
@@ -299,6 +302,7 @@ func (j *judgement) reportLeftOut() {
 		elsewhere = yesBut("not on "+self, unknownSince, others)
 		advice = "Mail flows on " + english.WordSeries(working, "and") + "."
 	}
+
 	j.add(problem{
 		critical:  true,
 		text:      self + ": it has no contact to the leader",
@@ -317,10 +321,12 @@ func (j *judgement) reportVotersDown() {
 	if len(down) == 0 {
 		return
 	}
+
 	subject := "Member " + names[0] + " is"
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
+
 	spare := "but no other member may fail"
 	risk := "If another one fails, mail stops until one of them is back."
 	if len(j.shards) > 1 {
@@ -330,11 +336,13 @@ func (j *judgement) reportVotersDown() {
 		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
 		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
+
 	silent := slices.DeleteFunc(slices.Clone(down), j.isHeard)
 	state := " down."
 	if len(silent) == 0 {
 		state = " running, but out of service."
 	}
+
 	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	standIns := j.describeStandIns()
 	if len(j.sites) > 0 { // the headline of a site must leave room for its users
@@ -388,12 +396,14 @@ func (j *judgement) judgeMembers() {
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
 			j.warnOf(m.Name, text)
 		}
+
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
 		isNeeded := j.Boundary.VotersUp < j.MinVoters || !j.isSurplus(m) || j.hasStrandedMail()
 		if isDeadVoter && !isNeeded {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				advise("If "+m.Name+" will not return, remove it", "mailraft boundary remove", m.Name))
 		}
+
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			j.warnAs(m.Name+": no answer",
 				m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))

@@ -20,12 +20,14 @@ type memory struct {
 func (m *memory) complete(answers *api.Answers, now mail.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	setSince := func(a *api.StatusAnswer, last api.StatusAnswer) {
 		if last.Value != "" && last.Value != a.Value {
 			last.Since = now
 		}
 		a.Since = cmp.Or(a.Since, last.Since)
 	}
+
 	setSince(&answers.Readable, m.last.Readable)
 	setSince(&answers.Failover, m.last.Failover)
 	setSince(&answers.Accepted, m.last.Accepted)

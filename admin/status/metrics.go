@@ -85,6 +85,7 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 				m.Progress.ClockOffset.Std().Seconds(), "peer", m.Name)
 		}
 	}
+
 	for state, n := range states {
 		w.Gauge("members", "Members, by state.", float64(n), "state", string(state))
 	}
@@ -99,6 +100,7 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 		w.Gauge("tls_cert_expiry_seconds", "Time until the member's own certificate expires.",
 			m.CertNotAfter.Sub(mail.At(time.Now())).Seconds(), "role", "member")
 	}
+
 	w.Gauge("raft_is_leader", "1 on the leader.", metric.Bool(m.Leader == m.ID && m.ID != 0))
 	w.Gauge("raft_has_leader", "1 if the member knows a leader.", metric.Bool(m.Leader != 0))
 	w.Gauge("raft_term", "Raft term.", float64(m.Term))
@@ -107,6 +109,7 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("raft_lag_entries", "Log entries that the member has not applied yet.", float64(m.Lag))
 	w.Gauge("raft_log_bytes", "Size of the Raft log.", float64(m.LogBytes))
 	w.Gauge("lease_seconds", "Remaining time of the member's lease, 0 without a lease.", m.LeaseLeft.Std().Seconds())
+
 	w.Gauge("disk_free_bytes", "Free space on the disk of the data directory.", float64(m.DiskFree))
 	w.Gauge("disk_total_bytes", "Size of the disk of the data directory.", float64(m.DiskTotal))
 	w.Gauge("content_bytes", "Size of stored content.", float64(m.ContentBytes))
@@ -170,6 +173,7 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 			}
 		}
 	}
+
 	for _, s := range api.DatabaseStates() {
 		w.Gauge("databases", "Mailbox databases, by state.", float64(states[s]), "state", string(s))
 	}
@@ -181,6 +185,7 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 			"Resubmit requests, by state. Requests that ended are counted until request-retention is over.",
 			float64(r.States[s.String()]), "state", s.String())
 	}
+
 	outcomes := map[string]int{"sent": 0, "delivered": 0, "failed": 0, "waiting": 0}
 	for _, request := range r.Items {
 		outcomes["sent"] += request.Sent
@@ -190,6 +195,7 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 			outcomes["waiting"] += w.Count
 		}
 	}
+
 	for outcome, n := range outcomes {
 		w.Gauge("resubmit_recipients",
 			"Recipients of open resubmit requests: sent, delivered, failed, or waiting for a member that is down.",
@@ -208,6 +214,7 @@ func writeQueue(w metric.Writer, q *queueScan) {
 		w.Gauge("oldest_message_age_seconds", "Age of the oldest active message.",
 			q.now.Sub(sum.oldest).Seconds(), "state", labels.state, "database", labels.database)
 	}
+
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
 	w.Gauge("messages_few_holders", "Active messages that may be on too few members.", float64(q.total.FewHolders))
 	w.Gauge("messages_unavailable", "Active messages whose content no running member has.", float64(q.total.Waiting))

@@ -23,9 +23,11 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	if r == nil {
 		return
 	}
+
 	show := advise("See how complete copy "+c.Name+" is", "mailraft database show", d.Name)
 	repair := advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
 		"journalctl -u mailraft-dovecot")
+
 	isExplained := j.explainsReplication(d)
 	if r.Failures > 0 && !isExplained {
 		j.add(problem{
@@ -35,6 +37,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 			remedies: []remedy{repair},
 		})
 	}
+
 	if r.Unfilled {
 		key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name)
 		j.add(problem{
@@ -44,6 +47,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 			remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", repair.Command)},
 		})
 	}
+
 	isBehind := r.Behind.Std() > time.Minute
 	isSlow := r.Waiting > 0 && (isBehind || r.NeedsRepair())
 	if isSlow && !r.Unfilled && !isExplained {
@@ -59,9 +63,11 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 			remedies: []remedy{advise("If this lasts, check the load of both mailbox servers", show.Command)},
 		})
 	}
+
 	if !r.Stale {
 		return
 	}
+
 	state := r.Describe(j.now)
 	key := fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name)
 	p := problem{
@@ -69,6 +75,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		text:     key + ": " + state,
 		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state),
 	}
+
 	failedOverToNonLive := d.Request != "" && !d.ActiveCopy().Live // each activation creates a resubmit request
 	switch {
 	case c.Live && failedOverToNonLive:

@@ -70,9 +70,11 @@ func (s *scans) get(p pace, scan func() *queueScan) *queueScan {
 		return result
 	}
 	defer s.scanning.Unlock()
+
 	if result = s.latest.Load(); result.isFresh(p) { // another caller has scanned since
 		return result
 	}
+
 	begun := time.Now()
 	result = scan()
 	result.end = time.Now()
@@ -198,6 +200,7 @@ func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
+
 	switch state {
 	case api.StateDeferred:
 		q.total.Deferred++
@@ -210,6 +213,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 			q.overdue[database]++
 		}
 	}
+
 	if m.Unrouted() {
 		q.total.Unrouted++
 	}
@@ -251,6 +255,7 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 		}
 		counted[database] = true
 		q.byDatabase[database]++
+
 		labels := queueLabels{state: string(state), database: database}
 		sum := q.sums[labels]
 		if sum == nil {

@@ -14,6 +14,7 @@ func (j *judgement) judgeSettings() {
 	values := map[string]map[string][]string{} // names of members, by setting and value
 	lists := map[string]map[string][]string{}  // names of members, by setting and item
 	var names []string
+
 	for _, m := range j.Members { // in the order of their names
 		settings := j.reports[m.ID].Settings
 		if settings.Values == nil || m.Witness {
@@ -29,6 +30,7 @@ func (j *judgement) judgeSettings() {
 			}
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if len(values[key]) < 2 {
 			continue
@@ -39,6 +41,7 @@ func (j *judgement) judgeSettings() {
 		}
 		j.warn(differ + key + " is " + strings.Join(parts, ", and "))
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(lists)) {
 		for _, item := range slices.Sorted(maps.Keys(lists[key])) {
 			missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(lists[key][item], name) })

@@ -22,6 +22,7 @@ func (j *judgement) judgeShards() {
 	if j.IsUniform() { // judgeQuorum has said everything
 		return
 	}
+
 	for _, s := range j.shards {
 		filled := slices.DeleteFunc(slices.Clone(s.Members), func(m *api.MemberInfo) bool { return j.filling[m.ID] })
 		var p problem
@@ -37,6 +38,7 @@ func (j *judgement) judgeShards() {
 		default:
 			continue
 		}
+
 		p.protected = yesBut("", unknownSince, sentence(p.text))
 		j.add(p)
 	}
@@ -54,6 +56,7 @@ func (j *judgement) reportShardDown(s api.Shard) {
 		p.delivered = yesBut(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
 		p.protected = yesBut("", unknownSince, fmt.Sprintf("Do not erase the disks of shard %d, which have its mail.", s.Number))
 	}
+
 	for _, m := range s.Members {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
@@ -161,6 +164,7 @@ func (j *judgement) findWarnings() (warnings []string) {
 				m.Name, english.Plural(int(hours), "hour", ""), english.WordSeries(namesOf(j.shards[0].Members), "or")))
 		}
 	}
+
 	for _, site := range slices.Sorted(maps.Keys(voters)) {
 		if len(voters) > 1 && 2*voters[site] >= j.Boundary.Voters {
 			warnings = append(warnings, fmt.Sprintf(
@@ -179,6 +183,7 @@ func (j *judgement) estimateRoom(id mail.MemberID) (hours float64, isKnown bool)
 	for _, r := range j.reports {
 		stored = max(stored, r.ContentBytes)
 	}
+
 	// The first minutes of a new boundary say little about a whole day.
 	kept := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.SafetyNetHoldTime))
 	ratio := float64(max(space.Free-space.Min, 0)) / float64(stored)

@@ -76,6 +76,7 @@ func (j *judgement) describeSites() (sites []*site) {
 				s.servers = append(s.servers, j.describeServer(d, c, tables.ServerRecord{}))
 			}
 		}
+
 		for _, x := range s.servers {
 			x.causes = s.listCauses(x)
 		}

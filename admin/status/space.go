@@ -42,11 +42,13 @@ func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
 	if len(deferred) == 0 || m.Pressure.Level == api.PressureHigh {
 		return
 	}
+
 	who := "the largest senders"
 	defersNewStrangers := space.Defers(mail.Client{Kind: mail.StrangerClient}, 0)
 	if defersNewStrangers {
 		who = "all senders except your users and listed networks"
 	}
+
 	key := m.Name + ": disk space is short, so mail from " + who + " is deferred"
 	headline := fmt.Sprintf("Disk space on %s is short, so mail from %s is deferred.", m.Name, who)
 	j.add(problem{
@@ -76,6 +78,7 @@ func (j *judgement) freeWitness(witness *api.MemberInfo) []remedy {
 	if !slices.ContainsFunc(j.Members, mayLackMail) {
 		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", witness.Name))
 	}
+
 	if j.RequiresShadow() && countStoring(j.Members) < j.Boundary.Holders {
 		remedies = append(remedies,
 			advise("Or accept mail on a single disk, until all members are back",

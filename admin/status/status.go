@@ -90,6 +90,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	for m := range v.Members() {
 		filling[m.ID] = v.IsFilling(&m, m.Joined)
 	}
+
 	var awaited []string
 	for f := range v.Formers() {
 		if f.IsAwaited() {
@@ -158,6 +159,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		FollowJumpAt: b.FollowJumpAt,
 		NextFormatAt: b.NextFormatAt,
 	}
+
 	runningVoters := map[int]int{} // by the number of the shard
 	inService := map[int]int{}     // those of runningVoters that are not drained
 	delivering := 0
@@ -172,6 +174,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 			inService[m.Shard]++
 		}
 	}
+
 	// The boundary needs a majority of the voters, and a member that accepts and delivers mail. Each message needs one
 	// of the members that have stored it, and new mail needs enough disks with room. A drained member does not take over
 	// from the other members of its shard. If all of them are drained, the shard gets no new mail to deliver.
@@ -183,6 +186,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		info.Tolerance = min(info.Tolerance, holders-1, keepers-1, countStoring(members)-holders)
 	}
 	info.Tolerance = max(info.Tolerance, 0)
+
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
 	if v.Tables.Applied().Time < b.GraceUntil {
 		info.GraceUntil = b.GraceUntil
@@ -223,6 +227,7 @@ func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) ap
 	if h, ok := safetynet.FindPause(v.Tables, now); ok {
 		info.ExpiryPause = &api.ExpiryPause{From: h.From, Until: h.Since, Ends: h.Until, Databases: h.Databases}
 	}
+
 	expired := now.Add(-v.Params().SafetyNetHoldTime)
 	for _, r := range requests {
 		isSearching := !r.Scanned && r.Position != 0

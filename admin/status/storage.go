@@ -40,6 +40,7 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 		since:    s.Since,
 		remedies: []remedy{inspectStorage(active)},
 	}
+
 	switch {
 	case s.TestRefused:
 		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
@@ -54,6 +55,7 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 			serverOf(active), d.Name)
 		p.delivered = yesBut("", s.Since, p.headline)
 	}
+
 	p.remedies = append(p.remedies,
 		advise("When the server is repaired, deliver at once", "mailraft queue retry", "db/"+d.Name))
 	switch {
