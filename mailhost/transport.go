@@ -8,9 +8,11 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"os/user"
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"mailraft/admin/api"
@@ -136,18 +138,47 @@ func (h *host) findFilterUsers() []int {
 		return nil
 	}
 
+	// A hacked webmail can take the port of a stopped filter, and would then be admitted to the member. So the administrator
+	// sees whom the first run admits, and must consent to each later change.
+	found := h.findListeningUsers(port)
+	names, consent := nameUsers(found), "filter-"+nameUsers(found)
+	switch {
+	case len(found) == 0 || slices.Equal(found, h.saved.FilterUsers):
+		// The filter is stopped, or has not changed.
+	case len(h.saved.FilterUsers) == 0 || slices.Contains(h.Consents, consent):
+		h.saved.FilterUsers = found
+		h.printf("Note: the filter on port %s runs as %s, so this user may pass mail to mailraft.\n", port, names)
+	default:
+		h.printf("WARNING: %s has port %s of your filter, which has run as %s. See the program with \"ss -ltnp\". "+
+			"If it is your filter, mail waits until you run: mailraft host protect --consent %s\n",
+			names, port, nameUsers(h.saved.FilterUsers), consent)
+	}
+	return h.saved.FilterUsers
+}
+
+// findListeningUsers returns the system users of the processes that listen on a port, in order. It returns none if ss fails.
+func (h *host) findListeningUsers(port string) []int {
 	var users []int
-	listeners, _ := program.Run(h.ctx, "", "ss", "-Hltnp", "sport = :"+port) // if it fails, the saved users stay
+	listeners, _ := program.Run(h.ctx, "", "ss", "-Hltnp", "sport = :"+port)
 	for _, match := range listeningProcess.FindAllStringSubmatch(listeners, -1) {
 		if info, err := os.Stat("/proc/" + match[1]); err == nil {
 			users = append(users, int(info.Sys().(*syscall.Stat_t).Uid))
 		}
 	}
+	return slices.Compact(slices.Sorted(slices.Values(users)))
+}
 
-	if len(users) > 0 {
-		h.saved.FilterUsers = slices.Compact(slices.Sorted(slices.Values(users)))
+// nameUsers returns the names of system users as one word, such as "root+spampd". A user without a name keeps its number.
+func nameUsers(uids []int) string {
+	var names []string
+	for _, uid := range uids {
+		name := strconv.Itoa(uid)
+		if found, err := user.LookupId(name); err == nil {
+			name = found.Username
+		}
+		names = append(names, name)
 	}
-	return h.saved.FilterUsers
+	return strings.Join(names, "+")
 }
 
 var listeningProcess = regexp.MustCompile(`,pid=(\d+),`)

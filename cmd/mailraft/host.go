@@ -46,7 +46,7 @@ func hostCommand() *cli.Command {
 				"Your own rules stay. Run it again after a member has got another address.\n\n"+
 				example("mailraft host protect --allow 192.0.2.50"),
 			onHost(mailhost.Protect),
-			listFlag("allow", "`ADDRESS` or network of your monitoring, which may use the HTTP port"), dryRun, verbose),
+			listFlag("allow", "`ADDRESS` or network of your monitoring, which may use the HTTP port"), consent, dryRun, verbose),
 		newCommand("connect",
 			"let mail and mail programs reach the active Dovecot\n"+
 				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+

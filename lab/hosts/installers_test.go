@@ -18,6 +18,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
+	"mailraft/admin/api"
 	"mailraft/lab/page"
 )
 
@@ -51,7 +52,7 @@ func listInstallers(guide *page.Page) []installer {
 			},
 		},
 		{
-			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw"}, hasFilter: true,
+			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw"}, hasFilter: true, tryFeature: (*installedSite).takeFilterPort,
 			changes: []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done"},
 		},
 		{
@@ -199,7 +200,9 @@ func (s *installedSite) loseFirstServer() {
 func (s *installedSite) leave() {
 	if !s.hasSystemUsers { // the way back refuses while an account is disabled
 		s.typeOnServers(`sqlite3 -cmd ".timeout 60000" /etc/mail.db "update users set is_active = 1"`)
-		s.awaitComplete("a")
+		s.awaitDatabase("the enabled account is copied", func(db api.Database) bool {
+			return db.FindCopy("a").Replication.Exceptions == nil
+		})
 	}
 
 	if s.hasFilter {
@@ -234,6 +237,23 @@ func (s *installedSite) checkLoginScript(host string) {
 	s.awaitLogin(host)
 	if out := s.typeCommand(host, "sort -u /var/log/logins"); out != "anna@example.org panel panel\n" {
 		s.t.Errorf("the script of the panel has recorded %q", out)
+	}
+}
+
+// takeFilterPort lets a hacked webmail hold the port of the stopped filter while the administrator renews the firewall.
+func (s *installedSite) takeFilterPort(host string) {
+	out := s.runScript(host, `
+		systemctl stop spampd
+		coproc `+asWebmail+`perl -MIO::Socket -e '$| = 1; $s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:10025", Listen => 5,
+			ReuseAddr => 1) or die; print "ready\n"; <STDIN>'
+		read ready <&${COPROC[0]} && mailraft host protect && `+asWebmail+knock("127.0.0.1")+`
+		echo >&${COPROC[1]}; wait; systemctl start spampd`)
+
+	if !strings.Contains(out, "--consent filter-www-data") {
+		s.t.Errorf("the command does not name the user that has the port of the filter:\n%s", out)
+	}
+	if strings.Contains(out, "127.0.0.1:2525") {
+		s.t.Error("www-data reaches the member")
 	}
 }
 
