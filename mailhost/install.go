@@ -104,7 +104,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err != nil {
 		return err
 	}
-	return runSteps(h.readStatus, h.inviteHosts)
+	return runSteps(h.readStatus, h.revokeTokens, h.inviteHosts)
 }
 
 // newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
@@ -369,6 +369,25 @@ func (h *host) createToken(order api.TokenOrder) (token api.Token, err error) {
 		return token, fmt.Errorf("create a token: %w", err)
 	}
 	return token, nil
+}
+
+// revokeTokens revokes the unused tokens for members. An earlier run may have printed one that nobody guards any more,
+// and a new member gets the key of the CA.
+func (h *host) revokeTokens() error {
+	var tokens api.List[api.TokenInfo]
+	if err := h.Member.Get(h.ctx, "/v1/tokens", nil, &tokens); err != nil {
+		return fmt.Errorf("list the tokens: %w", err)
+	}
+
+	for _, t := range tokens.Items {
+		if t.Role != api.TokenMember {
+			continue
+		}
+		if err := h.Member.Post(h.ctx, "/v1/tokens/"+t.ID+"/revoke", nil, api.Order{}, new(api.Change)); err != nil {
+			return fmt.Errorf("revoke an earlier token: %w", err)
+		}
+	}
+	return nil
 }
 
 // runMailraft shows one of the single commands, and runs it with an input.

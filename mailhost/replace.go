@@ -124,6 +124,10 @@ func (h *host) giveUp(lost api.MemberInfo) (string, error) {
 		return "", nil
 	}
 
+	if err := h.revokeTokens(); err != nil {
+		return "", err
+	}
+
 	order := api.TokenOrder{Replace: lost.Name, Lifetime: invitationLifetime}
 	if slices.Contains(h.Consents, lost.Name) {
 		order.Consent = lost.Name

@@ -125,6 +125,7 @@ type TokenRole = tables.Role
 
 // The roles that clients treat specially.
 const (
+	TokenMember   = tables.RoleMember
 	TokenClient   = tables.RoleClient
 	TokenMailbox  = tables.RoleMailbox
 	TokenHelpdesk = tables.RoleHelpdesk

@@ -155,6 +155,9 @@ func (s *site) replace(survivor, server, copy, packages string) {
 	s.play(survivor, strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.1"+strings.TrimPrefix(server, "host")))
 	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.FindCopy(copy).Replication.Unfilled })
 	s.play(server, blocks[1])
+	if unused := s.runScript(survivor, "mailraft boundary tokens -o json"); strings.Contains(unused, `"member"`) {
+		s.t.Errorf("tokens for members are still valid:\n%s", unused)
+	}
 
 	n := s.commands - before
 	s.t.Logf("the replacement took %d commands", n)
