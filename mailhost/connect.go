@@ -146,6 +146,7 @@ func (h *host) printSummary(done *pairing) {
 
 	switch {
 	case done == nil:
+		// The command has only repaired the settings.
 	case len(h.Database.Copies) == 0 && !done.AddsDatabase:
 		h.printf("Now run \"mailraft host connect\" on %s.\n", other.Addr)
 	default:
@@ -200,6 +201,7 @@ func (h *host) connectMember() error {
 		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return slices.Contains(h.formerAddrs, addr) })
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.listOwnAddresses()))))
 	}
+
 	err := h.member.Set("http.listen", ":"+h.HTTPPort)
 	if len(h.saved.Postfix) > 0 {
 		err = errors.Join(err, h.member.SetList("smtp.relay-networks", addOwn(smtp.RelayNetworks)),
@@ -208,6 +210,7 @@ func (h *host) connectMember() error {
 	if _, invalid := h.member.Complete(); err != nil || invalid != nil {
 		return ConfigError{cmp.Or(err, invalid)}
 	}
+
 	h.showChange(config.DefaultPath, old, h.member.Text())
 	if !h.IsDryRun {
 		if err := h.member.Save(); err != nil {
@@ -225,6 +228,7 @@ func (h *host) connectUsers() error {
 	if err != nil {
 		return ConfigError{err}
 	}
+
 	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
@@ -235,14 +239,18 @@ func (h *host) connectUsers() error {
 			return ConfigError{err}
 		}
 	}
+
 	if err := h.runSystemctl("enable", haproxyService); err != nil {
 		return err
 	}
 	if err := h.runSystemctl("restart", "dovecot", haproxyService); err != nil {
+		// Users have no server now, so return to the ports that have worked.
 		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
 			return errors.Join(err, os.WriteFile(haproxyFile, oldProxy, 0o600), h.runSystemctl("restart", "dovecot", haproxyService))
 		}
+
+		// This was the first run, so Dovecot gets the ports back.
 		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(haproxyFile))
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}

@@ -19,6 +19,8 @@ import (
 func (h *host) disconnect() error {
 	h.findDatabase()
 	isActive := h.hasOwnCopy && h.Database.Active == h.Servers[0].Copy
+
+	// The passive server must hand over all its mail. The active one only waits until the members have delivered theirs.
 	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
 	switch {
 	case slices.Contains(h.Consents, h.member.Values.Name):
@@ -47,6 +49,7 @@ func (h *host) disconnect() error {
 	if err := h.runSystemctl("disable", "--now", haproxyService, SyncService); err != nil {
 		return err
 	}
+
 	h.printf("removing %s, the last line of %s, and our lines in a global ACL file\n", h.setup.Dir, h.setup.Config)
 	restart := []string{"disable", "--now", "dovecot"}
 	if isActive {
@@ -59,6 +62,7 @@ func (h *host) disconnect() error {
 	if err != nil {
 		return err
 	}
+
 	h.printf(`
 This host no longer uses mailraft. These data are left:
   %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
@@ -85,6 +89,7 @@ func (h *host) retirePostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
+
 	return h.await(`Postfix has an empty queue; see "postqueue -p" and postsuper(1)`, func() (bool, error) {
 		n, err := postfix.CountQueued(h.ctx)
 		if n == 0 && err == nil {
@@ -94,6 +99,8 @@ func (h *host) retirePostfix() error {
 			_ = h.runProgram("postfix", "stop") // systemd may return before the instances have ended
 			n, err = postfix.CountQueued(h.ctx) // a message may have arrived meanwhile
 		}
+
+		// Only a running Postfix can get rid of its mail.
 		if n > 0 && !postfix.IsRunning(h.ctx) {
 			err = h.runSystemctl("enable", "--now", "postfix")
 		}
@@ -107,6 +114,7 @@ func (h *host) removeCopy() error {
 	if !h.hasOwnCopy { // the command is repeated
 		return nil
 	}
+
 	began, own := time.Now(), h.Servers[0].Copy
 	err := h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
 		h.findDatabase()

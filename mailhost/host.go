@@ -26,7 +26,7 @@ import (
 )
 
 // Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" connect these programs on
-// one server, and disconnect them. They show each change, and can be repeated. This file has their common code, and the firewall.
+// one server, and disconnect them. They show each change, and can be repeated. This file has their common code.
 
 const (
 	hostFile     = "/etc/mailraft/host.json"
@@ -226,6 +226,7 @@ func (h *host) findDatabaseOf(member string) {
 			if err != nil {
 				continue // the path of a Maildir
 			}
+
 			addrs, _ := net.DefaultResolver.LookupHost(h.ctx, u.Hostname()) // without an address, the copy is on no member's host
 			for _, m := range h.status.Members {
 				switch addr, _, _ := net.SplitHostPort(m.Address); {
@@ -253,11 +254,14 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
 		return err
 	}
+
 	old, _ := os.ReadFile(path) // it may not exist yet
 	h.showChange(path, string(old), text.String())
 	if h.IsDryRun {
 		return nil
 	}
+
+	// A file that its program refuses must not replace a working one, because the next boot would use it.
 	defer os.Remove(path + ".new")
 	if err := files.WriteFile(path+".new", []byte(text.String())); err != nil {
 		return err

@@ -202,6 +202,8 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		}
 		return nil
 	}
+
+	// This server comes first, or the command must not ask.
 	if o.Sync == nil || o.IsDryRun {
 		needsSecret := setup.DoveadmPort != 0 || o.Sync != nil
 		if needsSecret && setup.Secret == "" {
@@ -210,6 +212,7 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		return nil
 	}
 
+	// Ask only if the peer does not accept the present secret.
 	peer := o.Sync.Peer
 	err := doveadm.ErrSecret
 	if setup.Secret != "" {
@@ -222,6 +225,7 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		setup.Secret = strings.TrimSpace(setup.Secret)
 		err = doveadm.CheckSecret(ctx, peer, setup.Secret)
 	}
+
 	switch {
 	case errors.Is(err, doveadm.ErrSecret) && setup.HasOwnSecret:
 		return fmt.Errorf("%s refuses the doveadm_password in your settings; set the same one on both servers", peer)
@@ -268,6 +272,7 @@ func printPorts(w io.Writer, setup *dovecot.Setup) {
 	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, because the secret gives full access to this host. "+
 		"The synchronization is encrypted, but LMTP is not.\n",
 		setup.DoveadmPort, setup.DoveadmPort+1)
+
 	if setup.HasOwnSecret {
 		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")
 	} else if !setup.RunsService {
@@ -283,6 +288,7 @@ func (o SetupOptions) enrollSyncService(ctx context.Context) error {
 			"To get a new one, delete this directory, and run this command again.\n", dir)
 		return nil
 	}
+
 	host, _ := os.Hostname()
 	name := syncClientPrefix + host
 	token, err := o.Sync.ReadToken()
@@ -293,6 +299,7 @@ func (o SetupOptions) enrollSyncService(ctx context.Context) error {
 		return fmt.Errorf("get a certificate: %w; nothing was changed; run \"mailraft boundary token --role mailbox\" on a member, "+
 			"and this command again; if this host was set up before, first run: mailraft boundary client remove %s", err, name)
 	}
+
 	fmt.Fprintf(o.Out, "The certificate of the service is in %s.\n", dir)
 	return nil
 }
@@ -303,6 +310,7 @@ func (o SetupOptions) startSyncService(ctx context.Context) error {
 		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n", mail.ShellCommand("mailraft dovecot sync", o.Sync.Flags...))
 		return nil
 	}
+
 	if err := os.WriteFile(syncOptionsFile, []byte("OPTIONS="+strings.Join(o.Sync.Flags, " ")+"\n"), 0o644); err != nil {
 		return err
 	}
@@ -311,6 +319,7 @@ func (o SetupOptions) startSyncService(ctx context.Context) error {
 			return fmt.Errorf("systemctl %s %s: %w: %s", verb, SyncService, err, out)
 		}
 	}
+
 	fmt.Fprintf(o.Out, "The service %s synchronizes the servers, with the flags in %s. To watch it: journalctl -fu %[1]s\n",
 		SyncService, syncOptionsFile)
 	return nil
