@@ -60,7 +60,8 @@ func keepSendingBans(ctx context.Context, log hclog.Logger, server *drift.Server
 		}
 
 		err := sendBans(ctx, server, bans)
-		if err != nil && !hasFailed && ctx.Err() == nil {
+		isNewFailure := err != nil && !hasFailed
+		if isNewFailure && ctx.Err() == nil {
 			log.Warn("cannot send the bans of fail2ban to the other server, will retry", "error", err)
 		}
 		hadBans, hasFailed = len(bans) > 0, err != nil

@@ -119,8 +119,11 @@ func (h *host) removeCopy() error {
 	err := h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
 		h.findDatabase()
 		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
-			isPassive := c.Name == own && c.Replication != nil
-			return isPassive && c.Replication.Failures == 0 && !c.Replication.NeedsRepair() && c.DataThrough.Std().After(began)
+			if c.Name != own || c.Replication == nil {
+				return false
+			}
+			isIntact := c.Replication.Failures == 0 && !c.Replication.NeedsRepair()
+			return isIntact && c.DataThrough.Std().After(began)
 		})
 	})
 	if err != nil {
@@ -156,7 +159,9 @@ func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 
 func (h *host) awaitDelivery() error {
 	return h.awaitStatus(`mailraft has delivered all mail; see "mailraft queue list"`, func() bool {
-		return h.status.Member.Leader != 0 && h.status.Queue.Messages == 0 && h.status.Requests.Open == 0
+		// Without a leader, this member may not know of the newest mail.
+		isEmpty := h.status.Queue.Messages == 0 && h.status.Requests.Open == 0
+		return h.status.Member.Leader != 0 && isEmpty
 	})
 }
 

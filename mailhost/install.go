@@ -403,7 +403,8 @@ func (h *host) runMailraft(input string, args ...string) error {
 // findOwnAddress returns the address from which this host reaches another one. It sends nothing.
 func findOwnAddress(other string) (string, error) {
 	addr, err := netip.ParseAddr(other)
-	if err != nil || addr.String() != other || !addr.IsGlobalUnicast() {
+	isCanonical := err == nil && addr.String() == other // addresses are later compared as text
+	if !isCanonical || !addr.IsGlobalUnicast() {
 		return "", UsageError{fmt.Errorf("%q is not the IP address of another host, such as 192.0.2.12 or 2001:db8::12", other)}
 	}
 

@@ -69,7 +69,8 @@ func (h *host) checkServer() error {
 	if _, err := exec.LookPath("haproxy"); err != nil {
 		noProxy = errors.New("HAProxy is missing; on Debian, run: apt install haproxy")
 	}
-	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 && !postfix.IsRunning(h.ctx) {
+	mustAskPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has saved its way to Dovecot
+	if mustAskPostfix && !postfix.IsRunning(h.ctx) {
 		noPostfix = errors.New("no Postfix runs here; start it: systemctl start postfix")
 	}
 
@@ -128,9 +129,15 @@ func (h *host) checkCurrent(invited invitation) error {
 
 // checkOrder returns an obstacle if the administrator seems to have run Init on the empty server, which would become the active one.
 func (h *host) checkOrder(invited invitation) error {
-	if invited.IsReplacement || h.runsMember() || slices.Contains(h.Consents, consentMoreMail) {
+	switch {
+	case invited.IsReplacement:
+		return nil // the survivor has served the users
+	case h.runsMember():
+		return nil // an earlier run has checked this
+	case slices.Contains(h.Consents, consentMoreMail):
 		return nil
 	}
+
 	if own := h.countMessages(); own > invited.Messages {
 		return fmt.Errorf(`users would be moved to %s, which has %d messages in its inboxes, but this server has %d; "mailraft host init" `+
 			"belongs on the server that has the mail, so %s; if users do not need the mail here, add --consent %s",
@@ -190,8 +197,11 @@ var unroutedNetworks = []string{"100.64.0.0/10", "192.0.2.0/24", "198.51.100.0/2
 func checkNetwork(consents []string, addrs ...string) error {
 	isPublic := func(text string) bool {
 		addr, err := netip.ParseAddr(text)
+		if err != nil {
+			return false
+		}
 		contains := func(network string) bool { return netip.MustParsePrefix(network).Contains(addr) }
-		return err == nil && !addr.IsPrivate() && !slices.ContainsFunc(unroutedNetworks, contains)
+		return !addr.IsPrivate() && !slices.ContainsFunc(unroutedNetworks, contains)
 	}
 
 	i := slices.IndexFunc(addrs, isPublic)

@@ -77,7 +77,8 @@ On the new server, run "mailraft host join", and paste this token. Keep it secre
 // findOtherServer returns the member on the other server.
 func (h *host) findOtherServer() (api.MemberInfo, error) {
 	others := slices.DeleteFunc(slices.Clone(h.status.Members), func(m api.MemberInfo) bool {
-		return m.Witness || m.State == api.MemberRetired || m.Name == h.member.Values.Name
+		isServer := !m.Witness && m.State != api.MemberRetired
+		return !isServer || m.Name == h.member.Values.Name
 	})
 	if len(others) != 1 {
 		return api.MemberInfo{}, errors.New(`this command needs a boundary of two servers and a witness; ` +
@@ -91,7 +92,9 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 	own, other := h.Servers[0], h.Database.FindCopy(h.Servers[1].Copy)
 
 	// The administrator repeats the command if the new server has joined, but has failed later.
-	hasJoined := hostOf(lost.Address) == addr && other.Replication != nil && other.Replication.Unfilled
+	isUnfilled := other.Replication != nil && other.Replication.Unfilled
+	hasJoined := hostOf(lost.Address) == addr && isUnfilled
+
 	var isRunning, isActive error
 	if lost.IsRunning() && !hasJoined {
 		isRunning = fmt.Errorf("%s still runs; to replace it, move the users away, and shut it down", lost.Name)

@@ -138,7 +138,8 @@ func (o ServiceOptions) locate(ctx context.Context) (watchdog.Site, error) {
 
 	for _, s := range h.status.Servers {
 		if s.Database == db.Name && s.Active {
-			site.IsActiveFaulty = s.Silent || s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
+			hasDovecotFault := s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
+			site.IsActiveFaulty = s.Silent || hasDovecotFault
 		}
 	}
 	return site, nil

@@ -206,7 +206,10 @@ func (all Settings) parseQueue(listing string, users []string, before time.Time)
 				Reason  string `json:"delay_reason"`
 			} `json:"recipients"`
 		}
-		if json.Unmarshal([]byte(line), &m) != nil || m.Queue == "hold" || m.Arrival >= before.Unix() {
+		if json.Unmarshal([]byte(line), &m) != nil {
+			continue
+		}
+		if isOverdue := m.Queue != "hold" && m.Arrival < before.Unix(); !isOverdue {
 			continue
 		}
 

@@ -54,7 +54,8 @@ const FreePortsCommand = "postconf -e master_service_disable=inet && systemctl r
 // SwallowsMail reports whether a sendmail program belongs to a Postfix that is stopped. It then takes mail, and sends none.
 func SwallowsMail(ctx context.Context, sendmail string) bool {
 	own, err := program.Run(ctx, "", "postconf", "-dh", "sendmail_path")
-	return err == nil && strings.TrimSpace(own) == sendmail && !IsRunning(ctx)
+	belongsToPostfix := err == nil && strings.TrimSpace(own) == sendmail
+	return belongsToPostfix && !IsRunning(ctx)
 }
 
 // Ways describes how Postfix stores mail in the mailboxes.
