@@ -53,6 +53,7 @@ func newAsyncLog(log raft.LogStore, stable raft.StableStore, leads func() bool, 
 func (a *asyncLog) writeQueue() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for {
 		for len(a.queue) == 0 && !a.ended {
 			a.moved.Wait()
@@ -60,11 +61,13 @@ func (a *asyncLog) writeQueue() {
 		if len(a.queue) == 0 || a.err != nil {
 			return
 		}
+
 		batch := a.queue[:min(len(a.queue), batchMax)]
 		a.mu.Unlock()
 		runtime.Gosched() // let Raft send the entries first, because the sync blocks a processor
 		err := a.LogStore.StoreLogs(batch)
 		a.mu.Lock()
+
 		if err == nil {
 			a.queue = a.queue[len(batch):]
 		}
@@ -122,6 +125,7 @@ func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
 		a.writeTime.Store(int64(time.Since(began)))
 		return err
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for len(a.queue) >= queueMax && a.err == nil {
@@ -130,6 +134,7 @@ func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
 	if a.err != nil {
 		return a.err // Raft drops these entries, so they must not be in the queue
 	}
+
 	a.queue = append(a.queue, logs...)
 	a.moved.Broadcast()
 	return nil

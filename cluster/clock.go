@@ -138,6 +138,7 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 	if !slices.Contains(voters, k.self) {
 		return 0, false
 	}
+
 	k.readings[k.self] = k.wall.read() // read now, because it may have changed since the last heartbeat
 	own := k.readings[k.self].wall
 	clocks := []mail.Time{own}
@@ -147,6 +148,8 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 			clocks = append(clocks, r.wall.Add(boot-r.at))
 		}
 	}
+
+	// From each clock on, the later clocks that are close enough to it form a group.
 	slices.Sort(clocks)
 	var best []mail.Time
 	for i, first := range clocks {
@@ -160,6 +163,7 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 			best = group
 		}
 	}
+
 	if len(best) <= len(voters)/2 {
 		return 0, false
 	}

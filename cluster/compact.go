@@ -47,6 +47,7 @@ func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
 func (n *Node) limitLogOnce(entries uint64, over bool) error {
 	n.limiting.Lock()
 	defer n.limiting.Unlock()
+
 	keep := n.cfg.TrailingLogs
 	if over {
 		keep = min(keep, max(entries, trailingLeast))
@@ -57,6 +58,7 @@ func (n *Node) limitLogOnce(entries uint64, over bool) error {
 			return err
 		}
 	}
+
 	if !over {
 		return nil
 	}

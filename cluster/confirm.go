@@ -98,6 +98,7 @@ func (n *Node) confirmOnce(l *leadership) error {
 	if _, err := awaitFuture(ctx, n, n.raft.VerifyLeader); err != nil {
 		return fmt.Errorf("confirm leadership: %w", errors.Join(ErrNotLeader, err))
 	}
+
 	for {
 		ok, moved := n.transport.isConfirmed(l.term, since, n.cfg.ID, n.Voters())
 		if ok {
@@ -109,10 +110,12 @@ func (n *Node) confirmOnce(l *leadership) error {
 			return fmt.Errorf("confirm leadership: no answers from a majority: %w", ErrNotLeader)
 		}
 	}
+
 	// If this member had voted for another leader, its term would be higher.
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
 		return errTermOver
 	}
+
 	// The leader declares members down only while it is confirmed regularly, because only then can they get leases.
 	l.leases.noteConfirmation(n.Boot(), n.cfg.Span())
 	return nil

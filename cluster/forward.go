@@ -61,14 +61,17 @@ func (n *Node) HandlePropose(ctx context.Context, peer pki.Identity, body []byte
 	if len(body) < waitBytes || checkEntry(body[waitBytes:]) != nil {
 		return append([]byte{answerRefused}, fmt.Sprintf("%d bytes", len(body))...), nil
 	}
+
 	wait := time.Duration(binary.BigEndian.Uint32(body)) * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, min(wait, handleTime))
 	defer cancel()
+
 	l := n.lead.Load()
 	// This member does not lead, so the sender must look for the leader again.
 	if l == nil {
 		return []byte{answerNotLeader}, nil
 	}
+
 	result, err := n.proposeHere(ctx, l, body[waitBytes:])
 	switch {
 	case err == nil:

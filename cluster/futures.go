@@ -21,16 +21,19 @@ func awaitFuture[F raft.Future](ctx context.Context, n *Node, ask func() F) (F, 
 		future F
 		err    error
 	}
+
 	var none F
 	if !n.beginFuture() {
 		return none, raft.ErrRaftShutdown
 	}
+
 	answered := make(chan answer, 1)
 	go func() {
 		defer n.futures.Release(1)
 		f := ask()
 		answered <- answer{future: f, err: f.Error()}
 	}()
+
 	select {
 	case a := <-answered:
 		return a.future, a.err

@@ -45,12 +45,14 @@ func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 	if l == nil {
 		return leaseAnswer{Refused: "not the leader"}
 	}
+
 	span := n.cfg.Span()
 	index, _ := n.cfg.Machine.Applied()
 	req.Active = max(req.Active, req.Complete)
 	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
 	ticket := l.leases.recordHeartbeat(req, index, n.Boot(), span)
 	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
+
 	if index < l.index { // l.index is the entry with which this leader opened its term
 		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
 	}
@@ -63,12 +65,14 @@ func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 	if !slices.Contains(n.memberIDs(), req.Member) { // it was removed, and other members have its messages
 		return leaseAnswer{Refused: "not a member of this boundary"}
 	}
+
 	// The index is read again, because the member may have been down at the first reading. The
 	// index must include every entry that took messages from the member while it was down.
 	index, _ = n.cfg.Machine.Applied()
 	if err := n.confirm(ctx, l); err != nil {
 		return leaseAnswer{Refused: err.Error()}
 	}
+
 	length := leaseTime(span)
 	if why := l.leases.addLease(req.Member, ticket, n.Boot(), length); why != "" {
 		return leaseAnswer{Refused: why}

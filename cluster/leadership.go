@@ -94,6 +94,7 @@ func (n *Node) watchLeader() {
 	n.raft.RegisterObserver(o)
 	defer n.raft.DeregisterObserver(o)
 	defer n.endTerm()
+
 	n.updateLeader()
 	for {
 		select {
@@ -255,6 +256,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 	if err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
+
 	n.log.Info("transferring leadership", "to", successor.ID)
 	n.noteChoice(memberOf(successor.ID))
 	done := make(chan error, 1)
@@ -264,6 +266,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		})
 		done <- err
 	}()
+
 	// The wait has two steps, because a pause of this process could use up a single timer.
 	for _, wait := range []time.Duration{2 * electionTimeout, electionTimeout} {
 		select {
@@ -275,6 +278,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		case <-time.After(wait):
 		}
 	}
+
 	err = fmt.Errorf("transfer leadership: no result within %v", 3*electionTimeout)
 	n.cfg.Fatal(err)
 	return err
@@ -328,6 +332,7 @@ func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	if l == nil {
 		return best, ErrNotLeader
 	}
+
 	now, beats := n.Boot(), n.Heartbeats()
 	leastLag := uint64(LagMax + 1)
 	for _, s := range n.Configuration().Servers {
@@ -336,6 +341,7 @@ func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 		if id == n.cfg.ID || s.Suffrage != raft.Voter || !wanted {
 			continue
 		}
+
 		beat, hasReported := beats[id]
 		if !hasReported || beat.Stalled || beat.Lag >= leastLag {
 			continue
@@ -347,8 +353,10 @@ func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 		if n.cfg.Abstains != nil && n.cfg.Abstains(id) {
 			continue
 		}
+
 		best, leastLag = s, beat.Lag
 	}
+
 	if best.ID == "" {
 		return best, ErrNoSuccessor
 	}

@@ -175,6 +175,7 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 	if e.leader == noMember {
 		return ErrNotLeader
 	}
+
 	ctx, cancel := context.WithTimeout(e.ctx, wait)
 	defer cancel()
 	sent := n.Boot()
@@ -195,6 +196,7 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("request lease: %w", err)
 	}
+
 	if answer.Length <= 0 {
 		return fmt.Errorf("request lease: refused: %s", answer.Refused)
 	}

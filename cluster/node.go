@@ -148,6 +148,7 @@ func Start(cfg Config) (*Node, error) {
 	if cfg.ID == noMember {
 		return nil, errors.New("start raft node: the member has no id")
 	}
+
 	cfg.setDefaults()
 	n := &Node{
 		cfg:           cfg,
@@ -166,6 +167,8 @@ func Start(cfg Config) (*Node, error) {
 	})
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.epoch.Store(newEpoch(n.ctx, noMember, ""))
+
+	// Wrap the log and the transport. Both wrappers must know whether this member leads.
 	var running atomic.Pointer[raft.Raft] // Raft uses the log before NewRaft returns
 	leads := func() bool {
 		r := running.Load()
@@ -182,6 +185,7 @@ func Start(cfg Config) (*Node, error) {
 	n.transport = newGuardedTransport(cfg.Transport, cfg.Clock, isFollower, n.raftLog.limitToWritten)
 	n.transport.abstains = cfg.Abstains
 	n.transport.onAccepted = n.announceCommit
+
 	machine := durableMachine{Machine: cfg.Machine, log: n.raftLog}
 	r, err := raft.NewRaft(cfg.raftConfig(), machine, n.raftLog, n.raftLog, cfg.Snapshots, n.transport)
 	if err != nil {
@@ -191,6 +195,7 @@ func Start(cfg Config) (*Node, error) {
 	n.raft = r
 	running.Store(r)
 	n.raftCtx, n.noteRaftStopped = context.WithCancel(context.Background())
+
 	n.work.Go(n.raftLog.writeQueue)
 	n.work.Go(n.passRequests)
 	n.work.Go(n.watchLeader)
@@ -267,6 +272,7 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 // the process should exit.
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
+
 	// Raft can answer pending requests only before its shutdown. A leader without a quorum
 	// answers them when it steps down, after leaderLeaseTimeout.
 	drain, done := context.WithTimeout(ctx, 2*electionTimeout)
@@ -274,6 +280,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 	if err := n.futures.Acquire(drain, allFutures); err != nil {
 		n.log.Warn("raft has not answered all requests before the shutdown", "error", err)
 	}
+
 	stopped := make(chan error, 1)
 	go func() {
 		err := n.raft.Shutdown().Error()
@@ -282,6 +289,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 		n.work.Wait()
 		stopped <- err
 	}()
+
 	select {
 	case err := <-stopped:
 		if err != nil {

@@ -79,6 +79,7 @@ func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 	if err := checkEntry(entry); err != nil {
 		return nil, err
 	}
+
 	unknown := false
 	for wait := retryMin; ; wait = min(2*wait, retryMax) {
 		e := n.epoch.Load()
@@ -87,6 +88,7 @@ func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 			return result, err
 		}
 		unknown = unknown || errors.Is(err, errUnknown)
+
 		select {
 		case <-time.After(wait/2 + rand.N(wait)):
 		case <-e.ctx.Done(): // the leader has changed, or this node stops
@@ -114,6 +116,7 @@ func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte,
 	if e.leader == noMember || e.leader == n.cfg.ID {
 		return nil, ErrNotLeader
 	}
+
 	// A paused leader keeps its connections open. Therefore the request ends when this
 	// member knows another leader.
 	ctx, cancel := context.WithCancel(ctx)
@@ -122,6 +125,7 @@ func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte,
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
+
 	answer, err := n.cfg.Link.Call(ctx, e.addr, KindPropose, encodeProposal(ctx, entry))
 	switch {
 	case err == nil:
@@ -225,6 +229,7 @@ func (n *Node) submitProposals() {
 				p.done <- outcome{err: ErrNotLeader}
 				continue
 			}
+
 			binary.BigEndian.PutUint64(p.entry[entryTime:], uint64(p.lead.time.now()))
 			f := n.raft.Apply(p.entry, 0) // no timeout, because Raft empties its queue or shuts down
 			go func() {
@@ -249,9 +254,11 @@ func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	default: // leadership was lost or the write has failed; a follower may have the entry
 		return outcome{err: errors.Join(errUnknown, err)}
 	}
+
 	if err, failed := f.Response().(error); failed { // returned by durableMachine
 		return outcome{err: errors.Join(errUnknown, err)}
 	}
+
 	result, ok := f.Response().([]byte)
 	if !ok {
 		err := fmt.Errorf("apply entry %d: the machine returned a %T instead of a []byte", f.Index(), f.Response())

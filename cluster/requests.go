@@ -81,6 +81,7 @@ func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID
 	if err != nil {
 		return 0, err
 	}
+
 	for {
 		if leader, _ := n.Leader(); leader != noMember && leader != previous {
 			return leader, nil

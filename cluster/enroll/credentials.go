@@ -41,11 +41,13 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 	if err != nil {
 		return Response{}, err
 	}
+
 	r.CSR = csr
 	response, err := Ask(ctx, addr, token, r)
 	if err != nil {
 		return response, err
 	}
+
 	if err := files.WriteFile(filepath.Join(dir, FileKey), key); err != nil {
 		return response, err
 	}
@@ -146,6 +148,7 @@ func Read(dir string) (port.Credentials, error) {
 	if err != nil {
 		return port.Credentials{}, fmt.Errorf("read CA certificate: %w", err)
 	}
+
 	creds := port.Credentials{Cert: cert, CA: x509.NewCertPool()}
 	// The file has two certificates while the CA is replaced. CADER is the one that signed cert.
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
@@ -159,6 +162,7 @@ func Read(dir string) (port.Credentials, error) {
 			creds.CADER = ca.Raw
 		}
 	}
+
 	if creds.CADER == nil {
 		return port.Credentials{}, fmt.Errorf("%s contains no certificate", filepath.Join(dir, FileCA))
 	}

@@ -56,16 +56,19 @@ type Response struct {
 func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response Response, err error) {
 	ctx, cancel := context.WithTimeout(ctx, Time)
 	defer cancel()
+
 	conn, err := port.DialJoin(ctx, addr, token.Pin())
 	if err != nil {
 		return response, fmt.Errorf("join at %s: %w", addr, err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	r.Token = token.String()
 	if err := errors.Join(writeMessage(conn, r), readMessage(conn, &response)); err != nil {
 		return response, fmt.Errorf("join at %s: %w", addr, err)
 	}
+
 	if response.Error != "" {
 		return response, fmt.Errorf("join at %s: %s", addr, response.Error)
 	}

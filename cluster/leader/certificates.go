@@ -25,9 +25,11 @@ func (d *duties) removeLapsed(ctx context.Context) error {
 	if !ok || scannedRecently {
 		return nil
 	}
+
 	v := d.state.View()
 	peers := slices.Collect(v.Peers())
 	v.Close()
+
 	for _, peer := range peers {
 		if !hasLapsed(peer, now) {
 			continue
@@ -38,6 +40,7 @@ func (d *duties) removeLapsed(ctx context.Context) error {
 		}
 		d.log.Info("removed a client, because its certificate ended long ago", "name", peer.Name, "role", peer.Role)
 	}
+
 	d.lastLapseScan = boot
 	return nil
 }

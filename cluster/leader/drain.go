@@ -86,6 +86,7 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 		if !draining && m.Phase != tables.PhaseHolders {
 			continue
 		}
+
 		now := d.node.Boot()
 		p := d.passes[m.ID]
 		if m.DrainCursor == nil { // the next entry begins a new pass
@@ -97,6 +98,7 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 		} else if p.isAhead(d.node.Heartbeats(), now) {
 			continue
 		}
+
 		err := d.proposeForRound(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
 		p.ended, p.index = d.node.Boot(), d.state.LastWork()
 		p.took += p.ended - now

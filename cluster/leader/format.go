@@ -18,6 +18,7 @@ const formatDelay = 7 * 24 * time.Hour
 // reported recently that it knows the format. That includes members that are down, because they
 // may return with the old version.
 func (d *duties) useNewFormat(ctx context.Context) error {
+	// Find the newest format that all members know.
 	now := d.node.Boot()
 	beats := d.node.Heartbeats()
 	format := d.node.Format()
@@ -31,6 +32,7 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 		}
 		format = min(format, beat.Format)
 	}
+
 	v := d.state.View()
 	b, _ := v.Boundary()
 	v.Close()
@@ -39,6 +41,7 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 	if notFounded := b.Boundary == ""; notFounded || !hasTime || !isNeeded {
 		return nil
 	}
+
 	a, err := d.propose(ctx, command.KindUseFormat, step)
 	if err == nil && a.Count > 0 {
 		d.log.Info("a newer format of log entries is used from now on, older versions cannot run any more", "format", format)

@@ -105,11 +105,13 @@ func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 		downSince: map[mail.MemberID]time.Duration{},
 		passes:    map[mail.MemberID]pass{},
 	}
+
 	for ctx.Err() == nil {
 		began, changed := time.Now(), d.state.Changed()
 		if err := d.runRound(ctx); err != nil && ctx.Err() == nil {
 			d.log.Debug("a duty failed, will retry", "error", err)
 		}
+
 		if d.node.Boot() >= d.busyUntil { // an idle boundary needs fewer rounds, until an entry brings new work
 			select {
 			case <-changed:
@@ -136,6 +138,7 @@ func (d *duties) runRound(ctx context.Context) error {
 			return err
 		}
 	}
+
 	var errs error
 	for _, duty := range []func(context.Context) error{
 		d.reconcileVoters,

@@ -25,6 +25,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 	v := t.state.View()
 	defer v.Close()
 	now, _ := t.node.Time()
+
 	sums := map[uint64]tables.RequestCounts{} // by request, including its shadow requests
 	for r := range v.OpenRequests() {
 		id := cmp.Or(r.Parent, r.ID)
@@ -34,6 +35,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 		c.Failed += r.Counts.Failed
 		c.Deferred += r.Counts.Deferred
 		sums[id] = c
+
 		if r.Parent != 0 {
 			continue
 		}
@@ -48,6 +50,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 			RetriesQueued: r.RetryCursor != nil,
 		})
 	}
+
 	for i := range list {
 		c := sums[list[i].ID]
 		list[i].Sent = c.Sent

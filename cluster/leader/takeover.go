@@ -27,11 +27,13 @@ func (d *duties) declareDown(ctx context.Context) error {
 	v := d.state.View()
 	span := v.Params().ShadowResubmitTimeSpan // how long a member may be without a lease
 	v.Close()
+
 	for _, id := range append(slices.Clone(d.undecided), d.node.Overdue(span)...) {
 		if !d.node.BlockLeases(id) {
 			d.node.AllowLeases(id) // a lease is still valid
 			continue
 		}
+
 		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: id, Term: d.term})
 		if err != nil {
 			if slices.Contains(d.undecided, id) {
@@ -44,6 +46,7 @@ func (d *duties) declareDown(ctx context.Context) error {
 			}
 			return err
 		}
+
 		d.undecided = slices.DeleteFunc(d.undecided, func(u mail.MemberID) bool { return u == id })
 		d.node.AllowLeases(id)
 		if a.Refused != nil {
@@ -84,12 +87,14 @@ func (d *duties) readmit(ctx context.Context) error {
 		if m.Up || m.Phase != tables.PhaseDone || m.Retired != 0 {
 			continue
 		}
+
 		beat := d.node.Heartbeats()[m.ID]
 		caughtUp := !beat.Stalled && beat.Lag <= cluster.LagMax
 		isBack := now-beat.At <= freshTime && beat.At > d.downSince[m.ID] // At is 0 if the member has not reported
 		if !caughtUp || !isBack {
 			continue
 		}
+
 		a, err := d.propose(ctx, command.KindMemberUp, command.MemberChange{Member: m.ID})
 		if err != nil {
 			return err

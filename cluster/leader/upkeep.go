@@ -45,12 +45,14 @@ func (d *duties) tick(ctx context.Context) error {
 	if d.lastTick != 0 && now-d.lastTick < tickInterval {
 		return nil
 	}
+
 	v := d.state.View()
 	settings, hasMail := v.Settings(), v.CountActive(1) > 0
 	v.Close()
 	tick := command.Tick{Clocks: d.judgeClocks()}
 	// Retries and the wait after a jump of the clocks go by the time in the log, so it must pass in small steps.
 	isBusy := hasMail || tick.Clocks == command.ClocksJumped || settings.Boundary.FollowJumpAt != 0
+
 	beats := d.node.Heartbeats()
 	for _, was := range settings.Members {
 		beat := beats[was.ID] // if the member has not reported, no number has grown
@@ -69,12 +71,14 @@ func (d *duties) tick(ctx context.Context) error {
 			})
 		}
 	}
+
 	if isBusy {
 		d.busyUntil = now + settleTime
 	}
 	if now >= d.busyUntil && now-d.lastTick < idleTickInterval {
 		return nil
 	}
+
 	d.lastTick = now
 	_, err := d.propose(ctx, command.KindTick, tick)
 	// The followers need a series of slow entries before they replace a leader with a slow disk.
@@ -113,6 +117,7 @@ func (d *duties) protect(ctx context.Context) error {
 		interval = unshadowedProtect // no shadow servers are wanted, so only a missing primary can be helped
 	}
 	v.Close()
+
 	if !isDue {
 		return nil
 	}
@@ -120,6 +125,7 @@ func (d *duties) protect(ctx context.Context) error {
 	if mayHelp {
 		err = d.proposeForRound(ctx, command.KindProtect, command.Limit{Rows: protectRows})
 	}
+
 	took := min(d.node.Boot()-now, roundTime)
 	d.protectAfter = now + max(interval, protectShare*took)
 	return err
@@ -152,6 +158,7 @@ func (d *duties) expandGroups(ctx context.Context) error {
 		}
 	}
 	v.Close()
+
 	end := d.node.Boot() + roundTime
 	hasNextTurn := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
 	next := max(0, slices.IndexFunc(ids, hasNextTurn)) // after the last message, the first follows

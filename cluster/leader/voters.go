@@ -39,6 +39,7 @@ type departure struct {
 func (d *duties) reconcileVoters(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, proposalTime)
 	defer cancel()
+
 	v := d.state.View()
 	b, _ := v.Boundary()
 	v.Close()
@@ -51,17 +52,20 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 	case d.node.Boot() < d.pauseUntil:
 		return nil
 	}
+
 	servers := map[raft.ServerID]raft.Server{}
 	for _, s := range config.Servers {
 		servers[s.ID] = s
 	}
 	members := d.members()
+
 	// Removals come first, so that a replaced member leaves before its successor joins.
 	for _, m := range members {
 		if _, ok := servers[raft.ServerID(m.ID.String())]; ok && mustLeave(m) && d.canLeave(m) {
 			return d.removeServer(ctx, b, m)
 		}
 	}
+
 	for _, m := range members {
 		s, configured := servers[raft.ServerID(m.ID.String())]
 		changed, err := d.reconcileMember(ctx, b, m, s, configured)

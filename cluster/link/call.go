@@ -93,17 +93,20 @@ func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, 
 	if err := c.acquireSlots(ctx, p.slots); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
+
 	id, err := c.sendRequest(ctx, p, kind, body)
 	if err != nil {
 		c.slots.Release(p.slots)
 		return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
+
 	select {
 	case <-p.done:
 	case <-ctx.Done():
 		c.send(neverWait, frameCancel, id)
 		return nil, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
 	}
+
 	switch {
 	case p.err != nil:
 		return nil, p.err

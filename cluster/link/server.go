@@ -27,6 +27,7 @@ func Serve(ctx context.Context, l net.Listener, h Handler) error {
 	defer wg.Wait()
 	defer cancel()
 	defer stop()
+
 	for {
 		conn, err := l.Accept()
 		if ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
@@ -90,6 +91,7 @@ func (s *serverConn) startHandler(f frame) error {
 	ctx, cancel := withRemainingTime(s.ctx, binary.BigEndian.Uint32(f.body))
 	kind, body := f.body[4], f.body[requestHeadSize:]
 	slots := slotsFor(len(body))
+
 	s.callMu.Lock()
 	_, isDuplicate := s.running[f.call]
 	if isDuplicate || s.slotsUsed+slots > slotsMax {
@@ -100,6 +102,7 @@ func (s *serverConn) startHandler(f frame) error {
 	s.running[f.call] = cancel
 	s.slotsUsed += slots
 	s.callMu.Unlock()
+
 	s.wg.Go(func() {
 		answer, err := s.handler(ctx, s.peer, kind, body)
 		cancel()

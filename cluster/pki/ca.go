@@ -52,10 +52,12 @@ func NewCA(boundary string, now time.Time) (*CA, error) {
 	if !isValidBoundary(boundary) {
 		return nil, fmt.Errorf("make CA: %w: boundary %q", ErrIdentity, boundary)
 	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("make CA key: %w", err)
 	}
+
 	tmpl := &x509.Certificate{
 		SerialNumber:          newSerial(),
 		Subject:               pkix.Name{CommonName: "mailraft boundary " + boundary},
@@ -111,6 +113,8 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 	if !now.Before(c.cert.NotAfter) {
 		return nil, fmt.Errorf("issue certificate: the CA expired on %s; check the clock", c.cert.NotAfter.Format(time.DateOnly))
 	}
+
+	// Keep the validity of the certificate within that of the CA.
 	start, end := now.Add(-backdate), now.Add(life)
 	if start.Before(c.cert.NotBefore) {
 		start = c.cert.NotBefore
@@ -118,6 +122,7 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 	if end.After(c.cert.NotAfter) {
 		end = c.cert.NotAfter
 	}
+
 	tmpl := &x509.Certificate{
 		SerialNumber: newSerial(),
 		Subject:      pkix.Name{CommonName: id.Name},
@@ -188,10 +193,12 @@ func OpenCA(certDER, sealed, secret []byte) (*CA, error) {
 	if len(sealed) == 0 || sealed[0] != sealVersion {
 		return nil, ErrSeal
 	}
+
 	der, err := aead.Open(nil, nil, sealed[1:], certDER)
 	if err != nil {
 		return nil, ErrSeal
 	}
+
 	key, err := x509.ParsePKCS8PrivateKey(der)
 	if err != nil {
 		return nil, fmt.Errorf("open CA key: %w", err)

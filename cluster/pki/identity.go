@@ -91,6 +91,7 @@ func parseIdentity(u *url.URL) (Identity, error) {
 	if u.Scheme != scheme || len(parts) != 4 || parts[0] != "" {
 		return Identity{}, invalid
 	}
+
 	role, memberText, escapedName := parts[1], parts[2], parts[3]
 	var member mail.MemberID
 	if memberText != mail.MemberID(0).String() { // only members have an id
@@ -104,6 +105,7 @@ func parseIdentity(u *url.URL) (Identity, error) {
 	if err != nil {
 		return Identity{}, invalid
 	}
+
 	id := Identity{Boundary: u.Host, Role: Role(role), Member: member, Name: name}
 	if err := id.check(); err != nil {
 		return Identity{}, err

@@ -61,6 +61,7 @@ func ParseToken(s string) (Token, error) {
 	if len(s) > 256 {
 		return Token{}, ErrToken
 	}
+
 	parts := strings.Split(s, ".")
 	isWitness := len(parts) == 5 && parts[3] == witnessMark
 	if isWitness {
@@ -69,10 +70,12 @@ func ParseToken(s string) (Token, error) {
 	if len(parts) != 4 || parts[0] != tokenVersion {
 		return Token{}, ErrToken
 	}
+
 	pin, secretText, sum := parts[1], parts[2], parts[3]
 	if sum != checksum(strings.TrimSuffix(s, "."+sum)) {
 		return Token{}, ErrTokenTypo
 	}
+
 	secret, err := text.DecodeString(secretText)
 	isValidSecret := err == nil && len(secret) == secretSize && text.EncodeToString(secret) == secretText
 	if !isValidSecret || !isValidPin(pin) {

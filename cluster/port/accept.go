@@ -34,6 +34,7 @@ func (p *Port) acceptConnections() {
 			p.work.Go(func() { p.handshake(raw, place) })
 			continue
 		}
+
 		select {
 		case <-p.quit:
 			return
@@ -92,12 +93,14 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	if err := p.addConn(c); err != nil {
 		return nil, err
 	}
+
 	// A host that joins has no certificate yet, and so no identity that Allow could check.
 	if c.proto != Join {
 		if err := p.cfg.Allow(c.peer, c.proto); err != nil {
 			return nil, err
 		}
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	q := p.queues[c.proto]

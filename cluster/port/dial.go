@@ -50,11 +50,13 @@ func DialJoin(ctx context.Context, addr, pin string) (net.Conn, error) {
 func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow func(*Conn) error) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
+
 	d := net.Dialer{KeepAliveConfig: keepAlive}
 	raw, err := d.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
+
 	c, err := newConn(ctx, p, raw, tls.Client(raw, cfg))
 	if err != nil {
 		raw.Close()
@@ -64,6 +66,7 @@ func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow f
 		c.abort()
 		return nil, err
 	}
+
 	// readWelcome has no context of its own.
 	stop := context.AfterFunc(ctx, c.abort)
 	err = c.readWelcome()

@@ -102,6 +102,7 @@ func Dialer(cfg Config) (*Port, error) {
 	if cfg.Credentials == nil {
 		return nil, errors.New("open cluster port: Config.Credentials is missing")
 	}
+
 	if cfg.Allow == nil {
 		cfg.Allow = func(pki.Identity, string) error { return nil }
 	}
@@ -113,6 +114,7 @@ func Dialer(cfg Config) (*Port, error) {
 	}
 	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, handshakeTimeout)
 	cfg.HandshakesMax = cmp.Or(cfg.HandshakesMax, handshakesMax)
+
 	return &Port{
 		cfg:        cfg,
 		quit:       make(chan struct{}),

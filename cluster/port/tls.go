@@ -46,6 +46,7 @@ func (p *Port) serverConfig() *tls.Config {
 		if len(creds.Cert.Certificate) == 0 {
 			return nil, errors.New("this member has no certificate yet")
 		}
+
 		cfg := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true}
 		// Only a client that offers no other protocol than Join needs no certificate.
 		if slices.Equal(hello.SupportedProtos, []string{Join}) {
@@ -53,6 +54,7 @@ func (p *Port) serverConfig() *tls.Config {
 			cfg.Certificates = []tls.Certificate{withCA(creds)}
 			return cfg, nil
 		}
+
 		cfg.NextProtos = protocols
 		cfg.Certificates = []tls.Certificate{creds.Cert}
 		cfg.ClientAuth = tls.RequireAnyClientCert // verifyPeer checks it
@@ -104,6 +106,7 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 	if creds.CA == nil {
 		return pki.Identity{}, errors.New("this side has no CA certificate")
 	}
+
 	own, err := x509.ParseCertificate(creds.Cert.Certificate[0])
 	if err != nil {
 		return pki.Identity{}, fmt.Errorf("own certificate: %w", err)
@@ -112,6 +115,7 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 	if err != nil {
 		return pki.Identity{}, fmt.Errorf("own certificate: %w", err)
 	}
+
 	id, err := verifyChain(cs.PeerCertificates, creds.CA, now, usage)
 	switch {
 	case err != nil:
@@ -158,6 +162,7 @@ func pinConfig(pin string) *tls.Config {
 			if i < 0 {
 				return ErrPin
 			}
+
 			roots := x509.NewCertPool()
 			roots.AddCert(cs.PeerCertificates[i])
 			id, err := verifyChain(cs.PeerCertificates, roots, time.Now(), x509.ExtKeyUsageServerAuth)

@@ -138,13 +138,16 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		// No other member could replace the damaged content. The read error may have been temporary.
 		isHere = r.Content.Reconsider(id)
 	}
+
 	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
 	defer cancel()
 	// Pull transfers nothing if the content is here. isHere only keeps such a content from being counted as fetched.
 	err := r.peers.Pull(ctx, item.content)
+
 	v := r.State.View()
 	_, wanted := v.HasContent(id) // false if its last message was deleted meanwhile
 	v.Close()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil && !isHere {
@@ -156,6 +159,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		r.counts.Repaired++
 		r.Logger.Info("damaged content is intact again", "content", id.String(), "bytes", item.content.Size)
 	}
+
 	// A lost content is not tried again until a member has found it; see fetchLost.
 	if err == nil || !wanted || item.lost {
 		delete(r.missing, id)
@@ -164,6 +168,8 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		}
 		return
 	}
+
+	// Count the failure. notFound counts only the attempts in a row at which no peer had the content.
 	item.tries++
 	if item.tries == 1 {
 		r.unavailable++
@@ -172,6 +178,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	if !errors.Is(err, replica.ErrNotFound) {
 		item.notFound = 0
 	}
+
 	item.since = time.Now()
 	r.enqueue(item)
 	if r.ctx.Err() == nil {

@@ -49,6 +49,7 @@ func (r *Repairer) startSurvey(end mail.ID) {
 func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	v := r.State.View()
 	defer v.Close()
+
 	n := 0
 	var contents, bytes int64
 	next := high
@@ -62,12 +63,14 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 		if id.Compare(high) >= 0 {
 			break
 		}
+
 		throttle.pause()
 		if r.findMissing(v, lookup, id, c) != nil {
 			contents++
 			bytes += c.Size
 		}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.survey.round == round {
@@ -99,6 +102,7 @@ type Progress struct {
 func (r *Repairer) Progress() Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	s := r.counts
 	s.Missing = int64(len(r.missing))
 	s.Unavailable = int64(r.unavailable)
@@ -108,12 +112,14 @@ func (r *Repairer) Progress() Progress {
 			s.Undelivered++
 		}
 	}
+
 	if r.survey.exact {
 		return s
 	}
 	s.Missing = max(s.Missing, r.survey.contents)
 	s.MissingBytes = max(s.MissingBytes, r.survey.bytes)
 	s.Counting = !r.survey.done || r.survey.contents <= 0
+
 	if r.survey.got > 0 && !s.Counting {
 		took := time.Since(r.survey.began)
 		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.got) * float64(took.Milliseconds()))

@@ -89,6 +89,7 @@ func (r *Repairer) runScan() {
 			return
 		}
 	}
+
 	r.addBacklog()
 	for await.Sleep(r.ctx, scanEvery) {
 		changed := r.Changed()
@@ -96,6 +97,7 @@ func (r *Repairer) runScan() {
 			r.updateProgress()
 		}
 		r.updateProgress()
+
 		if r.completeTo.Load() == r.scan.seenIndex { // nothing is missing
 			select {
 			case <-changed:
@@ -123,12 +125,14 @@ func (r *Repairer) scanSome() (more bool) {
 		r.activeCompleteTo.Store(0)
 		r.addBacklog()
 	}
+
 	if r.isFull(2 * queuedMax) { // new messages get more room in the queues than the backlog
 		return false
 	}
 	if r.scanNew() {
 		return true
 	}
+
 	hasRoom := !r.isFull(queuedMax) // new messages are checked even without room, otherwise completeTo would not rise
 	switch {
 	case hasRoom && !r.scan.active.done:
@@ -152,6 +156,7 @@ func (r *Repairer) scanNew() (more bool) {
 	if at == r.scan.seenIndex {
 		return false
 	}
+
 	n := 0
 	contents := r.Content.Lookup()
 	for id, c := range v.MessageContents(r.scan.next) {
@@ -164,6 +169,7 @@ func (r *Repairer) scanNew() (more bool) {
 			r.addMissing([]*missingContent{item})
 		}
 	}
+
 	r.scan.seenIndex = at
 	return false
 }
@@ -174,6 +180,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 	if r.scan.backlog.IsZero() {
 		return false
 	}
+
 	v := r.State.View()
 	defer v.Close()
 	var found []*missingContent
@@ -192,6 +199,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 			found = append(found, item)
 		}
 	}
+
 	r.scan.backlog = mail.ID{}
 	r.addMissing(found)
 	return false
@@ -225,6 +233,7 @@ func (r *Repairer) addMissing(found []*missingContent) {
 	if len(found) == 0 {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, item := range found {
@@ -233,6 +242,7 @@ func (r *Repairer) addMissing(found []*missingContent) {
 			r.enqueue(item)
 			continue
 		}
+
 		// Another message has the same content.
 		if item.message.Index() < old.message.Index() {
 			old.message = item.message
@@ -244,6 +254,7 @@ func (r *Repairer) addMissing(found []*missingContent) {
 			r.activeQueue = append(r.activeQueue, old)
 		}
 	}
+
 	slices.SortStableFunc(r.finishedQueue, func(a, b *missingContent) int {
 		return cmp.Or(cmp.Compare(a.holders, b.holders), b.message.Compare(a.message))
 	})
@@ -258,6 +269,7 @@ func (r *Repairer) updateProgress() {
 	if !r.scan.active.done {
 		activeCompleteTo = 0
 	}
+
 	r.mu.Lock()
 	for _, item := range r.missing {
 		if item.lost { // no member had it, so it must not hold the indexes back
@@ -271,6 +283,7 @@ func (r *Repairer) updateProgress() {
 	// With full queues, the scan may have paused before it has found all missing content.
 	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < queuedMax
 	r.mu.Unlock()
+
 	r.completeTo.Store(completeTo)
 	r.activeCompleteTo.Store(activeCompleteTo)
 }

@@ -58,10 +58,12 @@ func (a *activeScan) startOver(servers []serverState, self mail.MemberID) {
 func (r *Repairer) scanActive() {
 	v := r.State.View()
 	defer v.Close()
+
 	a := &r.scan.active
 	if now := serverStates(v); !slices.Equal(now, a.servers) {
 		a.startOver(now, r.Self)
 	}
+
 	var found []*missingContent
 	contents := r.Content.Lookup()
 	for n := 0; len(a.left) > 0; {
@@ -78,6 +80,7 @@ func (r *Repairer) scanActive() {
 		}
 		a.left, a.next = a.left[1:], mail.ID{}
 	}
+
 	r.addMissing(found)
 	a.done = true
 }

@@ -303,6 +303,7 @@ func (s *scrub) readLog() bool {
 	i, firstErr := s.r.Log.FirstIndex() // 0 if the log is empty
 	last, lastErr := s.r.Log.LastIndex()
 	hasEntries := firstErr == nil && lastErr == nil && i > 0
+
 	for n := 1; hasEntries && i <= last; n++ {
 		var l raft.Log
 		if err := s.r.Log.GetLog(i, &l); errors.Is(err, raft.ErrLogNotFound) {
@@ -315,6 +316,7 @@ func (s *scrub) readLog() bool {
 		} else if err != nil {
 			break // the store has reported the damage, and the process stops
 		}
+
 		i++
 		if n%scrubBatch == 0 && !s.limitRead(scrubBatch*entryBytes) {
 			return false

@@ -26,10 +26,12 @@ func (r *Repairer) runSweeps() {
 		sweepIdle  = time.Hour
 		sweepShare = 16 // the pause after a sweep is this many times as long as the sweep
 	)
+
 	mayHaveMore := true   // the last sweep may have left something to delete
 	var freedBefore int64 // State.Freed before the last sweep
 	ended := time.Now()
 	var took time.Duration
+
 	for await.Sleep(r.ctx, checkEvery) {
 		freed := r.State.Freed() // before the sweep, so that content given up meanwhile is swept next time
 		idle := time.Since(ended)
@@ -43,17 +45,20 @@ func (r *Repairer) runSweeps() {
 			pause = took
 			mayHaveMore = true // a client may fill the disk with uploads that it never ends
 		}
+
 		tooSoon := idle < pause
 		nothingToDelete := !mayHaveMore && freed == freedBefore && idle < sweepIdle
 		// A state from before this member joined is too old to know which content is needed.
 		if tooSoon || nothingToDelete || !r.isInState() {
 			continue
 		}
+
 		began := time.Now()
 		stats, err := r.sweepNow()
 		if err != nil && r.ctx.Err() == nil {
 			r.Logger.Error("cannot delete old content, will retry", "error", err)
 		}
+
 		ended = time.Now()
 		took = ended.Sub(began)
 		freedBefore = freed
@@ -74,6 +79,7 @@ func (r *Repairer) sweepNow() (content.SweepStats, error) {
 func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, error) {
 	r.pins.mu.RLock() // during the whole sweep: a backup must not pin content that is being deleted
 	defer r.pins.mu.RUnlock()
+
 	throttle := newThrottle(r.ctx)
 	live := func(c mail.Content) bool {
 		throttle.pause()
@@ -88,10 +94,12 @@ func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, err
 		_, answered := v.Submitted(c.ID)
 		return !answered && now < c.NotAfter
 	}
+
 	syncState := func() error { // so that a crash does not bring back messages whose content is deleted
 		r.Rows.Sync()
 		return nil
 	}
+
 	stats, err := r.Content.Sweep(live, syncState)
 	for _, c := range stats.Damaged {
 		r.Refetch(c)

@@ -119,6 +119,8 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 		u.sendControl(frame{kind: kindEnd, id: u.id, size: u.content.Size, sum: u.content.Sum, notAfter: notAfter})
 		return nil
 	}
+
+	// No frame has been sent yet, so the whole content is in one buffer, or is empty.
 	b := u.buf
 	u.buf = nil
 	if b == nil {
@@ -128,6 +130,7 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	if _, err := u.own.Write(b.payload()); err != nil {
 		return fmt.Errorf("write to own disk: %w", err)
 	}
+
 	u.seal(notAfter)
 	b.seal(frame{kind: kindPut, id: u.id, sum: u.content.Sum, notAfter: notAfter})
 	u.joinSessions()
@@ -170,10 +173,12 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	defer again.stopAll()
 	var patience <-chan time.Time // begins when the own disk has synced the content
 	isImpatient := false
+
 	for {
 		v := u.countVotes()
 		need := u.r.Need(v.voters)
 		hasMajority := v.confirmed >= need
+
 		var recheck <-chan time.Time
 		switch {
 		case v.ownErr != nil:
@@ -194,12 +199,14 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 			hasMajority && v.streaming == 0: // Enough needs them
 			again.start(ctx, u)
 		}
+
 		if v.stored && (hasMajority || again.u != nil) {
 			recheck = time.After(recheckTime)
 		}
 		if v.stored && patience == nil {
 			patience = time.After(u.r.ExtraWait)
 		}
+
 		select {
 		case <-u.wake:
 		case <-recheck:
@@ -253,10 +260,12 @@ type votes struct {
 func (u *Upload) countVotes() votes {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	v := votes{voters: 1, stored: u.stored, ownErr: u.ownErr}
 	if u.stored {
 		v.confirmed++
 	}
+
 	for _, t := range u.targets {
 		if t.state == streaming {
 			v.unanswered++
@@ -264,6 +273,7 @@ func (u *Upload) countVotes() votes {
 		if !t.peer.Voter {
 			continue
 		}
+
 		v.voters++
 		switch t.state {
 		case confirmed:

@@ -85,6 +85,7 @@ func (d *decoder) next() (frame, error) {
 		return frame{}, err
 	}
 	d.used = 0
+
 	head, err := d.br.Peek(headSize)
 	if err != nil {
 		if err == io.EOF && len(head) > 0 {
@@ -92,6 +93,7 @@ func (d *decoder) next() (frame, error) {
 		}
 		return frame{}, err
 	}
+
 	length := int64(binary.BigEndian.Uint32(head))
 	kind := head[lengthSize]
 	bodySize := length - 1
@@ -100,6 +102,7 @@ func (d *decoder) next() (frame, error) {
 	if bodySize < least || bodySize > most || frameSize > int64(d.br.Size()) {
 		return frame{}, fmt.Errorf("%w: frame of kind %d with length %d", ErrProtocol, kind, length)
 	}
+
 	b, err := d.br.Peek(int(frameSize))
 	if err != nil {
 		if err == io.EOF {
@@ -143,6 +146,7 @@ func parseFrame(kind byte, b []byte) (frame, error) {
 		f.data = b
 		return f, nil
 	}
+
 	f.id = mail.ContentID(b[:idSize])
 	b = b[idSize:]
 	u64 := binary.BigEndian.Uint64
@@ -164,6 +168,7 @@ func parseFrame(kind byte, b []byte) (frame, error) {
 	case kindNack:
 		f.reason = b[0]
 	}
+
 	if f.size < 0 {
 		return frame{}, fmt.Errorf("%w: negative size", ErrProtocol)
 	}
@@ -178,6 +183,7 @@ func (f frame) append(b []byte) []byte {
 	if hasID(f.kind) {
 		b = append(b, f.id[:]...)
 	}
+
 	u64 := binary.BigEndian.AppendUint64
 	switch f.kind {
 	case kindEnd:
@@ -193,6 +199,7 @@ func (f frame) append(b []byte) []byte {
 	case kindNack:
 		b = append(b, f.reason)
 	}
+
 	b = append(b, f.data...)
 	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-lengthSize))
 	return b

@@ -115,12 +115,14 @@ func (l *link) run() {
 		if l.ctx.Err() != nil {
 			return
 		}
+
 		l.r.count.redials.Add(1)
 		level := hclog.Info // a peer that starts or restarts is missing for a moment
 		if l.away() > l.r.Silence {
 			level = hclog.Warn
 		}
 		l.r.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", pause)
+
 		// The jitter prevents members that lost each other from dialling at the same
 		// moments.
 		await.Sleep(l.ctx, pause/2+rand.N(pause/2+1))
@@ -134,6 +136,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	l.mu.Lock()
 	addr := l.addr
 	l.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(ctx, l.r.Silence)
 	defer cancel()
 	raw, err := l.r.Dial(ctx, addr)
@@ -142,6 +145,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	}
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
+
 	conn := &idleTimeoutConn{Conn: raw, read: l.r.Silence, write: l.r.Silence}
 	frameSizeMax := 4 << 10 // a peer answers uploads with short frames only
 	if role == rolePull {
@@ -152,6 +156,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	if _, err = conn.Write(h.frame().append(nil)); err == nil {
 		h, err = dec.hello()
 	}
+
 	switch {
 	case err != nil:
 	case h.version != version:

@@ -40,6 +40,7 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 	if next == proceed {
 		return nil
 	}
+
 	u.r.count.waits.Add(1)
 	begun := time.Now()
 	for ; next != proceed; next = u.queueForAll(b) {
@@ -56,6 +57,7 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 		case waitConnection: // a new connection does not wake the upload
 			wait = min(wait, 50*time.Millisecond)
 		}
+
 		select {
 		case <-u.wake:
 		case <-time.After(wait):
@@ -90,6 +92,7 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 	blocked := 0   // peers without room for the frame
 	refusals := 0  // voters that will never take the content
 	keepingUp := append(make([]mail.MemberID, 0, 8), u.r.Self)
+
 	for _, t := range u.targets {
 		if t.peer.Voter {
 			voters++
@@ -111,6 +114,7 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 			reachable++
 		}
 	}
+
 	need := u.r.Need(voters)
 	switch {
 	// u.finished means that this is the last frame. Close then waits for missing voters itself.

@@ -40,6 +40,7 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 		r.mu.Unlock()
 		return ErrClosed
 	}
+
 	p := r.pulls[want.ID]
 	if p == nil {
 		p = &sharedPull{done: make(chan struct{})}
@@ -50,11 +51,14 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	}
 	p.waiters++
 	r.mu.Unlock()
+
 	select {
 	case <-p.done:
 		return p.err
 	case <-ctx.Done():
 	}
+
+	// This caller gives up. The transfer ends only if no other caller waits for it.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p.waiters--
@@ -91,6 +95,7 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+
 	for {
 		ended, ok := r.claimContent(want.ID)
 		if ok {
@@ -102,6 +107,8 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 			return context.Cause(ctx)
 		}
 	}
+
+	// The content may be here by now, for example from an upload that held the claim.
 	if c, ok := r.Disk.Stat(want.ID); ok {
 		r.endClaim(want.ID)
 		if c.Size != want.Size || c.Sum != want.Sum {
@@ -109,11 +116,13 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 		}
 		return nil
 	}
+
 	sink, err := r.fetchFromPeers(ctx, &want)
 	if err != nil {
 		r.endClaim(want.ID)
 		return err
 	}
+
 	done := make(chan error, 1)
 	sink.Commit(want.NotAfter, func(err error) {
 		r.endClaim(want.ID)
@@ -134,6 +143,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 	peers := slices.Clone(r.Peers())
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
 	slices.SortStableFunc(peers, func(a, b Peer) int { return cmp.Compare(a.Rank, b.Rank) })
+
 	var connected, others []*link
 	for _, p := range peers {
 		if l := r.linkTo(p); l.session() != nil {
@@ -142,6 +152,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 			others = append(others, l)
 		}
 	}
+
 	var errs []error
 	for _, l := range append(connected, others...) {
 		sink, err := l.fetchContent(ctx, want)
@@ -158,6 +169,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 			errs = append(errs, fmt.Errorf("from %s: %w", l.id, err))
 		}
 	}
+
 	if len(errs) == 0 {
 		return nil, fmt.Errorf("at %d peers: %w", len(peers), ErrNotFound)
 	}
@@ -262,12 +274,14 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, sta
 	if _, err := c.conn.Write(request.append(nil)); err != nil {
 		return nil, connSilent, fmt.Errorf("request content: %w", err)
 	}
+
 	defer func() {
 		if err != nil && sink != nil {
 			sink.Abort()
 			sink = nil
 		}
 	}()
+
 	for {
 		f, err := c.dec.next()
 		if err != nil {
@@ -275,6 +289,7 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, sta
 		}
 		state = connBroken // until the answer is complete
 		r.count.received.Add(int64(c.dec.used))
+
 		if f.kind == kindNack && f.id == want.ID {
 			return sink, connReusable, pullError(f.reason)
 		}
@@ -297,6 +312,7 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 	case !isFirst && f.kind != kindData && f.kind != kindEnd:
 		return sink, fmt.Errorf("%w: frame of kind %d in a pull", ErrProtocol, f.kind)
 	}
+
 	if sink == nil {
 		s, err := r.Disk.Create(want.ID)
 		if err != nil {
@@ -304,6 +320,7 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 		}
 		sink = s
 	}
+
 	if sink.Size()+int64(len(f.data)) > want.Size {
 		return sink, errMismatch
 	}

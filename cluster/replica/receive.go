@@ -73,11 +73,13 @@ func (r *Replica) serveConn(raw net.Conn) error {
 	if err != nil {
 		return fmt.Errorf("read hello: %w", err)
 	}
+
 	// The answer comes before the checks, so that the peer can log the difference.
 	answer := hello{version: version, role: h.role, from: r.Self, to: h.from}
 	if _, err := conn.Write(answer.frame().append(nil)); err != nil {
 		return fmt.Errorf("write hello: %w", err)
 	}
+
 	switch {
 	case h.version != version:
 		return fmt.Errorf("%w: peer has version %d, this member has %d", ErrProtocol, h.version, version)
@@ -127,16 +129,19 @@ func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID
 		commits: make(chan struct{}, r.CommitsMax),
 		queued:  make(chan struct{}, 1),
 	}
+
 	done := make(chan struct{})
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		rc.writeAnswers(done)
 		conn.Close()
 	})
+
 	err := rc.readFrames(dec)
 	for id, u := range rc.open {
 		rc.dropUpload(id, u.sink)
 	}
+
 	close(done)
 	conn.Close()
 	writer.Wait()
@@ -170,6 +175,7 @@ func (rc *receiver) handleFrame(f frame) error {
 	if isOpen && (f.kind == kindBegin || f.kind == kindPut) {
 		return fmt.Errorf("%w: content %s is sent twice at once", ErrProtocol, f.id)
 	}
+
 	switch f.kind {
 	case kindBegin:
 		if !rc.makeRoom() {
@@ -242,14 +248,17 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 		rc.sendNack(id, reasonBusy)
 		return nil, false
 	}
+
 	if _, ok := rc.r.Disk.Stat(id); ok {
 		rc.r.endClaim(id)
 		return nil, true
 	}
+
 	sink, err := rc.r.Disk.Create(id)
 	if err == nil {
 		return sink, true
 	}
+
 	rc.r.endClaim(id)
 	rc.r.openUploads.Add(-1)
 	rc.r.log.Warn("cannot store content from a peer", "content", id, "peer", rc.from, "error", err)
@@ -307,6 +316,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 		rc.sendNack(last.id, reasonMismatch)
 		return
 	}
+
 	c := mail.Content{ID: last.id, Size: sink.Size(), Sum: sink.Sum()}
 	if c.Size != last.size || c.Sum != last.sum {
 		rc.r.log.Error("content from a peer has a wrong size or checksum", "content", last.id, "peer", rc.from)
@@ -314,6 +324,8 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 		rc.sendNack(last.id, reasonMismatch)
 		return
 	}
+
+	// A place in rc.commits limits the commits of this connection that run at once.
 	rc.commits <- struct{}{}
 	sink.Commit(last.notAfter, func(err error) {
 		rc.r.openUploads.Add(-1)
@@ -358,18 +370,21 @@ func (rc *receiver) writeAnswers(done <-chan struct{}) {
 	ping := time.NewTicker(pingInterval)
 	defer ping.Stop()
 	var spare []byte
+
 	for {
 		rc.mu.Lock()
 		b := rc.answers
 		rc.answers = spare[:0]
 		rc.mu.Unlock()
 		spare = b
+
 		if len(b) > 0 {
 			if _, err := rc.conn.Write(b); err != nil {
 				return
 			}
 			continue
 		}
+
 		select {
 		case <-done:
 			return

@@ -83,11 +83,13 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
+
 	src, err := u.r.Disk.Open(u.id)
 	if err != nil {
 		return fmt.Errorf("open own content: %w", err)
 	}
 	defer src.Close()
+
 	t := &target{upload: u, peer: old.peer, link: old.link, sess: sess, wake: make(chan struct{}, 1)}
 	u.mu.Lock()
 	u.targets[i] = t
@@ -96,6 +98,7 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 		u.leaveOut(t, errNotConnected)
 		return errNotConnected
 	}
+
 	u.r.count.resends.Add(1)
 	if err := u.sendStored(ctx, t, src); err != nil {
 		u.leaveOut(t, err)
@@ -119,6 +122,7 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 			}
 		}
 		b.free()
+
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			c := u.content

@@ -25,6 +25,7 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 		if f.kind != kindPull {
 			return fmt.Errorf("%w: frame of kind %d instead of a pull", ErrProtocol, f.kind)
 		}
+
 		want := mail.Content{ID: f.id, Size: f.size, Sum: f.sum}
 		err = r.sendContent(conn, want)
 		if disk, ok := errors.AsType[diskError](err); ok {
@@ -53,6 +54,7 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	if c.Size != want.Size || c.Sum != want.Sum {
 		return diskError{fmt.Errorf("%w: the stored content has another size or checksum", ErrNotFound)}
 	}
+
 	b := newLargeBuffer()
 	defer b.free()
 	begun := false
@@ -62,10 +64,12 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 		if err != nil && !isLast {
 			return diskError{err}
 		}
+
 		if isLast && !begun {
 			b.seal(frame{kind: kindPut, id: c.ID, sum: c.Sum, notAfter: c.NotAfter})
 			return r.writeCounted(conn, b.frame())
 		}
+
 		if !begun {
 			begun = true
 			if err := r.writeCounted(conn, frame{kind: kindBegin, id: c.ID}.append(nil)); err != nil {

@@ -89,6 +89,7 @@ func (s *session) end(err error) {
 	s.bytes = 0
 	close(s.done)
 	s.mu.Unlock()
+
 	for _, it := range queue {
 		it.b.free()
 	}
@@ -239,6 +240,7 @@ func (s *session) freeItems(items []item) {
 func (s *session) writeFrames() error {
 	ping := time.NewTicker(s.link.r.Silence / 5)
 	defer ping.Stop()
+
 	w := batchWriter{s: s, buf: make([]byte, 0, largeSize)}
 	var batch []item
 	for {
@@ -249,6 +251,7 @@ func (s *session) writeFrames() error {
 			}
 			continue
 		}
+
 		select {
 		case <-s.queued:
 		case <-s.done:
@@ -292,6 +295,7 @@ func (w *batchWriter) writeBatch(batch []item) error {
 		}
 		return err
 	}
+
 	for i, it := range batch {
 		if it.to != nil && it.to.skipData.Load() {
 			continue
@@ -302,10 +306,14 @@ func (w *batchWriter) writeBatch(batch []item) error {
 				return err
 			}
 		}
+
+		// Collect small frames in buf, so that one write sends many of them.
 		if len(f) < directSize && len(batch) > 1 {
 			w.buf = append(w.buf, f...)
 			continue
 		}
+
+		// A large frame, or the only one, is written without a copy, after the frames that were collected.
 		if err := flush(i); err != nil {
 			return err
 		}

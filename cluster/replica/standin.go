@@ -30,6 +30,7 @@ func (u *Upload) chooseStandIns() (chosen []*target) {
 	if !slices.ContainsFunc(u.targets, (*target).isSpare) {
 		return nil
 	}
+
 	takingPart := append(make([]mail.MemberID, 0, 8), u.r.Self)
 	for _, t := range u.targets {
 		if t.peer.Voter && (t.state == streaming && !t.isOverdue || t.state == confirmed) {
@@ -39,6 +40,8 @@ func (u *Upload) chooseStandIns() (chosen []*target) {
 	if u.r.Suffice(takingPart) {
 		return nil
 	}
+
+	// Add candidates in their order, until one more is enough.
 	candidates := u.listCandidates()
 	for len(candidates) > 0 {
 		isLastOne := func(t *target) bool { return u.r.Suffice(append(takingPart, t.peer.ID)) }

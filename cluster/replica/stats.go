@@ -43,6 +43,7 @@ func (r *Replica) Stats() Stats {
 		LeftOut:       c.leftOut.Load(),
 		Pulls:         c.pulls.Load(),
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, l := range r.links {
@@ -55,6 +56,7 @@ func (r *Replica) Stats() Stats {
 		}
 		s.Peers = append(s.Peers, p)
 	}
+
 	slices.SortFunc(s.Peers, func(a, b PeerStats) int { return cmp.Compare(a.ID, b.ID) })
 	return s
 }

@@ -129,6 +129,7 @@ func (u *Upload) Write(p []byte) (int, error) {
 		if err := u.checkOpen(); err != nil {
 			return done, err
 		}
+
 		if u.buf == nil && u.begun {
 			u.buf = newLargeBuffer()
 		} else if u.buf == nil {
@@ -137,6 +138,7 @@ func (u *Upload) Write(p []byte) (int, error) {
 		n := u.buf.fill(p)
 		p = p[n:]
 		done += n
+
 		if u.buf.isFull() {
 			if err := u.sendBuffer(u.r.ctx); err != nil {
 				return done, u.fail(err)

@@ -49,6 +49,7 @@ func New(l net.Listener, dial DialFunc, greeter Greeter, advertise string, logge
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.work.Go(s.acceptConns)
+
 	return &Transport{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream:                  s,

@@ -51,6 +51,7 @@ func (b *Boundary) Issue(id pki.Identity, life time.Duration) port.Credentials {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	start := time.Now()
 	if life < 0 {
 		life = -life
@@ -60,6 +61,7 @@ func (b *Boundary) Issue(id pki.Identity, life time.Duration) port.Credentials {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	cert, err := tls.X509KeyPair(pki.EncodeCert(der), keyPEM)
 	if err != nil {
 		b.t.Fatal(err)
