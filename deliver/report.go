@@ -84,6 +84,7 @@ func (r *reporter) stop(within time.Duration) {
 // run sends batches until the reporter stops. After a failure it waits, and sends a smaller batch.
 func (r *reporter) run() {
 	defer close(r.done)
+
 	limit, wait := outcomesMax, reportWaitMin
 	for {
 		batch, closing := r.takeBatch(limit)
@@ -94,12 +95,14 @@ func (r *reporter) run() {
 			<-r.wake // stop signals it, too
 			continue
 		}
+
 		err := r.report(batch)
 		if err == nil {
 			r.applied(batch)
 			limit, wait = min(2*limit, outcomesMax), reportWaitMin
 			continue
 		}
+
 		r.log.Warn("cannot report outcomes, will retry", "reports", len(batch), "in", wait, "error", err)
 		limit = r.putBack(batch)
 		if !await.Sleep(r.ctx, wait) {
@@ -115,6 +118,7 @@ func (r *reporter) run() {
 func (r *reporter) takeBatch(limit int) (batch []*pending, closing bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	n, outcomes, recipients := 0, 0, 0
 	positions := map[mail.ID]int{} // of the first report about each message
 	for ; n < len(r.queue); n++ {
@@ -130,6 +134,7 @@ func (r *reporter) takeBatch(limit int) (batch []*pending, closing bool) {
 			recipients += p.flight.job.RowSize
 		}
 	}
+
 	batch = r.queue[:n:n]
 	r.queue = r.queue[n:]
 	slices.SortStableFunc(batch, func(a, b *pending) int { return positions[a.report.ID] - positions[b.report.ID] })

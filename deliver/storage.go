@@ -131,6 +131,7 @@ func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Rec
 			io.Closer
 		}{strings.NewReader(text), io.NopCloser(nil)}, nil
 	}
+
 	scheme, _, _ := strings.Cut(to.Addr, ":")
 	answers := make(chan RecipientResult, 1)
 	go func() { answers <- d.Transports[scheme].Deliver(ctx, a)[0] }() // a file system that hangs ignores ctx

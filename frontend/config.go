@@ -48,6 +48,7 @@ func (c *Config) Complete() error {
 	c.SessionsMax = cmp.Or(c.SessionsMax, 10_000)
 	c.LogLevel = cmp.Or(c.LogLevel, "info")
 	c.HTTP.Listen = cmp.Or(c.HTTP.Listen, "127.0.0.1:8126")
+
 	switch {
 	case c.SessionsMax < sharesOfSessions:
 		return fmt.Errorf("sessions-max: want at least %d", sharesOfSessions)
@@ -56,6 +57,7 @@ func (c *Config) Complete() error {
 	case len(c.Listeners) == 0:
 		return errors.New("listener: want at least one")
 	}
+
 	errs := []error{checkAddress("http.listen", c.HTTP.Listen)}
 	for _, l := range c.Listeners {
 		errs = append(errs, checkAddress("listener.listen", l.Listen))

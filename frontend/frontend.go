@@ -45,6 +45,7 @@ func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	f := &Frontend{cfg: c, log: log, sessions: sessions, cancel: cancel}
 	f.health = admin.PublicServer(f.healthHandler(), log)
+
 	for _, l := range c.Listeners {
 		open, err := net.Listen("tcp", l.Listen)
 		if err != nil {
@@ -58,6 +59,7 @@ func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 		f.ports = append(f.ports, p)
 		go f.acceptClients(p)
 	}
+
 	health, err := net.Listen("tcp", c.HTTP.Listen)
 	if err != nil {
 		f.Stop()
@@ -67,6 +69,7 @@ func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 		cancel()
 		health.Close() // Serve may not have begun yet
 	}
+
 	go f.health.Serve(health)
 	return f, nil
 }

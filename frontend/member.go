@@ -124,6 +124,7 @@ func (m *member) relay(client *net.TCPConn) bool {
 	if m.askReady(answerTimeout) != nil {
 		return false
 	}
+
 	conn, err := net.DialTimeout("tcp", m.SMTP, answerTimeout)
 	if err == nil {
 		defer conn.Close()
@@ -133,9 +134,11 @@ func (m *member) relay(client *net.TCPConn) bool {
 		m.log.Warn("cannot connect to a member that is ready, will try another", "error", err)
 		return false
 	}
+
 	server := conn.(*net.TCPConn)
 	m.conns.Store(server, nil)
 	defer m.conns.Delete(server)
+
 	go func() {
 		passBytes(server, client)
 		_ = server.CloseWrite() // the client may still wait for replies

@@ -68,6 +68,7 @@ func inventName() string { return "no-such-user-" + strings.ToLower(rand.Text()[
 func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verification) {
 	ctx, cancel := context.WithTimeout(v.ctx, checkMax)
 	defer cancel()
+
 	domains := map[string]result{} // answers for an invented recipient, by server and domain
 	silent := map[string]bool{}    // servers without a clear answer
 	for _, answer := range answers {
@@ -79,6 +80,7 @@ func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verificat
 		if !ok {
 			continue // the directory lists it now
 		}
+
 		if answer.Refusal != "" || r.wasAccepted() {
 			// This adds no new recipient to the state, so it needs no check.
 			list = append(list, answer)
@@ -88,6 +90,7 @@ func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verificat
 			later = append(later, answer)
 			continue
 		}
+
 		key := r.Server + " " + directory.DomainKey(a.Domain)
 		if _, asked := domains[key]; !asked {
 			domains[key] = v.checkDomain(ctx, &r, a.Domain)
@@ -99,6 +102,7 @@ func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verificat
 			_, got, _ = v.askOnce(ctx, r.Server, answer.Address)
 			want = exists // an invented detail must be accepted
 		}
+
 		switch got {
 		case want:
 			list = append(list, answer)

@@ -177,6 +177,7 @@ func (v *Verifier) makeRoom() {
 func (v *Verifier) askServer(q *question, s *server, client mail.Client) {
 	ctx, cancel := context.WithTimeout(v.ctx, askMax)
 	defer cancel()
+
 	begun := time.Now()
 	others := unclear // the answer about other recipients of the same server
 	r, answer, err := v.askOnce(ctx, q.Server, q.Address)
@@ -186,6 +187,7 @@ func (v *Verifier) askServer(q *question, s *server, client mail.Client) {
 	if others == exists {
 		r, answer, err = v.askOnce(ctx, q.Server, q.Address)
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	q.reply, q.at = r, time.Now()
@@ -197,6 +199,7 @@ func (v *Verifier) askServer(q *question, s *server, client mail.Client) {
 	close(q.done)
 	s.leavePlace(client)
 	s.record(q, err)
+
 	switch domain := domainOf(q.Address); {
 	case answer == exists:
 		s.setAccepted(q.Address)
@@ -205,6 +208,7 @@ func (v *Verifier) askServer(q *question, s *server, client mail.Client) {
 	case others == exists: // it refuses one recipient, and accepts another one
 		delete(s.faults, domain)
 	}
+
 	v.shareNews(q)
 	if err != nil && v.ctx.Err() == nil {
 		v.Logger.Debug("cannot ask a mailbox server for a recipient", "server", q.Server, "error", err)
@@ -227,6 +231,8 @@ func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) res
 	v.mu.Lock()
 	last := s.accepted[domainOf(q.Address)]
 	v.mu.Unlock()
+
+	// Begin with the recipient that the server has accepted last, unless that is the refused one.
 	isRecent := time.Since(last.at) < existsAge
 	if isRecent && last.address == q.Address && len(others) == 0 {
 		return unclear
@@ -236,11 +242,13 @@ func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) res
 			others = append([]mail.Address{a}, others...)
 		}
 	}
+
 	ifAllRefused := missing
 	if len(others) == 0 {
 		others = []mail.Address{{Local: "postmaster", Domain: domainOf(q.Address)}}
 		ifAllRefused = unclear
 	}
+
 	for _, a := range others {
 		if _, answer, _ := v.askOnce(ctx, q.Server, a.String()); answer != missing {
 			return answer

@@ -105,15 +105,18 @@ func (s *server) record(q *question, err error) {
 	if err != nil {
 		s.failed = q.at
 	}
+
 	if q.result != unclear || q.isConfirmed || !q.MustAnswer {
 		// Nothing to report: the answer is clear, or no mail depends on a clear answer of this server.
 		s.unclear, s.problem = time.Time{}, ""
 		return
 	}
+
 	if s.unclear.IsZero() {
 		s.unclear = q.at
 	}
 	s.lastUnclear = q.at
+
 	s.problem = fmt.Sprintf("it replies %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // its text may contain addresses
 	if interpret(q.reply) == missing {
 		// The reply is a refusal, but askServer has not believed it.
@@ -175,6 +178,7 @@ func (f fault) is(answer result) bool { return f.answer == answer && time.Since(
 func (v *Verifier) Problems() (list []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	for _, addr := range slices.Sorted(maps.Keys(v.servers)) {
 		s := v.servers[addr]
 		if domains := s.describeDomains(exists); domains != "" {
@@ -182,6 +186,7 @@ func (v *Verifier) Problems() (list []string) {
 				"so mail for invented ones causes bounces; let it refuse unknown recipients at RCPT",
 				s.destination, addr, domains))
 		}
+
 		staysUnclear := !s.unclear.IsZero() && s.lastUnclear.Sub(s.unclear) >= problemAge
 		if domains := s.describeDomains(missing); domains != "" {
 			list = append(list, fmt.Sprintf("the server of %s (%s) refuses recipients of %s that it has accepted before, "+

@@ -37,8 +37,11 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 	if a.IsTest || a.Destination.IsDomain() {
 		return answers
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, askMax)
 	defer cancel()
+
+	// Ask the server again about each recipient that it has refused as unknown.
 	questions := make([]*question, len(answers))
 	for i := range answers {
 		switch interpret(answers[i].Reply) {
@@ -48,6 +51,8 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 			questions[i] = t.ask(ctx, newRecipient(a, i))
 		}
 	}
+
+	// A refusal that is in doubt becomes temporary, so that the message stays in the queue.
 	for i, q := range questions {
 		if q == nil {
 			continue

@@ -110,6 +110,7 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	if !ok {
 		return nil
 	}
+
 	maxAge := existsAge
 	if r.wasAccepted() {
 		if r.Known.Refused == 0 && !v.hasLostUsers(&r) {
@@ -118,6 +119,7 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		}
 		maxAge = missingAge // the last answer was a refusal
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, waitMax)
 	defer cancel()
 	q := v.ask(ctx, client, r, maxAge)
@@ -130,6 +132,7 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		}
 		return reply.NoMailbox.Reply()
 	}
+
 	// Only a full mailbox is passed on as permanent. Other refusals may be about our null reverse-path or our address,
 	// even if the server has accepted postmaster, which is exempt from most rules.
 	const mailboxFull = "5.2.2"
@@ -202,6 +205,7 @@ func (v *Verifier) shareAnswers() {
 		delete(v.unshared, key)
 	}
 	v.mu.Unlock()
+
 	list, later := v.checkAnswers(list)
 	if len(list) > 0 {
 		if err := v.Share(v.ctx, list); err != nil {
@@ -209,6 +213,7 @@ func (v *Verifier) shareAnswers() {
 			later = append(later, list...)
 		}
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, a := range later {
@@ -247,6 +252,7 @@ func (v *Verifier) repeatRefused() {
 		}
 	}
 	v.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(v.ctx, waitMax) // the questions that get no place are still due next time
 	defer cancel()
 	for _, address := range due {

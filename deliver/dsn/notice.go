@@ -71,6 +71,7 @@ func (n *Notice) Write(w io.Writer) (Written, error) {
 		Date:      n.Now.HeaderDate(),
 		Subject:   n.chooseSubject(),
 	}
+
 	var h message.Header // Set adds each field above the previous ones
 	h.SetContentType("multipart/report", map[string]string{"report-type": "delivery-status", "boundary": n.chooseBoundary()})
 	h.Set("MIME-Version", "1.0")
@@ -84,6 +85,7 @@ func (n *Notice) Write(w io.Writer) (Written, error) {
 	h.Set("To", "<"+n.To+">")
 	h.Set("From", "Mail Delivery System <MAILER-DAEMON@"+n.Host+">")
 	h.Set("Date", out.Fields.Date)
+
 	report, err := message.CreateWriter(w, h)
 	if err != nil {
 		return out, err
@@ -96,6 +98,7 @@ func (n *Notice) Write(w io.Writer) (Written, error) {
 		err = writePart(report, kind, n.Original)
 		out.EightBit = n.Whole && !isPlain(n.Original)
 	}
+
 	out.EightBit = out.EightBit || out.UTF8
 	return out, errors.Join(err, report.Close())
 }
@@ -124,11 +127,13 @@ func writePart(report *message.Writer, kind string, body []byte) error {
 			h.Set("Content-Transfer-Encoding", "quoted-printable")
 		}
 	}
+
 	var params map[string]string
 	if kind == "text/plain" {
 		params = map[string]string{"charset": "utf-8"}
 	}
 	h.SetContentType(kind, params)
+
 	p, err := report.CreatePart(h)
 	if err != nil {
 		return err

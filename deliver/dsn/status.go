@@ -29,15 +29,18 @@ func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
 	if kind, address, ok := strings.Cut(r.Original, ";"); ok { // only with ORCPT (RFC 3461 §6.3)
 		fmt.Fprintf(b, "Original-Recipient: %s; %s\r\n", toASCII(kind), n.formatAddress(address))
 	}
+
 	kind := "rfc822"
 	if !mail.IsASCII(r.Final) {
 		kind = "utf-8"
 	}
 	fmt.Fprintf(b, "Final-Recipient: %s; %s\r\n", kind, n.formatAddress(r.Final))
+
 	fmt.Fprintf(b, "Action: %s\r\nStatus: %s\r\n", r.Action, r.enhancedCode())
 	if r.Remote != "" {
 		fmt.Fprintf(b, "Remote-MTA: dns; %s\r\n", toASCII(r.Remote))
 	}
+
 	if r.Reply.Code != 0 && (r.Action == Failed || r.Action == Delayed) {
 		kind := "x-mailraft"
 		if r.Tried {
@@ -45,6 +48,7 @@ func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
 		}
 		fmt.Fprintf(b, "Diagnostic-Code: %s; %s\r\n", kind, foldValue(toASCII(r.Reply.String())))
 	}
+
 	if r.Tried && r.LastAttempt != 0 {
 		fmt.Fprintf(b, "Last-Attempt-Date: %s\r\n", r.LastAttempt.HeaderDate())
 	}

@@ -92,12 +92,14 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 	if err != nil {
 		return nil, err
 	}
+
 	conn, err := dial(ctx, "tcp", net.JoinHostPort(u.Hostname(), port))
 	if err != nil {
 		return nil, err
 	}
 	conn = &limitedConn{Conn: conn}
 	context.AfterFunc(ctx, func() { conn.Close() }) // the commands of the library take no context
+
 	config := &tls.Config{ServerName: u.Hostname(), RootCAs: login.Roots}
 	var client *imapclient.Client
 	switch peer, _ := conn.RemoteAddr().(*net.TCPAddr); {
@@ -113,6 +115,7 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 	if err := client.WaitGreeting(); err != nil {
 		return nil, err
 	}
+
 	// The mailbox is the authorization identity (RFC 4616 §2).
 	err = client.Authenticate(sasl.NewPlainClient(mailbox, login.User, login.Password))
 	if err != nil {
@@ -208,11 +211,13 @@ func (s *scan) readFolder(folder string) error {
 	if err != nil {
 		return err
 	}
+
 	isUnchanged := selected.UIDNext != 0 && selected.UIDNext == s.nextUID[folder]
 	if isUnchanged || selected.NumMessages == 0 {
 		return nil
 	}
 	s.nextUID[folder] = selected.UIDNext
+
 	recent, err := s.client.UIDSearch(&imap.SearchCriteria{Since: s.since}, nil).Wait()
 	if err != nil {
 		return err
@@ -221,11 +226,13 @@ func (s *scan) readFolder(folder string) error {
 	if len(ranges) == 0 {
 		return nil
 	}
+
 	// One range keeps the command short, however many gaps there are. Older messages within it do no harm.
 	var uids imap.UIDSet
 	uids.AddRange(ranges[0].Start, 0) // 0 is "*", the last message
 	options := &imap.FetchOptions{Flags: true, BodySection: []*imap.FetchItemBodySection{stampSection}}
 	messages, err := s.client.Fetch(uids, options).Collect()
+
 	for _, m := range messages {
 		// A message that the user has deleted counts as present, so that it does not come back. But
 		// mail.TwinKeyword marks a message that we have moved there ourselves, as a duplicate (a twin).

@@ -181,6 +181,7 @@ func (r *Reader) readShared(ctx context.Context, k cacheKey, since mail.Time) (I
 // fillEntry reads the inventory of an entry, and arranges for the removal of the entry.
 func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inventory, error) {
 	inventory, err := r.Read(ctx, k.addr, k.mailbox, e.since)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.cached += len(inventory.Folders) // the map has one entry for each message
@@ -190,6 +191,7 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 			delete(r.cache, k)
 		}
 	}
+
 	if err != nil || r.cached > cacheMax {
 		remove()
 		return inventory, err

@@ -68,6 +68,7 @@ func (t Transport) askMailboxes(ctx context.Context, a *deliver.Attempt) (answer
 		ctx, cancel = context.WithTimeout(ctx, doubtTimeout)
 		defer cancel()
 	}
+
 	answers = make([]deliver.RecipientResult, len(a.Recipients))
 	begun := time.Now()
 	for i, r := range a.Recipients {
@@ -92,6 +93,7 @@ func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
 		return deliver.RecipientResult{} // each question could take until its timeout
 	}
+
 	id, accepted := a.Source()
 	var inventory Inventory
 	var err error
@@ -101,6 +103,7 @@ func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver
 		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.Request}
 		inventory, err = t.Reader.readShared(ctx, key, accepted)
 	}
+
 	switch folder, found := inventory.Folders[id]; {
 	case found:
 		reply := mail.Replyf(250, "2.0.0", "found in folder %q: %s", folder, deliver.DuplicateText)

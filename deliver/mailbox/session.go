@@ -193,12 +193,14 @@ func (s *session) store(to recipient, id mail.ID, reversePath string, content io
 		ReversePath: reversePath,
 		Content:     overlay.Apply(content),
 	})
+
 	log := s.server.opts.Logger.With("to", to.addr.String(), "from", reversePath)
 	if err != nil {
 		reply, _ := s.server.store.Reply(err)
 		log.Warn("message deferred", "reply", reply.String())
 		return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)
 	}
+
 	log.Info("message delivered", "dir", r.Dir, "duplicate", r.Duplicate)
 	if r.Duplicate {
 		return newReply(250, "2.0.0", "%s", deliver.DuplicateText)

@@ -55,6 +55,7 @@ func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, err
 	if err != nil {
 		return nil, fmt.Errorf("list messages of %s: %w", mailbox, err)
 	}
+
 	folders := map[mail.ID]string{}
 	findFile(filepath.Join(dir, folderName(a)), func(dir, name string) bool {
 		id, ok := idInName(name)

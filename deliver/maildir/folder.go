@@ -50,6 +50,7 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 	if _, err := readOwner(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err // another delivery has created the folder
 	}
+
 	domain := filepath.Dir(dir)
 	err = makeDirs(domain, dir, filepath.Join(dir, "tmp"), filepath.Join(dir, "new"), filepath.Join(dir, "cur"))
 	if err != nil {
@@ -58,6 +59,8 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 	if err := errors.Join(s.disk.SyncDir(dir), s.disk.SyncDir(domain), s.disk.SyncDir(s.dir)); err != nil {
 		return err
 	}
+
+	// Write the owner last, because its file shows that the folder is complete.
 	tmp, _, err := s.writeTmp(dir, strings.NewReader(mailboxID(a)+"\n"))
 	if err != nil {
 		return err

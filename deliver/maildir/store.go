@@ -66,18 +66,22 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	if err != nil {
 		return Receipt{}, err
 	}
+
 	r := Receipt{Dir: dir}
 	earlier := newSearch(m)
 	// The first scan may read many files. It precedes the lock, so that other mail does not wait.
 	if earlier.scan(dir) {
 		return s.confirmDuplicate(r)
 	}
+
 	header := "Return-Path: <" + m.ReversePath + ">\r\nDelivered-To: " + m.Mailbox.String() + "\r\n" + string(m.Header)
 	tmp, size, err := s.writeTmp(dir, io.MultiReader(strings.NewReader(header), m.Content))
 	if err != nil {
 		return r, err
 	}
 	defer os.Remove(tmp)
+
+	// Another delivery may have stored the message since the first scan, so scan again under the lock.
 	unlock, err := s.lock(dir) // against another delivery of the same message
 	if err != nil {
 		return r, err
@@ -86,6 +90,7 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	if earlier.scan(dir) {
 		return s.confirmDuplicate(r)
 	}
+
 	if m.Final != nil {
 		if err := m.Final(); err != nil {
 			return r, err

@@ -42,6 +42,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		return slices.Repeat([]deliver.RecipientResult{unreadableAnswer(err)}, len(a.Recipients))
 	}
 	defer content.Close()
+
 	answers := make([]deliver.RecipientResult, len(a.Recipients))
 	header := a.AddedHeader()
 	byMailbox := make(map[string]deliver.RecipientResult)
@@ -54,6 +55,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 			answers[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
 			continue
 		}
+
 		id := mailboxID(to)
 		if _, done := byMailbox[id]; !done {
 			byMailbox[id] = s.deliverTo(to, r.Repeated, a, header, content)

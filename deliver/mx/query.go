@@ -99,12 +99,14 @@ func (r *Resolver) query(ctx context.Context, q question) *answer {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.recordType)
 	m.SetEdns0(udpSize, false)
+
 	servers, err := r.currentServers()
 	for _, server := range servers {
 		var reply *dns.Msg
 		if reply, err = exchange(ctx, m, server); err != nil {
 			continue
 		}
+
 		problem := dns.RcodeToString[reply.Rcode]
 		switch {
 		case reply.Rcode == dns.RcodeSuccess && isReferral(reply):
@@ -117,6 +119,7 @@ func (r *Resolver) query(ctx context.Context, q question) *answer {
 		}
 		err = fmt.Errorf("%s %s: resolver %s has answered with %s", q.name, dns.TypeToString[q.recordType], server, problem)
 	}
+
 	if ctx.Err() == nil {
 		r.recordQuery(false)
 	}
@@ -171,6 +174,7 @@ func parseAnswer(m *dns.Msg, q question) *answer {
 			a.addRecord(rr)
 		}
 	}
+
 	if len(a.mx) == 0 && len(a.addrs) == 0 {
 		a.noName = m.Rcode == dns.RcodeNameError
 		if !a.noName && findSOA(m) == nil {
@@ -178,6 +182,7 @@ func parseAnswer(m *dns.Msg, q question) *answer {
 		}
 		ttl = min(ttl, negativeTTL(m), negativeTTLMax)
 	}
+
 	a.expires = time.Now().Add(max(ttl, ttlMin))
 	return a
 }

@@ -98,6 +98,7 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	if strings.HasPrefix(domain, "[") {
 		return r.parseLiteral(domain)
 	}
+
 	a, err := r.lookUp(ctx, domain, dns.TypeMX)
 	if err != nil {
 		return nil, lookupFailed(domain, err)
@@ -106,6 +107,7 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var hosts []Host
 	var failure error // of the last host whose addresses could not be looked up
 	reachesUs := false
@@ -120,6 +122,7 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 			hosts = append(hosts, Host{Name: strings.TrimSuffix(record.Mx, "."), Addrs: addrs})
 		}
 	}
+
 	switch {
 	case len(hosts) > 0:
 		return hosts, nil

@@ -55,6 +55,7 @@ func (s *session) ask(recipient string) (r mail.Reply, err error) {
 	if refusal := s.checkCharacters(recipient); refusal != nil {
 		return *refusal, nil
 	}
+
 	s.transactions++
 	if s.transactions > 1 && !s.reset() {
 		return r, fmt.Errorf("%s does not accept another transaction", s.name)
@@ -62,10 +63,12 @@ func (s *session) ask(recipient string) (r mail.Reply, err error) {
 	if _, err := s.conn.exchange(s.mailCommand("", !mail.IsASCII(recipient))); err != nil {
 		return r, fmt.Errorf("%s refuses MAIL FROM:<>: %w", s.name, err)
 	}
+
 	_, err = s.conn.exchange(rcptCommand(recipient))
 	if err == nil {
 		return mail.Reply{Code: 250}, nil
 	}
+
 	r, ok := serverReply(err)
 	if !ok || isOutOfStep(err) {
 		return r, fmt.Errorf("no reply to RCPT from %s: %w", s.name, err)

@@ -118,20 +118,24 @@ func (c *conn) readReply(cmd *command) (mail.Reply, error) {
 func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 	_ = c.SetDeadline(time.Now().Add(cmd.timeout)) // if the connection is closed, the read fails too
 	defer c.SetDeadline(time.Time{})
+
 	if lines, err = c.receiveReply(); err != nil {
 		return 0, nil, err
 	}
+
 	last := lines[len(lines)-1]
 	if !hasCode(last) || last[0] == '0' {
 		return 0, nil, fmt.Errorf("invalid reply: %s", mail.CleanText(last, replyLineMax))
 	}
 	code, _ = strconv.Atoi(last[:3])
+
 	for i, line := range lines {
 		if hasCode(line) {
 			line = line[min(4, len(line)):]
 		}
 		lines[i] = line[:min(len(line), replyLineMax)]
 	}
+
 	if !strings.HasPrefix(last, cmd.positive) {
 		err = replyError{reply: parseReply(code, lines...)}
 	}
@@ -142,6 +146,7 @@ func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 // before, the error contains what the server has sent, because it may be the reason.
 func (c *conn) receiveReply() (lines []string, err error) {
 	for next := 0; ; {
+		// Take the complete lines that have arrived.
 		for {
 			length := bytes.IndexByte(c.received[next:], '\n') + 1
 			if length == 0 {
@@ -155,6 +160,7 @@ func (c *conn) receiveReply() (lines []string, err error) {
 				return lines, nil
 			}
 		}
+
 		if c.replySize > replySizeMax {
 			return nil, errReplySize
 		}
@@ -215,6 +221,7 @@ func (c *conn) listen() (stop func(grace time.Duration) bool) {
 		c.heard.Store(true)
 		_ = c.SetWriteDeadline(time.Unix(1, 0)) // a time in the past interrupts the present write
 	}()
+
 	return func(grace time.Duration) bool {
 		_ = c.SetReadDeadline(time.Now().Add(grace))
 		<-done

@@ -143,6 +143,7 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 		// address of the recipient. Other recipients must not see that address.
 		limit = 1
 	}
+
 	// Each attempt begins with another recipient. Otherwise a recipient that always breaks the
 	// connection would block all recipients after it.
 	first := d.attempt.Recipients[0].Attempts
@@ -160,6 +161,7 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 			d.setAnswer(i, deliver.RecipientResult{Reply: *r, Remote: d.name})
 			continue
 		}
+
 		isChosen[to] = true
 		chosen = append(chosen, i)
 	}
@@ -180,6 +182,7 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 		if isFull {
 			continue // this refusal may be due to the limit too
 		}
+
 		r, ok := serverReply(err)
 		if !ok || isClosing(r) || requiresSettings(r) || isOutOfStep(err) {
 			return err
@@ -192,11 +195,13 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 			}
 			continue // the server has got the other commands, and may have accepted some
 		}
+
 		if d.reused && mayConcernSession(r) {
 			return err
 		}
 		d.setAnswer(i, d.refusedAnswer(r))
 	}
+
 	if isFull {
 		d.groupMax = len(d.accepted)
 	}
@@ -229,10 +234,12 @@ func (d *delivery) sendMessage() bool {
 		return false
 	}
 	defer content.Close()
+
 	source := &errorReader{Reader: content}
 	stopListening := d.conn.listen()
 	message := io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.suppressionFields()), source)
 	err = writeText(d.conn, message)
+
 	grace := time.Duration(0)
 	if err != nil && source.err == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		grace = lastReplyTimeout // the server may have sent its reason before it hung up
@@ -246,6 +253,7 @@ func (d *delivery) sendMessage() bool {
 		d.answerInterrupted(heard, err)
 		return false
 	}
+
 	d.denied = d.attempt.Final() != nil
 	return !d.denied
 }
@@ -298,6 +306,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	lost := d.conn.send(dot) // why no further reply can be read
 	replies := 0
 	var refused, unclear bool
+
 	reusable = true
 	for _, i := range d.accepted {
 		a := d.uncertainAnswer("no reply")
@@ -319,6 +328,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 		reusable = reusable && !a.Uncertain && !a.Down
 		d.setAnswer(i, a)
 	}
+
 	switch {
 	case lost == nil: // the server has counted correctly, so it needs no limit
 	case replies > 0:
@@ -326,6 +336,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	default:
 		d.sendHalf(lost)
 	}
+
 	if len(d.named) > len(d.accepted) {
 		// Some servers also reply for the recipients that they refused at RCPT, which shifts
 		// the replies. QUIT shows whether there are more replies than there should be.
@@ -337,6 +348,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 			d.sendSingly()
 		}
 	}
+
 	if unclear {
 		for _, i := range d.accepted {
 			d.setAnswer(i, d.uncertainAnswer("no clear reply"))
@@ -353,15 +365,18 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 	if len(surplus) == 0 {
 		return true
 	}
+
 	var replies []mail.Reply
 	for _, i := range d.accepted {
 		replies = append(replies, d.answers[i].Reply)
 	}
 	replies = append(replies, surplus...)
+
 	isNegative := func(r mail.Reply) bool { return r.Code/100 != 2 }
 	if !slices.ContainsFunc(replies, isNegative) {
 		return true // all replies are positive, so their order does not matter
 	}
+
 	// The replies can be matched only if there is one for each RCPT, and those for refused recipients refuse again.
 	if len(replies) != len(d.named) {
 		return false
@@ -371,6 +386,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 			return false
 		}
 	}
+
 	for n, i := range d.named {
 		if !slices.Contains(d.accepted, i) {
 			continue

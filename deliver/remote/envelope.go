@@ -29,6 +29,7 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 		d.from = from.String()
 		d.utf8 = d.utf8 || from.UTF8()
 	}
+
 	anyValid := false
 	d.to = make([]string, len(a.Recipients))
 	for i, r := range a.Recipients {
@@ -37,6 +38,7 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 			d.answers[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
 			continue
 		}
+
 		if withDetail {
 			to.Local += r.Detail
 		}
@@ -156,10 +158,12 @@ func (d *delivery) rcptParameters(i int) (text string) {
 	if d.attempt.Quiet {
 		return " NOTIFY=NEVER"
 	}
+
 	wishes := d.attempt.Recipients[i].Asked
 	if events := wishes.Notify.String(); events != "" {
 		text = " NOTIFY=" + events
 	}
+
 	kind, address, _ := strings.Cut(wishes.Original, ";")
 	switch {
 	case address == "" || !mail.IsPrintable(address): // ORCPT is left out

@@ -50,6 +50,7 @@ const (
 func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.byAddr == nil {
 		h.byAddr = make(map[string]*host)
 	}
@@ -59,6 +60,7 @@ func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply)
 		server = &host{}
 		h.byAddr[addr] = server
 	}
+
 	now := time.Now()
 	if !now.Before(server.until) {
 		server.limit = 0
@@ -71,6 +73,7 @@ func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply)
 	case server.failures > 0:
 		server.until = now.Add(server.wait()) // the other deliveries wait for the result of this one
 	}
+
 	server.open++
 	return hostReady, mail.Reply{}
 }

@@ -115,6 +115,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 	if err != nil {
 		return nil, err
 	}
+
 	hop := directory.NextHop{Address: directory.MX + ":" + domain}
 	if t.Hop != nil {
 		hop = t.Hop(hop.Address)
@@ -126,6 +127,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 			version = 4
 		}
 	}
+
 	var targets []target
 	for _, h := range found {
 		for _, a := range h.Addrs {
@@ -136,6 +138,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 			targets = append(targets, target{network: "tcp", addr: addr, host: h.Name, hop: hop})
 		}
 	}
+
 	if len(targets) == 0 {
 		return nil, mail.Replyf(451, "4.4.4", "the mail servers of %s have no IPv%d address", domain, version)
 	}

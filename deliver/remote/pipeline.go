@@ -62,6 +62,7 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	if !d.pipelined {
 		return true
 	}
+
 	group := slices.Concat([]*command{c.mail}, c.rcpts, []*command{c.data})
 	if d.reused {
 		group = slices.Insert(group, 0, c.reset)
@@ -77,6 +78,8 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	if err == nil {
 		return true
 	}
+
+	// Send one command at a time from now on. If pipelining may be the cause, suspend it for other deliveries too.
 	d.stepwise = true
 	_, replied := serverReply(err)
 	miscounted := isOutOfStep(err) || errors.Is(err, errMiscount) || errors.Is(err, os.ErrDeadlineExceeded)
@@ -101,11 +104,13 @@ func (c *conn) sendGroup(group []*command) error {
 	if err != nil {
 		return err
 	}
+
 	written := make(chan error, 1)
 	go func() {
 		_, err := io.WriteString(c.Conn, text)
 		written <- err
 	}()
+
 	anyRefused := false
 	for _, cmd := range group {
 		r, err := c.readReply(cmd)
@@ -118,6 +123,7 @@ func (c *conn) sendGroup(group []*command) error {
 		cmd.result = err
 		anyRefused = anyRefused || err != nil
 	}
+
 	_ = c.SetWriteDeadline(time.Now().Add(earlyReplyTimeout)) // in case the server has replied without reading
 	return errors.Join(<-written, c.checkUnasked())
 }

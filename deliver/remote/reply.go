@@ -94,10 +94,12 @@ func correctRefusal(r mail.Reply, from target) mail.Reply {
 	if !r.Permanent() || isAboutAddress(r) {
 		return r
 	}
+
 	text := strings.ToLower(r.Text)
 	if slices.ContainsFunc(laterTexts, func(s string) bool { return strings.Contains(text, s) }) {
 		return *mail.Replyf(451, "4.7.0", "%s", r.String())
 	}
+
 	isRelay := func(word string) bool {
 		word = strings.Trim(word, ".,:;!()")
 		return word == "relay" || word == "relaying" || word == "rcpthosts"

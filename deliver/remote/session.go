@@ -38,7 +38,7 @@ type session struct {
 
 	// Set while the session is idle:
 	idleTimer     *time.Timer
-	stopListening func(grace time.Duration) bool
+	stopListening func(grace time.Duration) bool // reports whether the server has sent something or hung up
 }
 
 // errStartTLS marks an error that a connection without TLS would not have.
@@ -139,6 +139,7 @@ func (s *session) hello() error {
 	if err := s.conn.send(hello); err != nil {
 		return err
 	}
+
 	s.extensions = map[string][]string{}
 	_, lines, err := s.conn.readLines(hello)
 	if refusal, _ := serverReply(err); refusal.Permanent() && !s.target.lmtp {
@@ -152,6 +153,7 @@ func (s *session) hello() error {
 	if err != nil {
 		return err
 	}
+
 	for _, line := range lines[1:] { // the first line has the name of the server
 		if words := strings.Fields(strings.ToUpper(line)); len(words) > 0 {
 			s.extensions[words[0]] = words[1:]
@@ -176,10 +178,12 @@ func (s *session) startTLS() error {
 		s.tls = describeClear("not offered")
 		return nil
 	}
+
 	config, err := s.target.tlsConfig()
 	if err != nil {
 		return err
 	}
+
 	err = s.encrypt(config)
 	if err != nil && required {
 		return newInsecureReply(s.target, err)

@@ -45,6 +45,7 @@ func parseTarget(addr string) (target, error) {
 	if !known || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
 	}
+
 	t := target{
 		network: "tcp",
 		lmtp:    strings.HasPrefix(u.Scheme, "lmtp"),

@@ -23,6 +23,7 @@ func writeText(to io.Writer, message io.Reader) error {
 	defer textBuffers.Put(b)
 	b.Reader.Reset(message)
 	b.Writer.Reset(to)
+
 	previous := byte('\n') // the last byte that was written
 	for {
 		part, err := b.ReadSlice('\n') // a line, or a block of a longer line
@@ -33,6 +34,7 @@ func writeText(to io.Writer, message io.Reader) error {
 		if len(part) == 0 && previous == '\n' {
 			return b.Flush()
 		}
+
 		text, endsLine := bytes.CutSuffix(part, []byte("\n"))
 		if previous == '\n' && bytes.HasPrefix(text, []byte(".")) {
 			_ = b.WriteByte('.') // after an error, each further Write and Flush returns it
@@ -43,6 +45,7 @@ func writeText(to io.Writer, message io.Reader) error {
 		if len(text) > 0 {
 			previous = text[len(text)-1]
 		}
+
 		if endsLine || isEnd {
 			if previous != '\r' {
 				_ = b.WriteByte('\r')

@@ -62,6 +62,7 @@ func (c Credential) GoString() string { return c.String() }
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
+
 	d := &delivery{
 		attempt:     a,
 		header:      a.AddedHeader(),
@@ -70,10 +71,12 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		limits:      &t.limits,
 		groupLimits: &t.groupLimits,
 	}
+
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
 		return d.answers
 	}
+
 	to, err := t.target(a.Destination.Addr)
 	if err != nil {
 		d.answerRemaining(*mail.Replyf(451, "4.3.5", "%v", err), false)
@@ -82,6 +85,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	if !d.encodeAddresses(to.hop.KeepDetail) {
 		return d.answers
 	}
+
 	t.deliverTo(ctx, d, to)
 	if slices.ContainsFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
 		t.distrustProbe(to)
@@ -106,10 +110,12 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 			d.servers++
 		}
 	}()
+
 	s := t.takeIdle(to)
 	if s != nil && s.wake() && !errors.Is(t.useSession(ctx, d, s), errNewConnection) {
 		return
 	}
+
 	for ctx.Err() == nil {
 		slow := time.AfterFunc(slowGreeting, func() { t.distrustProbe(to) })
 		s, err := t.openSession(ctx, to)
@@ -168,6 +174,7 @@ func (t *Transport) bindSource(network, _ string, c syscall.RawConn) error {
 		default:
 			continue
 		}
+
 		var bindErr error
 		if err := c.Control(func(fd uintptr) { bindErr = syscall.Bind(int(fd), local) }); err != nil {
 			return err
