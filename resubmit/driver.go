@@ -134,6 +134,7 @@ func (d *Driver) doNextPiece(ctx context.Context) (time.Duration, error) {
 		}
 		return idleInterval, nil
 	}
+
 	level, reason := d.pressure()
 	if err := d.applyBackPressure(ctx, list, level, reason); err != nil {
 		return idleInterval, err
@@ -142,6 +143,7 @@ func (d *Driver) doNextPiece(ctx context.Context) (time.Duration, error) {
 		// Retrying queued mail continues, because it makes the queue shorter.
 		list = slices.DeleteFunc(list, func(q Request) bool { return !q.RetriesQueued })
 	}
+
 	now := time.Now()
 	d.total.fill(now, rate)
 	next, pause := d.chooseRequest(list, now)
@@ -159,12 +161,14 @@ func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Le
 	if !suspend && time.Since(d.began) < reportTime {
 		return nil
 	}
+
 	for _, q := range list {
 		mustSuspend := suspend && !q.Suspended && !q.RetriesQueued
 		mustResume := !suspend && q.BackPressure
 		if !mustSuspend && !mustResume {
 			continue
 		}
+
 		err := d.requests.Suspend(ctx, q.ID, suspend, reason)
 		if err != nil && !isRefusal(err) {
 			return fmt.Errorf("apply back pressure to request %d: %w", q.ID, err)
@@ -199,6 +203,7 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 	slices.SortStableFunc(list, func(a, b Request) int {
 		return cmp.Or(cmp.Compare(class(a), class(b)), cmp.Compare(a.ID, b.ID))
 	})
+
 	pause := idleInterval
 	for i := range list {
 		q := &list[i]
@@ -206,6 +211,7 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 			d.paces[q.ID] = &pace{}
 		}
 		p := d.paces[q.ID]
+
 		if q.Suspended || !q.Ready || now.Before(p.pausedUntil) {
 			continue
 		}
@@ -213,6 +219,7 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 			pause = min(pause, windowPause)
 			continue
 		}
+
 		delay := d.total.delay()
 		if q.Rate > 0 {
 			p.limiter.fill(now, q.Rate)
@@ -252,6 +259,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 			rows = min(rows, p.limiter.available())
 		}
 	}
+
 	begun := time.Now()
 	p.stall = nil
 	piece, err := d.requests.Advance(ctx, q.ID, rows)
@@ -264,6 +272,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	if err != nil {
 		return fmt.Errorf("advance request %d: %w", q.ID, err)
 	}
+
 	d.total.spend(piece.Messages)
 	if q.Rate > 0 {
 		p.limiter.spend(piece.Messages)

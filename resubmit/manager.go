@@ -103,6 +103,7 @@ func (m *Manager) Stuck() []Stuck {
 func (m *Manager) runRound(ctx context.Context, b Boundary) error {
 	ctx, cancel := context.WithTimeout(ctx, proposeTime)
 	defer cancel()
+
 	s := b.State()
 	verdicts := m.newVerdicts(&s)
 	for part := range slices.Chunk(verdicts, verdictsMax) {
@@ -114,6 +115,7 @@ func (m *Manager) runRound(ctx context.Context, b Boundary) error {
 	if len(verdicts) > 0 {
 		s = b.State()
 	}
+
 	m.forgetRemoved(&s)
 	var failed error
 	for i := range s.Databases {
@@ -128,6 +130,7 @@ func (m *Manager) runRound(ctx context.Context, b Boundary) error {
 func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	now := time.Now()
 	for i := range s.Databases {
 		d := &s.Databases[i]
@@ -174,6 +177,7 @@ func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *
 	if m.isPostponed(d) {
 		return nil
 	}
+
 	err := b.Activate(ctx, *a)
 	if r, isRefused := errors.AsType[*mail.Reply](err); isRefused {
 		// The state has changed since it was read, or it knows another reason.
@@ -183,6 +187,7 @@ func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *
 	if err != nil {
 		return fmt.Errorf("activate copy %s of %s: %w", a.Copy, d.Name, err)
 	}
+
 	m.recordStuck(d, Stuck{})
 	m.log.Warn("activated another copy", "database", d.Name, "copy", a.Copy, "instead_of", a.From, "reason", a.Reason)
 	return nil
@@ -262,6 +267,7 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 func (m *Manager) recordStuck(d *Database, s Stuck) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	last, known := m.stuck[d.Name]
 	known = known && last.Activation == d.Activation
 	if s == (Stuck{}) {
@@ -271,6 +277,7 @@ func (m *Manager) recordStuck(d *Database, s Stuck) {
 		delete(m.stuck, d.Name)
 		return
 	}
+
 	s.Database = d.Name
 	s.Activation = d.Activation
 	s.Since = time.Now()

@@ -80,6 +80,7 @@ func (w *Watch) updateTests(ctx context.Context) {
 		if t.TestMailbox == "" || !isNeeded {
 			continue
 		}
+
 		wanted[t.testKey()] = true
 		if w.tests[t.testKey()] == nil {
 			testCtx, stop := context.WithCancel(ctx)
@@ -88,6 +89,7 @@ func (w *Watch) updateTests(ctx context.Context) {
 			w.work.Go(func() { w.testUntilStored(testCtx, t, test) })
 		}
 	}
+
 	for key, test := range w.tests {
 		if !wanted[key] {
 			test.stop()

@@ -77,11 +77,13 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 	if active == nil {
 		return
 	}
+
 	inq := m.inquiries[d.Name]
 	if inq == nil || inq.activation != d.Activation {
 		inq = &inquiry{activation: d.Activation, storedAt: d.Since}
 		m.inquiries[d.Name] = inq
 	}
+
 	var signs []mail.StorageSign
 	for _, v := range m.votes[copyKey{database: d.Name, copy: d.Active}] {
 		if !v.isCurrent(s, active, now) {
@@ -95,10 +97,13 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 			inq.testing = false
 		}
 	}
+
 	found := m.countVotes(s, d.Name, active, now)
 	inq.TestRefused = found.storesNothing
 	hasRefusals := inq.weighSigns(signs, s.Now)
 	inq.Text = cmp.Or(inq.Text, found.text)
+
+	// Refusals start a test, unless it is too soon after the last one.
 	pause := &inq.forOne
 	if inq.SeveralMailboxes {
 		pause = &inq.forSeveral
@@ -110,12 +115,14 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 
 // weighSigns updates the suspicion. It reports whether the copy has refused mail since it last stored some.
 func (inq *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefusals bool) {
+	// Mail that was stored ends the suspicion, and makes all earlier refusals irrelevant.
 	for _, sign := range signs {
 		if sign.Stored && sign.At > inq.storedAt {
 			inq.storedAt = sign.At
 			inq.Since = 0
 		}
 	}
+
 	deferred := map[string]bool{} // by mailbox
 	var latest mail.StorageSign
 	for _, sign := range signs {
@@ -131,6 +138,7 @@ func (inq *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefu
 			latest = sign
 		}
 	}
+
 	inq.Text = mail.CleanText(latest.Text, textMax)
 	inq.SeveralMailboxes = len(deferred) > 1
 	if len(deferred) == 0 && !inq.TestRefused {

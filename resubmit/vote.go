@@ -43,12 +43,14 @@ func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p Pressur
 	if m.began.IsZero() {
 		return
 	}
+
 	now := time.Now()
 	m.pressures[from] = receivedPressure{Pressure: p, received: now}
 	reported := map[copyKey]bool{}
 	for _, f := range findings {
 		k := copyKey{database: f.Database, copy: f.Copy}
 		reported[k] = true
+
 		claimedSince := now.Add(-max(f.For.Std(), 0))
 		f.Text = mail.CleanText(f.Text, textMax)
 		v := vote{Finding: f, since: later(m.began, claimedSince), received: now}
@@ -58,11 +60,14 @@ func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p Pressur
 		} else if ok {
 			v.since = later(v.since, last.since)
 		}
+
 		if m.votes[k] == nil {
 			m.votes[k] = map[mail.MemberID]vote{}
 		}
 		m.votes[k][from] = v
 	}
+
+	// A report is complete, so the member no longer votes on the copies that it has left out.
 	for k, votes := range m.votes {
 		if !reported[k] {
 			delete(votes, from)

@@ -110,9 +110,11 @@ func (w *Watch) Run(ctx context.Context) {
 	w.sendNow = make(chan struct{}, 1)
 	w.tests = map[testKey]*storeTest{}
 	w.mu.Unlock()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer w.work.Wait()
 	defer cancel()
+
 	for ctx.Err() == nil {
 		interval := w.updateProbers(ctx)
 		begun := time.Now()
@@ -132,6 +134,7 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.targets, w.failoverAfter = targets, failoverAfter
+
 	wanted := map[string]bool{}
 	for _, t := range targets {
 		wanted[t.Addr] = true
@@ -142,12 +145,14 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 			w.work.Go(func() { w.probeRepeatedly(probeCtx, p) })
 		}
 	}
+
 	for addr, p := range w.probers {
 		if !wanted[addr] {
 			p.stop()
 			delete(w.probers, addr)
 		}
 	}
+
 	w.updateTests(ctx)
 	return Interval(failoverAfter)
 }
@@ -170,11 +175,13 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 		w.mu.Lock()
 		failoverAfter := w.failoverAfter
 		w.mu.Unlock()
+
 		select {
 		case w.slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
+
 		begun := time.Now()
 		timeout := Timeout(failoverAfter)
 		limited, cancel := context.WithTimeout(ctx, timeout)
@@ -184,17 +191,20 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		took := time.Since(begun)
 		if took > 2*timeout {
 			// This process was stopped during the probe, so the result means nothing.
 			w.forgetResult(p)
 			continue
 		}
+
 		w.recordResult(p, begun, err, failoverAfter)
 		if failed && err == nil && w.Returned != nil {
 			w.Returned(p.addr)
 		}
 		failed = err != nil
+
 		interval := Interval(failoverAfter)
 		if failed {
 			interval = min(interval, intervalFailing)
@@ -214,6 +224,7 @@ func (w *Watch) forgetResult(p *prober) {
 func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfter time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	now := time.Now()
 	// After a long gap, as when this process was stopped, we do not know what the copy did meanwhile.
 	interrupted := now.Sub(p.lastTime) > 2*(Interval(failoverAfter)+Timeout(failoverAfter))
@@ -229,6 +240,7 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 		}
 		await.Signal(w.sendNow)
 	}
+
 	p.known = true
 	p.healthy = err == nil
 	p.lastTime = now
@@ -250,6 +262,7 @@ func (w *Watch) SendNow() {
 func (w *Watch) Findings() []Finding {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	refusing := w.refusingTests()
 	texts := 0
 	found := []Finding{}
@@ -258,6 +271,7 @@ func (w *Watch) Findings() []Finding {
 		if p == nil || !p.known {
 			continue
 		}
+
 		f := Finding{
 			Database: t.Database,
 			Copy:     t.Copy,
@@ -270,6 +284,7 @@ func (w *Watch) Findings() []Finding {
 			f.Signs = t.Signs
 			w.addTestResult(&f, t, refusing[t.Database])
 		}
+
 		if f.Text != "" {
 			texts++
 		}
@@ -279,6 +294,7 @@ func (w *Watch) Findings() []Finding {
 		}
 		found = append(found, f)
 	}
+
 	slices.SortFunc(found, func(a, b Finding) int {
 		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.Copy, b.Copy))
 	})

@@ -119,6 +119,7 @@ func (x *expansion) expandTop(limit int) int {
 		}
 		x.begun[ref.Address] = ref.Original
 	}
+
 	members, ok := x.readMembers(ref)
 	if !ok {
 		x.add(Resolved{
@@ -130,6 +131,7 @@ func (x *expansion) expandTop(limit int) int {
 		})
 		x.reached[ref.Original] = true
 	}
+
 	via := x.groupsAbove(len(x.stack))
 	count := 0
 	for ref.Next < len(members) && count < limit {
@@ -140,6 +142,7 @@ func (x *expansion) expandTop(limit int) int {
 			return count
 		}
 	}
+
 	if ref.Next >= len(members) {
 		x.done = append(x.done, GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
 		x.removeTop()
@@ -151,6 +154,8 @@ func (x *expansion) expandTop(limit int) int {
 // on the stack and returns true.
 func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	original := parent.Original
+
+	// Find out what the member is: a recipient r, or a group g.
 	var r Resolved
 	var g *Group
 	a, err := mail.ParseAddress(text)
@@ -169,6 +174,7 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	default:
 		r, g = resolveAddress(x.lookup, a)
 	}
+
 	switch {
 	case g != nil && len(x.begun) < groupsMax:
 		detail := cmp.Or(r.Detail, parent.Detail)
@@ -180,6 +186,7 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	case r.Kind == ToMailbox && r.Detail == "":
 		r.Detail = CheckDetail(x.lookup, r.Address, parent.Detail)
 	}
+
 	r.Original, r.Via = original, via
 	x.reached[original] = true
 	x.add(r)

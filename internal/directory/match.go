@@ -45,16 +45,20 @@ func findMatch(l Lookup, a mail.Address) match {
 		if m.isListed() || !m.domain.HasAddresses() {
 			break
 		}
+
 		g, ok := l.Group(Wildcard+"@"+m.domain.Key(), CurrentVersion)
 		if !ok {
 			break
 		}
+
 		if g.IsCatchAll() {
 			if m.domain.RefusesUnlisted() {
 				m.group = &g
 			}
 			break
 		}
+
+		// The domain is an alias domain, so search again in the domain that it stands for.
 		a.Domain = strings.TrimPrefix(mail.NormalizeAddress(g.Members[0]), Wildcard+"@")
 		m = findListed(l, a)
 	}
@@ -73,6 +77,7 @@ func findListed(l Lookup, a mail.Address) match {
 		}
 		return m
 	}
+
 	if !m.domain.HasAddresses() {
 		return m
 	}
@@ -119,6 +124,7 @@ func (m match) findDestination(l Lookup) Resolved {
 	case d.Kind == Relay:
 		return d.relay(a)
 	}
+
 	// Mailbox servers expect the user in lower case, but a detail may be a token or the name of a folder.
 	user, detail := d.cutDetail(a)
 	a = mail.Address{Local: localKey(user.Local) + detail, Domain: d.Key()}

@@ -62,6 +62,7 @@ func (h NextHop) Settings() string {
 		sum := sha256.Sum256([]byte(h.CA))
 		s = append(s, "ca=sha256:"+hex.EncodeToString(sum[:8]))
 	}
+
 	for _, option := range []struct {
 		name, value string
 		isSet       bool
@@ -79,6 +80,7 @@ func (h NextHop) Settings() string {
 			s = append(s, option.name+option.value)
 		}
 	}
+
 	return strings.Join(s, " ")
 }
 
@@ -168,6 +170,7 @@ func (h NextHop) Validate() error {
 	if err := checkHopAddress(h.Address, anyScheme); err != nil {
 		return fmt.Errorf("address: %w", err)
 	}
+
 	policy := h.Policy()
 	switch {
 	case h.IPVersion != 0 && h.IPVersion != 4 && h.IPVersion != 6:

@@ -115,6 +115,7 @@ func (d Domain) Validate() error {
 	case strings.Trim(d.Delimiters, "+-_.=") != "":
 		return fmt.Errorf("delimiters: %q has characters other than + - _ . =", d.Delimiters)
 	}
+
 	switch d.Kind {
 	case Accepted:
 		if d.NextHop != "" {

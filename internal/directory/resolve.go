@@ -8,16 +8,15 @@ import (
 
 // This file finds the destination of each recipient when a message is accepted: a mailbox database, the
 // next server of another mail system, or none. Start at Resolve. Every member runs this code when it applies
-// the log entry, so the result may depend only on the directory: the list of domains, mailboxes and groups.
+// the log entry, so the result may depend only on the directory, which has an entry for each domain, mailbox and group.
+// A domain or an address is "listed" if the directory has an entry for it.
 //
 // The domain of an address decides:
 //
 //  1. An accepted domain has its mailboxes and groups here. See match.go.
-//  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system. If the domain
-//     has a list, match.go applies to it as well.
+//  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system. If the directory
+//     also has the addresses of that domain (Domain.HasList), match.go applies to it as well.
 //  3. Any other domain uses the default route, which is the domain named "*", if there is one.
-//
-// A domain or an address is "listed" if the directory has an entry for it.
 
 // Lookup finds the objects of the directory, as of one log index.
 type Lookup interface {
@@ -66,7 +65,7 @@ type Resolved struct {
 	Database string      // it is set for ToMailbox
 	Detail   string      // ToMailbox: "+detail" as the sender or a group has written it, if Address lacks it
 	NextHop  string      // it is set for ToRelay
-	Listed   bool        // ToRelay: the directory has the domain, so the next hop is not that of the default route
+	Listed   bool        // ToRelay: the domain is listed, so the next hop is not that of the default route
 	Reply    *mail.Reply // it is set for Failed, and gives the reason
 	Via      []string    // groups that contain Address, the outermost first, at most 16; must not be changed
 }
@@ -93,6 +92,8 @@ func (r Resolved) Key() string {
 func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolved, rest []GroupRef) {
 	l = &groupCache{Lookup: l}
 	x := newExpansion(l, nil)
+
+	// Add the single recipients at once, and collect the groups, which are expanded after them.
 	var groups []GroupRef
 	named := map[string]bool{} // keys of the groups that the envelope has named so far
 	for _, original := range recipients {
@@ -102,6 +103,7 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 				Reply: mail.Replyf(553, "5.1.3", "invalid address")})
 			continue
 		}
+
 		r, g := resolveAddress(l, a)
 		if g == nil {
 			if _, listed := findDomain(l, a); !listed && !relay {
@@ -111,12 +113,14 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 			x.add(r)
 			continue
 		}
+
 		if named[g.Key()] { // by another address
 			continue
 		}
 		named[g.Key()] = true
 		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: r.Detail})
 	}
+
 	slices.Reverse(groups) // the last one is expanded first
 	return x.run(groups, limit)
 }
@@ -194,25 +198,33 @@ func findDomain(l Lookup, a mail.Address) (Domain, bool) {
 }
 
 // Relocate returns the destination that the directory has now for the address of a recipient that was
-// resolved before. It returns false if there is none, or if the address belongs to a group now. If
-// listed is true, the domain was in the directory, and Relocate does not use the default route: mail of
-// a domain that was removed by mistake must not leave the boundary.
+// resolved before. It returns false if there is none, or if the address belongs to a group now.
 //
-// The mail that a forwarding keeps is not forwarded again, and a catch-all does not get the mail of a removed mailbox.
+// listed says that the domain of the address was listed when the recipient was resolved. Relocate then does not relay by
+// the default route, because mail of a domain that was removed by mistake must not leave the boundary.
+//
+// Unlike Resolve, it expands no groups, and follows neither alias domains nor catch-alls. For example:
+//
+//   - Alice forwards her mail to Bob and keeps it, by a group that contains her own address. Relocate returns her
+//     mailbox. If it expanded the group again, Bob would get the message twice.
+//   - Alice's mailbox is removed while mail for it is queued. The catch-all of her domain does not get that mail,
+//     because it was accepted for her.
 func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return r, false
 	}
+
 	m := findListed(l, a)
 	switch {
 	case listed && !m.hasDomain:
 		return r, false
-	case m.domain.Kind == Relay: // the next hop decides about accepted mail, even if the list has changed since
+	case m.domain.Kind == Relay: // the next hop decides about accepted mail, even if the address is no longer listed
 		return m.domain.relay(a), true
 	case m.group != nil && !m.group.KeepsMail():
 		return r, false
 	}
+
 	r = m.findDestination(l)
 	return r, r.Kind != Failed
 }

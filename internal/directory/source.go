@@ -29,6 +29,7 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 		m.Sources = []Source{{Name: source, Aliases: m.Aliases}}
 		return m
 	}
+
 	sources := slices.Clone(old.Sources)
 	if sources == nil {
 		sources = []Source{{}} // an administrator has created the mailbox
@@ -38,10 +39,13 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 		i = len(sources)
 		sources = append(sources, Source{Name: source})
 	}
+
+	// An alias that an administrator has added does not become the import's, so that a later import cannot remove it.
 	if m.Aliases != nil {
 		byHand := slices.DeleteFunc(slices.Clone(old.Aliases), func(a string) bool { return isImported(old.Sources, a) })
 		sources[i].Aliases = slices.DeleteFunc(slices.Clone(m.Aliases), func(a string) bool { return containsAddress(byHand, a) })
 	}
+
 	return Mailbox{
 		Address:  m.Address,
 		Database: m.Database,

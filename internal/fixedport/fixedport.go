@@ -33,6 +33,7 @@ func AddrOfRange(count int) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("find a port: %w", err)
 	}
+
 	low, high := outside(string(text))
 	for range tries {
 		first, isFree := low+rand.IntN(high-low+2-count), true
@@ -47,6 +48,7 @@ func AddrOfRange(count int) (string, error) {
 			return fmt.Sprintf("127.0.0.1:%d", first), nil
 		}
 	}
+
 	return "", fmt.Errorf("find a port: %d ports between %d and %d are in use", tries, low, high)
 }
 

@@ -115,6 +115,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 			if err != nil || !d.Type().IsRegular() || !isInMaildir {
 				return err
 			}
+
 			text, err := os.ReadFile(path)
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
@@ -127,6 +128,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 			return a, fmt.Errorf("audit %s: %w", dir, err)
 		}
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for marker, e := range l.entries {
@@ -135,6 +137,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 				a.Damaged = append(a.Damaged, marker)
 			}
 		}
+
 		n := len(arrived[marker])
 		switch {
 		case e.Acked.IsZero():
@@ -146,6 +149,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 		default:
 			a.Delivered++
 		}
+
 		if n > 1 {
 			a.Duplicates += n - 1
 			if e.Attempts > 1 {
@@ -153,6 +157,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 			}
 		}
 	}
+
 	a.Accepted = a.Delivered + len(a.Lost)
 	return a, nil
 }

@@ -83,12 +83,14 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 		if err == nil {
 			err = s.sendMessage(c, e, n, text)
 		}
+
 		if err == nil {
 			if s.Progress != nil {
 				s.Progress(s.Ledger.Accepted())
 			}
 			return c
 		}
+
 		if refusal, ok := errors.AsType[*textproto.Error](err); ok && refusal.Code >= 500 {
 			s.Ledger.recordRefusal(refusal.Error())
 		}
@@ -185,6 +187,7 @@ func (c *conn) data(text []byte) (id string, err error) {
 	if _, _, err := t.ReadResponse(354); err != nil {
 		return "", err
 	}
+
 	w := t.DotWriter()
 	if _, err := w.Write(text); err != nil {
 		return "", err
@@ -192,6 +195,7 @@ func (c *conn) data(text []byte) (id string, err error) {
 	if err := w.Close(); err != nil {
 		return "", err
 	}
+
 	_, line, err := t.ReadResponse(250)
 	if err != nil {
 		return "", err

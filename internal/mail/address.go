@@ -80,6 +80,7 @@ func parseLocal(s string) (local, rest string, ok bool) {
 		}
 		return s[:i], s[i:], true
 	}
+
 	var b strings.Builder
 	for i := 1; i < len(s); i++ {
 		switch c := s[i]; {
@@ -122,11 +123,13 @@ func isValidDomain(d string) bool {
 	if d == "" || len(d) > domainMax {
 		return false
 	}
+
 	if literal, ok := strings.CutPrefix(d, "["); ok { // such as [192.0.2.1]
 		literal, ok = strings.CutSuffix(literal, "]")
 		isPlain := IsASCII(literal) && IsPrintable(literal) && !strings.ContainsAny(literal, "[]\\ <>@\"")
 		return ok && literal != "" && isPlain
 	}
+
 	for label := range strings.SplitSeq(d, ".") {
 		if label == "" || len(label) > labelMax || label[0] == '-' || label[len(label)-1] == '-' {
 			return false

@@ -48,6 +48,7 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	if s.inBody {
 		return PartBody, p, nil
 	}
+
 	line := p
 	if i := bytes.IndexByte(p, '\n'); i >= 0 {
 		line = p[:i+1]
@@ -59,17 +60,20 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	if s.fromLine != nil {
 		return s.flushFromLine(line, p)
 	}
+
 	// A new line begins. If this piece has too little of it to tell its kind, collect it in lineStart.
 	if len(s.lineStart) == 0 && (endsLine(line) || isDecided(line)) {
 		kind, part = s.beginOrDefer(line)
 		return kind, part, p[len(line):]
 	}
+
 	n := min(len(line), lineStartMax-len(s.lineStart))
 	s.lineStart = append(s.lineStart, line[:n]...)
 	line = s.lineStart
 	if !endsLine(line) && !isDecided(line) {
 		return PartNone, nil, nil
 	}
+
 	s.lineStart = s.lineStart[:0]
 	kind, part = s.beginOrDefer(line)
 	return kind, part, p[n:]
@@ -141,6 +145,7 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 	case s.more == PartNone && mboxLine.Match(line): // only above the first field
 		return PartOmitted
 	}
+
 	s.inBody = true // any other line ends the header
 	if string(line) == "\r\n" || string(line) == "\n" {
 		return PartSeparator

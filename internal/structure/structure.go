@@ -46,6 +46,7 @@ func ReadTree(t *testing.T) []*File {
 		if err != nil || name == "." {
 			return err
 		}
+
 		isIgnored := strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata"
 		if d.IsDir() && isIgnored {
 			return fs.SkipDir
@@ -53,6 +54,7 @@ func ReadTree(t *testing.T) []*File {
 		if d.IsDir() || !strings.HasSuffix(name, ".go") {
 			return nil
 		}
+
 		f, err := parseFile(tree, name)
 		files = append(files, f)
 		return err
@@ -84,6 +86,7 @@ func parseFile(tree fs.FS, name string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f := &File{
 		Path:      name,
 		Dir:       path.Dir(name),
@@ -96,6 +99,7 @@ func parseFile(tree fs.FS, name string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, spec := range f.Syntax.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
 		if err != nil {
