@@ -114,6 +114,7 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 		s.stats.countAuth(authLimited)
 		return reply.AuthBlocked.Reply()
 	}
+
 	ctx, cancel := context.WithTimeout(s.ctx, authTime)
 	defer cancel()
 	user, err := s.cfg.Users.Authenticate(ctx, users.Login{
@@ -136,6 +137,7 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 		s.log.Error("cannot check a password", "session", cl.session, "error", err)
 		return reply.AuthUnavailable.Reply()
 	}
+
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", mail.CleanText(name, heloMax))
 	await.Sleep(s.ctx, time.Duration(attempt.delays)*s.cfg.GuessDelay)

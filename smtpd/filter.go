@@ -93,6 +93,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			return strings.EqualFold(other, addr.String())
 		})
 	}
+
 	var removed bool  // the milter has removed a recipient
 	var added bool    // a recipient that the milter wants to add is in the envelope
 	var refused error // why the last new recipient was not added
@@ -105,6 +106,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			}
 		}
 	}
+
 	for _, addr := range changes.Added {
 		if index(addr) >= 0 {
 			added = true
@@ -120,10 +122,12 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			refused = err
 			continue
 		}
+
 		addRecipient(env, addr.String(), mail.DSNParams{})
 		env.Relay = true // the recipients of the client were verified with the rights of the client
 		added = true
 	}
+
 	if removed && refused != nil && !added {
 		return fmt.Errorf("milter %s has replaced the recipients, but no new recipient is acceptable: %v",
 			changes.Filter, refused)

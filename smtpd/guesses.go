@@ -55,21 +55,25 @@ func (g *guesses) startAttempt(address, network, name string, now time.Time) (a 
 	name = name[:min(len(name), heloMax)] // no user has a longer name
 	name = strings.ToLower(name)          // Dovecot may ignore the case
 	a.pair = "pair " + address + " " + name
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.fails.rotate(now, guessWindow)
 	g.known.rotate(now, knownWindow)
+
 	networkKey := "network " + network
 	a.keys = []string{"address " + address, networkKey}
 	a.known = g.known.count(a.pair) > 0
 	if a.known {
 		a.keys = []string{a.pair}
 	}
+
 	failed := g.fails.count(a.keys[0]) // from the address, or by the known user from there
 	isNetworkBlocked := !a.known && g.fails.count(networkKey) >= networkGuessesMax
 	if failed >= guessesMax || isNetworkBlocked {
 		return a, false
 	}
+
 	for _, key := range a.keys {
 		g.fails.add(key, 1)
 	}

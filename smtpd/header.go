@@ -66,6 +66,7 @@ func (h *header) addPart(kind mail.FieldPart, part []byte) {
 		h.endField()
 		return
 	}
+
 	h.has8Bit = h.has8Bit || has8Bit(part)
 	part = bytes.TrimRight(part, "\r\n")
 	h.text = append(h.text, part[:min(len(part), fieldMax-len(h.text))]...)
@@ -109,6 +110,7 @@ func (h *header) endField() {
 			*s = mail.CleanText(string(h.text), fieldMax)
 		}
 	}
+
 	switch h.name {
 	case "received":
 		h.hops++
@@ -127,6 +129,7 @@ func (h *header) endField() {
 			h.fields.Subject = decodeSubject(string(h.text))
 		}
 	}
+
 	h.name = ""
 }
 

@@ -130,17 +130,20 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 		exempt:   !ip.IsValid() || containsAddr(s.cfg.Limits.Exempt, addr), // without an address, nothing can be counted
 	}
 	c.Owner = cl
+
 	// A stranger behind a load balancer was admitted as known, and now needs an ordinary place.
 	wronglyKnown := c.Place.IsKnown() && !s.isKnown(addr, listener)
 	if wronglyKnown && !s.reservePlace(c, false) {
 		return s.rejectConnection(addr, reply.Busy)
 	}
+
 	if cl.exempt {
 		return nil
 	}
 	if !s.rates.connections.Allow(cl.network, cl.since) {
 		return s.rejectConnection(addr, reply.ConnectionRate)
 	}
+
 	s.mu.Lock()
 	tooMany := s.cfg.Limits.SessionsPerClient > 0 && s.perClient[cl.network] >= s.cfg.Limits.SessionsPerClient
 	if !tooMany {
@@ -251,6 +254,7 @@ func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) 
 	if !isLimited || cl.exempt || cl.mayRelay(c) {
 		return err
 	}
+
 	if isUnknown {
 		switch turn, ok := s.rates.unknown.Delay(network, time.Now(), unknownWaitMax); {
 		case ok:
@@ -261,6 +265,7 @@ func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) 
 			wait = unknownWaitMax
 		}
 	}
+
 	if wait > 0 {
 		s.stats.countLimit(reply.UnknownRate.Limit)
 		// The connection may lose its place during the delay. Otherwise clients could fill all

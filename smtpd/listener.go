@@ -158,6 +158,7 @@ func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
 		Refused:         s.recordRejection,
 		Closed:          s.connectionClosed,
 	}
+
 	if port.TLS != TLSOff {
 		cfg.TLS = port.Certificate
 	}

@@ -38,6 +38,7 @@ func (s *Server) lookUpName(addr netip.Addr) *nameLookup {
 	if s.cfg.Resolver == nil || !addr.IsGlobalUnicast() {
 		return nil
 	}
+
 	l := &nameLookup{done: make(chan struct{})}
 	go func() {
 		defer close(l.done)
@@ -50,6 +51,7 @@ func (s *Server) lookUpName(addr netip.Addr) *nameLookup {
 			l.failed = true
 			return
 		}
+
 		var err error
 		l.name, err = findConfirmedName(ctx, s.cfg.Resolver, addr)
 		dnsErr, ok := errors.AsType[*net.DNSError](err)

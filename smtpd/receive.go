@@ -47,9 +47,12 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 			up.Abort()
 		}
 	}()
+
+	// The filters may refuse the message before its content is read.
 	if err := s.filter.Data(); err != nil {
 		return nil, err
 	}
+
 	// Filters may change the message, so it is inspected twice then: as it arrives, and as it is stored.
 	stored := s.newInspector(up)
 	arriving := stored
@@ -59,12 +62,14 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	if err := copyMessage(arriving, m); err != nil {
 		return nil, err
 	}
+
 	ended := time.Now()
 	missing := s.completeFields(&arriving.fields)
 	verdict, err := s.filter.End(missing)
 	if err != nil {
 		return nil, err
 	}
+
 	sub := mail.Submission{
 		Envelope:   s.tx.copyEnvelope(),
 		Trace:      s.newTrace(),
@@ -79,19 +84,24 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		by := cmp.Or(verdict.Discarded, "all recipients removed")
 		return s.discardMessage(s.tx.copyEnvelope(), arriving.fields, by, m.Size()), nil
 	}
+
+	// With filters, the upload has got nothing so far. Store the message as they have left it.
 	if s.filter != nil {
 		if err := s.filter.CopyMessage(stored); err != nil {
 			return nil, err
 		}
 		missing = nil // the fields are in the content now
 	}
+
 	sub.Fields = stored.fields
 	sub.Overlay = stored.overlay(strings.Join(missing, ""))
 	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.body8Bit)
+
 	if took := time.Since(ended); took > filterTimeMax {
 		return nil, fmt.Errorf("the mail filters took %v after the end of the message, "+
 			"so the client may have given up; it must send the message again", took)
 	}
+
 	aborted = false // from here on, only Commit decides on the message
 	started := time.Now()
 	id, err := up.Commit(s.srv.ctx, sub)
@@ -99,6 +109,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	if err != nil {
 		return nil, fmt.Errorf("commit message: %w", err)
 	}
+
 	s.srv.stats.countReceived(m.Size())
 	s.logReceived(id, sub, "size", m.Size(),
 		"took_ms", time.Since(begun).Milliseconds(), "commit_ms", time.Since(started).Milliseconds())

@@ -122,6 +122,7 @@ type Server struct {
 func New(cfg Config) *Server {
 	cfg.GuessDelay = cmp.Or(cfg.GuessDelay, time.Second)
 	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
+
 	reserved := cfg.Limits.Sessions / 4 // for our own users and servers
 	s := &Server{
 		cfg:          cfg,
@@ -136,6 +137,7 @@ func New(cfg Config) *Server {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.draining, s.startDraining = context.WithCancel(context.Background())
+
 	s.smtp = smtp.NewServer(smtp.BackendFunc(s.newSession))
 	s.smtp.Domain = cfg.Hostname
 	s.smtp.MaxLineLength = 0     // package wire limits commands; this limit would apply to messages, too

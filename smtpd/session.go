@@ -130,6 +130,7 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 	if from == "" {
 		return "", nil
 	}
+
 	addr, ok := parseAddress(command, from)
 	switch {
 	case !ok:
@@ -137,6 +138,7 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 	case addr.UTF8() && !utf8:
 		return "", reply.UTF8NotRequested.Reply()
 	}
+
 	path := addr.String()
 	isRestricted := cl.user != nil && cl.listener.SenderCheck
 	if isRestricted && !maySendAs(cl.user, path, s.cfg.DefaultDomain) && !s.isOwnAddress(cl.user, addr) {
@@ -165,6 +167,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	case len(tx.accepted) >= limit:
 		return reply.TooManyRecipients.Reply()
 	}
+
 	addr, ok := parseAddress(s.conn.Command(), to)
 	switch {
 	case !ok:
@@ -176,6 +179,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if err != nil {
 		return err
 	}
+
 	text := addr.String()
 	textBytes := 3*len(text) + len(dsn.Original) // go-smtp, tx.accepted and the envelope each keep the address
 	if err := s.srv.reserveMemory(tx, textBytes); err != nil {
@@ -184,6 +188,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if err := s.srv.checkRecipientRate(s.client); err != nil {
 		return err
 	}
+
 	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.charged); err != nil {
 		return err
 	}
@@ -196,6 +201,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if err := s.filter.Rcpt(text, esmtpParameters(s.conn.Command())); err != nil {
 		return err
 	}
+
 	tx.accepted[text] = true
 	addRecipient(&tx.env, text, dsn)
 	return nil

@@ -35,6 +35,7 @@ func decodeSubject(value string) string {
 		if strings.TrimSpace(between) == "" {
 			between = "" // RFC 2047 §6.2
 		}
+
 		if between != "" || !strings.EqualFold(wordCharset, charset) {
 			text += convertCharset(pending, charset) + between
 			pending, charset = nil, wordCharset
@@ -42,6 +43,7 @@ func decodeSubject(value string) string {
 		pending = append(pending, decodeWord(encoding, encoded)...)
 		end = at[1]
 	}
+
 	text += convertCharset(pending, charset) + value[end:]
 	// Some programs send "ä" as a letter and an accent, which no search for a typed "ä" would find.
 	return mail.CleanText(norm.NFC.String(text), fieldMax)

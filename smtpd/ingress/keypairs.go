@@ -20,6 +20,7 @@ func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 		pair, err := tls.X509KeyPair(certificatesPEM, keysPEM)
 		return keyPairs{pair}, err
 	}
+
 	var chains keyPairs
 	for _, block := range findBlocks(certificatesPEM, "CERTIFICATE") {
 		unusedKeys := len(keys)
@@ -30,14 +31,19 @@ func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 			}
 			return err == nil
 		})
+
+		// A certificate that matches no key belongs to the chain before it.
 		if len(keys) == unusedKeys && len(chains) > 0 {
 			last := &chains[len(chains)-1]
 			last.Certificate = append(last.Certificate, block.Bytes)
 		}
 	}
+
 	if len(keys) > 0 {
 		return nil, fmt.Errorf("only %d of %d keys have a certificate; add the missing one to tls-cert", len(chains), len(chains)+len(keys))
 	}
+
+	// RSA is the second choice, so another kind of key comes first.
 	if i := slices.IndexFunc(chains, func(c tls.Certificate) bool { return c.Leaf.PublicKeyAlgorithm != x509.RSA }); i > 0 {
 		chains[0], chains[i] = chains[i], chains[0]
 	}

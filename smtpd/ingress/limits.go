@@ -69,6 +69,7 @@ func (l *Limits) complete() error {
 	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
 	l.MessagesPerSession = cmp.Or(l.MessagesPerSession, 1000)
 	l.RateMin = cmp.Or(l.RateMin, 100)
+
 	out := smtpd.Limits{
 		Sessions:          l.SessionsMax,
 		Commands:          l.CommandsMax,
@@ -87,11 +88,13 @@ func (l *Limits) complete() error {
 	case out.Recipients < 1 || out.Recipients > recipientsMost:
 		return fmt.Errorf("recipients-max: %d: want 1 to %d", out.Recipients, recipientsMost)
 	}
+
 	l.EarlyTalkers = cmp.Or(l.EarlyTalkers, "refuse")
 	if l.EarlyTalkers != "refuse" && l.EarlyTalkers != "allow" {
 		return fmt.Errorf("early-talkers: %q: want refuse or allow", l.EarlyTalkers)
 	}
 	out.EarlyTalkers = l.EarlyTalkers == "allow"
+
 	var err error
 	if out.Exempt, err = parseNetworks(l.ExemptNetworks, ""); err != nil {
 		return fmt.Errorf("exempt-networks: %w", err)
@@ -99,6 +102,7 @@ func (l *Limits) complete() error {
 	if err := l.completeRates(&out); err != nil {
 		return err
 	}
+
 	l.limits = out
 	return l.completeTimes(&l.limits)
 }
@@ -149,6 +153,7 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 			return fmt.Errorf("%s: %s: want %s to %s", setting.key, *setting.text,
 				mail.FormatDuration(setting.least), mail.FormatDuration(setting.most))
 		}
+
 		*setting.text = mail.FormatDuration(d)
 		*setting.value = d
 	}

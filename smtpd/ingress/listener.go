@@ -91,9 +91,11 @@ func (c *Config) Complete() error {
 	if c.Auth.Users != "" && c.Auth.Dovecot != "" {
 		return errors.New("auth: want either users or dovecot, not both")
 	}
+
 	if err := c.Limits.complete(); err != nil {
 		return fmt.Errorf("limits.%w", err)
 	}
+
 	c.listeners = slices.Clone(c.Listeners)
 	if c.Listen != "" {
 		c.listeners = slices.Insert(c.listeners, 0, Listener{Listen: c.Listen, Role: smtpd.MX.String(), RelayNetworks: c.RelayNetworks})
@@ -103,6 +105,7 @@ func (c *Config) Complete() error {
 			return fmt.Errorf("listener: %q: %w", c.listeners[i].Listen, err)
 		}
 	}
+
 	return c.completeMilters()
 }
 
@@ -116,6 +119,8 @@ func (l *Listener) complete(c *Config) error {
 	if (l.TLSCert == "") != (l.TLSKey == "") {
 		return errors.New("tls-cert and tls-key: want both or none")
 	}
+
+	// The role and the certificate decide the default for TLS.
 	l.TLSCert, l.TLSKey = cmp.Or(l.TLSCert, c.TLSCert), cmp.Or(l.TLSKey, c.TLSKey)
 	policy := smtpd.TLSOff
 	switch {
@@ -128,6 +133,7 @@ func (l *Listener) complete(c *Config) error {
 	if err := l.tls.UnmarshalText([]byte(l.TLS)); err != nil {
 		return fmt.Errorf("tls: %w", err)
 	}
+
 	switch {
 	case l.tls != smtpd.TLSOff && l.TLSCert == "":
 		return fmt.Errorf("tls: %s needs tls-cert and tls-key, here or in [smtp]", l.TLS)
@@ -137,6 +143,7 @@ func (l *Listener) complete(c *Config) error {
 		return errors.New("relay-networks and relay-clients: all clients of a submission listener must authenticate; " +
 			"use another listener with the role internal")
 	}
+
 	if err := l.completeAuth(c); err != nil {
 		return err
 	}
@@ -170,6 +177,7 @@ func (l *Listener) completeRelay() (err error) {
 	if l.relay, err = parseNetworks(l.RelayNetworks, "which would make an open relay"); err != nil {
 		return fmt.Errorf("relay-networks: %w", err)
 	}
+
 	hasNames := false // a client is listed by name, and not by fingerprint
 	for _, client := range l.RelayClients {
 		fingerprint, isFingerprint := strings.CutPrefix(client, fingerprintPrefix)
@@ -181,6 +189,7 @@ func (l *Listener) completeRelay() (err error) {
 			return fmt.Errorf("relay-clients: %q: want %s and 64 hexadecimal digits", client, fingerprintPrefix)
 		}
 	}
+
 	switch {
 	case len(l.RelayClients) > 0 && l.tls == smtpd.TLSOff:
 		return errors.New("relay-clients: client certificates need TLS, but tls is off")
@@ -189,6 +198,7 @@ func (l *Listener) completeRelay() (err error) {
 	case l.ClientCA != "" && !hasNames:
 		return errors.New("client-ca: want names of clients in relay-clients, too")
 	}
+
 	if l.proxyFrom, err = parseNetworks(l.ProxyFrom, "so any client could claim a false address"); err != nil {
 		return fmt.Errorf("proxy-from: %w", err)
 	}

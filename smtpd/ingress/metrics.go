@@ -19,6 +19,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 	w.Counter("smtp_received_bytes_total", "Size of all accepted messages, in bytes.", float64(s.Bytes))
 	w.Counter("smtp_discarded_messages_total", "Messages that got the reply 250, but were discarded because of a milter.",
 		float64(s.Discarded))
+
 	for r, n := range s.Rejects {
 		w.Counter("smtp_rejects_total", "Negative replies by stage and code.",
 			float64(n), "stage", r.Stage, "code", strconv.Itoa(r.Code))
@@ -29,10 +30,12 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 				"limited (too many failures before).",
 			float64(s.Auth[result]), "result", result)
 	}
+
 	for _, cert := range certificates.Lives() {
 		w.Gauge("smtp_certificate_expiry_seconds", "Time until an SMTP certificate expires, by its file.",
 			time.Until(cert.Until).Seconds(), "file", cert.File)
 	}
+
 	for name, n := range s.Limited {
 		w.Counter("smtp_limited_total", "Negative replies because of a limit, by its setting; see docs/smtp.md.",
 			float64(n), "limit", name)
@@ -41,6 +44,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 		float64(s.ProxyErrors))
 	w.Counter("smtp_tls_errors_total", "Failed TLS handshakes of SMTP clients; the log has the reasons.",
 		float64(s.TLSErrors))
+
 	w.Histogram("smtp_commit_seconds", "Time from the end of a message to the reply.",
 		s.Commit.Total, s.Commit.Sum, s.Commit.Buckets)
 }

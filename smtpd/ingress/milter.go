@@ -43,6 +43,7 @@ func (c *Config) completeMilters() error {
 		}
 		names = append(names, m.Name)
 	}
+
 	for i := range c.listeners {
 		l := &c.listeners[i]
 		if l.Milters == nil {
@@ -65,6 +66,7 @@ func (m *Milter) complete() error {
 	if err := m.cfg.WhenAway.UnmarshalText([]byte(cmp.Or(m.WhenAway, "tempfail"))); err != nil {
 		return fmt.Errorf("when-away: %w", err)
 	}
+
 	for _, timeout := range []struct {
 		key, text string
 		value     *time.Duration
@@ -85,6 +87,7 @@ func (m *Milter) complete() error {
 		}
 		*timeout.value = d
 	}
+
 	if m.ConnectionsMax < 0 {
 		return fmt.Errorf("connections-max: %d: want 0 or more", m.ConnectionsMax)
 	}
@@ -95,6 +98,7 @@ func (m *Milter) complete() error {
 		}
 		m.cfg.SizeMax = n
 	}
+
 	_, err := milter.New(m.cfg) // only to check the address; it does not connect
 	if err != nil {
 		return fmt.Errorf("address: %w", err)

@@ -71,6 +71,7 @@ func (p *Ports) checkPort(l *port) string {
 		l.open = open
 		p.Serve(open, rules)
 	}
+
 	switch {
 	case err == nil:
 		return ""
@@ -106,6 +107,7 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 	if l.tls == smtpd.TLSOff {
 		return rules, nil
 	}
+
 	cert, err := p.Certificates.open(l.TLSCert, l.TLSKey, l.clients != nil)
 	rules.Certificate = cert.currentConfig
 	if l.clients != nil {
@@ -114,6 +116,7 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 			_, err = l.clients.refresh()
 		}
 	}
+
 	if err == nil && l.auth != smtpd.AuthOff {
 		err = checkUsers(p.Users)
 	}

@@ -17,6 +17,7 @@ import (
 func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[string][]string) {
 	values = map[string]string{"smtp.auth": "off"}
 	lists = map[string][]string{}
+
 	limits := reflect.ValueOf(&c.Limits).Elem() // by reflection, so that a new limit is not forgotten
 	for f, v := range limits.Fields() {
 		key := "smtp.limits." + f.Tag.Get("toml")
@@ -30,12 +31,14 @@ func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[stri
 			values[key] = fmt.Sprint(v)
 		}
 	}
+
 	switch u := u.(type) {
 	case *users.File:
 		values["smtp.auth"] = u.Summary()
 	case users.Dovecot:
 		values["smtp.auth"] = "Dovecot"
 	}
+
 	for i := range c.listeners {
 		l := &c.listeners[i]
 		for _, p := range l.relay {
@@ -43,6 +46,7 @@ func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[stri
 		}
 		lists["relay-clients"] = append(lists["relay-clients"], l.RelayClients...)
 	}
+
 	for key := range lists {
 		slices.Sort(lists[key])
 		lists[key] = slices.Compact(lists[key])

@@ -99,6 +99,7 @@ func (c *relayClients) identify(state tls.ConnectionState) (string, bool) {
 	if len(state.PeerCertificates) == 0 {
 		return "", false
 	}
+
 	leaf := state.PeerCertificates[0]
 	now := time.Now()
 	sum := sha256.Sum256(leaf.Raw)
@@ -107,6 +108,7 @@ func (c *relayClients) identify(state tls.ConnectionState) (string, bool) {
 	if isValid && slices.Contains(c.fingerprints, fingerprint) {
 		return fingerprintPrefix + fingerprint, true
 	}
+
 	leafNames := slices.Concat([]string{leaf.Subject.CommonName}, leaf.DNSNames, leaf.EmailAddresses)
 	for _, name := range c.names {
 		hasName := slices.ContainsFunc(leafNames, func(n string) bool { return strings.EqualFold(n, name) })

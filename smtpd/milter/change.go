@@ -102,10 +102,12 @@ func (s *Session) applyChanges(p *peer, list *changeList) error {
 			return err
 		}
 	}
+
 	s.result.Recipients = append(s.result.Recipients, recipients)
 	if headerChanges > 0 {
 		applied = append(applied, fmt.Sprintf("header changes: %d", headerChanges))
 	}
+
 	if list.body != nil {
 		if err := s.spool.extend(list.body, list.cleaner.Finish()); err != nil {
 			return err
@@ -113,6 +115,7 @@ func (s *Session) applyChanges(p *peer, list *changeList) error {
 		s.body = *list.body
 		applied = append(applied, "body replaced")
 	}
+
 	if len(applied) > 0 {
 		summary := mail.CleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
 		s.result.Filtered = append(s.result.Filtered, summary)

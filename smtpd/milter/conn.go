@@ -140,6 +140,7 @@ func (c *conn) negotiate(timeout time.Duration) error {
 	if err := c.flush(timeout); err != nil {
 		return err
 	}
+
 	code, data, err := c.receive(timeout)
 	if err != nil {
 		return err
@@ -147,6 +148,7 @@ func (c *conn) negotiate(timeout time.Duration) error {
 	if code != cmdOptions || len(data) < 12 {
 		return fmt.Errorf("answer %q of %d bytes to the options: %w", code, len(data), errProtocol)
 	}
+
 	c.version = binary.BigEndian.Uint32(data)
 	c.flags = binary.BigEndian.Uint32(data[8:])
 	if c.version < 2 || c.version > versionMax {
@@ -212,6 +214,7 @@ func (c *conn) readPacket() (code byte, data []byte, err error) {
 		}
 		code, size = head[4], int64(binary.BigEndian.Uint32(head[:]))-1 // the length includes the code
 	}
+
 	switch {
 	case code == rspReplaceBody && size > 0:
 		c.bodyLeft = max(size-chunkMax, 0)
@@ -221,6 +224,7 @@ func (c *conn) readPacket() (code byte, data []byte, err error) {
 	case size > changesMax || size < 0:
 		return 0, nil, fmt.Errorf("packet of %d bytes: %w", size+1, errProtocol)
 	}
+
 	data = make([]byte, size)
 	_, err = io.ReadFull(c.r, data)
 	return code, data, err

@@ -82,6 +82,7 @@ func New(cfg Config) (*Filter, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cfg.Connect = cmp.Or(cfg.Connect, 30*time.Second)
 	cfg.Command = cmp.Or(cfg.Command, 30*time.Second)
 	cfg.Content = cmp.Or(cfg.Content, 5*time.Minute)
@@ -92,6 +93,7 @@ func New(cfg Config) (*Filter, error) {
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
+
 	return &Filter{
 		cfg:     cfg,
 		log:     cfg.Logger.With("milter", cfg.Name),

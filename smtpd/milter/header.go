@@ -72,11 +72,13 @@ func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 		index = int(min(binary.BigEndian.Uint32(data), uint32(len(m.header))))
 		data = data[4:]
 	}
+
 	name, rest, hasValue := bytes.Cut(data, []byte{0})
 	if !hasValue || !validName.Match(name) {
 		return fmt.Errorf("invalid header field %.100q", name)
 	}
 	value := cutString(rest)
+
 	if c.code == rspChangeHeader {
 		index = m.header.find(string(name), index)
 		if index < len(m.header) {
@@ -86,6 +88,7 @@ func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 			return nil
 		}
 	}
+
 	if !hasLeadingSpace {
 		value = " " + value
 	}

@@ -57,6 +57,7 @@ func (s *Session) Write(data []byte) (int, error) {
 		defer p.unlockConn()
 		return p.lockConn() // the client is not idle, so other sessions must not take its connection
 	})
+
 	for rest := data; len(rest) > 0 && err == nil; {
 		var kind mail.FieldPart
 		var part []byte
@@ -115,6 +116,7 @@ func (s *Session) checkMessage(p *peer) error {
 			return err
 		}
 	}
+
 	macros := []string{"i", s.id}
 	if err := p.ask(cmdEOH, nil, macros); err != nil || p.done {
 		return err
@@ -122,6 +124,7 @@ func (s *Session) checkMessage(p *peer) error {
 	if err := s.sendBody(p); err != nil || p.done {
 		return err
 	}
+
 	changes := changeList{spool: &s.spool, bodyMax: s.size + growthMax}
 	if err := p.askFinal(macros, changes.add); err != nil || p.discards {
 		return err

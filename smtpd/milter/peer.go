@@ -48,10 +48,12 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 	if p.refusal != nil || p.done {
 		return p.refusal
 	}
+
 	if p.conn != nil && !p.conn.slot.lock() {
 		p.conn = nil // another session has taken the connection since the last message
 	}
 	p.inMessage = true
+
 	if p.conn == nil {
 		var err error
 		if p.conn, err = p.filter.open(ctx); err != nil {
@@ -63,6 +65,7 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 			return err
 		}
 	}
+
 	if sender.sameGreeting(p.greeted) {
 		return nil
 	}
@@ -104,6 +107,7 @@ func (p *peer) ask(cmd byte, data []byte, macros []string) error {
 	if !p.conn.wantsCommand(cmd) {
 		return nil
 	}
+
 	if len(macros) > 0 {
 		p.conn.addPacket(cmdMacro, append([]byte{cmd}, encodeStrings(macros...)...))
 	}
@@ -113,6 +117,7 @@ func (p *peer) ask(cmd byte, data []byte, macros []string) error {
 	if err := p.conn.flush(timeout); err != nil {
 		return fmt.Errorf("send %q: %w", cmd, err)
 	}
+
 	if !p.conn.answersCommand(cmd) {
 		return nil
 	}
@@ -132,12 +137,14 @@ func (p *peer) askFinal(macros []string, collect func(change) error) error {
 		return err
 	}
 	defer p.unlockConn()
+
 	p.conn.addPacket(cmdMacro, append([]byte{cmdEnd}, encodeStrings(macros...)...))
 	p.conn.addPacket(cmdEnd, nil)
 	begun := time.Now()
 	if err := p.conn.flush(p.filter.cfg.Content); err != nil {
 		return fmt.Errorf("send the end of the message: %w", err)
 	}
+
 	for {
 		code, data, err := p.conn.receive(p.filter.cfg.Content)
 		if err != nil {
@@ -174,6 +181,7 @@ func (p *peer) timeout(cmd byte) time.Duration {
 func (p *peer) handleAnswer(cmd, code byte, data []byte) error {
 	aboutClient := cmd == cmdConnect || cmd == cmdHelo
 	p.answered = p.answered || !aboutClient
+
 	switch code {
 	case rspContinue:
 		if cmd == cmdEnd {
@@ -224,11 +232,13 @@ func (p *peer) handleRefusal(cmd, code byte, data []byte) error {
 			return fmt.Errorf("reply %.100q: %w", data, errProtocol)
 		}
 	}
+
 	if r.Temporary() {
 		p.filter.countVerdict("tempfail")
 	} else {
 		p.filter.countVerdict("reject")
 	}
+
 	switch cmd {
 	case cmdRcpt:
 		return r

@@ -27,6 +27,7 @@ func parseReply(data []byte) *mail.Reply {
 	if err != nil || code < 400 || code > 599 {
 		return nil
 	}
+
 	enhanced := text[:1] + ".7.1" // unless the filter names a code: refused by policy (RFC 3463)
 	var lines []string
 	for i, line := range strings.FieldsFunc(text, func(c rune) bool { return c == '\r' || c == '\n' }) {
@@ -39,6 +40,7 @@ func parseReply(data []byte) *mail.Reply {
 		}
 		lines = append(lines, rest)
 	}
+
 	words := mail.CleanText(strings.ReplaceAll(strings.Join(lines, " "), "%%", "%"), replyMax)
 	switch {
 	case words != "":

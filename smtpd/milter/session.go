@@ -54,6 +54,7 @@ func (s *Session) Mail(sender Sender) error {
 	if s == nil {
 		return nil
 	}
+
 	s.Abort()
 	s.messages++
 	s.message = message{
@@ -62,12 +63,14 @@ func (s *Session) Mail(sender Sender) error {
 		header:  make(header, 1),
 		spool:   spool{dir: s.client.SpoolDir},
 	}
+
 	for _, p := range s.peers {
 		p.startMessage()
 		if p.filter.isTooLarge(sender.Size) {
 			p.skipLarge()
 		}
 	}
+
 	return s.askAll(func(p *peer) error {
 		if err := p.introduce(s.ctx, &s.client, &sender); err != nil || p.done {
 			return err

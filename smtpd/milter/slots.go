@@ -58,6 +58,7 @@ func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, err
 		if revoked != nil {
 			revoked.conn.quit()
 		}
+
 		left := time.Until(end)
 		switch {
 		case s != nil:
@@ -65,6 +66,7 @@ func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, err
 		case left <= 0:
 			return nil, errBusy
 		}
+
 		select {
 		case <-changed:
 		case <-time.After(min(retryIn, left)):

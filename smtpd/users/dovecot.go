@@ -82,6 +82,7 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 	if err := readHandshake(lines); err != nil {
 		return User{}, err
 	}
+
 	remote := ""
 	if l.Client.IsValid() {
 		remote = "\trip=" + l.Client.String()
@@ -91,6 +92,7 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 	if _, err := fmt.Fprintf(conn, request, remote, response); err != nil {
 		return User{}, err
 	}
+
 	line, err := nextLine(lines)
 	if err != nil {
 		return User{}, err
@@ -106,6 +108,7 @@ func readHandshake(lines *bufio.Scanner) error {
 		if err != nil {
 			return err
 		}
+
 		fields := strings.Split(line, "\t")
 		switch fields[0] {
 		case "VERSION":
@@ -137,6 +140,7 @@ func parseResult(line string) (User, error) {
 	if len(fields) < 2 || fields[1] != "1" {
 		return User{}, errors.New("unexpected answer")
 	}
+
 	switch fields[0] {
 	case "OK":
 		for _, p := range fields[2:] {

@@ -111,6 +111,7 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
+
 	// Lock the directory, because the file itself is replaced.
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
@@ -120,11 +121,13 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX); err != nil {
 		return fmt.Errorf("change users: lock %s: %w", dir.Name(), err)
 	}
+
 	old, _, err := readFile(path)
 	isNew := create && errors.Is(err, os.ErrNotExist)
 	if err != nil && !isNew {
 		return err
 	}
+
 	var lines []string
 	for l := range strings.Lines(old) {
 		lines = append(lines, strings.TrimSuffix(l, "\n"))
@@ -132,6 +135,7 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	if lines, err = change(lines); err != nil {
 		return err
 	}
+
 	var text []byte
 	for _, l := range lines {
 		text = append(text, l+"\n"...)

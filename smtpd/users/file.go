@@ -200,6 +200,7 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	if !isValidName(l.Name) || len(l.Password) > passwordMax {
 		return User{}, ErrDenied
 	}
+
 	e, known := findEntry(f.currentEntries(), l.Name)
 	matches, err := f.matchInTurn(ctx, l, e.hash) // also for an unknown name
 	if err != nil {
@@ -208,6 +209,7 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	if !matches || !known {
 		return User{}, ErrDenied
 	}
+
 	user := e.user
 	user.Recheck = func(context.Context) error {
 		current, known := findEntry(f.currentEntries(), l.Name)

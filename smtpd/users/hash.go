@@ -62,6 +62,7 @@ func ParseHash(s string) (h Hash, err error) {
 		return h, ErrHash
 	}
 	parameters, salt, key := parts[0], parts[1], parts[2]
+
 	var threads uint32
 	if !parseParameters(parameters, map[string]*uint32{"m": &h.memory, "t": &h.time, "p": &threads}) {
 		return h, ErrHash
@@ -73,6 +74,7 @@ func ParseHash(s string) (h Hash, err error) {
 			ErrHash, h.memory, h.time, threads, memoryMax, timeMax, threadsMax)
 	}
 	h.threads = uint8(threads)
+
 	decode := base64.RawStdEncoding.Strict().DecodeString
 	h.salt, err = decode(salt)
 	if err != nil || len(h.salt) < saltMin || len(h.salt) > bytesMax {

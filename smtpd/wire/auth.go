@@ -42,6 +42,7 @@ func (c *Conn) logIn(arg string) error {
 	if known {
 		c.setCommand("AUTH", "AUTH "+name)
 	}
+
 	switch {
 	case len(c.cfg.Mechanisms) == 0:
 		return reply.AuthNotOffered.Reply()
@@ -60,6 +61,7 @@ func (c *Conn) logIn(arg string) error {
 	case !hasResponse:
 		return c.runExchange(c.cfg.Auth(c, name), nil)
 	}
+
 	response, err := decodeResponse(rest)
 	if err != nil {
 		return err

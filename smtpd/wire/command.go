@@ -71,6 +71,7 @@ func (c *Conn) readCommand() (string, error) {
 		c.pendingCommand = ""
 		return text, nil
 	}
+
 	for {
 		c.freeLargeBuffer(false)
 		waitingFor := idle
@@ -85,7 +86,7 @@ func (c *Conn) readCommand() (string, error) {
 		case err == errLong:
 			c.maybeSecret = true // the line may have been an AUTH command
 			c.answer(reply.CommandTooLong)
-			if c.closing {
+			if c.closing { // this reply was one error too many
 				return "", c.closeGracefully()
 			}
 			continue
@@ -94,6 +95,7 @@ func (c *Conn) readCommand() (string, error) {
 		case err != nil:
 			return "", err
 		}
+
 		text, ok := trimCRLF(line)
 		if !ok {
 			return "", c.endDialogue(reply.CommandFraming.Reply())
@@ -128,12 +130,14 @@ func trimCRLF(line []byte) (string, bool) {
 func (c *Conn) dispatch(text string) error {
 	verb, arg := splitVerb(text)
 	rules, known := verbs[verb]
+
 	// A client that has sent AUTH may send its password next, even if AUTH was rejected or mistyped.
 	// The password would look like an unknown command. So maybeSecret stays set from here on.
 	c.maybeSecret = c.maybeSecret || strings.Contains(strings.ToUpper(text), "AUTH")
 	if c.maybeSecret && (!known || verb == "AUTH") {
 		text = "" // do not log the line, because it may contain a password
 	}
+
 	if !known {
 		c.setCommand(verbOther, text)
 		switch {
@@ -147,6 +151,7 @@ func (c *Conn) dispatch(text string) error {
 		}
 		return nil
 	}
+
 	c.setCommand(verb, text)
 	if rules.noProgress && c.countCommand() {
 		return nil
@@ -160,6 +165,7 @@ func (c *Conn) dispatch(text string) error {
 		c.answer(reply.TLSRequired)
 		return nil
 	}
+
 	switch verb {
 	case "EHLO", "HELO":
 		if !c.checkSynchronized() {
@@ -209,7 +215,7 @@ func splitVerb(text string) (verb, arg string) {
 func (c *Conn) countCommand() bool {
 	c.commands++
 	if most := c.cfg.CommandsMax; most >= 0 && c.commands > most {
-		c.answer(reply.TooManyCommands)
+		c.answer(reply.TooManyCommands) // its code is 421, so countRejection sets c.closing
 	}
 	return c.closing
 }

@@ -47,6 +47,7 @@ func (c *Conn) readProxy() error {
 		c.readErr = net.ErrClosed
 		return c.readErr
 	}
+
 	c.proxied = false
 	switch {
 	case h.local: // the load balancer itself is the client, so the addresses are right
@@ -55,6 +56,7 @@ func (c *Conn) readProxy() error {
 	default:
 		c.remote = unknownAddr{}
 	}
+
 	c.refusal = c.cfg.Identify(c)
 	return nil
 }
@@ -93,6 +95,7 @@ func (c *Conn) findEarlyInput() []byte {
 	if c.cfg.EarlyTalkers {
 		return nil
 	}
+
 	delay := c.cfg.GreetDelay(c)
 	switch {
 	case delay <= 0 && c.tls == nil:
@@ -100,6 +103,7 @@ func (c *Conn) findEarlyInput() []byte {
 	case delay <= 0:
 		return nil
 	}
+
 	if c.startWaiting(time.Now().Add(delay), idle) != nil {
 		return nil // the client gets another negative reply instead
 	}

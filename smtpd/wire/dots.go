@@ -36,6 +36,7 @@ func (d *dots) step(p []byte) (text []byte, used int, end bool) {
 			start = 1 // the client has added this dot
 		}
 	}
+
 	stop := len(p)
 	if i := bytes.Index(p[start:], lfDot); i >= 0 {
 		stop = start + i + 1
@@ -45,6 +46,7 @@ func (d *dots) step(p []byte) (text []byte, used int, end bool) {
 	if stop == start {
 		return nil, 0, false
 	}
+
 	text = p[start:stop]
 	d.midLine = text[len(text)-1] != '\n'
 	d.afterBareLF = !d.midLine && !bytes.HasSuffix(text, crlf)

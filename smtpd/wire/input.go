@@ -87,11 +87,13 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	if c.readErr != nil {
 		return c.readErr
 	}
+
 	c.updatePlace(waitingFor) // first, so that the place is up to date when the client gets a reply
 	if err := c.flush(writeTime); err != nil {
 		c.readErr = err
 		return err
 	}
+
 	c.makeRoom()
 	if err := c.startWaiting(deadline, waitingFor); err != nil {
 		c.stopWaiting()
@@ -100,6 +102,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	n, err := c.nc.Read(c.buf[c.w:])
 	interrupted := c.stopWaiting()
 	c.w += n
+
 	switch {
 	case n > 0:
 		return nil // the next read returns the error again
@@ -179,11 +182,13 @@ func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
 			}
 			return line, nil
 		}
+
 		seen = c.w - c.r
 		if seen >= lineMax {
 			long, seen = true, 0
 			c.r = c.w
 		}
+
 		if err := c.fill(deadline, waitingFor); err != nil {
 			return nil, err
 		}

@@ -29,12 +29,14 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		c := newConn(nc, l.cfg, l.implicit)
 		if r := l.cfg.Admit(c); r != nil {
 			l.reject(nc, r)
 			nc.Close()
 			continue
 		}
+
 		cancelDrain := context.AfterFunc(l.cfg.Draining, c.startDraining)
 		cancelClose := context.AfterFunc(l.cfg.Closing, func() { nc.Close() })
 		c.onClose = func() {
@@ -42,6 +44,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			cancelClose()
 			l.cfg.Closed(c)
 		}
+
 		if !c.proxied { // otherwise the client is known only after the PROXY header
 			if r := c.cfg.Identify(c); r != nil {
 				l.reject(nc, r)

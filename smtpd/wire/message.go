@@ -50,6 +50,7 @@ func (m *Message) Next() ([]byte, error) {
 		m.c.out = append(m.c.out, m.c.goAhead...)
 		m.c.goAhead = nil
 	}
+
 	m.c.useLargeBuffer()
 	for m.err == nil {
 		p, err := m.readPiece()
@@ -59,6 +60,7 @@ func (m *Message) Next() ([]byte, error) {
 		} else if err == nil {
 			p = m.clean.Add(p)
 		}
+
 		m.err = err
 		m.size += int64(len(p))
 		switch {
@@ -129,11 +131,13 @@ func (m *Message) readChunk() ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	if len(m.c.unread()) == 0 {
 		if err := m.c.fillMessage(&m.pace, receiving); err != nil {
 			return nil, err
 		}
 	}
+
 	p := m.c.unread()
 	p = p[:min(int64(len(p)), m.c.chunk)]
 	m.c.r += len(p)
@@ -155,6 +159,7 @@ func (m *Message) awaitChunk() error {
 		if err != nil {
 			return err
 		}
+
 		verb, arg := splitVerb(text)
 		switch verb {
 		case "BDAT":
@@ -174,6 +179,7 @@ func (m *Message) awaitChunk() error {
 		default:
 			c.answer(reply.ChunkSequence)
 		}
+
 		if c.countCommand() {
 			c.dropReply = true
 			return ErrAborted
@@ -212,6 +218,7 @@ func (c *Conn) endMessage() error {
 	if m == nil {
 		m = c.Begin()
 	}
+
 	c.inMessage, c.msg = false, nil
 	c.libraryInput = endLine
 	c.inTransaction = false
@@ -219,6 +226,7 @@ func (c *Conn) endMessage() error {
 		c.goAhead = nil
 		return nil
 	}
+
 	c.verb = verbMessage
 	if m.chunked { // skipChunk drops the rest of the chunk before the next command
 		return nil

@@ -130,10 +130,12 @@ func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 	if size > proxyBodyMax {
 		return h, fmt.Errorf("%w: longer than %d bytes", errProxyHeader, proxyBodyMax)
 	}
+
 	body := make([]byte, size)
 	if err := readProxyBytes(r, body); err != nil {
 		return h, err
 	}
+
 	command, family := head[0], head[1]
 	switch {
 	case command == proxyLocal:

@@ -153,7 +153,7 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 // sendReply replies to a command that go-smtp does not get.
 func (c *Conn) sendReply(r *mail.Reply) { c.queueReply(r.Code, true, []byte(r.String()+"\r\n")) }
 
-// answer sends a reply from the catalogue that has no arguments.
+// answer sends a reply from the catalogue that has no arguments. A negative reply may set c.closing; see countRejection.
 func (c *Conn) answer(e *reply.Entry) { c.sendReply(e.Reply()) }
 
 // hangUp sends a last reply. The connection is closed after it.

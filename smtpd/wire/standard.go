@@ -52,12 +52,14 @@ func SplitCommand(command string) (path, parameters string, ok bool) {
 		path, parameters, _ = strings.Cut(rest, " ")
 		return path, parameters, strings.Contains(path, "@")
 	}
+
 	rest = strings.TrimLeft(rest, " \t")
 	if strings.HasPrefix(rest, "@") {
 		if _, rest, ok = strings.Cut(rest, ":"); !ok {
 			return "", "", false
 		}
 	}
+
 	end := indexUnquoted(rest, '>')
 	if end < 0 {
 		return "", "", false
@@ -136,6 +138,7 @@ func standardizeOriginal(value string) string {
 	if !typed {
 		kind, address = "rfc822", value
 	}
+
 	isValid, encode := mail.IsASCII, mail.EncodeXtext
 	switch strings.ToLower(kind) {
 	case "rfc822":
@@ -150,6 +153,7 @@ func standardizeOriginal(value string) string {
 	default:
 		return ""
 	}
+
 	tooLong := len(kind)+len(";")+len(address) > mail.OriginalMax
 	if address == "" || tooLong || !mail.IsPrintable(address) || !isValid(address) {
 		return ""

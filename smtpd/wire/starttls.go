@@ -35,6 +35,7 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 		c.readErr = io.EOF
 		return io.EOF
 	}
+
 	tc := tls.Server(c.raw, cfg)
 	end := time.Now().Add(c.cfg.Timeouts.Handshake)
 	c.raw.SetWriteDeadline(end)
@@ -44,6 +45,7 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 		err = revoked
 	}
 	c.raw.SetDeadline(time.Time{})
+
 	if err != nil {
 		if !c.refuseUnlistedProxy(err) {
 			c.reportFailedHandshake(tc, err)
@@ -52,6 +54,7 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 		c.readErr = io.EOF
 		return io.EOF
 	}
+
 	c.tls, c.nc = tc, tc
 	return nil
 }
@@ -109,6 +112,7 @@ func (c *Conn) startTLS(arg string) error {
 		c.answer(reply.TLSArgument)
 		return nil
 	}
+
 	c.r, c.w = 0, 0 // drop the unread input
 	c.answer(reply.TLSReady)
 	if err := c.flush(writeTime); err != nil {
@@ -117,6 +121,7 @@ func (c *Conn) startTLS(arg string) error {
 	if err := c.handshake(cfg); err != nil {
 		return err
 	}
+
 	c.helloVerb = ""
 	c.inTransaction = false
 	c.dropReply = true // the client has not sent the RSET, so it must not get the reply
