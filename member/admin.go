@@ -48,6 +48,7 @@ func (m *Member) openAdmin() {
 		Names:   append(m.cfg.HTTP.Names, m.cfg.Hostname),
 		Logger:  m.log.Named("admin"),
 	})
+
 	m.openAlerts(s)
 	m.addListeners(s)
 	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change

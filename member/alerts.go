@@ -22,6 +22,7 @@ func (m *Member) openAlerts(s *admin.Server) {
 		SigningKey: m.cfg.SigningKey,
 		Logger:     log,
 	}
+
 	m.alerter = alert.New(alert.Config{
 		Self:     m.id.ID,
 		Hostname: m.cfg.Hostname,

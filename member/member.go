@@ -87,6 +87,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 			os.Exit(datadir.ExitCode(err))
 		}
 	}
+
 	m := &Member{Engine: newEngine(c, nil, log, fatal), started: time.Now(), ready: make(chan struct{})}
 	m.faults = &admin.Faults{Find: m.findFaults, Logger: log}
 	defer func() {
@@ -94,6 +95,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 			m.close()
 		}
 	}()
+
 	steps := []func() error{
 		m.openDirectory,
 		m.openStores,
@@ -106,6 +108,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 			return nil, datadir.AddRemedy(&c, err)
 		}
 	}
+
 	m.openAdmin()
 	m.openPorts()
 	m.startServices()
@@ -119,6 +122,7 @@ func (m *Member) openDirectory() error {
 		return err
 	}
 	m.onClose(unlock)
+
 	m.id, err = datadir.OpenIdentity(m.cfg.Dir)
 	if err != nil {
 		return err
@@ -127,6 +131,7 @@ func (m *Member) openDirectory() error {
 		return err
 	}
 	m.id.Addr = m.cfg.Cluster.Advertise
+
 	stop := m.fatal
 	m.fatal = func(err error) {
 		m.id.RecordDamage(err)
@@ -150,6 +155,7 @@ func (m *Member) openStores() error {
 	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil { // a crash or an error may have interrupted it
 		return err
 	}
+
 	stores, err := datadir.OpenStores(&m.cfg, m.log, m.fatal)
 	if datadir.IsDamage(err) {
 		if reason := m.heal(err); reason != nil {
@@ -157,6 +163,7 @@ func (m *Member) openStores() error {
 		}
 		stores, err = datadir.OpenStores(&m.cfg, m.log, m.fatal)
 	}
+
 	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
 	m.onClose(m.work.Wait) // background work ends before the stores are closed
@@ -189,6 +196,7 @@ func (m *Member) openCluster() (err error) {
 		<-opened
 		return m.port.Dial(ctx, addr, protocol)
 	}
+
 	m.addresses = peering.NewAddresses(m.id, m.fsm, dial, m.cfg.Cluster.Peers, m.log)
 	m.greeter = peering.New(peering.Config{
 		Identity:       m.id,
@@ -200,6 +208,7 @@ func (m *Member) openCluster() (err error) {
 		ReportRollback: m.reportRollback,
 		Logger:         m.log.Named("peering"),
 	})
+
 	m.peers = &boundary.Peers{State: m.fsm, Accept: m.greeter.Accept}
 	m.port, err = port.Listen(port.Config{
 		Addr:        m.cfg.Cluster.Listen,
@@ -213,12 +222,14 @@ func (m *Member) openCluster() (err error) {
 	}
 	close(opened)
 	m.closeLater("cluster port", m.port)
+
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
 	raftTransport := transport.New(m.port.Listener(port.Raft), m.addresses.Dial, m.greeter, m.id.ID.Contact(m.id.Addr), raftLogger)
 	caller := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) {
 		return m.addresses.Dial(ctx, addr, port.Link)
 	}, m.log.Named("link"))
 	m.onClose(caller.Close)
+
 	err = m.openNode(Wires{
 		Received:  m.cfg.Path("snapshots"),
 		Transport: raftTransport,
@@ -234,6 +245,7 @@ func (m *Member) openCluster() (err error) {
 		return err
 	}
 	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // this member does not vote until it has greeted the others
+
 	m.authority = &boundary.Authority{
 		Identity: m.id,
 		State:    m.fsm,

@@ -34,11 +34,13 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		n, _ := strconv.ParseUint(raft[name], 10, 64)
 		return n
 	}
+
 	leader, _ := m.node.Leader()
 	applied, appliedAt := m.fsm.Applied()
 	// For the lag, Raft's own applied index counts too, because the state machine does not see all kinds of entries.
 	last := number("last_log_index")
 	disk := m.content.Stats()
+
 	s := api.MemberStatus{
 		ID:              m.id.ID,
 		Name:            m.cfg.Name,
@@ -70,6 +72,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		Faults:          m.faults.List(),
 		Notices:         m.greeter.Notices(),
 	}
+
 	if leader == 0 { // the state does not advance, so say how old it is
 		s.StateAge = mail.DurationOf(max(cluster.WallNow().Sub(appliedAt), 0))
 	}
@@ -92,12 +95,14 @@ func (m *Member) report() api.MemberReport {
 		Unreachable:    m.awayPeers(),
 		Hashes:         statehash.Report(m.fsm),
 	}
+
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
 	why, _ := m.greeter.Limits()
 	r.SetBack = why != ""
 	if !m.id.Witness {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
+
 	if m.inFlight.EndsEarly() && !m.inFlight.KeepsRestarting() { // the latter has its own notice
 		notices = append(notices, `keeps restarting; see what ends it with "journalctl -u mailraft" on its host`)
 	}
@@ -106,6 +111,7 @@ func (m *Member) report() api.MemberReport {
 	for _, text := range append(notices, report.FindHandicaps(m.queue, diskDelay)...) {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
+
 	r.Refusal = report.FindRefusal(host{m}.Ready(), r.Milters, m.ports, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.manager)
@@ -131,6 +137,7 @@ func (m *Member) awayPeers() map[mail.MemberID]mail.Duration {
 func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()
+
 	own := m.report()
 	peers := m.connectedPeers()
 	if own.LeaseLeft == 0 { // any member that replies can tell whether mail flows without this one
@@ -140,6 +147,8 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 		peers[leader] = addr // it may reply although the connection for content is interrupted
 	}
 	all, failures := reportMethod.CallAll(ctx, m.caller, peers, link.None{})
+
+	// Note for how long each member has failed to reply.
 	own.Unanswered = map[mail.MemberID]mail.Duration{}
 	for id := range m.peerContacts() {
 		if failures[id] == nil {
@@ -153,6 +162,7 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 		m.unanswered.Store(id, s)
 		own.Unanswered[id] = mail.DurationOf(s.last.Sub(s.first))
 	}
+
 	all[m.id.ID] = own
 	return all
 }

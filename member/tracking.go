@@ -33,6 +33,7 @@ func (m *Member) openTracker() (err error) {
 	if err != nil {
 		return err
 	}
+
 	m.run(m.tracker.Run)
 	return nil
 }

@@ -83,20 +83,24 @@ func (a *Alerter) Run(ctx context.Context) {
 		if w == nil {
 			w = newWatch(a.Last())
 		}
+
 		st := a.Status(ctx)
 		now := time.Now()
 		w.observe(now, &st)
 		if now.Sub(failed) < retryInterval {
 			continue
 		}
+
 		// Failovers and outages are reported at once. Other problems only when they have lasted (watch.go).
 		if !a.reportFailovers(ctx, &st) || !a.reportOutages(ctx, &st) {
 			failed = now
 			continue
 		}
+
 		if !w.isDue(now, a.Last(), &st) {
 			continue
 		}
+
 		alert := w.newAlert(now)
 		alert.At = max(alert.At, a.Last().At+1) // later than that of a member whose clock is ahead
 		if !a.sendAlert(ctx, newMessage(&st, w.changes), alert) {
@@ -156,6 +160,7 @@ func (a *Alerter) Last() api.Alert {
 func (a *Alerter) recordLast(alerts ...api.Alert) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	known := a.last
 	for _, x := range alerts {
 		if x.At > a.last.At {
@@ -164,10 +169,12 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 		a.last.Failover = max(a.last.Failover, x.Failover)
 		a.last.Outage = max(a.last.Outage, x.Outage)
 	}
+
 	isUnchanged := a.last.At == known.At && a.last.Failover == known.Failover && a.last.Outage == known.Outage
 	if isUnchanged {
 		return
 	}
+
 	text, err := json.Marshal(a.last)
 	if err == nil {
 		err = files.WriteFile(a.File, text)
@@ -232,10 +239,12 @@ func (a *Alerter) send(ctx context.Context, m *api.AlertMessage) (results []api.
 		}
 		results = append(results, r)
 	}
+
 	if a.Command != "" { // first, because the mail may take all the time
 		reply, err := runCommand(ctx, a.Command, m)
 		add("alert-command", reply, err)
 	}
+
 	if to := a.Address(); to != "" {
 		reply := ""
 		text, err := encode(m, a.Hostname, to, time.Now())

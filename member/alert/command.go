@@ -24,6 +24,7 @@ const (
 func runCommand(ctx context.Context, command string, m *api.AlertMessage) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
+
 	var out limitedOutput
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
 	cmd.Env = append(os.Environ(),
@@ -37,6 +38,7 @@ func runCommand(ctx context.Context, command string, m *api.AlertMessage) (strin
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // with its children
 	cmd.WaitDelay = time.Second
+
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrWaitDelay) {
 		err = nil // it succeeded, and has left a process in the background
@@ -44,6 +46,7 @@ func runCommand(ctx context.Context, command string, m *api.AlertMessage) (strin
 	if ctx.Err() != nil {
 		err = errors.New("it did not end in time")
 	}
+
 	text := strings.TrimSpace(string(out))
 	if err != nil {
 		return "", fmt.Errorf("alert-command failed: %w: %s", err, text)

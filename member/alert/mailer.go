@@ -39,6 +39,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 	// The address may be outside of the own domains. Recipients with the same destination share one attempt.
 	const mayRelay = true
 	resolved, _ := directory.Resolve(v.NoticeDirectory(), []string{to}, mayRelay, membersMax)
+
 	jobs := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error
@@ -52,6 +53,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 		case directory.ToMailbox:
 			key = mail.QueueDatabase.Key(r.Database)
 		}
+
 		if jobs[key] == nil {
 			destination, ok := queue.ResolveDestination(v, key)
 			if !ok {
@@ -65,6 +67,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 		job.Recipients = append(job.Recipients, recipient)
 	}
 	v.Close()
+
 	for _, a := range jobs {
 		scheme, _, _ := strings.Cut(a.Destination.Addr, ":")
 		for i, answer := range m.Transports[scheme].Deliver(ctx, a) {
@@ -76,6 +79,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 			}
 		}
 	}
+
 	slices.Sort(replies)
 	return strings.Join(replies, "; "), errors.Join(errs...)
 }

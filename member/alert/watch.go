@@ -57,6 +57,7 @@ func (w *watch) observe(now time.Time, st *api.Status) {
 			delete(w.since, key) // it began or ended only for a short time
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(present)) {
 		text := present[key]
 		if _, counts := w.lasting[key]; !counts && w.hasSettled(now, key) {
@@ -64,6 +65,7 @@ func (w *watch) observe(now time.Time, st *api.Status) {
 			w.addChange(now, key, "new: "+text)
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(w.lasting)) {
 		text := w.lasting[key]
 		if _, exists := present[key]; !exists && w.hasSettled(now, key) {

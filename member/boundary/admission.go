@@ -63,12 +63,14 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 	if b.Format > max(req.Format, 1) { // the new member could not read the log entries that are in use
 		return enroll.Response{}, datadir.ErrTooOld
 	}
+
 	who := pki.Identity{Role: pki.RoleMember, Member: req.Member.ID, Name: req.Member.Name}
 	cert, issued, err := auth.issue(&b, req.CSR, who, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
 	req.Member.Serial, req.Member.Key = issued.Serial, issued.Key
+
 	response := newJoinResponse(&b, at, cert)
 	if _, response.Secret, err = auth.openCA(&b); err != nil {
 		return enroll.Response{}, err
@@ -76,6 +78,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 	if req.Member.NewSecret, err = auth.shareNewSecret(&b, issued.Key); err != nil {
 		return enroll.Response{}, err
 	}
+
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
 		return enroll.Response{}, err
@@ -84,6 +87,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 	if err := auth.propose(ctx, command.KindMemberAdd, add); err != nil {
 		return enroll.Response{}, err
 	}
+
 	// The token decides whether the member is a witness, and only the state knows the token.
 	added := auth.State.Settings().Member(req.Member.ID)
 	response.Witness = added != nil && added.Witness
@@ -120,11 +124,13 @@ func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enr
 	if err != nil {
 		return enroll.Response{}, err
 	}
+
 	b, at := auth.boundaryAt()
 	cert, issued, err := auth.issue(&b, req.CSR, pki.Identity{Role: pki.RoleClient, Name: req.Client}, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
+
 	err = auth.propose(ctx, command.KindPeer, command.PeerChange{
 		Op:        ops.Join,
 		Name:      req.Client,
@@ -136,6 +142,7 @@ func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enr
 	if err != nil {
 		return enroll.Response{}, err
 	}
+
 	auth.Logger.Info("client joined", "name", req.Client)
 	return newJoinResponse(&b, at, cert), nil
 }
@@ -165,10 +172,12 @@ func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text str
 	if err != nil {
 		return "", c, err
 	}
+
 	v := auth.State.View()
 	replaced, _ := v.MemberNamed(o.Replace)
 	v.Close()
 	token.Witness = o.Witness || replaced.Witness
+
 	return token.String(), command.TokenAdd{
 		Hash:    token.Hash(),
 		Role:    o.Role,

@@ -48,10 +48,12 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if b.CA == nil {
 		return c, errors.New("the state has no CA yet")
 	}
+
 	ca, sealed, secret, err := newCA(b.Boundary, auth.certTime())
 	if err != nil {
 		return c, err
 	}
+
 	secrets := map[string][]byte{}
 	for _, m := range settings.Members {
 		if m.Retired != 0 {
@@ -61,6 +63,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 			return c, err
 		}
 	}
+
 	return command.CAChange{
 		Op:          ops.Rotate,
 		Pin:         pki.Pin(ca.Cert()),

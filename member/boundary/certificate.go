@@ -120,11 +120,13 @@ func (auth *Authority) followCA(ctx context.Context) error {
 	if b.CA == nil || at < auth.Identity.CAIndex {
 		return nil
 	}
+
 	creds := auth.Identity.Credentials()
 	signed, err := signedBy(creds.Cert.Leaf, b.CA)
 	if err != nil {
 		return err
 	}
+
 	// A new certificate is needed when another CA signs. Before that step of a rotation,
 	// there is nothing to renew.
 	if !signed && (b.Rotation == nil || b.Rotation.NewCASigns) {
@@ -136,6 +138,7 @@ func (auth *Authority) followCA(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := auth.trustCAs(trustedCAs(&b), at); err != nil {
 		return err
 	}

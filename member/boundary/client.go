@@ -91,6 +91,7 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 		return err
 	}
 	defer unlock()
+
 	creds, err := enroll.Open(dir)
 	if err != nil || now.Before(pki.RenewAt(creds.Current().Cert.Leaf)) {
 		return err // another process has renewed it meanwhile
@@ -98,10 +99,12 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 	if err := enroll.CheckOwner(dir); err != nil {
 		return err
 	}
+
 	req, err := enroll.NewRenewRequest(creds.Current())
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime+time.Second)
 	defer cancel()
 	var r enroll.Renewal

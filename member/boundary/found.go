@@ -35,11 +35,13 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 	if err != nil {
 		return nil, err
 	}
+
 	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
 	f, err := NewFounder(c)
 	if err != nil {
 		return nil, err
@@ -55,6 +57,7 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 	if err != nil {
 		return nil, err
 	}
+
 	return f.Identity, f.Identity.Create(c.Dir, f.Files)
 }
 
@@ -77,6 +80,7 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	id, err := newIdentity(c, boundary)
 	if err != nil {
 		return nil, err
@@ -89,6 +93,7 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	row := memberRow(&c, id.ID)
 	row.Serial, row.Key = issued.Serial, issued.Key
 	return &Founder{
@@ -154,12 +159,14 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 	if err != nil {
 		return err
 	}
+
 	if c := node.Configuration(); len(c.Servers) == 0 {
 		self := raft.Server{ID: raft.ServerID(id.ID.String()), Address: raft.ServerAddress(id.ID.Contact(id.Addr))}
 		if err := node.Bootstrap(ctx, []raft.Server{self}); err != nil {
 			return err
 		}
 	}
+
 	b, err := node.Propose(ctx, entry)
 	if err != nil {
 		return err
@@ -172,6 +179,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 	if a.Refused != nil && state.Settings().Boundary.Boundary != id.Boundary {
 		return a.Refused
 	}
+
 	if err := os.Remove(path); err != nil {
 		return err
 	}

@@ -73,10 +73,12 @@ func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 		saved.Addr = c.Cluster.Advertise
 		return &saved, nil
 	}
+
 	id, err := newIdentity(c, "")
 	if err != nil {
 		return nil, err
 	}
+
 	b, err = json.Marshal(id)
 	if err != nil {
 		return nil, err

@@ -36,6 +36,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 		_, err := p.ClientRole(peer)
 		return err
 	}
+
 	settings := p.State.Settings()
 	row := settings.Member(peer.Member)
 	if row != nil && row.Key != peer.Key {
@@ -44,6 +45,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if protocol == port.Raft {
 		return nil
 	}
+
 	if err := p.checkFormer(peer); err != nil {
 		return err
 	}
@@ -54,6 +56,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if protocol == port.API {
 		return nil
 	}
+
 	// For content and requests, Accept must agree too, which refuses for example a member whose history differs from ours.
 	return p.Accept(peer.Member)
 }

@@ -211,6 +211,7 @@ func (c *Config) Complete() error {
 	if !filepath.IsAbs(c.Dir) {
 		return fmt.Errorf("dir: %q is not an absolute path", c.Dir)
 	}
+
 	if c.Hostname == "" {
 		h, err := os.Hostname()
 		if err != nil {
@@ -223,6 +224,7 @@ func (c *Config) Complete() error {
 	if hclog.LevelFromString(c.LogLevel) == hclog.NoLevel {
 		return fmt.Errorf("log-level: %q: want trace, debug, info, warn, error or off", c.LogLevel)
 	}
+
 	c.HTTP.Listen = cmp.Or(c.HTTP.Listen, "127.0.0.1:8125")
 	for _, a := range []struct{ key, addr string }{
 		{"http.listen", c.HTTP.Listen}, {"cluster.listen", c.Cluster.Listen},
@@ -231,12 +233,14 @@ func (c *Config) Complete() error {
 			return fmt.Errorf("%s: %q: want host:port", a.key, a.addr)
 		}
 	}
+
 	c.Cluster.Advertise = cmp.Or(c.Cluster.Advertise, c.Cluster.Listen)
 	host, port, err := net.SplitHostPort(c.Cluster.Advertise)
 	isAnyHost := host == "" || net.ParseIP(host).IsUnspecified()
 	if err != nil || isAnyHost || port == "0" {
 		return fmt.Errorf("cluster.advertise: %q: want an address that the other members can dial", c.Cluster.Advertise)
 	}
+
 	if err := c.SMTP.Complete(); err != nil {
 		return fmt.Errorf("smtp.%w", err)
 	}
@@ -257,13 +261,16 @@ func (c *Config) parseQuantities() error {
 	if err != nil {
 		return err
 	}
+
 	c.Log.EraseEvery = cmp.Or(c.Log.EraseEvery, 6*time.Hour)
 	if c.Content.RefillBytes < 1 || c.Log.MaxBytes < 1 {
 		return errors.New("content.refill-rate and log.size-max: want more than 0")
 	}
+
 	if err := c.parseLevels(); err != nil {
 		return err
 	}
+
 	c.Content.ScrubEvery = cmp.Or(c.Content.ScrubEvery, "1d")
 	d, err := mail.ParseDuration(c.Content.ScrubEvery)
 	if err == nil && d == 0 {
@@ -295,6 +302,7 @@ func (c *Config) parseLevels() error {
 	if err != nil {
 		return err
 	}
+
 	p.MemoryMedium, p.MemoryHigh = cmp.Or(p.MemoryMedium, 50), cmp.Or(p.MemoryHigh, 75)
 	p.QueueMedium, p.QueueHigh = cmp.Or(p.QueueMedium, 100_000), cmp.Or(p.QueueHigh, 1_000_000)
 	switch {

@@ -53,6 +53,7 @@ func (d *Deliver) complete() error {
 		}
 		d.Sources = append(d.Sources, a)
 	}
+
 	for i, s := range d.Resolvers {
 		if _, _, err := net.SplitHostPort(s); err != nil {
 			s = net.JoinHostPort(strings.Trim(s, "[]"), "53")
@@ -62,15 +63,18 @@ func (d *Deliver) complete() error {
 		}
 		d.Resolvers[i] = s
 	}
+
 	if d.ConnectionsMax < 0 || d.ConnectionsHost < 0 || d.MessagesMax < 0 {
 		return fmt.Errorf("deliver.connections-max, connections-per-host and messages-per-connection: want more than 0")
 	}
+
 	for name, c := range d.Credentials {
 		hasOneSecret := (c.PasswordFile == "") != (c.TokenFile == "")
 		if c.User == "" || !hasOneSecret {
 			return fmt.Errorf("deliver.credential.%s: want user, and either password-file or token-file", name)
 		}
 	}
+
 	return errors.Join(d.completeIMAP(), d.completeDKIM())
 }
 

@@ -55,6 +55,7 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 	if len(c.Deliver.DKIM) == 0 {
 		return nil, nil
 	}
+
 	var best DKIM
 	for _, k := range c.Deliver.DKIM {
 		coversHost := strings.HasSuffix("."+strings.ToLower(c.Hostname), "."+k.Domain)
@@ -66,6 +67,7 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 		return nil, fmt.Errorf("deliver.dkim: notices are not signed, "+
 			"because there is no key for the hostname %s or a domain above it", c.Hostname)
 	}
+
 	key, err := readPrivateKey(best.KeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("deliver.dkim: notices are not signed: key-file %s: %w", best.KeyFile, err)
@@ -101,6 +103,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 	if info.Mode().Perm()&0o004 != 0 {
 		return nil, fmt.Errorf("other users can read it; run: %s", mail.ShellCommand("chmod o=", file))
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
@@ -109,6 +112,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 	if block == nil {
 		return nil, errors.New("contains no key in PEM format")
 	}
+
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if pkcs1, pkcs1Err := x509.ParsePKCS1PrivateKey(block.Bytes); pkcs1Err == nil {
 		key, err = pkcs1, nil
@@ -116,6 +120,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("contains no private key without a password: %w", err)
 	}
+
 	switch key := key.(type) {
 	case *rsa.PrivateKey:
 		if key.N.BitLen() < rsaBitsMin {

@@ -114,6 +114,7 @@ func replaceFile(path, text string) error {
 	if err != nil {
 		return err
 	}
+
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.new")
 	if err != nil {
 		return err
@@ -125,6 +126,7 @@ func replaceFile(path, text string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := os.Rename(f.Name(), path); err != nil {
 		return err
 	}

@@ -26,10 +26,12 @@ func memoryMax() int64 {
 			limit = min(limit, n)
 		}
 	}
+
 	var s unix.Sysinfo_t
 	if unix.Sysinfo(&s) == nil {
 		limit = min(limit, int64(s.Totalram)*int64(s.Unit))
 	}
+
 	if limit == math.MaxInt64 {
 		return 0
 	}

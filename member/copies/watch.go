@@ -58,6 +58,7 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
 		return nil
 	}
+
 	signs := w.Deliverer.Signs()
 	v := w.State.View()
 	defer v.Close()

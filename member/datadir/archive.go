@@ -39,20 +39,24 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 			a.Close()
 		}
 	}()
+
 	if _, err := os.Stat(filepath.Join(dir, DirState)); err != nil {
 		return nil, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
 	}
 	if err := checkLayout(dir); err != nil {
 		return nil, err
 	}
+
 	unlock, err := files.LockForReading(dir)
 	if err != nil {
 		return nil, err
 	}
 	a.closers = append(a.closers, unlock)
+
 	if err := a.openState(dir); err != nil {
 		return nil, err
 	}
+
 	path := filepath.Join(dir, DirContent)
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
 		return a, nil
@@ -80,10 +84,12 @@ func (a *Archive) openState(dir string) error {
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
 	hole := a.Damage // commits are missing, but all rows can be read
+
 	machine := fsm.New(db, fatal, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
+
 	log, unlock, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), fatal)
 	if err != nil {
 		return err
@@ -96,6 +102,8 @@ func (a *Archive) openState(dir string) error {
 			return fmt.Errorf("read the last index of the log: %w", err)
 		}
 	}
+
+	// Apply the entries that the state lacks, but stop at any further damage.
 	var end func()
 	a.State, end = machine.Preview(func(yield func(*raft.Log) bool) {
 		for i := at + 1; i <= last && a.Damage == hole; i++ {
@@ -108,6 +116,7 @@ func (a *Archive) openState(dir string) error {
 		}
 	})
 	a.closers = append(a.closers, end)
+
 	if a.Damage == hole {
 		return nil // the caller decides whether the rows that are left will do
 	}

@@ -154,16 +154,19 @@ func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 	if _, err := fs.Stat(c.Path(dirMoving)); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	if text, ok := id.Mark(markHealing); ok {
 		if err := id.SetMark(markHealed, text); err != nil {
 			return err
 		}
 	}
+
 	for _, move := range []struct{ from, to string }{{dirLinking, DirContent}, {DirState, DirState}, {DirLog, DirLog}} {
 		if err := fs.Rename(c.Path(move.from), c.Path(dirMoving, move.to)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("put the damaged files aside: %w", err)
 		}
 	}
+
 	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir),
 		id.ClearMark(markHealing), id.ClearMark(markDamaged), id.ClearMark(markRestart))
 	if err == nil {

@@ -123,6 +123,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 	d := IdentityDir(dir)
 	path := filepath.Join(d, fileMember)
 	b, err := os.ReadFile(path)
+
+	// If the secret and the log are both there, a missing file is damage, and not a directory without a member.
 	_, secretErr := os.Stat(filepath.Join(d, FileSecret))
 	_, logErr := os.Stat(filepath.Join(dir, DirLog))
 	if errors.Is(err, os.ErrNotExist) && (secretErr != nil || logErr != nil) {
@@ -131,9 +133,11 @@ func ReadIdentity(dir string) (*Identity, error) {
 			" See \"%s\". To set up a new member, see \"mailraft boundary --help\"",
 			ErrNoIdentity, path, mail.ShellCommand("findmnt --target", dir))
 	}
+
 	if err := cmp.Or(checkLayout(dir), checkUsable(d)); err != nil {
 		return nil, err
 	}
+
 	id := &Identity{dir: d}
 	if err == nil {
 		err = id.readFiles(b)
@@ -145,6 +149,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, d, err)
 	}
+
 	_, err = id.LastHealing()
 	return id, err
 }

@@ -89,6 +89,7 @@ func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
 func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
+
 	n := 0           // number of the record; the first record is for a suspect
 	if faults == 1 { // a crash would be the first fault, so the message is no suspect
 		n = len(fl.ids)
@@ -98,6 +99,7 @@ func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 			fl.ids = append(fl.ids, id)
 		}
 	}
+
 	fl.write(n, id, faults)
 	return func() {
 		fl.mu.Lock()

@@ -23,6 +23,7 @@ func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offlin
 	if err != nil {
 		return nil, err
 	}
+
 	o := &Offline{unlock: unlock}
 	o.Identity, err = ReadIdentity(c.Dir)
 	if err == nil {

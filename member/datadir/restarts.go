@@ -33,11 +33,13 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool
 	if b, err := os.ReadFile(path); err == nil {
 		_ = json.Unmarshal(b, &before) // the file is not synced; if it is damaged, the count begins again
 	}
+
 	for _, n := range before {
 		if n >= interruptedMax {
 			return true, nil, nil
 		}
 	}
+
 	if len(inFlight) == 0 { // the counts stay, because the last process may have ended before its first delivery
 		return false, nil, nil
 	}
@@ -48,6 +50,7 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool
 			suspects = append(suspects, r)
 		}
 	}
+
 	b, err := json.Marshal(counts)
 	return len(suspects) > 0, suspects, errors.Join(err, os.WriteFile(path, b, 0o600))
 }

@@ -56,6 +56,7 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 	if !changed {
 		return ""
 	}
+
 	if next.Dir != c.Dir {
 		_, err = ReadIdentity(next.Dir)
 	} else {
@@ -64,6 +65,7 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 	if err != nil {
 		return fmt.Sprintf("the configuration file was changed, and the member will not start again: %v", err)
 	}
+
 	if err := next.Check(); err != nil {
 		return fmt.Sprintf("the configuration file was changed, and names a file that cannot be used: %v", err)
 	}

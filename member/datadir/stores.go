@@ -84,10 +84,12 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 	if err != nil {
 		return err
 	}
+
 	s.FSM = fsm.New(s.State, s.fatal, s.logger.Named("fsm"))
 	if err := checkFormat(s.FSM); err != nil {
 		return err
 	}
+
 	s.Content, err = content.Open(content.Options{
 		FS:         fs,
 		Dir:        c.Path(DirContent),

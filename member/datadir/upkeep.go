@@ -82,10 +82,12 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 		attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself
 		passesKept  = 4  // a log entry is kept for so many passes, which makes a day
 	)
+
 	interval := s.config.Log.EraseEvery
 	for pause := s.firstErasePause(); await.Sleep(ctx, pause); pause = interval {
 		s.Content.Roll()
 		deleteErr := deleteEntries(passesKept * interval)
+
 		err := s.Log.EraseDeleted()
 		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy); n++ {
 			if !await.Sleep(ctx, time.Second) {
@@ -93,6 +95,7 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 			}
 			err = s.Log.EraseDeleted()
 		}
+
 		err = errors.Join(deleteErr, err, s.State.Compact(ctx), id.ForgetHealing(s.config))
 		if err == nil {
 			err = s.recordErasure()

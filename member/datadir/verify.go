@@ -60,11 +60,13 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 	if err := checkLayout(dir); err != nil {
 		return 0, err
 	}
+
 	unlock, err := files.LockForReading(dir)
 	if err != nil {
 		return 0, fmt.Errorf("%w; a running member checks its content itself, see \"mailraft status\"", err)
 	}
 	defer unlock()
+
 	v.checkIdentity()
 	wanted, applied, err := v.checkState()
 	if err != nil {
@@ -106,20 +108,24 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 		return wanted, applied, nil
 	}
 	defer db.Close()
+
 	machine := fsm.New(db, bad, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
 		return nil, applied, err
 	}
+
 	view := machine.View()
 	defer view.Close()
 	applied = view.Applied()
 	messages := view.Verify(bad)
+
 	self, _ := view.Member(v.identity.ID)
 	for m := range view.Messages(mail.ID{}) {
 		if self.Keeps(m) {
 			wanted[m.Content.ID] = wanted[m.Content.ID] || self.Has(m)
 		}
 	}
+
 	if err := v.identity.CheckSecret(view.Tables); err != nil {
 		v.reportDamage("identity", err)
 	}
@@ -157,6 +163,7 @@ func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	if err != nil {
 		return err
 	}
+
 	v.printf("content   %d contents in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
 	if n := tables.Count(slices.Collect(maps.Values(wanted)), func(wasHere bool) bool { return wasHere }); n > 0 {
 		bad(fmt.Errorf("%d contents were stored here, and are missing", n))

@@ -80,6 +80,7 @@ func (g *Gauge) Run(ctx context.Context) {
 			queue = g.queue.Read(g.Active(g.queue.High))
 			nextCount = begin.Add(countShare * time.Since(begin))
 		}
+
 		now := resubmit.PressureOf(g.disk.Read(g.Free()), g.memory.Read(g.liveHeap()), queue)
 		was := g.last.Swap(&now)
 		if now.Level != was.Level {
@@ -90,6 +91,7 @@ func (g *Gauge) Run(ctx context.Context) {
 		} else if now.Level < was.Level {
 			g.Logger.Info("back pressure has fallen", "level", now.Level, "reason", now.Reason())
 		}
+
 		if !await.Sleep(ctx, interval) {
 			return
 		}

@@ -42,6 +42,7 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	for _, mailbox := range slices.Sorted(maps.Keys(b.lines)) {
 		q.serveLine(b, mailbox, to, limit)
 	}
+
 	if b.unread > q.now || q.mustStop(limit) {
 		return
 	}
@@ -79,12 +80,14 @@ func (q *dueQuery) serveLine(b *backlog, mailbox string, to deliver.Destination,
 		if q.mustStop(limit) {
 			break
 		}
+
 		if waitsFor := q.addJob(b, w.ID, to); waitsFor != noMailbox {
 			b.lineUp(w, waitsFor)
 		} else {
 			kept = append(kept, w)
 		}
 	}
+
 	b.lines[mailbox] = line[seen-len(kept):]
 	copy(b.lines[mailbox], kept)
 	if len(b.lines[mailbox]) == 0 {

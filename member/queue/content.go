@@ -25,12 +25,14 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	if errors.Is(err, replica.ErrDamaged) {
 		q.Refetch(err)
 	}
+
 	v := q.State.View()
 	want, ok := v.HasContent(id)
 	v.Close()
 	if !ok {
 		return nil, fmt.Errorf("open content %s: %w", id, replica.ErrNotFound)
 	}
+
 	ctx, cancel := context.WithTimeout(q.ctx, time.Minute)
 	defer cancel()
 	if err := q.Replica.Pull(ctx, want); err != nil {
@@ -39,6 +41,7 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 		}
 		return nil, fmt.Errorf("fetch content %s: %w", id, err)
 	}
+
 	r, err = q.Content.Open(id)
 	if err != nil {
 		return nil, fmt.Errorf("open fetched content: %w", err)

@@ -44,12 +44,14 @@ func (q *Queue) acknowledgeDiscards() {
 		if len(ids) == 0 {
 			return
 		}
+
 		discard := command.Discard{Member: q.Self, IDs: ids}
 		a, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, discard)
 		if err != nil {
 			q.Logger.Debug("cannot acknowledge discards, will retry", "messages", len(ids), "error", err)
 			return
 		}
+
 		// Pause for as long as the command took, so that new mail gets its turn.
 		hasMore := a.More || len(ids) == idsMax
 		if !hasMore || !await.Sleep(q.ctx, time.Since(began)) {

@@ -41,6 +41,7 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 		if q.KeepsRestarting() {
 			helpers = q.findHelpers("")
 		}
+
 		switch self, fresh := q.ownRow(lease); {
 		case !fresh && paused:
 			if !await.Sleep(q.ctx, checkInterval) {
@@ -52,6 +53,7 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 				d.Pause(false)
 				paused = false
 			}
+
 			select {
 			case detour := <-q.detours:
 				d.Pause(true)
@@ -80,6 +82,7 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 				continue
 			}
 		}
+
 		if !await.Sleep(q.ctx, drainInterval) {
 			return
 		}

@@ -37,6 +37,7 @@ func pendingNotices(m *tables.Message) (list []deliver.PendingNotice) {
 			list = append(list, notice)
 		}
 	}
+
 	// These recipients are groups. Their notice says that the message was passed on to the group's members.
 	for _, i := range m.Expanded {
 		group := deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], Asked: m.Envelope.DSNParamsOf(i)}

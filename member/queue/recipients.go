@@ -74,9 +74,11 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	if err != nil {
 		return nil
 	}
+
 	v := q.State.View()
 	defer v.Close()
 	key, domain := directory.RecipientKey(a), directory.DomainKey(a.Domain)
+
 	// In the remembered answers, Since is when the server first accepted a recipient (zero: never), and Refused is
 	// when it began to refuse it (zero: it does not). add takes recipients of r's server that were accepted once, and
 	// are refused now or not, as the argument says.
@@ -97,6 +99,7 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 			}
 		}
 	}
+
 	// The first round is for sources 1 and 2, the second for source 3. Each search has two calls, to wrap around.
 	for _, refused := range []bool{false, true} {
 		if len(list) > 0 || refused && r.Known.Since != 0 {
@@ -109,6 +112,7 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 			add(v.KnownRecipientsAfter(""), refused)
 		}
 	}
+
 	if len(list) == 0 {
 		list = findLastRecipients(v, r.Destination, key, n)
 	}

@@ -53,6 +53,7 @@ func (r *results) add(now time.Time, err error) {
 	if mail.IsPermanent(err) {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	period := now.UnixNano() / int64(slotTime)
@@ -60,6 +61,7 @@ func (r *results) add(now time.Time, err error) {
 	if s.period != period {
 		*s = resultSlot{period: period}
 	}
+
 	if err == nil || !r.isTrying(now) {
 		r.trying = now
 	}
@@ -68,6 +70,7 @@ func (r *results) add(now time.Time, err error) {
 		r.failed, r.inARow = time.Time{}, 0
 		return
 	}
+
 	s.refused++
 	r.inARow++
 	r.failed = now
@@ -81,6 +84,7 @@ func (r *results) add(now time.Time, err error) {
 func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	oldest := now.UnixNano()/int64(slotTime) - int64(len(r.slots))
 	var balance int64
 	for _, s := range r.slots {
@@ -88,6 +92,7 @@ func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 			balance += s.accepted - s.refused
 		}
 	}
+
 	isStuck := r.isTrying(now) && now.Sub(r.trying) >= slotTime
 	switch {
 	case isStuck && r.failed.IsZero():

@@ -70,16 +70,19 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	if s.since == 0 {
 		s.since = v.Applied().Time
 	}
+
 	s.addScheduled(v, scheduled)
 	if limits.Recheck || now >= s.wakeAt {
 		s.wakeDestinations(now)
 	}
+
 	q := dueQuery{Limits: limits, v: v, since: s.since, self: s.self, now: now, params: v.Params()}
 	settings := v.Settings()
 	keys := []mail.QueueKey{mail.NoticeQueue} // reports to senders are sent even if all delivery is suspended
 	if !slices.Contains(settings.Stopped, mail.EveryQueue) {
 		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.last)
 	}
+
 	s.last = ""
 	for _, key := range keys {
 		to, ok := ResolveDestination(v, key)
@@ -91,6 +94,7 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 			break
 		}
 	}
+
 	if len(q.moved) > 0 {
 		s.moved(q.moved)
 	}
@@ -140,6 +144,7 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 		s.wakeAt = min(s.wakeAt, d.Switchover)
 		return
 	}
+
 	b := s.backlogs[to.Key]
 	isResting := false
 	if b.mayBeDue(q.now) {
@@ -147,6 +152,7 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 		isResting = room == deliver.Resting
 		q.collectJobs(b, to, min(len(q.jobs)+room, q.Jobs))
 	}
+
 	if b.unread > q.now {
 		s.wakeAt = min(s.wakeAt, b.unread)
 	}
@@ -227,15 +233,18 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 		}
 		q.read = m
 	}
+
 	j := q.newJob(q.read, to)
 	hasMoved := func(r deliver.Recipient) bool { return queue.NeedsReroute(q.v.Tables, q.read, r.Index) }
 	if slices.ContainsFunc(j.Recipients, hasMoved) {
 		q.moved = append(q.moved, id)
 		return noMailbox
 	}
+
 	if to.Key == mail.NoticeQueue {
 		j.Notices = pendingNotices(q.read)
 	}
+
 	if to.Database != "" && len(j.Recipients) > 0 {
 		isFull := func(r deliver.Recipient) bool { return q.isFull(r.Address) }
 		if !slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool { return !isFull(r) }) {
@@ -246,6 +255,7 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 			q.Mailboxes[r.Address]++
 		}
 	}
+
 	q.jobs = append(q.jobs, j)
 	return noMailbox
 }

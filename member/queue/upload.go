@@ -143,12 +143,14 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	done := u.q.results.wait(time.Now())
 	defer done()
 	defer func() { u.q.countResult(err) }()
+
 	ctx, cancel := context.WithTimeout(ctx, u.q.State.Settings().Params.CommitTimeout+replica.ResendTime(u.size))
 	defer cancel()
 	c, holders, err := u.storeContent(ctx)
 	if err != nil {
 		return mail.ID{}, err
 	}
+
 	accept.Submission.Content = c
 	accept.Submission.Primary = u.q.Self
 	accept.Submission.Holders = holders

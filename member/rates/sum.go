@@ -38,6 +38,7 @@ func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.D
 			break
 		}
 	}
+
 	end := minuteOf(now.Add(-settleTime))
 	begin := end.Add(-span).Truncate(step)
 	rates := api.Rates{Start: begin, Step: mail.DurationOf(step)}

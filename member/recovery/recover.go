@@ -65,15 +65,18 @@ func RecoverOpened(dir *datadir.Offline, o RecoverOrder) (Recovery, error) {
 		return Recovery{}, err
 	}
 	defer p.end()
+
 	// An earlier call has recovered the boundary. Only its last step may be left: to remove the marks that keep this
 	// member from voting.
 	if p.report.Done {
 		return p.report, dir.Identity.ClearLimits()
 	}
+
 	p.report.probeMembers()
 	if err := p.report.checkConsent(o); err != nil {
 		return p.report, err
 	}
+
 	logs, err := p.newEntries(o)
 	if err != nil {
 		return p.report, err
@@ -84,6 +87,7 @@ func RecoverOpened(dir *datadir.Offline, o RecoverOrder) (Recovery, error) {
 	if err := dir.FinishRecovery(); err != nil {
 		return p.report, err
 	}
+
 	p.report.Done = true
 	return p.report, dir.Identity.ClearLimits()
 }
@@ -115,12 +119,14 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 		return nil, fmt.Errorf("read the last index of the log: %w", err)
 	}
 	last = max(last, at.Index)
+
 	// With an old state, the member would delete the content of all newer messages.
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
 		return nil, fmt.Errorf("this member has not received its state again since it was damaged: recover on another member, "+
 			"or create a new boundary and run: %s",
 			mail.ShellCommand("mailraft salvage", filepath.Join(dir.Identity.DataDir(), datadir.DirDamaged)))
 	}
+
 	p := &recoveryPlan{report: Recovery{
 		Member:       dir.Identity.Name,
 		MemberID:     dir.Identity.ID,
@@ -132,6 +138,7 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	if p.report.LastTerm, err = termOf(dir.Log, last, at); err != nil {
 		return nil, err
 	}
+
 	p.state, p.end = dir.FSM.Preview(dir.Entries(at.Index+1, last))
 	if err := p.fillReport(dir); err != nil {
 		p.end()
@@ -236,6 +243,7 @@ func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost 
 		if other.ID == self || other.Retired != 0 {
 			continue
 		}
+
 		member := LostMember{
 			Name:          other.Name,
 			ID:            other.ID,
@@ -245,6 +253,7 @@ func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost 
 			CommitIndex:   other.Commit,
 			CompleteIndex: other.Complete,
 		}
+
 		for m := range p.state.Active(other.ID) {
 			member.Active++
 			member.ActiveBytes += m.Content.Size

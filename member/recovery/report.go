@@ -77,6 +77,7 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	if err := p.checkRecoverable(dir.Identity.ID, b); err != nil {
 		return err
 	}
+
 	// An entry is certainly committed if it was applied here, or if any member has reported it as committed.
 	committed := r.AppliedIndex
 	for f := range p.state.Members() {
@@ -86,6 +87,7 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 		}
 	}
 	r.CertainIndex = min(committed, r.LastIndex)
+
 	contents := dir.Content.Lookup()
 	for id, c := range p.state.MessageContents(mail.ID{}) {
 		r.Messages++

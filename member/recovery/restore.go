@@ -61,6 +61,7 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 	if err := clearForRestore(&c); err != nil {
 		return r, err
 	}
+
 	stores, err := datadir.OpenTables(&c, vfs.Default, log, func(err error) {
 		fmt.Fprintf(os.Stderr, "mailraft: cannot restore the backup: %v\n", err)
 		os.Exit(1)
@@ -68,12 +69,14 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 	if err != nil {
 		return r, err
 	}
+
 	rs := &restorer{config: c, Stores: stores}
 	first, err := rs.restoreStores(in, o, &r)
 	logCloseError(log, stores.Close())
 	if err != nil {
 		return r, err
 	}
+
 	if err := first.Identity.Create(c.Dir, first.Files); err != nil {
 		return r, err
 	}
@@ -120,6 +123,7 @@ func (rs *restorer) restoreStores(in io.Reader, o RestoreOrder, r *Restoration) 
 		return nil, err
 	}
 	r.Of = b.Head
+
 	rows := b.State()
 	if err := rs.FSM.ReadBackup(rows); err != nil {
 		return nil, fmt.Errorf("%w: %w", backup.ErrDamaged, err)
@@ -127,6 +131,7 @@ func (rs *restorer) restoreStores(in io.Reader, o RestoreOrder, r *Restoration) 
 	if _, err := io.Copy(io.Discard, rows); err != nil { // reads to the end of the rows, where the content begins
 		return nil, err
 	}
+
 	if err := rs.restoreContents(b, o.Progress); err != nil {
 		return nil, err
 	}
@@ -134,6 +139,7 @@ func (rs *restorer) restoreStores(in io.Reader, o RestoreOrder, r *Restoration) 
 		return nil, err
 	}
 	r.Counts = b.Tail.Counts
+
 	if err := rs.checkRestored(b.Head); err != nil {
 		return nil, err
 	}
@@ -152,6 +158,7 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head,
 		open--
 		return <-pending
 	}
+
 	// b.Contents calls take with each part of a content, and done at its end. whole is false if the backup has only a
 	// part of this content, which is then discarded.
 	take := func(c mail.Content, p []byte) (err error) {
@@ -163,6 +170,7 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head,
 		_, err = w.Write(p)
 		return err
 	}
+
 	done := func(c mail.Content, whole bool) (err error) {
 		if err := take(c, nil); err != nil { // take was not called yet if the content is empty
 			return err
@@ -172,6 +180,7 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head,
 			w = nil
 			return nil
 		}
+
 		if open == pendingMax {
 			err = wait()
 		}
@@ -183,6 +192,7 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head,
 		}
 		return err
 	}
+
 	err := b.Contents(take, done)
 	for open > 0 {
 		err = errors.Join(err, wait())
@@ -213,6 +223,7 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	if err != nil {
 		return nil, err
 	}
+
 	// Refound is the command that gives the restored state its new boundary ID, CA and first member.
 	refound := command.Refound{
 		Boundary: f.Identity.Boundary,
@@ -225,6 +236,7 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 		Reason:   o.Reason,
 		Nonce:    rand.Uint64(),
 	}
+
 	logs, err := rs.firstEntries(refound, r)
 	if err != nil {
 		return nil, err
@@ -236,12 +248,14 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 		return nil, err
 	}
 	rs.FSM.Replay(rs.Entries(r.Of.Index+1, r.Of.Index+uint64(len(logs))))
+
 	v := rs.FSM.View()
 	defer v.Close()
 	b, _ := v.Boundary()
 	if b.Boundary != f.Identity.Boundary {
 		return nil, errors.New("the backup cannot be restored: its state cannot become that of a new boundary")
 	}
+
 	r.Boundary, r.Name = b.Boundary, b.Name
 	r.Member, r.MemberID = f.Identity.Name, f.Identity.ID
 	f.Identity.CAIndex = v.Applied().Index
@@ -262,6 +276,7 @@ func (rs *restorer) firstEntries(f command.Refound, r *Restoration) ([]*raft.Log
 		}
 	}
 	r.Unstored = len(missing)
+
 	log := newSoleMemberLog(f.First, r.Of.Time)
 	for some := range slices.Chunk(missing, command.ContentLostMax) {
 		lost := command.ContentLost{IDs: some, By: f.By, Reason: "it was not in the backup"}

@@ -125,6 +125,7 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 		Terms:    sv.terms,
 		End:      sv.end.Index,
 	}
+
 	for _, m := range sv.messages {
 		e := api.StrandedEntry{
 			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
@@ -139,10 +140,12 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 		}
 		order.Messages = append(order.Messages, e)
 	}
+
 	var reply api.Salvage
 	if err := c.Post(ctx, "/v1/salvage", nil, order, &reply); err != nil {
 		return "", nil, err
 	}
+
 	for _, s := range reply.Messages {
 		m, _ := sv.archive.State.Message(s.ID) // the boundary replies only with messages of the order
 		list = append(list, sv.describe(m, s))
@@ -215,6 +218,7 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 		m.Refused = err.Error()
 		return nil
 	}
+
 	r, err := sv.archive.Content.Open(old.Content.ID)
 	if err != nil {
 		return fmt.Errorf("read content of %s: %w", m.ID, err)
@@ -223,6 +227,7 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	if m.ContentOnly {
 		return m.upload(ctx, c, api.PathSupplied+m.ID.String(), r)
 	}
+
 	s := mail.Submission{
 		Content:  old.Content,
 		Envelope: newEnvelope(old, m.stranded.Recipients),
@@ -233,6 +238,7 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	if old.Suspension != nil { // it stays suspended
 		s.Quarantine = cmp.Or(old.Suspension.Text, "suspended in the old data directory")
 	}
+
 	accept := command.Accept{Submission: s, Salvages: &command.StrandedID{Term: m.stranded.Term, ID: m.ID}}
 	head, err := tables.Enc.Marshal(accept)
 	if err != nil {

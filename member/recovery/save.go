@@ -50,6 +50,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	if !ok || b.Boundary == "" {
 		return errors.New("this member has not received the state of the boundary yet: run the backup on another member")
 	}
+
 	at := v.Applied()
 	head := backup.Head{
 		Boundary:         b.Boundary,
@@ -62,6 +63,8 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		Time:             at.Time,
 		WithoutSafetyNet: len(v.Settings().Shards()) > 1,
 	}
+
+	// Choose the messages and contents, and count the contents for the head, which is written first.
 	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
 	placements := map[mail.ContentID]tables.Placement{}
 	if head.WithoutSafetyNet {
@@ -76,11 +79,13 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		head.Contents++
 		head.Bytes += c.Size
 	}
+
 	w := backup.NewWriter(out, head)
 	rows := bufio.NewWriterSize(w, 256<<10)
 	if err := errors.Join(fsm.WriteBackup(v.Tables, rows), rows.Flush()); err != nil {
 		return err
 	}
+
 	for c := range contents {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -91,6 +96,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 			return err
 		}
 	}
+
 	if w.Err() != nil {
 		return w.Err()
 	}
@@ -144,6 +150,8 @@ func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Conten
 		}
 		s.Logger.Debug("cannot read content for the backup", "content", c.ID.String(), "error", err)
 	}
+
+	// All attempts have failed. That is a loss only if a message still needs the content.
 	v := s.State.View()
 	defer v.Close()
 	if _, wanted := v.HasContent(c.ID); wanted {
@@ -183,9 +191,11 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 		}
 		return all[name]
 	}
+
 	for d := range v.Databases() {
 		of(d.Name)
 	}
+
 	for m := range messages {
 		c.Messages++
 		if c.Messages == 1 {
@@ -206,6 +216,7 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 			}
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		c.Databases = append(c.Databases, *all[name])
 	}

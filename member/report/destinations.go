@@ -33,6 +33,7 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 		if !ok {
 			continue
 		}
+
 		f := flows[queue]
 		f.Queue = queue
 		f.Rate += d.PerSecond
@@ -45,10 +46,12 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 		case d.Refusing != 0:
 			f.State, f.Note = api.FlowSlow, d.Reply.String()
 		}
+
 		if f.Rate > 0 || f.State != "" {
 			flows[queue] = f
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(flows), func(a, b api.Outflow) int { return cmp.Compare(a.Queue, b.Queue) })
 }
 

@@ -17,6 +17,7 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	ahead, trusted := node.Trusted()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.DurationOf(max(ahead, 0))}
 	lv.TimeBehind = mail.DurationOf(max(-ahead, 0))
+
 	for _, x := range manager.Stuck() { // databases whose active copy is dead, and that cannot be activated elsewhere
 		lv.Stuck = append(lv.Stuck, api.StuckDatabase{
 			Database:          x.Database,
@@ -25,11 +26,13 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 			ActivationPending: x.ActivationPending,
 		})
 	}
+
 	// A suspicion means that the active mailbox server of a database answers, but seems to store no mail.
 	lv.Suspicions = map[string]api.Suspicion{}
 	for database, x := range manager.Suspicions() {
 		lv.Suspicions[database] = api.Suspicion(x)
 	}
+
 	now := cluster.BootTime()
 	beats := node.Heartbeats()
 	for _, id := range slices.Sorted(maps.Keys(beats)) {

@@ -22,6 +22,7 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 	for result, n := range results {
 		w.Counter("delivery_recipients_total", "Recipients of delivery attempts, by result.", float64(n), "result", result)
 	}
+
 	w.Counter("duplicates_suppressed_total", "Deliveries skipped because the mailbox already had the message.",
 		float64(d.Duplicates))
 	for encrypted, n := range map[string]uint64{"yes": d.Encrypted, "no": d.Clear} {
@@ -33,6 +34,7 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 		float64(d.Uncertain))
 	w.Counter("delivery_aborted_total", "Deliveries aborted because the lease ended.", float64(d.Aborted))
 	w.Counter("dsn_total", "Delivery status notifications created, for failures, delays and successes.", float64(d.Notices))
+
 	all, late := q.Withdrawals()
 	w.Counter("withdrawals_total", "Submissions answered 4xx because the result was not known in time.", float64(all))
 	w.Counter("withdrawals_late_total",
@@ -46,6 +48,7 @@ func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repa
 	w.Counter("content_records_total", "Records written to content segments.", float64(s.Records))
 	w.Counter("content_written_bytes_total", "Bytes written to content segments.", float64(s.Written))
 	w.Counter("content_damages_total", "Damaged places found in content segments.", float64(s.Damages))
+
 	w.Counter("replica_sent_bytes_total", "Content sent to other members.", float64(r.SentBytes))
 	w.Counter("replica_received_bytes_total", "Content received from other members.", float64(r.ReceivedBytes))
 	w.Counter("replica_left_out_total", "Uploads that continued without a member, because it failed or was too slow.",
@@ -55,10 +58,12 @@ func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repa
 		w.Gauge("replica_queued_bytes", "Bytes of content queued for sending, by member.",
 			float64(p.QueuedBytes), "member", p.ID.String())
 	}
+
 	sc := repairer.ScrubProgress()
 	w.Gauge("scrub_bytes", "Bytes read by the current check for damage.", float64(sc.Bytes))
 	w.Counter("scrub_passes_total", "Checks of everything stored for damage, including the current one.", float64(sc.Pass))
 	w.Counter("scrub_found_total", "Damaged contents found by these checks since the start.", float64(sc.Damaged))
+
 	f := repairer.Progress()
 	w.Gauge("refill_missing_bytes", "Bytes of content that this member lacks and must fetch.", float64(f.MissingBytes))
 	w.Gauge("refill_left_seconds", "Estimated time until missing content is fetched, 0 if unknown.",

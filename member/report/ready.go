@@ -29,6 +29,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 	pressure := q.Pressure()
 	settings := q.State.Settings()
 	worst, _ := pressure.Worst()
+
 	checks := []api.Check{
 		checkQuorum(q.Lease, greeter),
 		{
@@ -72,6 +73,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Command: listMembers,
 		},
 	}
+
 	for i, c := range checks {
 		if c.OK { // the other fields describe a failure
 			checks[i] = api.Check{Name: c.Name, OK: true}
@@ -115,11 +117,13 @@ func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports,
 			return &api.Check{Name: c.Name, Reason: c.Reason, Resource: c.Resource}
 		}
 	}
+
 	for _, f := range milters {
 		if f.Away && f.WhenAway == milter.Tempfail.String() {
 			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) does not answer: %s", f.Name, f.Address, f.Error)}
 		}
 	}
+
 	if why, _ := ports.Closed(); why != "" {
 		return &api.Check{Reason: why}
 	}

@@ -93,6 +93,7 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 	if c.gap != missing {
 		*c = copier{gap: missing, asked: map[mail.MemberID]bool{}}
 	}
+
 	shard, _ := t.Shard() // it is known, because Follow has found the gap
 	settings := t.State.Settings()
 	waiting := false
@@ -107,6 +108,7 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 		}
 		c.asked[id] = true
 	}
+
 	if !waiting {
 		t.endGap(missing)
 	}
@@ -137,6 +139,7 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 		if err != nil {
 			return err
 		}
+
 		var r copyReply
 		if err := tables.Dec.Unmarshal(b, &r); err != nil {
 			return fmt.Errorf("decode tracking records: %w", err)
@@ -144,6 +147,7 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 		if len(r.Records) == 0 {
 			return nil
 		}
+
 		missing.Before = r.Records[len(r.Records)-1].ID
 		if err := t.storeCopied(ctx, r.Records); err != nil {
 			return err
@@ -157,6 +161,7 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 	if p.TrackingHoldTime == 0 { // records are kept for no time, so tracking is off
 		return nil
 	}
+
 	began := time.Now()
 	var records []tracking.Record
 	for _, x := range copies {
@@ -168,6 +173,7 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 		if err != nil {
 			return err
 		}
+
 		// A copy replaces an own record only if the message is undelivered (active) in the own one, and finished in
 		// the copy.
 		isNewer := own == nil || own.Active() && copied.Status >= tables.StatusFinished
@@ -180,6 +186,7 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 		}
 		records = append(records, r)
 	}
+
 	if err := t.Store.Write(records, nil); err != nil {
 		return err
 	}

@@ -107,6 +107,7 @@ func termsOf(m *keptRow, outcomes []outcome) []string {
 	for _, address := range m.Envelope.Recipients {
 		terms = appendAddress(terms, termRecipient, address)
 	}
+
 	for i, r := range outcomes {
 		// The outcomes have the addresses after aliases and groups were resolved. Those of the envelope are added already.
 		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
@@ -114,6 +115,7 @@ func termsOf(m *keptRow, outcomes []outcome) []string {
 		}
 		terms = append(terms, termOutcome+r.State.String())
 	}
+
 	terms = append(terms, termClient+m.Trace.ClientAddress())
 	if m.Trace.User != "" {
 		terms = append(terms, termUser+strings.ToLower(m.Trace.User))

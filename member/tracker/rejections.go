@@ -95,6 +95,7 @@ func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
 	if c := r.find(x); c != nil {
 		return c
 	}
+
 	switch senders := r.senders[x.Client.Address]; {
 	case senders == 0 && len(r.senders) >= rejectedClientsMax:
 		x.Client, x.Envelope.ReversePath = mail.Trace{Address: otherClients}, otherSenders
@@ -104,6 +105,7 @@ func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
 	if c := r.find(x); c != nil {
 		return c
 	}
+
 	r.count++
 	return r.addRecord(tables.Message{
 		ID:       rejectionID(now, r.self, r.count),
@@ -196,11 +198,13 @@ func (t *Tracker) writeRecords(some []*rejection) error {
 	r := &t.rejected
 	r.writing.Lock()
 	defer r.writing.Unlock()
+
 	p := t.State.Settings().Params
 	if p.TrackingHoldTime == 0 {
 		r.forget()
 		return nil
 	}
+
 	var records []tracking.Record
 	for _, c := range some {
 		record, err := r.encode(c, p.TrackingSubjects)
@@ -209,6 +213,7 @@ func (t *Tracker) writeRecords(some []*rejection) error {
 		}
 		records = append(records, record)
 	}
+
 	if err := t.Store.Write(records, nil); err != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -242,6 +247,7 @@ func (r *rejections) encode(c *rejection, subjects bool) (tracking.Record, error
 func (t *Tracker) resumeRejections() error {
 	r := &t.rejected
 	r.records, r.senders = map[origin]*rejection{}, map[string]int{}
+
 	var damaged error
 	rejected := tracking.Query{Terms: [][]string{{termOutcome + tables.Rejected.String()}}}
 	err := t.Store.Search(rejected, func(x tracking.Record) bool {

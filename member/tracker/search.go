@@ -31,6 +31,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if _, hasShard := t.Shard(); !hasShard {
 		return Page{}, nil // a witness has no records, and would read its whole state instead
 	}
+
 	v := t.State.View()
 	defer v.Close()
 	// Write the latest rejections first, so that they are found. If that fails, flushRegularly reports the error.
@@ -39,6 +40,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if err != nil {
 		return Page{}, err
 	}
+
 	p := v.Params()
 	s := searcher{tracker: t, view: v, query: q, selection: selection, subjects: p.TrackingSubjects}
 	now := v.Applied().Time
@@ -46,6 +48,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if len(q.IDs) > 0 {
 		s.id = q.IDs[0]
 	}
+
 	before := mail.NewID(endOfTime, 0, 0)
 	if !q.Older.IsZero() {
 		before = mail.NewID(q.Older.Of(now), 0, 0)
@@ -53,6 +56,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if !q.Before.IsZero() {
 		before = olderID(before, q.Before)
 	}
+
 	recorded := t.reached().Created // the newest message that has a record
 	if len(q.States) > 0 && q.ActiveOnly() {
 		s.readState(mail.ID{}, before) // all active messages are in the state
@@ -63,6 +67,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 			s.readState(mail.ID{}, olderID(before, mail.NewID(expired, 0, 0)))
 		}
 	}
+
 	return s.finishPage(), errors.Join(err, ctx.Err())
 }
 
@@ -130,10 +135,12 @@ func (s *searcher) readRecords(before mail.ID) error {
 		if !mayRead(r.ID) {
 			return false
 		}
+
 		// A record has its texts as they are, so most records need not be decoded.
 		if r.ID.Compare(before) >= 0 || !s.selection.HasParts(r.Body) {
 			return true
 		}
+
 		m, ok := s.view.Message(r.ID) // prefer the state, because the record may be older
 		if !ok {
 			if m, damaged = tables.DecodeMessage(r.ID, r.Body); damaged != nil {

@@ -40,6 +40,7 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracke
 	case <-ctx.Done():
 		return found, ctx.Err()
 	}
+
 	peers, limit, began := maps.Clone(t.Peers()), q.Limit, time.Now()
 	q.Limit = min(limit, pageRecordsMax)
 	for size := 0; ; q.Before = found.Next {
@@ -47,11 +48,13 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracke
 		found.Items = append(found.Items, page.Items...)
 		found.Unreachable = append(found.Unreachable, page.Unreachable...)
 		found.Next, found.Since = page.Next, page.Since
+
 		encoded, err := json.Marshal(page.Items)
 		if err != nil {
 			return found, err
 		}
 		size += len(encoded)
+
 		isComplete := found.Next.IsZero()
 		isFull := len(found.Items) >= limit || size >= foundBytesMax
 		found.TimedOut = !isComplete && !isFull && time.Since(began) >= t.searchTime
@@ -59,6 +62,7 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracke
 			break
 		}
 	}
+
 	if len(found.Items) > limit {
 		found.Items, found.Next = found.Items[:limit], found.Items[limit-1].ID
 	}
@@ -81,6 +85,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 		t.Logger.Warn("cannot search the own tracking records", "error", err)
 		found.Unreachable = []string{t.Name}
 	}
+
 	v := t.State.View()
 	names := view.NamesOf(v)
 	v.Close()
@@ -89,6 +94,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 		found.Unreachable = append(found.Unreachable, names.Name(id))
 		delete(peers, id)
 	}
+
 	for _, reply := range replies {
 		found.Items = append(found.Items, reply.Items...)
 		found.Next = slices.MaxFunc([]mail.ID{found.Next, reply.Next}, mail.ID.Compare)
@@ -96,6 +102,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 			found.Since = reply.Since
 		}
 	}
+
 	// The page ends where the first member has stopped. Older results are left for the next page, because the list
 	// would have holes there.
 	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(m api.Message) bool { return m.ID.Compare(found.Next) < 0 })

@@ -33,14 +33,17 @@ func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isFirst b
 	if client.Kind != mail.StrangerClient {
 		return true
 	}
+
 	if day := id.Time().Truncate(params.Day); day > t.shares.day {
 		const anySize = math.MaxInt64 / 2 // for the limit that applies while the disk has room
 		t.shares = shares{day: day, size: t.SizeMax(anySize) / dailyShares, used: map[mail.Client]share{}}
 	}
+
 	used := t.shares.used[client]
 	if used.bytes > t.shares.size {
 		return !isFirst && id.Time() <= used.last
 	}
+
 	if isFirst {
 		used = share{bytes: used.bytes + int64(bytes), last: id.Time()}
 		t.shares.used[client] = used

@@ -19,12 +19,14 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 		}
 		lists = append(lists, terms)
 	}
+
 	either := []string{termSender, termRecipient}
 	addName(f.Address, either)
 	addName(f.Sender, []string{termSender})
 	addName(f.Recipient, []string{termRecipient})
 	addName(f.User, []string{termUser})
 	addName(f.Client, nil, termClient+f.Client, termClient+"IPv6:"+strings.ToLower(f.Client))
+
 	if id := strings.Trim(f.MessageID, "<>"); id != "" {
 		lists = append(lists, []string{termMessageID + id, termMessageID + "<" + id + ">"})
 	}
@@ -36,6 +38,8 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 			addName(word, either, termMessageID+"<"+strings.Trim(word, "<>")+">")
 		}
 	}
+
+	// The index can narrow a search by states only if all of them are outcomes.
 	var outcomes []string
 	for _, state := range f.States {
 		if !state.IsOutcome() {

@@ -114,6 +114,7 @@ func (t *Tracker) Run(ctx context.Context) {
 	background.Go(func() { t.copyMissing(ctx) })
 	background.Go(func() { t.flushRegularly(ctx) })
 	defer background.Wait()
+
 	follow, trim := time.Tick(followEvery), time.Tick(trimEvery)
 	for ctx.Err() == nil {
 		var err error
@@ -233,6 +234,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	defer t.following.Unlock()
 	v := t.State.View()
 	defer v.Close()
+
 	p := v.Params()
 	shard, hasShard := t.Shard()
 	if p.TrackingHoldTime == 0 || !hasShard {
@@ -242,8 +244,10 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	if now < t.reached().Seen {
 		return nil // the state is applied again, for example after damage, and must not replace newer records
 	}
+
 	t.findGap(now, p)
 	at := t.reached()
+
 	// Messages that have a record get a new one if they have finished. addPinned and addAged find those that
 	// FinishedBetween misses, because they are kept longer than usual. addCreated adds the new messages.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, began: time.Now()}
@@ -259,10 +263,12 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	} else {
 		t.aged = nil
 	}
+
 	at = w.addCreated(at)
 	if hourOf(now) != hourOf(at.Seen) { // once an hour is enough, because an old value only makes a gap larger
 		at.Active = findOldestActive(v, now)
 	}
+
 	at.Seen = now
 	w.write(at)
 	return w.err

@@ -82,10 +82,12 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	if kept.Shard != w.shard || !w.tracker.mayRecord(id, kept.Trace.Client, len(row), isFirst) {
 		return kept
 	}
+
 	var r tracking.Record
 	if r, w.err = kept.record(w.subjects); w.err != nil {
 		return nil
 	}
+
 	w.batch = append(w.batch, r)
 	if len(w.batch) >= batchMax {
 		w.write(at)
