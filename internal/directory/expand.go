@@ -155,7 +155,7 @@ func (x *expansion) expandTop(limit int) int {
 func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	original := parent.Original
 
-	// Find out what the member is: a recipient r, or a group g.
+	// Resolve the member to a recipient r, or to a group g.
 	var r Resolved
 	var g *Group
 	a, err := mail.ParseAddress(text)

@@ -200,7 +200,7 @@ func findDomain(l Lookup, a mail.Address) (Domain, bool) {
 // Relocate returns the destination that the directory has now for the address of a recipient that was
 // resolved before. It returns false if there is none, or if the address belongs to a group now.
 //
-// listed says that the domain of the address was listed when the recipient was resolved. Relocate then does not relay by
+// listed means that the domain of the address was listed when the recipient was resolved. Relocate then does not relay by
 // the default route, because mail of a domain that was removed by mistake must not leave the boundary.
 //
 // Unlike Resolve, it expands no groups, and follows neither alias domains nor catch-alls. For example:
