@@ -80,6 +80,18 @@ func TestDovecotCopiesADisabledAccountWhenItIsEnabledAgain(t *testing.T) {
 	}
 	s.awaitReplication("the account is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.b, annAddress, "new", "old")
+	s.expectLoggedAtMost(0, "User doesn't exist")
+}
+
+// expectLoggedAtMost checks how often each Dovecot has logged an error.
+func (s *exceptionSite) expectLoggedAtMost(limit int, text string) {
+	s.t.Helper()
+	for _, d := range []syncPeer{s.a, s.b} {
+		log, err := os.ReadFile(d.dir + "/errors.log")
+		if err != nil || strings.Count(string(log), text) > limit {
+			s.t.Errorf("the log has %q more than %d times: %v\n%s", text, limit, err, log)
+		}
+	}
 }
 
 func TestDovecotSkipsNamesThatAreNoFolders(t *testing.T) {
@@ -93,6 +105,7 @@ func TestDovecotSkipsNamesThatAreNoFolders(t *testing.T) {
 	s.send("new", annAddress)
 	s.awaitReplication("the deletion is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.b, annAddress, "new", "old", "old")
+	s.expectLoggedAtMost(1, "Mailbox doesn't exist")
 
 	// The script that raises the UIDs lists the folders too.
 	s.awaitHealthyCopy("DB2", "b")

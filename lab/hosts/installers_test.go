@@ -425,13 +425,10 @@ const errorLog = "/var/log/dovecot-errors"
 
 var loggedError = regexp.MustCompile(`.*(Error|Fatal|Panic): .*`)
 
-// disabledAccountError is a known flaw, which the guide admits.
-const disabledAccountError = "doveadm(absent@example.org): Error: User doesn't exist"
-
 func (s *installedSite) expectNoErrors() {
 	s.t.Helper()
 	for _, host := range s.mailboxHosts() {
-		log := strings.ReplaceAll(s.typeCommand(host, "cat "+errorLog), disabledAccountError, "")
+		log := s.typeCommand(host, "cat "+errorLog)
 		if found := loggedError.FindAllString(log, -1); found != nil {
 			s.t.Errorf("Dovecot on %s has logged:\n%s", host, strings.Join(found, "\n"))
 		}

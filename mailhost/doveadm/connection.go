@@ -12,12 +12,17 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 )
 
 // Starting doveadm costs ten times as much as most of its commands. So the frequent commands go to Dovecot's doveadm server,
 // over connections that stay open. This file speaks version 1.1 of its protocol, in which log lines come with the reply.
 // They are needed, because doveadm can leave out mail with no other sign than a logged error.
+//
+// The doveadm server also writes each error to Dovecot's log, whereas the program only prints it. Two errors are normal, and would
+// repeat for ever: one about a disabled account, and one about a deleted parent of folders. So a command gets a connection only
+// if it is quiet, which means that the last one of its kind has had no error.
 
 // connectionLife is short, because a connection keeps a process of Dovecot alive, with the settings that it had at its start.
 const connectionLife = 10 * time.Second
@@ -29,6 +34,34 @@ const idleMax = 9
 type pool struct {
 	socket string
 	idle   chan *connection
+	quiet  sync.Map // has each commandKind whose last command has had no error
+}
+
+// commandKind is equal for commands that would repeat each other's normal errors.
+type commandKind struct {
+	user string
+	args string // only of a command that skips names, because its patterns decide whether it meets such a name
+}
+
+func (c Command) kind() commandKind {
+	if c.SkipsNonFolders {
+		return commandKind{user: c.User, args: strings.Join(c.Args, "\t")}
+	}
+	return commandKind{user: c.User}
+}
+
+func (p *pool) isQuiet(c Command) bool {
+	_, isQuiet := p.quiet.Load(c.kind())
+	return isQuiet
+}
+
+// noteOutcome records whether the next command of this kind is quiet.
+func (p *pool) noteOutcome(c Command, o *Outcome) {
+	if o.Failure != "" || o.hasSkipped {
+		p.quiet.Delete(c.kind())
+	} else {
+		p.quiet.Store(c.kind(), true)
+	}
 }
 
 type connection struct {
@@ -158,7 +191,10 @@ func parseReply(command Command, reply, log string) *Outcome {
 		}
 	}
 	switch {
-	case verdict == "+" && messages == nil, command.excuses(messages):
+	case verdict == "+" && messages == nil:
+		return o
+	case command.excuses(messages):
+		o.hasSkipped = true
 		return o
 	case verdict == "-NOUSER":
 		o.ExitCode = ExitUnknownUser

@@ -60,6 +60,8 @@ type Outcome struct {
 	Output   []byte
 	Failure  string // the program's messages; empty if it has succeeded
 	ExitCode int
+
+	hasSkipped bool // it has succeeded, but has printed errors about names that are no folders
 }
 
 // Error returns the program's messages.
@@ -91,11 +93,24 @@ func (s Server) Execute(ctx context.Context, c Command) ([]byte, error) {
 
 // execute runs a command on this host. The script needs s.Config.
 func (s Server) execute(ctx context.Context, c Command) *Outcome {
-	if c.IsFrequent && s.pool != nil {
-		if o := s.pool.execute(ctx, c); o != nil {
-			return o
-		}
+	if !c.IsFrequent || s.pool == nil {
+		return s.startProgram(ctx, c)
 	}
+
+	var o *Outcome
+	if s.pool.isQuiet(c) {
+		o = s.pool.execute(ctx, c)
+	}
+	if o == nil {
+		o = s.startProgram(ctx, c)
+	}
+
+	s.pool.noteOutcome(c, o)
+	return o
+}
+
+// startProgram runs a command in a process of its own, which prints its errors instead of logging them.
+func (s Server) startProgram(ctx context.Context, c Command) *Outcome {
 	name, args := "doveadm", c.Args
 	if c.Name != "" {
 		args = slices.Concat(strings.Fields(c.Name), []string{"-u", c.User}, args)
@@ -123,7 +138,7 @@ func (s Server) execute(ctx context.Context, c Command) *Outcome {
 	isNoError := func(line string) bool { return !strings.Contains(line, "Error: ") }
 	errorLines := slices.DeleteFunc(strings.Split(messages.String(), "\n"), isNoError)
 	if o.ExitCode == exitNotFound && c.excuses(errorLines) {
-		return &Outcome{Output: o.Output}
+		return &Outcome{Output: o.Output, hasSkipped: true}
 	}
 	if err != nil || len(errorLines) > 0 { // doveadm can leave out users or mail without failing
 		cause := cmp.Or(err, errors.New("exit status 0"))
