@@ -24,6 +24,7 @@ const (
 // ServeAgent runs the commands that arrive on a connection. It ends them when the connection ends.
 // own is the doveadm port of this host.
 func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
+	// Let the service prove that it has the secret.
 	secret, err := s.ReadSetting(ctx, "doveadm_password")
 	if err != nil {
 		return err
@@ -36,12 +37,15 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
 	if err != nil {
 		return nil // a check of the port, or a client with another secret, which reports that itself
 	}
+
 	if s, err = s.KeepConnections(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() }) // otherwise Dovecot could not stop while the service is connected
+
+	// The first channel has the commands. Each later one leads to our doveadm port.
 	first, isOpen := <-channels
 	if !isOpen {
 		return nil
@@ -54,6 +58,7 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
 		t.serve(channels, own)
 		cancel() // ServeConn waits for the running commands
 	}()
+
 	server := rpc.NewServer()
 	_ = server.RegisterName("Agent", &agent{ctx: ctx, server: s, tunnel: t}) // fails only for a type without methods
 	server.ServeConn(commands)
@@ -101,18 +106,21 @@ func Dial(ctx context.Context, peer, secret string, own Port) (*Peer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	host, port, _ := net.SplitHostPort(peer)
 	number, _ := strconv.Atoi(port)
 	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(number+1)))
 	if err != nil {
 		return nil, err
 	}
+
 	_ = conn.SetDeadline(time.Now().Add(peerTimeout))
 	defer conn.SetDeadline(time.Time{})
 	t, channels, err := openTunnel(conn, key)
 	if err != nil {
 		return nil, err // the handshake has closed conn
 	}
+
 	commands, _, err := t.OpenChannel("commands", nil)
 	if err != nil {
 		t.Close()
@@ -158,11 +166,13 @@ func (p *Peer) SyncFrom(ctx context.Context, local Server, command Command) ([]b
 func (p *Peer) TakeFingerprints(ctx context.Context, locations []Location) (found []Fingerprint, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
+
 	changed := locations
 	if slices.Equal(locations, p.locations) {
 		changed = nil
 	}
 	p.locations = locations
+
 	err = p.call(ctx, "Look", changed, &found)
 	return found[:min(len(found), len(locations))], err
 }

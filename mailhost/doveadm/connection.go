@@ -87,6 +87,8 @@ func (p *pool) execute(ctx context.Context, command Command) *Outcome {
 			return nil
 		}
 	}
+
+	// Keep the connection for the next command only after a success.
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	o, err := c.run(command)
 	if stop() && err == nil && o.Failure == "" {
@@ -130,6 +132,7 @@ func (p *pool) dial() *connection {
 	if err != nil {
 		return nil
 	}
+
 	c := &connection{Conn: conn, input: bufio.NewReader(conn), openedAt: time.Now()}
 	_ = c.SetDeadline(c.openedAt.Add(peerTimeout))
 	_, _ = io.WriteString(c, "VERSION\tdoveadm-server\t1\t1\n") // the verdict shows a failure
@@ -155,6 +158,7 @@ func (c *connection) run(command Command) (*Outcome, error) {
 		request.WriteString("\t" + tabEscaper.Replace(word))
 	}
 	_, err := io.WriteString(c, request.String()+"\n")
+
 	var reply, log bytes.Buffer
 	for err == nil && !isReplyComplete(reply.Bytes()) {
 		var frame struct {
@@ -169,6 +173,7 @@ func (c *connection) run(command Command) (*Outcome, error) {
 		_, failure := io.CopyN(target, c.input, int64(frame.Size))
 		err = errors.Join(err, failure)
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -184,12 +189,14 @@ func parseReply(command Command, reply, log string) *Outcome {
 	const errorLevel = 4 // each log line begins with its level as a byte
 	line, verdict, _ := strings.Cut(strings.TrimSuffix(reply, "\n"), "\n")
 	o := &Outcome{Output: formatValues(line, strings.Fields(command.Columns))}
+
 	var messages []string
 	for line := range strings.Lines(log) {
 		if line[0] >= errorLevel {
 			messages = append(messages, strings.TrimSpace(line[1:]))
 		}
 	}
+
 	switch {
 	case verdict == "+" && messages == nil:
 		return o
@@ -212,9 +219,11 @@ func formatValues(line string, columns []string) []byte {
 	for i, value := range values {
 		values[i] = tabUnescaper.Replace(value)
 	}
+
 	if len(columns) == 0 {
 		return []byte(strings.Join(values, "\n"))
 	}
+
 	var rows []map[string]string
 	for some := range slices.Chunk(values, len(columns)) {
 		row := map[string]string{}

@@ -123,18 +123,22 @@ func (s Server) startProgram(ctx context.Context, c Command) *Outcome {
 	} else if s.Config != "" {
 		args = append([]string{"-c", s.Config}, args...)
 	}
+
 	var output, messages bytes.Buffer
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stderr = &messages
 	if !c.DropsOutput {
 		cmd.Stdout = &output
 	}
+
 	// SIGTERM lets doveadm remove its lock files. It is killed if it does not end then.
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 5 * time.Second
+
 	err := cmd.Run()
 	o := &Outcome{Output: output.Bytes(), ExitCode: cmd.ProcessState.ExitCode()}
 
+	// Judge the result by the messages too, and not only by the exit code.
 	isNoError := func(line string) bool { return !strings.Contains(line, "Error: ") }
 	errorLines := slices.DeleteFunc(strings.Split(messages.String(), "\n"), isNoError)
 	if o.ExitCode == exitNotFound && c.excuses(errorLines) {

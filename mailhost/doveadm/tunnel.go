@@ -59,6 +59,7 @@ func acceptTunnel(conn net.Conn, key ssh.Signer) (tunnel, <-chan ssh.NewChannel,
 		return nil, checkKey(given, key)
 	}}
 	config.AddHostKey(key)
+
 	_ = conn.SetDeadline(time.Now().Add(secretTimeout)) // fails only if conn is closed
 	defer conn.SetDeadline(time.Time{})
 	secured, channels, _, err := ssh.NewServerConn(conn, config)
@@ -96,12 +97,14 @@ func (t tunnel) runSync(ctx context.Context, s Server, c Command) *Outcome {
 		return &Outcome{Failure: err.Error()}
 	}
 	defer entrance.Close()
+
 	go func() {
 		for conn, err := entrance.Accept(); err == nil; conn, err = entrance.Accept() {
 			channel, _, err := t.OpenChannel("doveadm", nil)
 			go relay(conn, channel, err)
 		}
 	}()
+
 	c.Args = append(c.Args, "tcp:"+entrance.Addr().String())
 	return s.execute(ctx, c)
 }
@@ -113,6 +116,7 @@ func relay(conn net.Conn, channel ssh.Channel, openErr error) {
 		fmt.Fprintln(conn, openErr)
 		return
 	}
+
 	go func() {
 		_, _ = io.Copy(channel, conn) // doveadm reports a broken connection
 		channel.Close()

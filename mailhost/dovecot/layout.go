@@ -105,6 +105,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	home := cmp.Or(findLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(home, ":")
 
+	// Sort the other namespaces into the lists.
 	l.views = []namespace{{section: l.inbox, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, home)

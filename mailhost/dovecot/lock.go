@@ -232,6 +232,7 @@ func (a *additions) lockByFiles() error {
 	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
 	texts := map[string]string{}
 
+	// Choose for each protocol the file that gets our rules.
 	for _, protocol := range lockedProtocols {
 		site := a.findGlobalACL(protocol)
 		siteRules, err := site.readRules()

@@ -56,6 +56,7 @@ func (p *Plan) CheckExpungedUnused(ctx context.Context) error {
 	if !p.startsExpunging {
 		return nil
 	}
+
 	out, err := p.setup.Server().Doveadm(ctx, "-f", "flow", "fetch", "-A", "uid", "mailbox", p.folder)
 	if user, _, found := strings.Cut(string(out), " "); found {
 		return fmt.Errorf("%s has mail in a folder %s, which Dovecot would delete after %d days", user, p.folder, p.setup.KeepDeletedDays)
@@ -139,6 +140,8 @@ func (p *Plan) compileScript(ctx context.Context) error {
 // write replaces the file in one step. An existing file keeps its owner and its mode.
 func (f File) write(text string) error {
 	defer syscall.Umask(syscall.Umask(0o022)) // mail users must be able to read the files
+
+	// Take the owner and the mode from the old file, and write to the target of a symbolic link.
 	path, mode := f.Path, f.Mode
 	uid, gid := os.Getuid(), os.Getgid()
 	if info, err := os.Stat(cmp.Or(f.original, path)); err == nil {
@@ -149,6 +152,8 @@ func (f File) write(text string) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
+
+	// Write a temporary file beside it, and rename that.
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
@@ -157,6 +162,7 @@ func (f File) write(text string) error {
 		return err
 	}
 	defer os.Remove(temporary.Name())
+
 	_, err = temporary.WriteString(text)
 	err = errors.Join(err, temporary.Chown(uid, gid), temporary.Chmod(mode), temporary.Sync(), temporary.Close())
 	if err != nil {

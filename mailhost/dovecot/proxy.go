@@ -48,6 +48,7 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 			port := UserPort{Service: p.service, Addresses: s.listAddresses(found, listen), HasTLS: get("ssl") == "yes"}
 			port.Name = strings.TrimPrefix(found.sections[1], "inet_listener ")
 			port.Port, _ = strconv.Atoi(found.value) // doveconf has checked it
+
 			lacksTLS := port.HasTLS && s.own.get("", "ssl") == "no"
 			if port.Port == 0 || lacksTLS || !s.own.serves(p.protocol) {
 				continue
@@ -58,6 +59,7 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 			ports = append(ports, port)
 		}
 	}
+
 	if len(ports) == 0 {
 		return nil, errors.New(`"doveconf service" shows no port for IMAP or POP3`)
 	}

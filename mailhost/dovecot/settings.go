@@ -189,6 +189,7 @@ func findInstallation(ctx context.Context, s doveadm.Server) (version, config st
 	if err != nil {
 		return "", "", fmt.Errorf("read the settings of Dovecot: %w", err)
 	}
+
 	heading, _, _ := strings.Cut(out, "\n")
 	if m := doveconfHeading.FindStringSubmatch(out); m != nil {
 		version, config = m[1], m[2]

@@ -98,6 +98,8 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Begin with the default options, and replace them by those of an earlier setup.
 	setup := &Setup{Layout: l, Dir: l.Server().OwnDir(), current: current}
 	setup.Options = Options{LMTPPort: usualLMTPPort, KeepDeletedDays: 7}
 	options, err := os.ReadFile(filepath.Join(setup.Dir, optionsFile))
@@ -107,6 +109,7 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 			return nil, fmt.Errorf("read the options of the last setup in %s: %w", setup.Dir, err)
 		}
 	}
+
 	if err := setup.readOwnSettings(ctx); err != nil {
 		return nil, fmt.Errorf("read your settings of Dovecot: %w", err)
 	}
@@ -114,6 +117,7 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 		setup.LMTPPort = otherLMTPPort
 	}
 
+	// The administrator's own secret has precedence over ours.
 	secret, _ := os.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
 	setup.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
 	if own := setup.own.get("doveadm", "doveadm_password"); own != "" {
@@ -240,6 +244,8 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	for _, f := range a.aclFiles { // before the settings that name them
 		p.add(f)
 	}
+
+	// Add our settings and our scripts.
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
 	for _, dir := range s.listProgramDirs() {
@@ -320,11 +326,13 @@ func (a *additions) findPrograms(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	_, noLMTP := os.Stat(filepath.Join(dir, "lmtp"))
 	_, noSieve := exec.LookPath("sievec")
 	if err := cmp.Or(noLMTP, noSieve); err != nil {
 		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
 	}
+
 	a.Doveadm, err = exec.LookPath("doveadm")
 	return err
 }
@@ -341,6 +349,7 @@ func (a *additions) addLookup(ctx context.Context) error {
 		}
 		a.MailUser = owner.Username
 	}
+
 	dir, err := a.Server().ReadSetting(ctx, "base_dir")
 	if a.MailUser != "" {
 		a.LookupSocket = filepath.Join(dir, "mailraft-userdb")
@@ -354,12 +363,14 @@ func (a *additions) addListeners() (obstacles error) {
 		if l.Port == 0 {
 			continue
 		}
+
 		ports := "service " + l.Service + "/inet_listener*/port"
 		port := strconv.Itoa(l.Port)
 		if _, exists := a.own.findWith(ports, port); exists {
 			a.addNote("Your %s listener on port %d is kept. Check that it does not listen on loopback only.", l.Service, l.Port)
 			continue
 		}
+
 		if err := a.checkPort(ports, l.Port); err != nil {
 			obstacles = errors.Join(obstacles, fmt.Errorf("%w; free that port, or choose another one with: "+
 				"mailraft dovecot setup --%s-port PORT", err, l.Service))
@@ -387,16 +398,21 @@ func (a *additions) addExpunged() (obstacles error) {
 		obstacles = errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
 			`change its first line to "namespace inbox {"`)
 	}
+
+	// Let old mail expire from the folder.
 	autoexpunge := a.own.get("imap", a.inbox+"/mailbox "+mail.ExpungedFolder+"/autoexpunge")
 	a.SetAutoexpunge = autoexpunge == "" || autoexpunge == "0"
 	if !a.SetAutoexpunge {
 		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Expunged)
 	}
+
 	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
 	protocols := []string{"imap", "pop3"}
 	if a.DoveadmPort != 0 {
 		protocols = append(protocols, "lmtp", "lda", "doveadm")
 	}
+
+	// Let each protocol keep the mail that it deletes.
 	var refused []string
 	for _, protocol := range protocols {
 		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}
@@ -419,6 +435,7 @@ func (a *additions) addExpunged() (obstacles error) {
 			"to tell deletions from lost files; remove your settings of lazy_expunge for %s", a.Expunged, strings.Join(refused, ", ")))
 	}
 
+	// Keep our folders out of the quota, and RemovedFolder out of the search index.
 	for _, root := range append(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]")...) {
 		// The first rule is the limit, often from the userdb, so ours need further names.
 		names := a.own.findUnused(root.name+"_rule", 2)

@@ -115,6 +115,7 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 	values := s.all.flatten(protocol)
 	maps.Copy(values, user)
 
+	// Override each setting that leads to a place outside of root.
 	for name, value := range values {
 		script, isScriptOf24 := strings.CutPrefix(name, "sieve_script/")
 		script, _, _ = strings.Cut(script, "/")
@@ -155,6 +156,7 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 		fields["mail_attribute/dict/mailraft/path"] = root + "/attributes"
 	}
 
+	// Load only the harmless ones of the plugins that the user has.
 	isUnused := func(plugin string) bool {
 		if own, hasOwn := user["mail_plugins"]; hasOwn {
 			return !hasWord(own, plugin)

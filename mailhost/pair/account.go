@@ -17,7 +17,7 @@ import (
 
 // Two Dovecot servers, a pair, have the same mailboxes, so that one can replace the other. This file
 // has the doveadm commands that read and change one user's mail on either server. The code that
-// synchronizes the pair (sync.go) and removes duplicates (twins.go) is built on them.
+// synchronizes the pair (sync.go) and removes duplicates (twins.go) is built on them. doc.go defines the words.
 
 // side is one of the two servers of a pair.
 type side int
@@ -235,6 +235,7 @@ func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (s
 	command := doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox " + fields, IsFrequent: true}
 	command.SkipsNonFolders = true // if such a name was a folder with mail, it is judged like any folder that is gone
 	rows, err := readTable[folder](ctx, a, s, command)
+
 	found := status{}
 	for _, f := range rows {
 		f.IsExpunged = f.Name == a.pair.Expunged
@@ -263,10 +264,12 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 		if now == old {
 			continue
 		}
+
 		sides := []side{a.active}
 		if _, exists := f[a.passive][name]; exists { // otherwise Dovecot might create it there, with another GUID
 			sides = bothSides
 		}
+
 		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
 		some, err := a.fetchFolders(ctx, sides, messageFields, name, "uid", uids)
 		if err != nil {
@@ -380,6 +383,7 @@ func (a *account) transfer(ctx context.Context, command, folder string, queries 
 		if a.run(ctx, q.side, command, q.after(folder)...) == nil {
 			continue
 		}
+
 		_ = a.run(ctx, q.side, "mailbox create", "--", folder) // if this fails, the command reports why
 		if err := a.run(ctx, q.side, command, q.after(folder)...); err != nil {
 			return err

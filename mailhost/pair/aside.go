@@ -128,6 +128,7 @@ func (a *account) restoreAside(ctx context.Context, prefix string) (count int, e
 		return 0, err
 	}
 
+	// Destroy the kept copies only after the user has the mail again.
 	nameTarget := func(m message) string { return a.nameOrigin(m, now) }
 	missing := leaveOutPresent(kept, present.with(message.isInFolder), nameTarget)
 	if err := a.returnMail(ctx, missing, nameTarget); err != nil {
@@ -165,6 +166,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 		return nil
 	}
 
+	// Look at each folder that has lost mail.
 	cleaned := load[[]string](a.pair.records, cleanedFile)
 	recorded := a.Folders[a.passive].byGUID()
 	removed := 0 // from such folders of the passive server, by a run that has failed

@@ -13,6 +13,8 @@ import (
 
 // The service runs on a mailbox server, which need not be a member. So it asks for the roles and sends its reports through
 // the API. This file translates between the two servers of the pair and the copies of a database.
+//
+// The boundary is the cluster of members. It calls the mailboxes of a site a database, and each server that has them a copy.
 
 // RemoteBoundary implements Boundary with requests to the members. It is safe for concurrent use.
 type RemoteBoundary struct {
@@ -32,6 +34,7 @@ func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	if b.Database == "" {
 		return Roles{Activation: 1, Active: LocalActive}, nil
 	}
+
 	var reply api.Roles
 	err := b.ask(ctx, "roles", nil, &reply)
 	roles := Roles{Activation: reply.Activation, Active: ThirdActive, Switchover: reply.Switchover}
@@ -49,6 +52,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if b.Database == "" {
 		return nil
 	}
+
 	report := api.CopyReport{Copy: b.PeerCopy, From: b.Copy}
 	if r.IsPeerActive {
 		report.Copy, report.From = report.From, report.Copy
@@ -62,11 +66,15 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if report.Prepares { // a single round leaves no mailbox waiting
 		report.Waiting = r.Waiting
 	}
+
+	// After a failover, only mail that is later than this time is sent again. So an emptied server must not report a time.
 	if !r.Through.IsZero() && r.Damage != Emptied {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
 	}
 	report.Doubts = describeDoubts(r.Doubts)
+
+	// A round that has failed as a whole counts as a failure of all mailboxes.
 	if r.Err != nil {
 		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
@@ -116,18 +124,21 @@ func (b *RemoteBoundary) ask(ctx context.Context, route string, body, reply any)
 	defer b.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
+
 	if b.client == nil {
 		if b.client, err = b.NewClient(ctx); err != nil {
 			return err
 		}
 		b.createdAt = time.Now()
 	}
+
 	path := "/v1/databases/" + url.PathEscape(b.Database) + "/" + route
 	if body == nil {
 		err = b.client.Get(ctx, path, nil, reply)
 	} else {
 		err = b.client.Post(ctx, path, nil, body, reply)
 	}
+
 	if err != nil || time.Since(b.createdAt) > time.Hour {
 		b.client.Close()
 		b.client = nil

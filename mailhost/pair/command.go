@@ -16,6 +16,9 @@ import (
 )
 
 // This file is the side of the administrator's commands. They reach the service through its files; request.go has the other side.
+//
+// The commands concern a mailbox that is stopped, which the service no longer copies because it is damaged, and mail that is aside,
+// which has vanished from the active server and is kept in a hidden folder.
 
 // Control is the way to the service that runs on this host. Its methods that take a context wait for the service's next round.
 type Control struct{ records recordDir }

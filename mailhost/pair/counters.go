@@ -10,7 +10,7 @@ const uidBlock = 1 << 16
 // folder. After a raise, it counts only those that came later.
 func (f folder) countGainedSince(was folder) number {
 	gained := max(f.UIDNext, 1) - max(was.UIDNext, 1)
-	if gained >= uidBlock/2 {
+	if gained >= uidBlock/2 { // only a raise skips so many UIDs, and it ends at the start of a block
 		return f.UIDNext % uidBlock
 	}
 	return gained
@@ -28,6 +28,7 @@ func (f folder) countLeftSince(was folder) number {
 // into Expunged. These counters cost little, so they decide whether all messages are compared.
 func (now status) countUnexplained(was status) number {
 	count := -now.findExpunged().countGainedSince(was.findExpunged())
+
 	earlier := was.byGUID()
 	for _, f := range now {
 		if !f.IsExpunged {
@@ -35,6 +36,8 @@ func (now status) countUnexplained(was status) number {
 		}
 		delete(earlier, f.GUID)
 	}
+
+	// The remaining folders were deleted, with all their messages.
 	for _, deleted := range earlier {
 		if !deleted.IsExpunged {
 			count += deleted.Messages

@@ -5,6 +5,9 @@ import "slices"
 // "doveadm sync" cannot tell a lost message file from a deletion, and repeats both on the other server. The rules of this file
 // tell them apart. Each deletion or move leaves a new copy of the message: in Expunged, in RemovedFolder or in the target.
 // So a server has lost a message if both had it at the last run, and it is gone without a new copy.
+//
+// A run is one "doveadm sync", and the record has the state of the mailbox at the last verified one. evidence.go gathers the
+// facts that the rules use, and doc.go defines the other words.
 
 // findings is the result of comparing a mailbox with its record.
 type findings struct {
@@ -146,7 +149,9 @@ func (e *evidence) countSlippedAsLost(f *findings) {
 	}
 }
 
-// excuseRestored clears a sound active server of the blame for mail that only a restored passive one has.
+// excuseRestored clears a sound active server of the blame for mail that only a restored passive one has. A backup brings back
+// mail that the user has deleted since, which looks like a loss of the active server. But a real loss would show in the counters
+// of that server: one would have fallen, or a message would have left without a copy.
 func (e *evidence) excuseRestored(f *findings) {
 	isActiveSound := !f.isSetBack[e.active] && e.isAccountedFor
 	if f.isSetBack[e.passive] && isActiveSound {

@@ -2,4 +2,37 @@
 // It tells lost mail from deleted mail, so that damage does not spread, and puts away the second delivery of a message.
 //
 // It reads and changes mail only through Dovecot's own programs, so it does not depend on the mail format.
+//
+// # Words
+//
+// The servers:
+//
+//   - Users work on the active server. The passive server has a copy of their mail, and takes over in a failover.
+//   - The boundary is the cluster of members, which decides which server is active.
+//   - An activation is the time from one such decision to the next. Activations have rising numbers.
+//
+// The mail:
+//
+//   - A mailbox is all mail of one user, in several folders. A copy is one message in one folder of one server.
+//   - Expunged is the folder in which Dovecot keeps a copy of each message that a user deletes or moves. The copy that a
+//     move leaves is a trace. RemovedFolder is a hidden folder that does the same for mail that doveadm removes.
+//   - A stamp is the header field that our delivery adds. It has the queue id of the message, and the activation.
+//   - Twins are two deliveries of one message, as a failover can cause them (twins.go).
+//
+// The work:
+//
+//   - A round looks at all mailboxes, starts a job for each that needs work, and sends a report to the boundary (pair.go).
+//   - A fingerprint is a number that changes when the index files of a mailbox change (look.go).
+//   - A push copies the changes of the active mailbox to the passive one (push.go).
+//   - A merge copies in both directions, after the user has worked on both servers (merge.go).
+//   - A run is one "doveadm sync", for a push or a merge.
+//   - The record is a file with the state of a mailbox at its last verified push (record.go).
+//   - A server claims a mailbox at the first use in an activation: it raises the UIDs, and leaves a marker file (marker.go).
+//
+// The trouble:
+//
+//   - A message is in doubt if it has left the active server without a copy. The passive server keeps it aside (aside.go).
+//   - A stop leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
+//   - A refill puts a damaged passive mailbox aside, and copies everything again (refill.go).
+//   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).
 package pair

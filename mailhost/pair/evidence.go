@@ -6,6 +6,9 @@ import "mailraft/internal/mail"
 //
 // A message has the same GUID on both servers. Its UID is its number within a folder, and a folder gives out UIDs in
 // ascending order. So the record's UIDNext of a folder separates the old messages from the new ones.
+//
+// The record has the state of the mailbox at the last run of "doveadm sync". A copy is one message in one folder of one server,
+// and a trace is the copy that a move leaves in Expunged.
 
 // evidence has the record of the last run, the present state of both servers, and indexes of their messages.
 type evidence struct {
@@ -44,6 +47,7 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 	e.onlyOnActive, e.repeatedIn = map[filing]bool{}, map[mail.ID]uint64{}
 	e.hasTraceOnActive, e.isAccountedFor = map[string]bool{}, e.keepsAllCopies(active)
 
+	// Index each copy by itself.
 	for _, m := range all {
 		e.stored[m.side][m.place()] = true
 		if !e.isOld(m) {
@@ -117,6 +121,7 @@ func (r *record) findOld(all copies) func(message) bool {
 			isSeen[m.place()] = true
 		}
 	}
+
 	return func(m message) bool {
 		switch {
 		case m.isExpunged:
@@ -133,6 +138,8 @@ func (r *record) findOld(all copies) func(message) bool {
 func (r *record) findGaps(now status, all copies, passive side) func(message) bool {
 	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), r.Folders[passive].byGUID()
+
+	// Find the UIDs that the passive server uses, and the last message that both servers have in each block of UIDs.
 	isUsed, isSeen, lastCommon := map[place]bool{}, map[place]bool{}, map[place]number{}
 	for _, m := range all {
 		if m.side == passive {
@@ -143,6 +150,7 @@ func (r *record) findGaps(now status, all copies, passive side) func(message) bo
 		}
 		isSeen[m.place()] = true
 	}
+
 	return func(m message) bool {
 		next := byGUID[m.FolderGUID].UIDNext
 		_, isRecorded := recorded[m.FolderGUID] // the folders of uniteFolders have given out their UIDs independently

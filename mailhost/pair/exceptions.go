@@ -12,10 +12,13 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// The trouble of a mailbox stays its own. A result has one time for the healthy mailboxes, and lists the others as exceptions,
-// each with its own time. A mailbox is an exception if it has failed, is damaged, was never copied, or is far behind.
+// After a failover, the boundary sends all mail again that is later than the time in our last report. If a single broken mailbox
+// held that time back, all users would get days of mail again. So the Result of a round has one time for the healthy mailboxes,
+// and lists the others as exceptions, each with its own time. A mailbox is an exception if it has failed, is damaged, was never
+// copied, or is far behind. A healthy mailbox is spared: a failover sends it only the mail after the time of the healthy ones.
 //
 // A disabled account is an exception that needs no repair. It is healthy as long as its files are those of its last copy.
+// doc.go defines the other words, such as round, job and fingerprint.
 
 // Exception is a mailbox that is not complete up to the time of a Result.
 type Exception struct {
@@ -152,6 +155,7 @@ func (p *Pair) updateDamage(passive side, now time.Time) {
 			found.FoundAt = now
 		}
 	}
+
 	slices.Sort(found.Mailboxes)
 	p.damage = found
 }
@@ -175,6 +179,7 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 	}
 	p.updateDamage(passive, r.madeAt)
 
+	// Find the time up to which each mailbox is complete.
 	times := map[string]time.Time{}
 	earliest, latest := r.madeAt, time.Time{}
 	for user, j := range p.jobs {
@@ -187,6 +192,7 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 		earliest, latest = findEarlier(earliest, through), findLater(latest, through)
 	}
 
+	// Sort each mailbox into the healthy ones or the exceptions.
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		j, through := p.jobs[user], times[user]
@@ -206,6 +212,7 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 			healthyTimes, r.Healthy = append(healthyTimes, through), append(r.Healthy, user)
 		}
 	}
+
 	if len(healthyTimes) > 0 {
 		r.Through = slices.MinFunc(healthyTimes, time.Time.Compare)
 	}

@@ -12,6 +12,8 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
+// Two folders keep deleted mail: Expunged has what users delete, and RemovedFolder has what doveadm removes.
+//
 // Expunged and RemovedFolder do not count for the quota, because deleting mail must always work. Without a limit of their own,
 // one user could fill the disks of both servers there. So each of them may hold as much as the user's quota, and the
 // service deletes the oldest messages beyond that, before it copies anything.
@@ -33,6 +35,8 @@ func (a *account) limitDeletedMail(ctx context.Context, f folders) (folders, err
 	if err != nil || len(excess) == 0 {
 		return f, err
 	}
+
+	// Without its copy in Expunged, a deletion that is not copied yet would look like a lost file. So such copies stay.
 	evidence, err := a.findEvidence(ctx)
 	if err != nil {
 		return f, err
@@ -71,6 +75,8 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 
 		excess, err := a.findExcess(ctx, s, removedPattern)
 		excess = excess.with(func(m message) bool { return m.isBefore(a.Removed[s]) }) // later copies are evidence
+
+		// Until the record is on the disk, these copies are the evidence for the last push.
 		if err == nil && len(excess) > 0 {
 			err = a.save()
 		}
@@ -127,6 +133,7 @@ func (a *account) findExcess(ctx context.Context, s side, name string) (copies, 
 		return nil, err
 	}
 
+	// Fill the quota from the newest message backwards.
 	all, err := a.fetchFolders(ctx, []side{s}, sizedFields, name)
 	for i, m := range slices.Backward(all) {
 		if room -= m.Size; room < 0 {
@@ -151,6 +158,7 @@ func (a *account) readQuota(ctx context.Context, s side) (limit number, err erro
 	if !a.pair.HasQuota {
 		return limit, nil
 	}
+
 	type row struct{ Type, Limit string }
 	rows, err := readRows[row](ctx, a, s, "quota get")
 	for _, r := range rows {

@@ -9,6 +9,7 @@ import (
 )
 
 // Asking Dovecot about each mailbox would cost too much, so a round only takes their fingerprints (doveadm.Fingerprint).
+// A fingerprint is a number that changes when the index files of a mailbox change. It is zero if these files are missing.
 
 // fingerprints has the fingerprint of one mailbox on each server.
 type fingerprints [2]doveadm.Fingerprint
@@ -72,6 +73,7 @@ func (a *account) locate(ctx context.Context) error {
 			a.noteLocation(found.Mail)
 		}
 
+		// Dovecot tells nothing about a user who was removed, so the record must have the directories and their owner in advance.
 		if found != a.Locations[s] || a.Storage[s].Owner == "" {
 			files, err := a.readStorage(ctx, s)
 			if err != nil {

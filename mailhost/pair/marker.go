@@ -17,6 +17,8 @@ import (
 // The script needs no contact with the other server or the boundary, and a failover has no work to do for each mailbox.
 // The service only tells each server in advance which block of UIDs is its next one. The marker also shows the service that
 // a mailbox has been used.
+//
+// An activation is the time from one failover or switchover to the next, and has a rising number.
 
 // firstBlock returns the first block of UIDs that a server may use in an activation. The blocks of the two servers
 // alternate, so that they never meet, and later activations have higher ones.
@@ -28,6 +30,7 @@ func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	if roles.Active != s.role() {
 		activation++
 	}
+
 	args := []string{"announce", fmt.Sprint(firstBlock(activation, s)), fmt.Sprint(int(max(closed.Seconds(), 0)))}
 	if _, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args}); err != nil {
 		return prependCause(p.checkDisksOf(ctx, s, roles.Source, noUser), err)

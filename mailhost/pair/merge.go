@@ -12,15 +12,21 @@ import (
 // After a failover, both mailboxes of a user have changes that the other lacks: the old server has the last changes before
 // it failed. A merge brings them together with "doveadm sync" in both directions. It is the only step that carries
 // changes from the passive server to the active one, and it runs only if neither mailbox is damaged.
+//
+// Twins are two deliveries of one message (twins.go). Expunged keeps a copy of what users delete or move, and RemovedFolder keeps
+// what doveadm removes. A login or a delivery leaves a marker on its server (marker.go).
 
 // merge merges the two mailboxes, whose status is f.
 func (a *account) merge(ctx context.Context, f folders) error {
 	a.pair.Logger.Info("merging a mailbox that was used on both servers", "mailbox", a.user)
+
 	// A synchronization hides which server had which twin, so the twins go first.
 	before, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
 	if err != nil {
 		return err
 	}
+
+	// Prepare the mailboxes for the cases that doveadm gets wrong.
 	if err := a.dropExpired(ctx, f); err != nil {
 		return err
 	}
@@ -31,17 +37,24 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, f, all)); err != nil {
 		return err
 	}
+
+	// Synchronize. Even a run that fails can have removed mail, so look for such mail in any case.
 	_, syncErr := a.runSync(ctx, a.active, false, "-f")
 	f, err = a.keepSlipped(ctx, all)
 	syncErr = errors.Join(syncErr, err)
+
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.
 	if m, err := a.readMarker(ctx, a.passive); err != nil || m.exists {
 		return errors.Join(errors.New("the passive mailbox was used during the merge"), err, a.releasePassive(ctx))
 	}
+
+	// Folders that both servers have created under one name are united now, and merged by the next attempt.
 	if conflicts := f.findConflicts(); len(conflicts) > 0 || syncErr != nil {
 		return errors.Join(errors.New("the folders could not be merged"), syncErr, a.uniteFolders(ctx, conflicts))
 	}
+
+	// Put away the twins that have only now met, and check that the active server has got the mail of the passive one.
 	after, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
 	if err != nil {
 		return err
@@ -49,9 +62,11 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	return a.checkCopied(before, after) // the following push brings all else that the passive server lacks
 }
 
-// keepSlipped returns an error if the synchronization has removed mail that the user has not deleted. If the active server's
-// RemovedFolder has the message, keepSlipped copies it to INBOX. Otherwise that server has lost the file meanwhile, which the next
-// attempt finds. keepSlipped also returns the present status of the folders.
+// keepSlipped returns an error if mail has slipped: the synchronization has removed it, although the user has not deleted it.
+// That happens if one server loses a file meanwhile, which doveadm takes for a deletion.
+//
+// If the active server's RemovedFolder has the message, keepSlipped copies it to INBOX. Otherwise that server has lost the file,
+// which the next attempt finds. keepSlipped also returns the present status of the folders.
 func (a *account) keepSlipped(ctx context.Context, before copies) (folders, error) {
 	after, err := a.fetchEverything(ctx, bothSides, placeFields)
 	f, failure := a.readFolders(ctx)
@@ -63,6 +78,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 	if len(isMissing) == 0 {
 		return f, nil
 	}
+
 	slipped := after.with(func(m message) bool {
 		return isMissing[m.GUID] && m.side == a.active && m.isRemoved && !m.isBefore(a.Removed[a.active])
 	})
@@ -82,6 +98,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	for _, m := range before {
 		servers[m.place()]++
 	}
+
+	// Find the mail that was deleted on the passive server. The merge is right to remove it from the active one.
 	byDoveadm := after.with(func(m message) bool { return m.isRemoved && m.isBefore(a.RemovedWhileActive) })
 	for _, m := range slices.Concat(before, byDoveadm) {
 		isOnlyOnPassive := m.side == a.passive && servers[m.place()] < 2
@@ -90,7 +108,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 		}
 	}
 
-	// New mail is in danger if two folders were united, because the other one may have given its UID to a former message.
+	// Mail that both servers had in a folder must stay, and so must new mail of the active server. New mail is in danger if two
+	// folders were united, because the other folder may have given its UID to a former message.
 	isMissing := map[string]bool{}
 	for _, m := range before.with(message.isInFolder) {
 		isNewOnActive := m.side == a.active && a.Folders[a.active] != nil && !isOld(m) && !isDeletedOnPassive[m.GUID]
@@ -106,6 +125,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 			gained[m.GUID]--
 		}
 	}
+
+	// A message is not missing if it is still in a folder, or has gained such a copy.
 	for _, m := range after {
 		if m.isExpunged && m.side == a.active {
 			gained[m.GUID]++
@@ -126,6 +147,7 @@ func (a *account) checkCopied(before, after copies) error {
 			isShown[m.side][m.GUID] = true
 		}
 	}
+
 	for _, m := range before {
 		if m.side == a.passive && m.isInFolder() && isShown[a.passive][m.GUID] && !isShown[a.active][m.GUID] {
 			return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
@@ -140,6 +162,7 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 	isOld := a.findOld(all)
 	synced := a.Folders[local].byGUID()
 	present := [2]map[string]folder{f[local].byGUID(), f[peer].byGUID()}
+
 	stranded := all.with(func(m message) bool {
 		_, wasOnBoth := synced[m.FolderGUID]
 		_, isOnBoth := present[m.side.other()][m.FolderGUID]
@@ -162,6 +185,7 @@ func (a *account) putDoubleMovesAway(ctx context.Context, f folders, all copies)
 		n := [2]string{where, m.GUID}
 		byName[n] = append(byName[n], m)
 	}
+
 	var steps []step
 	for _, pair := range byName {
 		if len(pair) != 2 || pair[0].side == pair[1].side || pair[0].UID == pair[1].UID {
@@ -207,6 +231,7 @@ func (f folders) findConflicts() (names []string) {
 			uses[one.GUID]++
 		}
 	}
+
 	for _, name := range f[local].listNames() {
 		if uses[f[local][name].GUID] == 1 && uses[f[peer][name].GUID] == 1 {
 			names = append(names, name)

@@ -19,6 +19,9 @@ import (
 // This file works on the mailboxes of two Dovecot servers, in rounds. It tells up to which time the passive server
 // has all mail, because after a failover only later mail is missing. A round looks at all mailboxes, and starts a job for each
 // that has changed. It does not wait for long jobs, so that a mailbox that is huge or hangs does not hold up the others.
+//
+// A job is the work on one mailbox, and also keeps its progress between rounds. The fingerprints of a mailbox show whether its
+// files have changed (look.go). doc.go defines the other words.
 
 const (
 	// jobTimeout ends the work on a mailbox that hangs. A large first synchronization continues where it was ended.
@@ -93,7 +96,7 @@ type round struct {
 	hasVanished bool         // the files of the passive mailbox are missing
 	mayRefill   bool         // the boundary has got a report about the damage of this mailbox
 	mustLocate  bool         // the name may lead to another mailbox by now
-	verifiedAt  time.Time    // that of the job; the work advances it
+	verifiedAt  time.Time    // when the name was last known to lead to this mailbox; the work advances it
 }
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
@@ -166,6 +169,7 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// After a start, begin with the users that the last process knew.
 	if p.jobs == nil {
 		p.jobs, p.storedUsers = map[string]*job{}, load[[]string](p.records, usersFile)
 		for _, user := range p.storedUsers {
@@ -194,6 +198,7 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 		}
 	}
 
+	// Keep the names for the next start.
 	users := slices.Sorted(maps.Keys(p.jobs))
 	if !slices.Equal(users, p.storedUsers) {
 		if err := store(p.records, usersFile, users); err != nil {
@@ -201,6 +206,7 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 		}
 		p.storedUsers = users
 	}
+
 	for _, user := range users {
 		all = append(all, p.jobs[user])
 	}
@@ -231,6 +237,7 @@ type queues [2][]*job
 func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	var disabled []*job
 	for _, j := range all {
 		isWatched := j.err == nil && j.seen.isKnown()
@@ -256,6 +263,7 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 		}
 	}
 
+	// Let the jobs go first that have waited longest, and only a few of the disabled accounts.
 	byStart := func(a, b *job) int { return a.startedAt.Compare(b.startedAt) }
 	slices.SortStableFunc(disabled, byStart)
 	q[background] = append(q[background], disabled[:min(len(disabled), disabledMax)]...)
@@ -272,7 +280,9 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) 
 	if current.length > 0 {
 		roundEnd = time.After(current.length)
 	}
+
 	for {
+		// Start as many jobs as the limits allow.
 		for kind := range q {
 			for ; err == nil && len(q[kind]) > 0 && p.pending[kind] < jobsMax[kind]; q[kind] = q[kind][1:] {
 				p.startJob(ctx, q[kind][0], priority(kind), current, work)
@@ -281,6 +291,8 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) 
 		if p.pending == [2]int{} {
 			return err
 		}
+
+		// Wait until a job ends and makes room, or the round is over.
 		select {
 		case <-roundEnd:
 			return err
@@ -299,10 +311,13 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	defer p.mu.Unlock()
 	p.pending[kind]++
 	j.isRunning, j.startedAt = true, time.Now()
+
+	// Tell the work what the round knows about this mailbox. The work cannot read the job, because it runs without the lock.
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
 	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
 	current.mustLocate, current.verifiedAt = j.isDoubted() || j.err != nil, j.verifiedAt
 	j.account.round = current
+
 	p.running.Go(func() {
 		limited, cancel := context.WithTimeout(ctx, jobTimeout)
 		defer cancel()
@@ -324,6 +339,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 			p.Logger.Warn("synchronization failed, will retry", "mailbox", j.account.user, "error", err)
 		}
 
+		// The pause grows as long as the mailbox fails, or has no fingerprints.
 		j.pause = min(2*j.pause+current.length/4, pauseMax)
 		if err == nil && current.seen.isKnown() {
 			j.pause = 0
@@ -351,6 +367,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), Naming: p.Naming, madeAt: time.Now()}
 	p.divideMailboxes(&r, passive)
 
+	// Count the mailboxes by their state.
 	var known, emptied, withMail, neverCopied int
 	isFilling := false
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {

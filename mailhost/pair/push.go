@@ -16,6 +16,9 @@ import (
 
 // A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
 // one. "doveadm sync" can report success without having copied everything, so the mailboxes are compared afterwards.
+//
+// Only a push that has passed this comparison goes into the record, which is the service's file about the mailbox. Expunged keeps a
+// copy of what users delete or move, and RemovedFolder keeps what doveadm removes. doc.go defines the other words.
 
 // errDiffers means that a push has not made the passive mailbox equal to the active one.
 var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
@@ -49,6 +52,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 			return err
 		}
 	}
+
 	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
 	flags := []string{"-1", "-s", a.State}
 	isFull := isThorough || a.State == ""
@@ -66,6 +70,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	if err != nil {
 		return err
 	}
+
 	after, err := a.readFolders(ctx)
 	if err != nil {
 		return err
@@ -167,6 +172,7 @@ func (a *account) recordPush(f folders, removed folder, state string) {
 			a.Deleted[s] = f[s].findExpunged()
 		}
 	}
+
 	a.rememberFormer(f)
 	a.Folders, a.State, a.Activation = f, state, a.round.activation
 	a.Through, a.Subscribed = a.began, a.subscribed
@@ -404,6 +410,8 @@ func (a *account) compareMessages(ctx context.Context, before status, after fold
 // active server before the push and after the listing. Changes between these two times need not have arrived.
 func findDifference(before, now, passive status, all copies, active side) string {
 	was, is, copied := before.byGUID(), now.byGUID(), passive.byGUID()
+
+	// Compare the folders.
 	for guid, f := range was {
 		c, isLeft := copied[guid], is[guid].Name == f.Name
 		isEqual := c.Name == f.Name && c.UIDValidity == f.UIDValidity && c.UIDNext >= f.UIDNext && c.UIDNext <= is[guid].UIDNext
@@ -412,10 +420,13 @@ func findDifference(before, now, passive status, all copies, active side) string
 				f.Name, c.UIDValidity, c.UIDNext, f.UIDValidity, f.UIDNext)
 		}
 	}
+
+	// Compare the messages.
 	stored := [2]map[place]message{{}, {}}
 	for _, m := range all {
 		stored[m.side][m.place()] = m
 	}
+
 	for _, m := range all {
 		other, isOnBoth := stored[m.side.other()][m.place()]
 		old, isKnown := was[m.FolderGUID]

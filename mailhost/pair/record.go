@@ -15,7 +15,7 @@ import (
 )
 
 // record is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
-// its record can the service tell lost mail from new or deleted mail.
+// its record can the service tell lost mail from new or deleted mail. A run is one "doveadm sync"; doc.go has the other words.
 //
 // Invariant: a record is never later than the truth. It is written after a run was verified, and before a marker or a
 // mailbox is removed. So the service can be killed at any time, and a missing record only makes it more careful.
@@ -46,24 +46,29 @@ type record struct {
 	RemovingAt time.Time
 	RemovingOn side
 
+	// These fields show whether the active server has claimed the mailbox, that is, has raised its UIDs (marker.go).
 	FirstActivation uint64 // in which the service has met the mailbox; users may have worked before it could raise UIDs
 	Claimed         uint64 // the last activation in which the active server has raised the UIDs
 	IsUnclaimed     bool   // the active server has used the mailbox, but has not raised its UIDs
 
+	// A stray use is a login or a delivery on the passive server. Each causes a merge.
 	StrayUses   int       // merges in a row, each less than an hour after the one before
 	StrayUsedAt time.Time // of the last one
 
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // nothing is copied until an administrator decides
 
+	// These fields concern a user whom the administrator removes (removed.go).
 	Storage   [2]storage
 	LostAt    time.Time // when its job failed while the active server lacked most mailboxes; missing files prove no removal then
 	Removal   *removal  // the user was removed, and the passive mailbox is not put aside yet
 	IsRemoved bool      // that mailbox was put aside, and both servers have denied the name ever since
 
+	// These fields count mail that has vanished from the active server (aside.go).
 	Doubts   int // messages that the servers keep aside until an administrator decides
 	Accepted int // messages that they still keep aside after their loss was accepted
 
+	// These fields decide when needless copies are destroyed (limit.go, tidy.go).
 	Limited  [2]number // the UIDNext of each server's RemovedFolder when it was last limited to the quota
 	Untidied number    // copies that have come into Expunged or RemovedFolder of the passive server since it was tidied
 	Unpurged number    // bytes that were destroyed on the passive server since its last purge
@@ -73,14 +78,17 @@ type record struct {
 	RemovedWhileActive folder
 	NotedIn            uint64
 
-	Passive     side   // the server that the next two fields describe
+	// These fields concern damage of the passive mailbox, and its repair (refill.go).
+	Passive     side   // the server that Damage and NeedsRefill describe
 	Damage      Damage // stays until a run succeeds
 	NeedsRefill bool
 	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
 	Mismatches  int       // how many of these had no known damage, but stayed different
 	RefilledAt  time.Time // of the last refill
-	ReadAt      time.Time // when all messages were last opened
-	ExpiredAt   time.Time // when old removed mail was last deleted
+
+	// These fields time the daily work.
+	ReadAt    time.Time // when all messages were last opened
+	ExpiredAt time.Time // when old removed mail was last deleted
 }
 
 // formerMax limits record.Former. A backup that has a folder beyond that needs an administrator.
@@ -93,6 +101,8 @@ func (r *record) rememberFormer(now folders) {
 	for guid, next := range r.Folders.mapUIDNext() {
 		r.Former = append(r.Former, folder{Name: cmp.Or(known[local][guid].Name, known[peer][guid].Name), GUID: guid, UIDNext: next})
 	}
+
+	// Keep only the folders that are gone, and only the latest of them.
 	former := slices.DeleteFunc(r.Former, func(f folder) bool { return present[f.GUID] > 0 })
 	r.Former = former[max(len(former)-formerMax, 0):]
 }

@@ -8,16 +8,22 @@ import (
 	"time"
 )
 
-// "doveadm sync" cannot fill the holes of a damaged mailbox, because a folder never gives out a UID below its UIDNext. So
-// the passive mailbox is put aside as a whole, and the next push copies everything. The old mailbox stays for keepTime.
+// This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
+// because a folder never gives out a UID below its UIDNext. So the mailbox gets a refill:
 //
-// If the passive mailbox has mail that the active one lacks, an administrator must first decide about it (request.go).
-// A recovery changes the mailbox that the user sees, and only a person can know that this is right.
+//  1. A job finds the damage, and notes it in the record, which is the service's file about the mailbox (scheduleRefill).
+//  2. The round, which is one pass over all mailboxes, reports the damage. The boundary then no longer relies on this mailbox.
+//  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (putAside).
+//  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
+//
+// Step 3 would discard mail that only the passive mailbox has. So if there is such mail, the mailbox stops instead, until an
+// administrator decides (request.go). A recovery then copies that mail to the active server before step 3 (copyMissing). It changes
+// the mailbox that the user sees, and only a person can know that this is right.
 
 // errRefillPending means that a damaged mailbox waits until the boundary has got a report about the damage.
 var errRefillPending = errors.New("the passive mailbox is damaged, and will be filled again")
 
-// markDamage records that the passive server lacks old mail.
+// markDamage records that the passive server lacks old mail, and so is complete up to no known time.
 func (a *account) markDamage(d Damage) {
 	a.Damage, a.Through = max(a.Damage, d), time.Time{}
 }
@@ -32,6 +38,7 @@ func (a *account) logPassiveDamage(found findings) {
 	a.pair.Logger.Info("found damage on the passive server", fields...)
 }
 
+// scheduleRefill records that the mailbox needs a refill. It returns errRefillPending, which ends the job.
 func (a *account) scheduleRefill(d Damage) error {
 	a.markDamage(d)
 	a.NeedsRefill = true
@@ -49,10 +56,13 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 	if err := a.undoUnfinishedPush(ctx); err != nil {
 		return err
 	}
+
 	a.pair.Logger.Warn("putting a damaged mailbox of the passive server aside, will fill it again", "mailbox", a.user)
 	if _, err := a.runScript(ctx, a.passive, "aside"); err != nil {
 		return err
 	}
+
+	// Forget the state of the last push, so that the next one is a first copy.
 	a.rememberFormer(folders{remaining})
 	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
 	a.NeedsRefill, a.Refills, a.RefilledAt = false, a.Refills+1, time.Now()
@@ -66,16 +76,19 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	if a.RemovingAt.IsZero() || a.RemovingOn != active {
 		return nil
 	}
+
 	all, err := a.fetchEverything(ctx, []side{active}, messageFields)
 	if err != nil {
 		return err
 	}
+
 	isSettled := map[string]bool{} // by GUID: the user sees the message, or has deleted it after the failover
 	for _, m := range all {
 		if m.isInFolder() || m.isExpunged && uint64(m.UID) >= firstBlock(a.round.activation, active)*uidBlock {
 			isSettled[m.GUID] = true
 		}
 	}
+
 	var missing copies
 	for _, m := range all {
 		isOfPush := m.isRemoved && !m.isBefore(a.Removed[active]) && int64(m.Saved) <= a.RemovingAt.Add(jobTimeout).Unix()
@@ -83,6 +96,8 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 			missing, isSettled[m.GUID] = append(missing, m), true
 		}
 	}
+
+	// The copies get new UIDs. So the server must first claim the mailbox, which raises its UIDs above those of the other server.
 	for _, q := range buildQueries(missing) {
 		if _, err := a.runScript(ctx, active, "claim"); err != nil {
 			return err
@@ -102,6 +117,7 @@ func (a *account) copyMissing(ctx context.Context) (count int, f folders, err er
 		if missing, f, err = a.findMissing(ctx); err != nil || len(missing) == 0 {
 			return count, f, err
 		}
+
 		if err := a.returnMail(ctx, missing, func(m message) string { return a.nameOrigin(m, f) }); err != nil {
 			return count, f, err
 		}
@@ -121,6 +137,7 @@ func (a *account) findMissing(ctx context.Context) (missing copies, f folders, e
 			break
 		}
 	}
+
 	return leaveOutCarried(append(found.own, found.lost[a.active]...), a.pair.Prefix+carrierName), f, err
 }
 
@@ -134,6 +151,8 @@ func (a *account) returnMail(ctx context.Context, messages copies, nameTarget fu
 		if err := a.confirmRoles(ctx); err != nil {
 			return err
 		}
+
+		// The copies get new UIDs, which must be above all that the other server has used.
 		if _, err := a.runScript(ctx, a.active, "claim"); err != nil {
 			return err
 		}
@@ -168,12 +187,16 @@ func leaveOutCarried(missing copies, carrierPrefix string) copies {
 func (a *account) carryOver(ctx context.Context, messages copies, target string) error {
 	carrier := a.pair.Prefix + carrierName + rand.Text()[:8]
 	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
+
+	// Fill the temporary folder, and synchronize only that one to the active server.
 	if err := a.transfer(ctx, options+"copy", carrier, buildQueries(messages)...); err != nil {
 		return err
 	}
 	if _, err := a.runSync(ctx, a.passive, false, "-1", "-f", "-m", carrier); err != nil {
 		return err
 	}
+
+	// Empty it there into the target, and delete it.
 	if err := a.transfer(ctx, options+"move", target, query{side: a.active, terms: []string{"mailbox", carrier, "all"}}); err != nil {
 		return err
 	}

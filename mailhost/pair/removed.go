@@ -71,6 +71,7 @@ func (a *account) readStorage(ctx context.Context, s side) (found storage, err e
 	if err != nil {
 		return found, err
 	}
+
 	fields := map[string]string{}
 	for line := range strings.Lines(string(out)) {
 		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
@@ -272,6 +273,7 @@ func (a *account) finishRemoval(ctx context.Context) error {
 		}
 	}
 
+	// A later owner of the name begins with an empty record.
 	a.record = record{IsRemoved: true, Through: time.Unix(r.Stamp, 0), Locations: a.Locations}
 	return a.save()
 }

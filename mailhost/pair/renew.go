@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// A push is "doveadm sync" from the active server to the passive one. The source of a passive folder is its original on the
+// active server.
+//
 // doveadm takes a message for new mail of the passive server if it has missed the deletion on the active one, and gives the message
 // a new UID. The passive folder has then overtaken its source, which will give that UID to another message. No push can undo that.
 // So the service renews the folder: it deletes the passive folder, and the next push copies the source anew.

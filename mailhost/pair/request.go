@@ -7,8 +7,11 @@ import (
 	"time"
 )
 
-// An administrator decides about mail that was kept aside, and about a stopped mailbox. The command creates a file with a
-// request (command.go), and the service adds a file with the answer. So only one process changes mailboxes.
+// An administrator decides about two things. Doubts are messages that have vanished from the active server, and that the passive
+// one keeps aside (aside.go). A stopped mailbox has worse damage, so the service no longer copies it (sync.go).
+//
+// The command creates a file with a request (command.go), and the service adds a file with the answer. So only one process
+// changes mailboxes.
 const requestSuffix, answerSuffix = ".request", ".answer"
 
 // request is an administrator's order about a mailbox, which the service carries out.

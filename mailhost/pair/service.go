@@ -16,6 +16,9 @@ import (
 
 // The service follows the boundary: it copies from the server that is active to the other one, and reports how far that
 // one is complete. It asks for the roles each second, and begins a new round as soon as they change.
+//
+// A round is one pass over all mailboxes (pair.go). A switchover is a planned change of the roles. It closes the active server to
+// users, and waits for a round that has copied everything. doc.go defines the other words.
 
 // Boundary is the cluster of members, as the service sees it.
 type Boundary interface {
@@ -64,10 +67,12 @@ func (p *Pair) Run(ctx context.Context, every time.Duration) error {
 		return err
 	}
 	defer release()
+
 	if reached.local, err = reached.local.KeepConnections(ctx); err != nil {
 		return err
 	}
 	p.looksAtFiles = p.HasListIndex
+
 	for ctx.Err() == nil {
 		roles, err := p.readRoles(ctx)
 		if err != nil {
@@ -86,6 +91,8 @@ func (p *Pair) Run(ctx context.Context, every time.Duration) error {
 func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer p.running.Wait()
+
+	// Watch the roles, and cancel all work when they change.
 	p.running.Go(func() {
 		defer cancel()
 		for await.Sleep(ctx, rolesInterval) {
@@ -94,11 +101,15 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 			}
 		}
 	})
+
 	p.resetPauses()
+
+	// A switchover needs all mail on the passive server, so its rounds wait for their jobs.
 	length := every
 	if roles.Switchover != 0 {
 		length = 0
 	}
+
 	var warnedAt time.Time
 	for {
 		began := time.Now()
@@ -106,6 +117,7 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 		if ctx.Err() != nil {
 			return
 		}
+
 		if err := errors.Join(r.Err, reportErr); err != nil && time.Since(warnedAt) > warningInterval {
 			p.Logger.Warn("round failed, will retry", "error", err)
 			warnedAt = time.Now()
@@ -124,11 +136,14 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 		return Result{}, err
 	}
 	defer release()
+
 	roles, err := p.readRoles(ctx)
 	if err != nil {
 		return Result{}, err
 	}
 	roles.Switchover = 0 // the next round would end it
+
+	// A damaged mailbox needs two rounds: the first one reports the damage, and the second one fills the mailbox again.
 	r, err := p.synchronize(ctx, roles, 0)
 	if err == nil && r.needsRefill() {
 		return p.synchronize(ctx, roles, 0)
@@ -180,10 +195,13 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	if err != nil {
 		return known, err
 	}
+
 	roles.Source = side(roles.Active)
 	if roles.Active == ThirdActive {
 		roles.Source = known.Source
 	}
+
+	// Keep users out of the active server during a switchover, and out of the old one for a short time afterwards.
 	wasClosed := time.Now().Before(p.closedUntil[known.Source])
 	p.closedUntil = [2]time.Time{}
 	if wasClosed && roles.Source != known.Source {
@@ -192,6 +210,7 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	if roles.Switchover != 0 {
 		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
 	}
+
 	return roles, store(p.records, rolesFile, roles)
 }
 
@@ -252,14 +271,18 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	err := p.prepareServers(ctx, roles)
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.other(), length: length}
 	current.began = time.Now() // before the list of users, which lacks those that are created later
+
 	isFirst := p.jobs == nil
 	jobs, listErr := p.listJobs(ctx)
 	if err = errors.Join(err, listErr); err != nil {
 		return err
 	}
-	if isFirst && !p.filled[current.passive] { // the end of the round repeats this report
+
+	// Tell the boundary at once of a passive server that lacks the old mail. After a failure, the end of the round repeats this.
+	if isFirst && !p.filled[current.passive] {
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
 	}
+
 	if p.looksAtFiles {
 		if err := p.look(ctx, jobs); err != nil {
 			return err
@@ -274,6 +297,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 			p.running.Go(func() { p.deleteRemoved(ctx) })
 		}
 	}
+
 	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
 		return a.nameFullDisk(ctx, a.synchronizeOrDeny(ctx))
 	})

@@ -24,6 +24,9 @@ import (
 //
 // Rules 1 to 4 need a list of all messages (damage.go). That is costly, so it is made only if the counters of the folders
 // show something unusual.
+//
+// The rules compare the mailbox with its record, which has the state at the last verified push. A stop leaves the mailbox alone
+// until an administrator decides (request.go). doc.go defines the other words.
 
 const (
 	// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
@@ -47,6 +50,8 @@ func (e stoppedError) Error() string {
 // an error nevertheless.
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
+
+	// Bring the record up to date with the roles. Known damage concerns only the server that was passive then.
 	if a.Passive != a.round.passive {
 		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
 	}
@@ -58,17 +63,23 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	if a.FirstActivation == 0 {
 		a.FirstActivation = a.round.activation
 	}
+
+	// An administrator's request comes first, because it may end a stop.
 	if err := a.answerRequest(ctx); err != nil {
 		return err
 	}
+
+	// A refill empties the passive mailbox, on which a failover may still rely. So it waits until the boundary knows of the damage.
 	if a.NeedsRefill && !a.mayRefill {
 		return errRefillPending
 	}
+
 	if a.pair.looksAtFiles && (a.mustLocate || !a.seen.isKnown() || a.isCheckDue(a.began)) {
 		if err := a.locate(ctx); err != nil {
 			return err
 		}
 	}
+
 	differences := 0
 	for attempt := 1; attempt <= syncAttempts; attempt++ {
 		if err = a.attempt(ctx, attempt > 1); errors.Is(err, errDiffers) {
@@ -80,6 +91,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		}
 		a.State = ""
 	}
+
 	if errors.Is(err, errDiffers) && differences > 1 { // a single one may come from a user's changes during the comparison
 		if a.Mismatches >= refillsMax {
 			return a.stop(err.Error())
@@ -91,6 +103,8 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
+	// A mailbox whose UIDs were not raised gets no fingerprints, so that it is checked again.
 	if a.IsUnclaimed {
 		err = a.checkClaim(ctx)
 	}
@@ -127,6 +141,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
 	needsRepair := a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.Damage != Undamaged
 	isUnusual := isRetry || isNewActivation || isPassiveChanged || needsRepair || a.isReadingDue()
+
 	if err := a.deleteExpired(ctx); err != nil {
 		return err
 	}
@@ -142,9 +157,11 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all copies in Expunged are old
 		return nil
 	}
+
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
 		return err
 	}
+
 	isUnusual = isUnusual || f[active].mayHideLoss(a.Folders[active])
 	if !isUnusual { // the counters hide a restored backup if it has got as much new mail as it lacks
 		latest, err := a.fetchLatest(ctx, f)
@@ -155,10 +172,12 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 			return a.push(ctx, f, latest, false)
 		}
 	}
+
 	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0 && f[active].countMessages() > 0
 	if isEmptied && !a.NeedsRefill {
 		return a.scheduleRefill(Emptied) // without a listing, so that the boundary soon learns of an empty server
 	}
+
 	found, err := a.examine(ctx, f, isRetry || isPassiveChanged || a.NeedsRefill || a.isReadingDue())
 	if err != nil {
 		return err
@@ -166,6 +185,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	if f, err = a.resolve(ctx, f, found, isPassiveChanged); err != nil {
 		return err
 	}
+
 	recent, err := a.fetchRecent(ctx, []side{active}, lookBack)
 	if err != nil {
 		return err
@@ -221,6 +241,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		return f, a.scheduleRefill(SetBack)
 	}
 
+	// Nothing stops the mailbox. Keep the lost mail aside before a run can remove it from the passive server too.
 	if len(lost) > 0 {
 		if err := a.keepDoubts(ctx, lost); err != nil {
 			return f, err
@@ -232,12 +253,14 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 			return f, err
 		}
 	}
+
 	a.NeedsMerge = isUsed && !isPassiveDamaged
 	if (marker.exists || isUsed) && !isPassiveDamaged {
 		if err := a.releasePassive(ctx); err != nil {
 			return f, err
 		}
 	}
+
 	switch {
 	case isPassiveDamaged:
 		err = a.putAside(ctx, f[active])
@@ -362,6 +385,7 @@ func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ..
 	if isShort {
 		lockSeconds = "1"
 	}
+
 	command := doveadm.Command{Name: "sync", Args: append(flags, "-l", lockSeconds), IsFrequent: isShort, UsesTunnel: true}
 	out, err := a.execute(ctx, from, command)
 	if doveadm.HasExitCode(err, doveadm.ExitIncomplete) {

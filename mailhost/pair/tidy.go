@@ -17,6 +17,9 @@ import (
 //
 // Invariant: a trace is destroyed only if its server has another copy of the message, and if it is no longer evidence. Either a
 // new copy proves the move as well, or a recorded push has carried the move to the passive server.
+//
+// A push copies the changes of the active mailbox, and is recorded once it is verified. Evidence is a copy without which the rules
+// of damage.go would take a move or a deletion for a lost file.
 
 const (
 	// tidyCost is the number of messages that may be listed for each one that a push has removed. So a small mailbox is tidied
@@ -51,6 +54,7 @@ func (a *account) dropNewTraces(ctx context.Context, now status) error {
 		return nil
 	}
 
+	// List the messages that have come into any folder since the last push.
 	var fresh copies
 	for _, name := range now.listNames() {
 		if f := now[name]; hasGrown(f) {
@@ -79,6 +83,7 @@ func (a *account) dropExpired(ctx context.Context, f folders) error {
 	if err != nil {
 		return err
 	}
+
 	isOnActive := map[place]bool{}
 	for _, m := range both {
 		isOnActive[m.place()] = isOnActive[m.place()] || m.side == a.active
@@ -137,6 +142,7 @@ func (a *account) dropOldCopies(ctx context.Context) error {
 	}
 	isNeedless := func(m message) bool { return servers[m.place()] == 2 && m.isBefore(a.Deleted[a.active]) }
 
+	// A copy in RemovedFolder is needless if the passive server has the message elsewhere.
 	isStored := map[string]bool{} // by GUID
 	for _, m := range onPassive {
 		isStored[m.GUID] = true

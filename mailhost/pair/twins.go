@@ -13,7 +13,8 @@ import (
 
 // This file removes the duplicates that a failover causes. Mail that the new server lacks is delivered
 // to it again. When the old server returns, the user has two deliveries of such a message: twins. Their
-// stamps (a header field) have the same queue id, and the newer twin has a higher activation number.
+// stamps (a header field) have the same queue id, and the newer twin has a higher activation number. That number
+// rises with each failover.
 //
 // One twin is "put away": it gets mail.TwinKeyword and moves to the folder for deleted mail. The user
 // may have filed, flagged or deleted either twin, and that must survive. Above all, the last visible
@@ -44,21 +45,28 @@ func chooseStep(all copies) step {
 	if len(older) == 0 || len(newer) == 0 {
 		return step{}
 	}
+
 	// Of several older deliveries, the user may have deleted one as a duplicate of the next. If we put
 	// away the next, that deletion would look as if it had been meant for the message itself.
 	olderMayGo := !older.has(func(m message) bool { return m.stamp != older[0].stamp })
+
+	// Rule 1: no server has both twins.
 	if !older.has(newer.hasSideOf) {
 		if !olderMayGo {
 			return step{}
 		}
 		return chooseWhileApart(older, newer)
 	}
+
+	// Rule 2: both are in one folder.
 	if s := chooseInSameFolder(newer, older); s.loser != nil {
 		return s
 	}
 	if s := chooseInSameFolder(older, newer); s.loser != nil && olderMayGo {
 		return s
 	}
+
+	// Rule 3: the user has dealt with the older twin before the newer one arrived.
 	return chooseByTime(older, newer)
 }
 
@@ -74,6 +82,7 @@ func splitDeliveries(all copies) (older, newer copies) {
 			latest = m.stamp
 		}
 	}
+
 	older = all.with(func(m message) bool { return remains[m.stamp] && m.stamp.Activation < latest.Activation })
 	newer = all.with(func(m message) bool { return m.stamp == latest })
 	return older, newer
@@ -89,6 +98,7 @@ func chooseWhileApart(older, newer copies) step {
 	if len(keepers) == 0 { // the newer twin is deleted
 		return step{loser: findDeletedToo(older, newer)}
 	}
+
 	// The newer twin stays, because it is on the server that the users work on. Copies in different
 	// folders are paired first, because a twin that was put away no longer shows where it was.
 	shared := losers.with(keepers.hasFolderOf)
@@ -96,10 +106,12 @@ func chooseWhileApart(older, newer copies) step {
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
 	if len(onlyOld) > 0 && len(onlyNew) > 0 && !older.has(message.isPutAway) {
 		oldCopy, newCopy := onlyOld[0], onlyNew[0]
+
 		// A move by IMAP leaves a copy in Expunged. This shows that the user has fetched a twin
 		// into INBOX from a folder such as Junk, where a rule has put the other twin.
 		isOldRescued := oldCopy.isInInbox() && older.has(message.isDeleted) && !newer.has(message.isDeleted)
 		isNewRescued := newCopy.isInInbox() && newer.has(message.isDeleted) && !older.has(message.isDeleted)
+
 		// The remaining twin belongs where the user has put one of them. A twin in INBOX was probably just
 		// delivered there, so the other folder wins, unless that twin was rescued.
 		switch {
@@ -118,6 +130,7 @@ func chooseWhileApart(older, newer copies) step {
 			return step{loser: onlyOld, keeper: onlyNew}
 		}
 	}
+
 	shared = shared.pickOne()
 	return step{loser: shared, keeper: keepers.with(shared.hasFolderOf)}
 }
@@ -128,6 +141,7 @@ func findDeletedToo(delivery, twin copies) copies {
 	if len(delivery.with(message.isPutAway)) >= len(twin.with(message.isDeleted)) {
 		return nil
 	}
+
 	// If we have put a copy of the twin away, the user had kept that copy. The deletion was then
 	// only a part of a move, or concerned an additional copy, so the last visible copy must stay.
 	visible := delivery.with(message.isVisible)
@@ -160,6 +174,9 @@ func chooseByTime(older, newer copies) step {
 			return o.sharesFolder(m) && o.UID == m.UID && o.Saved < newer[0].Received
 		})
 	}
+
+	// A user who has seen both twins may have deleted the older one as a duplicate. The newer one would then be the last copy.
+	// So both stay unless each change of the older twin has a date before the arrival, on each server that has the newer one.
 	hasLateCopy := len(older.without(isEarly)) > 0
 	hasUndatedChange := older.has(func(m message) bool {
 		return m.isPutAway() || m.hasFlag(`\Deleted`) && !m.isExpunged
@@ -234,11 +251,13 @@ func (a *account) putTwinsAway(ctx context.Context, sides []side, age time.Durat
 		maxSteps  = 10 // for one message; the next synchronization continues
 		batchSize = 20 // limits the memory for bodies, and the time in which a user can act unnoticed
 	)
+
 	for pass := 0; ; pass++ {
 		all, err := a.fetchRecent(ctx, sides, age)
 		if err != nil || pass == maxSteps {
 			return all, err
 		}
+
 		hasChanged := false
 		for batch := range slices.Chunk(findTwins(all), batchSize) {
 			steps, err := a.confirmSteps(ctx, batch)
@@ -283,6 +302,8 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 		UID        number
 		content
 	}
+
+	// Read the content of all copies.
 	contents := [2]map[place]content{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
 		rows, err := readRows[row](ctx, a, q.side, "fetch", q.after("mailbox-guid uid hdr.from hdr.subject body")...)
@@ -293,6 +314,8 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 			contents[q.side][place{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
 		}
 	}
+
+	// A stamp is only a header field, so equal stamps alone must not cost a message.
 	findContent := func(m message) (content, bool) {
 		c, exists := contents[m.side][m.slot()]
 		return c, exists
@@ -313,6 +336,7 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 // takeSteps takes steps for different messages. The order of the commands makes an interruption
 // harmless: the losers go last, and are marked before they go.
 func (a *account) takeSteps(ctx context.Context, steps []step) error {
+	// Group the keepers, so that one command serves many messages.
 	var losers copies
 	byFlags, byFolder := map[string]copies{}, map[string]copies{}
 	for _, s := range steps {

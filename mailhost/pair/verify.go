@@ -8,9 +8,12 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// The fingerprints of a name watch the mailbox to which it led at its last check. If an alias moves to a mailbox that is an
-// exception, they show nothing, although its new mail is not copied. So while there is an exception, the rounds ask the active
-// server in turn where each name leads, and a report claims no later time for a name than that of the last answer.
+// The user database can lead a listed name to another mailbox at any time. Suppose that the alias info moves from Ann's mailbox to
+// Bob's, which is an exception: its copying fails (exceptions.go). The fingerprints of info still watch Ann's files, and show no
+// change. We would report info as complete, and a failover would not send its new mail again, although that was never copied.
+//
+// So while there is an exception, the rounds ask the active server in turn where each name leads, and a report claims no later
+// time for a name than that of the last answer.
 
 const (
 	// verifyMax and verifyTime limit the names that one round asks for. 10,000 names need 100 rounds.
@@ -35,6 +38,7 @@ func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
 		if time.Now().After(end) {
 			return
 		}
+
 		limited, cancel := context.WithTimeout(ctx, verifyTimeout)
 		path, err := p.findPath(limited, current.active, j.account.user, "mailbox")
 		cancel()
