@@ -91,13 +91,16 @@ func (p *pool) execute(ctx context.Context, command Command) *Outcome {
 	// Keep the connection for the next command only after a success.
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	o, err := c.run(command)
-	if stop() && err == nil && o.Failure == "" {
+	isStillOpen := stop()
+	hasSucceeded := err == nil && o.Failure == ""
+	if isStillOpen && hasSucceeded {
 		p.keep(c)
 		return o
 	}
 	c.Close()
+
 	switch {
-	case err == nil:
+	case err == nil: // the server has answered
 		return o
 	case isNew || ctx.Err() != nil:
 		return &Outcome{Failure: fmt.Sprintf("doveadm %s failed: %v; see Dovecot's log", command.Name, err)}

@@ -52,7 +52,8 @@ const nonFolderError = "Failed to lookup mailbox status: Mailbox doesn't exist"
 // that, because it is that of the first error.
 func (c Command) excuses(errorLines []string) bool {
 	isOther := func(line string) bool { return !strings.Contains(line, nonFolderError) }
-	return c.SkipsNonFolders && len(errorLines) > 0 && !slices.ContainsFunc(errorLines, isOther)
+	areAllAboutNonFolders := len(errorLines) > 0 && !slices.ContainsFunc(errorLines, isOther)
+	return c.SkipsNonFolders && areAllAboutNonFolders
 }
 
 // Outcome is the result of a Command.

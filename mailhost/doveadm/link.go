@@ -48,7 +48,8 @@ func ServeLink(ctx context.Context, log hclog.Logger, read func(context.Context)
 			}
 		}
 
-		if err != nil && !hasWarned && ctx.Err() == nil {
+		isNewFailure := err != nil && !hasWarned
+		if isNewFailure && ctx.Err() == nil {
 			log.Warn("cannot set up the link for the other server, will retry", "error", err)
 		}
 		hasWarned = err != nil

@@ -89,7 +89,8 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 func findDifference(a, b settings) string {
 	for _, s := range slices.Concat(a, b) {
 		isSame := func(other setting) bool {
-			return other.name == s.name && other.value == s.value && slices.Equal(other.sections, s.sections)
+			isSameSetting := other.name == s.name && slices.Equal(other.sections, s.sections)
+			return isSameSetting && other.value == s.value
 		}
 		if !slices.ContainsFunc(a, isSame) || !slices.ContainsFunc(b, isSame) {
 			return s.name

@@ -52,6 +52,9 @@ type namespace struct {
 	isHidden, isListed      bool // in the replies to NAMESPACE and to LIST
 }
 
+// showsOwnFolders reports whether a namespace has the same folders as the one with INBOX.
+func (n namespace) showsOwnFolders() bool { return n.kind == personal && !n.hasOwnLocation }
+
 type namespaceKind int
 
 const (
@@ -109,7 +112,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.views = []namespace{{section: l.inbox, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, home)
-		isSecondName := n.kind == personal && !n.hasOwnLocation && n.section != l.inbox
+		isSecondName := n.showsOwnFolders() && n.section != l.inbox
 		if isSecondName || n.kind == shared {
 			l.views = append(l.views, n)
 		}
@@ -130,7 +133,8 @@ func readNamespace(all settings, prefix setting, home string) namespace {
 	get := func(name string) string { return all.get("imap", n.section+"/"+name) }
 	location := findLocation(all, n.section)
 
-	n.hasOwnLocation = location != "" && location != home || get("mail_path") != ""
+	isElsewhere := location != "" && location != home
+	n.hasOwnLocation = isElsewhere || get("mail_path") != ""
 	n.isAlias = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, its value is a prefix, and can be empty
 	n.isHidden, n.isListed = get("hidden") == "yes", get("list") != "no"
 

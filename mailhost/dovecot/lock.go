@@ -75,7 +75,7 @@ func (a *additions) addLock(ctx context.Context) error {
 	}
 	obstacle := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
-	if obstacle != nil && a.DoveadmPort != 0 {
+	if obstacle != nil && a.isPair() {
 		return explainEach("a pair must keep users out of the folder "+a.Expunged+", but", obstacle)
 	}
 	if obstacle != nil {
@@ -123,7 +123,8 @@ var otherFilter = regexp.MustCompile(`^(protocol !|local|remote)`)
 
 func (s setting) concernsACL() bool {
 	loadsPlugin := s.name == "mail_plugins" && hasWord(s.value, "acl")
-	return s.isACLRule() || loadsPlugin || s.name == "acl" || strings.HasPrefix(s.name, "acl_")
+	isOfPlugin := s.name == "acl" || strings.HasPrefix(s.name, "acl_")
+	return s.isACLRule() || loadsPlugin || isOfPlugin
 }
 
 // isACLRule reports whether a setting belongs to a section of Dovecot 2.4 such as "acl anyone".
@@ -192,14 +193,16 @@ func (a *additions) lockBySettings() error {
 		a.addNote("A line of %s that matches %s lets users into that folder. Move such lines into your settings.", path, a.Expunged)
 	}
 
-	if a.DoveadmPort != 0 && a.own.lists("imap", "mail_plugins", "imap_acl") && !a.own.lists("doveadm", "mail_plugins", "acl") {
+	hasUncopiedACLs := a.own.lists("imap", "mail_plugins", "imap_acl") && !a.own.lists("doveadm", "mail_plugins", "acl")
+	if a.isPair() && hasUncopiedACLs {
 		a.addNote("A pair cannot copy a folder whose ACL a user has changed, unless doveadm has the plugin acl. Load it there too.")
 	}
 
+	hasSettings := hasRules || hasDriver
 	var unprotected []string
 	for _, protocol := range lockedProtocols {
 		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl")}
-		l.IgnoresOwnACL = (hasRules || hasDriver) && l.LoadPlugin
+		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
 		for _, n := range a.views {
 			hasACL := !l.LoadPlugin && cmp.Or(a.own.get(protocol, n.section+"/acl_driver"), a.own.get(protocol, "acl_driver")) != ""

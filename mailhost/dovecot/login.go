@@ -42,6 +42,7 @@ func (a *additions) addLogin(ctx context.Context, service string) (obstacles err
 	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
 	l := login{Service: service, User: get("user"), Command: "script-login -d " + filepath.Join(a.Dir, doveadm.MailboxScript)}
 
+	// A second word in the executable names a post-login service of the site.
 	l.Executable = cmp.Or(a.own.get("", "service "+service+"/executable"), service)
 	if _, socket, hasOwn := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasOwn {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
@@ -68,6 +69,7 @@ var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 
 // continueWithOwnScripts adds the scripts of the site's post-login service with a socket to the command of a login.
 func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket string) error {
+	// Find the service that listens on the socket.
 	section := "service " + socket
 	hasListener := func(s setting) bool { return slices.Contains(s.sections, "unix_listener "+socket) }
 	if i := slices.IndexFunc(a.ownServices, hasListener); i >= 0 {
@@ -80,6 +82,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	}
 	get := func(name string) string { return expandSettings(a.own.get("", section+"/"+name), read) }
 
+	// Read its scripts and its groups.
 	words := strings.Fields(get("executable"))
 	runsScripts := len(words) > 1 && filepath.Base(words[0]) == "script-login"
 	if !runsScripts || get("chroot") != "" {

@@ -50,7 +50,8 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 			port.Port, _ = strconv.Atoi(found.value) // doveconf has checked it
 
 			lacksTLS := port.HasTLS && s.own.get("", "ssl") == "no"
-			if port.Port == 0 || lacksTLS || !s.own.serves(p.protocol) {
+			isClosed := port.Port == 0 || lacksTLS
+			if isClosed || !s.own.serves(p.protocol) {
 				continue
 			}
 			if get("haproxy") == "yes" {

@@ -47,7 +47,7 @@ func (a *additions) checkStorage() error {
 // CheckPublicFolders returns an error if a server of a pair has a public namespace, unless the administrator has consented.
 // A disabled namespace counts too, because the user database may enable it.
 func (s *Setup) CheckPublicFolders() error {
-	if s.DoveadmPort == 0 || s.SkipsPublic {
+	if !s.isPair() || s.SkipsPublic {
 		return nil
 	}
 
@@ -98,11 +98,11 @@ func (a *additions) checkPrefixes() error {
 	}
 
 	for _, n := range a.namespaces {
-		isSecondName := n.kind == personal && !n.hasOwnLocation
+		isUndeclaredAlias := n.showsOwnFolders() && !n.isAlias
 		switch {
 		case n.prefix == "":
 			found.add("a pair would copy %s instead of %s, because it has no prefix; give it one, or remove it", n.section, a.inbox)
-		case isSecondName && !n.isAlias && a.Version == "2.3":
+		case isUndeclaredAlias && a.Version == "2.3":
 			found.add("%s shows the folders of %s again, so a pair would copy them twice; add to it: alias_for = %s",
 				n.section, a.inbox, a.Prefix)
 		}
@@ -118,7 +118,8 @@ func (a *additions) checkHiddenNamespaces() error {
 
 	var found obstacleList
 	for _, n := range a.namespaces {
-		if n.kind != personal && n.isHidden && n.isListed {
+		looksPersonal := n.isHidden && n.isListed // LIST shows its folders, but NAMESPACE does not say whose they are
+		if n.kind != personal && looksPersonal {
 			found.add("%s is hidden but listed, so a master user that asks for missing mail would take its folders for "+
 				"the user's own; set hidden = no or list = no there", n.section)
 		}

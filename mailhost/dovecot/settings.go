@@ -121,7 +121,8 @@ func (all settings) getOfPlugin(protocol, name string) string {
 // lists reports whether a list, such as mail_plugins, has an item for a protocol. In Dovecot 2.4, a list is a section.
 func (all settings) lists(protocol, list, item string) bool {
 	words := all.getOfPlugin(protocol, list)
-	return hasWord(words, item) || hasWord(words, "+"+item) || all.get(protocol, list+"/"+item) == "yes"
+	isAmongWords := hasWord(words, item) || hasWord(words, "+"+item)
+	return isAmongWords || all.get(protocol, list+"/"+item) == "yes"
 }
 
 // listDrivers returns the drivers of the sections of a kind, "userdb" or "passdb". In Dovecot 2.4, the name of a section

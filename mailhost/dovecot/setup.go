@@ -58,6 +58,9 @@ type Options struct {
 	Moved   []UserPort `json:"moved,omitempty"` // these ports; only the command that also writes the firewall changes them
 }
 
+// isPair reports whether the server is one of a pair, and not a single one.
+func (o Options) isPair() bool { return o.DoveadmPort != 0 }
+
 // A site may have the usual port on loopback only. That listener then stays as it is, and the members get another port.
 const usualLMTPPort, otherLMTPPort = 24, 924
 
@@ -408,7 +411,7 @@ func (a *additions) addExpunged() (obstacles error) {
 
 	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
 	protocols := []string{"imap", "pop3"}
-	if a.DoveadmPort != 0 {
+	if a.isPair() {
 		protocols = append(protocols, "lmtp", "lda", "doveadm")
 	}
 
@@ -418,8 +421,10 @@ func (a *additions) addExpunged() (obstacles error) {
 		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}
 		get := func(name string) string { return a.own.getOfPlugin(protocol, name) }
 		own := cmp.Or(get("lazy_expunge"), get("lazy_expunge_mailbox"), a.Expunged)
+		missesCopies := own != a.Expunged || get("lazy_expunge_only_last_instance") == "yes"
+
 		switch {
-		case a.DoveadmPort != 0 && (own != a.Expunged || get("lazy_expunge_only_last_instance") == "yes"):
+		case a.isPair() && missesCopies:
 			refused = append(refused, protocol)
 		case protocol == "doveadm":
 			r.Folder = RemovedFolder
@@ -452,7 +457,7 @@ func (a *additions) addExpunged() (obstacles error) {
 
 // addPair adds the agent to a server of a pair. It refuses a server on which a pair cannot work.
 func (a *additions) addPair(ctx context.Context) (err error) {
-	if a.DoveadmPort == 0 {
+	if !a.isPair() {
 		return nil
 	}
 	obstacles := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx))

@@ -85,7 +85,9 @@ func (s *Setup) findProgramDir(setting string) string {
 func (s *Setup) findPipeDir() string {
 	_, hasScript := s.own.findWith("sieve_script */type", "discard")
 	_, hasScriptForLMTP := s.own.findWith("protocol lmtp/sieve_script */type", "discard")
-	if hasScript || hasScriptForLMTP || s.own.get("lmtp", "plugin/sieve_discard") != "" {
+	hasScriptOf24 := hasScript || hasScriptForLMTP
+	hasScriptOf23 := s.own.get("lmtp", "plugin/sieve_discard") != ""
+	if hasScriptOf24 || hasScriptOf23 {
 		return s.findProgramDir(pipeDir)
 	}
 	return ""
@@ -129,8 +131,10 @@ func (a *additions) reserveExtensions() {
 	for _, extension := range []string{executeExtension, pipeExtension, filterExtension} {
 		isListed := a.own.lists("lmtp", "sieve_extensions", extension)
 		usersHaveIt := isListed && hasPlugin
-		isNeeded := extension == executeExtension || extension == pipeExtension && a.PipeDir != ""
-		if (isListed || isNeeded) && !usersHaveIt {
+		isUsedPipe := extension == pipeExtension && a.PipeDir != ""
+		isNeeded := extension == executeExtension || isUsedPipe
+		willBeOn := isListed || isNeeded
+		if willBeOn && !usersHaveIt {
 			a.GlobalExtensions = append(a.GlobalExtensions, extension)
 		}
 	}

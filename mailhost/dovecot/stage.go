@@ -52,7 +52,7 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 	if err := cmp.Or(err, json.Unmarshal(text, &options)); err != nil {
 		return nil, fmt.Errorf("read the options of the last setup: %w", err)
 	}
-	s.IsPair = options.DoveadmPort != 0
+	s.IsPair = options.isPair()
 
 	// Dovecot 2.4 prints these defaults only on request.
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", l.Config, "-x",
@@ -120,7 +120,10 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 		script, isScriptOf24 := strings.CutPrefix(name, "sieve_script/")
 		script, _, _ = strings.Cut(script, "/")
 		isOurs := script == "mailraft" || value == filepath.Join(s.Server().OwnDir(), "mailraft.sieve")
+		namesScriptOf23 := scriptName.MatchString(name) && value != ""
 		_, isUserField := user[name]
+		changesRoot := name == "chroot" || name == "chdir"
+		isHarmless := !changesRoot && !strings.HasPrefix(name, "mail_plugins")
 
 		switch {
 		case storageName.MatchString(name) && value != "":
@@ -135,13 +138,13 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 			section := "sieve_script/" + script
 			fields[section+"/driver"], fields[section+"/path"] = "file", standIn
 			fields[section+"/active_path"], fields[section+"/bin_path"] = "", ""
-		case scriptName.MatchString(name) && value != "" && !isOurs:
+		case namesScriptOf23 && !isOurs:
 			fields[name] = standIn
 		case name == "mail_attribute_dict" && value != "": // mail_crypt may keep the keys of a user there
 			fields[name] = "file:" + root + "/attributes"
 		case name == "mail_chroot" || name == "acl_shared_dict":
 			fields[name] = ""
-		case isUserField && name != "chroot" && name != "chdir" && !strings.HasPrefix(name, "mail_plugins"):
+		case isUserField && isHarmless:
 			fields[name] = value
 		}
 	}
@@ -179,7 +182,9 @@ func (all settings) flatten(protocol string) map[string]string {
 		for _, section := range s.sections {
 			kind, name, _ := strings.Cut(section, " ")
 			excluded, isNegated := strings.CutPrefix(name, "!")
-			appliesHere := kind == "protocol" && (name == protocol || isNegated && excluded != protocol)
+			excludesOther := isNegated && excluded != protocol
+			coversProtocol := name == protocol || excludesOther
+			appliesHere := kind == "protocol" && coversProtocol
 			if !appliesHere && kind != "plugin" {
 				parts = append(parts, kind, name)
 			}

@@ -47,8 +47,14 @@ func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Di
 
 		parent := both[name].Parent
 		parentDiffers := parent != "" && isPresent(ownItems[parent]) != isPresent(otherItems[parent])
-		isExempt := a.IsOurs || b.IsOurs || a.IsDefault && b.IsDefault
-		if a.Value == b.Value || isExempt || parentDiffers {
+		switch {
+		case a.Value == b.Value:
+			continue
+		case a.IsOurs || b.IsOurs: // mailraft sets it for each server
+			continue
+		case a.IsDefault && b.IsDefault: // the administrator has set it on neither server
+			continue
+		case parentDiffers: // the difference of the parent says it all
 			continue
 		}
 
@@ -112,7 +118,8 @@ func (h hosts) listItems(in, other *Inventory) map[string]Item {
 			_, domain, _ := strings.Cut(item.DNSName, ".")
 			_, hasWildcard := other.Items[nameCertificate(item.Program, "*."+domain)]
 			_, hasName := other.Items[name]
-			if h.names[item.DNSName] || hasWildcard && !hasName {
+			isCoveredByWildcard := hasWildcard && !hasName
+			if h.names[item.DNSName] || isCoveredByWildcard {
 				continue
 			}
 		}

@@ -60,7 +60,8 @@ func (in *Inventory) addDovecot(text string) {
 
 			// The sections passdb and userdb of Dovecot 2.3 have no names, so they get numbers.
 			counts[within(name)]++
-			if count := counts[within(name)]; count > 1 && (name == "passdb" || name == "userdb" || strings.Contains(name, hidden)) {
+			isNameless := isDatabase(name) || strings.Contains(name, hidden)
+			if count := counts[within(name)]; count > 1 && isNameless {
 				name += " " + strconv.Itoa(count)
 			}
 			sections = append(sections, name)
@@ -78,10 +79,13 @@ func (in *Inventory) addDovecot(text string) {
 	}
 }
 
+func isDatabase(kind string) bool { return kind == "passdb" || kind == "userdb" }
+
 // addDatabaseOrder notes the order of named user and password databases, because Dovecot 2.4 asks them in that order.
 func (in *Inventory) addDatabaseOrder(kind, section string) {
 	name, isNamed := strings.CutPrefix(section, kind+" ")
-	if isDatabase := kind == "passdb" || kind == "userdb"; isDatabase && isNamed && !dovecotOurs.MatchString(section) {
+	isNamedDatabase := isDatabase(kind) && isNamed
+	if isNamedDatabase && !dovecotOurs.MatchString(section) {
 		order := strings.TrimSpace(in.Items["Dovecot order of "+kind].Value + " " + name)
 		in.Items["Dovecot order of "+kind] = Item{Value: order, Shown: order}
 	}

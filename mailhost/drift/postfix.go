@@ -66,6 +66,7 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		}
 	}
 
+	// Add main.cf.
 	for name, value := range parseParameters(out.all) {
 		_, isBuiltIn := builtIn[name]
 		_, isSet := own[name]
@@ -74,6 +75,7 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		in.Items["Postfix "+name] = item
 	}
 
+	// Add master.cf.
 	in.addServices(out.services)
 	for option, value := range parseParameters(out.options) {
 		service, name := path.Split(option)
@@ -83,6 +85,7 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		in.Items["Postfix "+option] = item
 	}
 
+	// Add the certificates that either file names.
 	for name, value := range parseParameters(out.expanded + out.expandedOptions) {
 		if postfixCertificate.MatchString(path.Base(name)) {
 			for _, file := range splitList(value) {

@@ -32,7 +32,8 @@ var (
 
 // showParameter returns the harmless parts of the value of one of Postfix's own parameters.
 func showParameter(name, value string) string {
-	if strings.Contains(name, "command") && !plainValue.MatchString(value) || strings.HasSuffix(name, "_environment") {
+	isCommandLine := strings.Contains(name, "command") && !plainValue.MatchString(value)
+	if isCommandLine || strings.HasSuffix(name, "_environment") {
 		return hidden
 	}
 	return showWords(value, blockList.MatchString(name+value))
@@ -44,7 +45,8 @@ func showDovecotSetting(name, value string) string {
 	case dovecotSecret.MatchString(name) && value != present:
 		return hidden
 	case dovecotPlain.MatchString(name):
-		return showWords(value, false)
+		const hidesDomains = false // only the block lists of Postfix have keys in their domains
+		return showWords(value, hidesDomains)
 	}
 	return showQuota(value)
 }
@@ -66,7 +68,8 @@ func showWords(value string, hidesDomains bool) string {
 		}
 
 		isDomain := strings.Contains(word, ".") && !strings.Contains(word, "/")
-		if !plainWord.MatchString(word) || hidesDomains && isDomain {
+		mayHaveKey := hidesDomains && isDomain
+		if !plainWord.MatchString(word) || mayHaveKey {
 			word = hidden
 		}
 		shown = append(shown, word)

@@ -10,7 +10,7 @@ import (
 
 // A message is in doubt if it has left the active server without a trace. Its file may be lost, or a script may have deleted it
 // on purpose. Only a person can know which. So the passive server keeps its copy aside, and the copying goes on. A wrong guess
-// then costs one warning.
+// then costs one warning. If many messages are missing, the mailbox stops instead: nothing is copied until an administrator decides.
 //
 // Mail is kept aside in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
 // name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a record, and returns to
@@ -32,7 +32,8 @@ const doubtsMin, doubtsMax = 10, 100
 func (a *account) isMassLoss(lost int) bool {
 	had := int(a.Folders[a.active].countShown()) + a.Doubts
 	missing := a.Doubts + lost
-	return missing > doubtsMax || missing > doubtsMin && missing > had/2
+	isMost := missing > doubtsMin && missing > had/2
+	return missing > doubtsMax || isMost
 }
 
 // keepDoubts moves messages of the passive server aside, so that the next push cannot remove them.
@@ -193,7 +194,10 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 // isLossExpected reports whether mail may vanish from a folder without a trace. Sharing is no excuse in a stopped mailbox, because
 // the damage has probably hit that folder too, and the end of the stop puts the passive mailbox aside.
 func (a *account) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
-	return slices.Contains(cleaned, name) || !a.IsStopped && a.isShared(ctx, name)
+	if slices.Contains(cleaned, name) {
+		return true
+	}
+	return !a.IsStopped && a.isShared(ctx, name)
 }
 
 // isShared reports whether the user shares a folder with others. Dovecot keeps no copy if another user deletes mail there.

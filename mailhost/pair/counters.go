@@ -64,10 +64,12 @@ func (now status) isBehind(was status) bool {
 	isAnyLeft := false
 	for _, old := range was {
 		f, exists := present[old.GUID]
-		if !exists && old.Name == "INBOX" && old.UIDNext > 1 {
+		isUsedInbox := old.Name == "INBOX" && old.UIDNext > 1
+		hasFallen := f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq
+		switch {
+		case !exists && isUsedInbox: // a user can delete any other folder
 			return true
-		}
-		if exists && (f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq) {
+		case exists && hasFallen:
 			return true
 		}
 		isAnyLeft = isAnyLeft || exists

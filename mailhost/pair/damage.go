@@ -84,12 +84,16 @@ func (e *evidence) isShownOnActive(m message) bool { return e.isShown[e.active][
 
 // hasNewCopyOnOther reports whether a copy of the message has come into any folder of the other server since the last run.
 func (e *evidence) hasNewCopyOnOther(m message) bool {
-	// The user has moved the message on the passive server. An unfinished merge has copied the trace of that move in
-	// Expunged, but not the message.
-	isNewOnPassive := m.side == e.passive && m.isInFolder() && !e.isOld(m)
-	isOnlyTrace := e.NeedsMerge && isNewOnPassive && e.isExpungedOnBoth[m.GUID] && !e.isJustDeleted[m.GUID]
+	// Suppose that the user has moved the message on the passive server, and an unfinished merge has copied the trace of that move
+	// in Expunged, but not the message. That trace must not pass for a deletion on the active server.
+	isNewInFolder := m.isInFolder() && !e.isOld(m)
+	awaitsMerge := e.NeedsMerge && m.side == e.passive && isNewInFolder
+	isTraceCopied := e.isExpungedOnBoth[m.GUID] && !e.isJustDeleted[m.GUID]
+	if awaitsMerge && isTraceCopied {
+		return false
+	}
 
-	return e.hasNewCopy[m.side.other()][m.GUID] && !isOnlyTrace
+	return e.hasNewCopy[m.side.other()][m.GUID]
 }
 
 // hasTwinOnActive reports whether the active server has got a later delivery of the message.
@@ -100,18 +104,33 @@ func (e *evidence) hasTwinOnActive(m message) bool {
 // isRecovered reports whether a recovery has copied a message of the passive server into the same folder of the active one.
 // That copy can pass for an old one, because a server that was set back gives out old UIDs.
 func (e *evidence) isRecovered(m message) bool {
-	return e.IsStopped && m.side == e.passive && m.isInFolder() && e.onlyOnActive[m.filing()]
+	isShownOnPassive := m.side == e.passive && m.isInFolder()
+	isCopied := isShownOnPassive && e.onlyOnActive[m.filing()]
+	return e.IsStopped && isCopied
 }
 
 // hasSlipped reports whether a run has removed the last copy of a message from the passive server. That happens if the active
 // server loses the file while doveadm runs.
 func (e *evidence) hasSlipped(m message) bool {
-	isJustRemoved := m.side == e.passive && m.isRemoved && !e.isOld(m) && !m.isBefore(e.RemovedWhileActive)
-	isKept := e.isShown[local][m.GUID] || e.isShown[peer][m.GUID] || e.isJustDeleted[m.GUID]
+	isRemovedOnPassive := m.side == e.passive && m.isRemoved
+	isShown := e.isShown[local][m.GUID] || e.isShown[peer][m.GUID]
 
-	// "doveadm backup" also leaves copies there, of mail that was deleted since its last run.
-	isDeletedEarlier := e.hasTraceOnActive[m.GUID] && e.isAccountedFor
-	return isJustRemoved && !isKept && !isDeletedEarlier
+	switch {
+	case !isRemovedOnPassive || e.isOld(m):
+		// No run since the record has made this copy.
+		return false
+	case m.isBefore(e.RemovedWhileActive):
+		// The site has removed the message with "doveadm expunge" while this server was active.
+		return false
+	case isShown || e.isJustDeleted[m.GUID]:
+		// The run has only repeated a move or a deletion of the user.
+		return false
+	case e.hasTraceOnActive[m.GUID] && e.isAccountedFor:
+		// The user has deleted the message earlier. "doveadm backup" also leaves copies there, of mail that was deleted since its
+		// last run.
+		return false
+	}
+	return true
 }
 
 // isInFormerFolder reports whether the passive server has a message again whose folder the user has deleted.

@@ -2,7 +2,6 @@ package pair
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -20,7 +19,7 @@ const (
 
 // nameFullDisk puts a full disk of the mailbox in front of the error of a job.
 func (a *account) nameFullDisk(ctx context.Context, err error) error {
-	isExplained := err == errRefillPending || errors.As(err, new(stoppedError)) || doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
+	isExplained := isAboutDamage(err) || doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
 	if err == nil || isExplained {
 		return err
 	}

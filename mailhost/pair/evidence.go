@@ -59,7 +59,8 @@ func (r *record) gatherEvidence(now folders, all copies, active side) *evidence 
 		if m.side == active && !m.isInFolder() {
 			e.hasTraceOnActive[m.GUID] = true
 		}
-		if m.side == active && m.stamp.Repeated && !m.isPutAway() {
+		isSentAgain := m.stamp.Repeated && !m.isPutAway()
+		if m.side == active && isSentAgain {
 			e.repeatedIn[m.stamp.ID] = max(e.repeatedIn[m.stamp.ID], m.stamp.Activation)
 		}
 	}
@@ -87,7 +88,8 @@ func (e *evidence) keepsAllCopies(s side) bool {
 	}
 
 	// A twin that was put away has left two copies, and the one in Expunged is counted already.
-	removed := e.all.with(func(m message) bool { return m.side == s && m.isRemoved && !e.isOld(m) })
+	onServer := e.all.with(func(m message) bool { return m.side == s })
+	removed := onServer.with(func(m message) bool { return m.isRemoved && !e.isOld(m) })
 	removed = removed.without(func(m message) bool { return m.hasFlag(mail.TwinKeyword) })
 	return int(e.now[s].countUnexplained(e.Folders[s])) <= len(removed)
 }
@@ -133,8 +135,11 @@ func (r *record) findOld(all copies) func(message) bool {
 	}
 }
 
-// findGaps returns a function that reports whether the other server has given out the UID of a message: both have a later
-// message, or the passive folder has just passed that UID. UIDs from before a raise do not count, because they may have been skipped.
+// findGaps returns a function that reports whether a message has left a gap on the other server. A run that was killed leaves no
+// record, so the mail that it has copied looks new, and a loss of that mail would go unnoticed. But the other server has given out
+// its UID then: both have a later message, or the passive folder has just passed that UID.
+//
+// UIDs from before a raise (marker.go) do not count, because they may have been skipped.
 func (r *record) findGaps(now status, all copies, passive side) func(message) bool {
 	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), r.Folders[passive].byGUID()
@@ -152,11 +157,21 @@ func (r *record) findGaps(now status, all copies, passive side) func(message) bo
 	}
 
 	return func(m message) bool {
+		if m.UID < lastCommon[blockOf(m)] { // both servers have a later message
+			return true
+		}
+
+		// Two folders that uniteFolders has joined since the record have given out their UIDs independently.
+		if _, isRecorded := recorded[m.FolderGUID]; !isRecorded {
+			return false
+		}
+
+		// A raise skips at least half a block, so the passive folder has really given out a UID that is closer to its UIDNext.
 		next := byGUID[m.FolderGUID].UIDNext
-		_, isRecorded := recorded[m.FolderGUID] // the folders of uniteFolders have given out their UIDs independently
-		isPassed := isRecorded && m.UID < next && next-m.UID < uidBlock/2
-		return m.UID < lastCommon[blockOf(m)] || isPassed && !isUsed[m.slot()]
+		isPassed := m.UID < next && next-m.UID < uidBlock/2
+		return isPassed && !isUsed[m.slot()]
 	}
 }
 
+// isBefore reports whether a copy had come into a folder by the time of its status f.
 func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }

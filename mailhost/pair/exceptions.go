@@ -37,7 +37,8 @@ var (
 // works there would miss mail in a failover. A user database that is down has another exit code, and proves nothing.
 func (a *account) markUnused(ctx context.Context, err error) error {
 	isNeverCopied := a.Activation == 0
-	mayBeUnused := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || err != nil && isNeverCopied
+	hasFirstCopyFailed := err != nil && isNeverCopied
+	mayBeUnused := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || hasFirstCopyFailed
 	if !mayBeUnused {
 		return err
 	}
@@ -52,7 +53,11 @@ func (a *account) markUnused(ctx context.Context, err error) error {
 	switch {
 	case isDenied && doveadm.HasExitCode(lookUp(a.passive), doveadm.ExitUnknownUser):
 		return fmt.Errorf("%w: %w", errDenied, err)
-	case isDenied, answer == nil && isNeverCopied && a.isUnreadable(ctx):
+	case isDenied:
+		return fmt.Errorf("%w: %w", errUnusable, err)
+	case answer != nil || !isNeverCopied:
+		// The lookup has failed, or the mailbox has worked before. A user may miss its mail, so the failure counts.
+	case a.isUnreadable(ctx):
 		return fmt.Errorf("%w: %w", errUnusable, err)
 	}
 	return err
@@ -85,7 +90,8 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	err := a.markUnused(ctx, a.synchronize(ctx))
 
 	isIntact := a.Damage == Undamaged && !a.IsStopped && !a.IsUnclaimed
-	if err != nil && isCheck && isIntact {
+	hasCheckFailed := isCheck && err != nil
+	if hasCheckFailed && isIntact {
 		a.Fingerprints = a.seen
 	}
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
@@ -103,20 +109,26 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 
 // isDisabled reports whether the last job has failed only because the account is not in use.
 func (j *job) isDisabled() bool {
-	return errors.Is(j.err, errDenied) || j.isUnlisted && errors.Is(j.err, errUnusable)
+	isAbandoned := j.isUnlisted && errors.Is(j.err, errUnusable)
+	return errors.Is(j.err, errDenied) || isAbandoned
 }
 
 // isUnchanged reports whether the fingerprints show that both servers still have the same mail.
 func (j *job) isUnchanged() bool {
-	isWatched := (j.err == nil || j.isDisabled()) && !j.isDoubted()
-	return isWatched && j.seen.isKnown() && j.seen == j.last.Fingerprints
+	hasFailed := j.err != nil && !j.isDisabled()
+	if hasFailed || j.mayHaveMoved() {
+		return false
+	}
+	return j.seen.isKnown() && j.seen == j.last.Fingerprints
 }
 
 // hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
 func (j *job) hasVanished(passive side) bool {
-	hadFiles := j.last.Fingerprints.isKnown() || j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves them away
+	wasJustSeen := j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves the files away
+	hadFiles := j.last.Fingerprints.isKnown() || wasJustSeen
 	hadMail := j.last.Folders[local].countMessages() > 0 && j.last.Removal == nil
-	return hadFiles && hadMail && j.seen[passive.other()] != 0 && j.seen[passive] == 0
+	isOnlyOnActive := j.seen[passive.other()] != 0 && j.seen[passive] == 0
+	return hadFiles && hadMail && isOnlyOnActive
 }
 
 // findDamage returns how much of its old mail the passive mailbox is known to lack.
@@ -196,20 +208,22 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		j, through := p.jobs[user], times[user]
-		hasFailed := j.err != nil && !j.isUnchanged() || j.isDoubted()
+		hasFailed := j.err != nil && !j.isUnchanged()
 		isBehind := through.IsZero() || latest.Sub(through) > patience+j.pause
+		isException := hasFailed || isBehind || j.mayHaveMoved()
 		hasMoved := j.last.MovedAt.After(earliest) // its earlier mail may be in an exception, so it is not spared
 		through = p.limitToVerified(j, through, earliest)
 
 		switch {
-		case (hasFailed || isBehind) && hasMoved:
+		case isException && hasMoved:
 			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: earliest, IsDisabled: j.isDisabled()})
-		case hasFailed || isBehind:
+		case isException:
 			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: through, IsDisabled: j.isDisabled()})
 		case hasMoved:
 			healthyTimes = append(healthyTimes, through)
 		default:
-			healthyTimes, r.Healthy = append(healthyTimes, through), append(r.Healthy, user)
+			healthyTimes = append(healthyTimes, through)
+			r.Healthy = append(r.Healthy, user)
 		}
 	}
 

@@ -21,7 +21,12 @@ func (p *Pair) recordFilling(roles Roles, r Result) Result {
 
 	filled := p.filled
 	filled[active] = true // users work there, so it has all that a passive server can get
-	filled[passive] = r.IsFilled || filled[passive] && r.Damage != Emptied
+	switch {
+	case r.IsFilled:
+		filled[passive] = true
+	case r.Damage == Emptied:
+		filled[passive] = false
+	}
 
 	if filled != p.filled {
 		p.filled = filled

@@ -82,13 +82,16 @@ func (a *account) readClaim(ctx context.Context, isUsed bool) error {
 	if isCurrent && m.isComplete {
 		a.Claimed = a.Activation
 	}
-	a.IsUnclaimed = a.Claimed != a.Activation && (isUsed || isCurrent)
+
+	shouldBeClaimed := isUsed || isCurrent
+	a.IsUnclaimed = shouldBeClaimed && a.Claimed != a.Activation
 	return err
 }
 
 // checkClaim returns an error for "mailraft status" until the active server has claimed the mailbox.
 func (a *account) checkClaim(ctx context.Context) error {
-	if err := a.readClaim(ctx, true); err != nil || !a.IsUnclaimed {
+	const isUsed = true // an earlier job has seen the use
+	if err := a.readClaim(ctx, isUsed); err != nil || !a.IsUnclaimed {
 		return err
 	}
 	return errors.New(`its mail is copied, but the active server has not raised its UIDs, so mail programs may miss new mail; ` +

@@ -39,7 +39,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	}
 
 	// Synchronize. Even a run that fails can have removed mail, so look for such mail in any case.
-	_, syncErr := a.runSync(ctx, a.active, false, "-f")
+	_, syncErr := a.runSync(ctx, a.active, longRun, syncEverything)
 	f, err = a.keepSlipped(ctx, all)
 	syncErr = errors.Join(syncErr, err)
 
@@ -80,7 +80,9 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 	}
 
 	slipped := after.with(func(m message) bool {
-		return isMissing[m.GUID] && m.side == a.active && m.isRemoved && !m.isBefore(a.Removed[a.active])
+		isJustRemoved := m.isRemoved && !m.isBefore(a.Removed[a.active])
+		isKeptOnActive := m.side == a.active && isJustRemoved
+		return isMissing[m.GUID] && isKeptOnActive
 	})
 	if len(slipped) == 0 && a.Folders[a.active] == nil { // without a record, the next attempt would not find it
 		return f, a.stop("the active server has lost mail during a merge")
@@ -103,7 +105,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	byDoveadm := after.with(func(m message) bool { return m.isRemoved && m.isBefore(a.RemovedWhileActive) })
 	for _, m := range slices.Concat(before, byDoveadm) {
 		isOnlyOnPassive := m.side == a.passive && servers[m.place()] < 2
-		if isOnlyOnPassive && !m.isInFolder() && !isOld(m) {
+		isJustDeleted := !m.isInFolder() && !isOld(m)
+		if isOnlyOnPassive && isJustDeleted {
 			isDeletedOnPassive[m.GUID] = true
 		}
 	}
@@ -112,8 +115,10 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	// folders were united, because the other folder may have given its UID to a former message.
 	isMissing := map[string]bool{}
 	for _, m := range before.with(message.isInFolder) {
-		isNewOnActive := m.side == a.active && a.Folders[a.active] != nil && !isOld(m) && !isDeletedOnPassive[m.GUID]
-		if servers[m.place()] == 2 || isNewOnActive {
+		isOnBoth := servers[m.place()] == 2
+		isNew := a.Folders[a.active] != nil && !isOld(m) // only a record can show that
+		isNewOnActive := m.side == a.active && isNew && !isDeletedOnPassive[m.GUID]
+		if isOnBoth || isNewOnActive {
 			isMissing[m.GUID] = true
 		}
 	}
@@ -121,7 +126,8 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	// A further copy in Expunged shows that the user has deleted the message meanwhile. The old ones may have new UIDs.
 	gained := map[string]int{} // by GUID
 	for _, m := range before {
-		if m.isExpunged && (m.side == a.active || servers[m.place()] == 1) {
+		endsOnActive := m.side == a.active || servers[m.place()] == 1 // the run copies what only the passive server has
+		if m.isExpunged && endsOnActive {
 			gained[m.GUID]--
 		}
 	}
@@ -149,7 +155,9 @@ func (a *account) checkCopied(before, after copies) error {
 	}
 
 	for _, m := range before {
-		if m.side == a.passive && m.isInFolder() && isShown[a.passive][m.GUID] && !isShown[a.active][m.GUID] {
+		wasOnPassive := m.side == a.passive && m.isInFolder()
+		isOnlyOnPassive := isShown[a.passive][m.GUID] && !isShown[a.active][m.GUID]
+		if wasOnPassive && isOnlyOnPassive {
 			return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
 		}
 	}
@@ -166,7 +174,9 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 	stranded := all.with(func(m message) bool {
 		_, wasOnBoth := synced[m.FolderGUID]
 		_, isOnBoth := present[m.side.other()][m.FolderGUID]
-		return wasOnBoth && !isOnBoth && m.isInFolder() && !isOld(m)
+		isFolderDeleted := wasOnBoth && !isOnBoth
+		isNewMail := m.isInFolder() && !isOld(m)
+		return isFolderDeleted && isNewMail
 	})
 	return a.transfer(ctx, "move", "INBOX", buildQueries(stranded)...)
 }
@@ -188,9 +198,11 @@ func (a *account) putDoubleMovesAway(ctx context.Context, f folders, all copies)
 
 	var steps []step
 	for _, pair := range byName {
-		if len(pair) != 2 || pair[0].side == pair[1].side || pair[0].UID == pair[1].UID {
+		isOncePerServer := len(pair) == 2 && pair[0].side != pair[1].side
+		if !isOncePerServer || pair[0].UID == pair[1].UID {
 			continue
 		}
+
 		// The lower UID goes. It may be the old place of a message that the user has moved away and back.
 		if pair[0].UID > pair[1].UID {
 			slices.Reverse(pair)

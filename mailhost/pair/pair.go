@@ -99,6 +99,9 @@ type round struct {
 	verifiedAt  time.Time    // when the name was last known to lead to this mailbox; the work advances it
 }
 
+// waitsForJobs reports whether the round ends only with its last job, as for a switchover or a single round.
+func (r round) waitsForJobs() bool { return r.length == 0 }
+
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
 	account   account
@@ -187,12 +190,16 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 
 	for user, j := range p.jobs {
 		// A name that returns may have a new owner with another home, while the old files look unchanged.
-		if j.isUnlisted && isListed[user] && j.isDisabled() {
+		hasReturned := j.isUnlisted && isListed[user]
+		if hasReturned && j.isDisabled() {
 			j.doubtedAt = time.Now()
 		}
 		j.isUnlisted = !isListed[user]
 
-		if p.looksAtFiles && p.filled == (filledServers{true, true}) && j.isGone() {
+		// A server that is not filled lacks the files of many users, so missing files prove nothing there.
+		areBothFilled := p.filled[local] && p.filled[peer]
+		canSeeFiles := p.looksAtFiles && areBothFilled
+		if canSeeFiles && j.isGone() {
 			delete(p.jobs, user)
 			_ = p.records.remove(nameFile(user, recordSuffix)) // a later user of this name is another one
 		}
@@ -224,9 +231,17 @@ func (j *job) isGone() bool {
 	if j.isRunning {
 		return false
 	}
+	if !j.isUnlisted || !j.isDisabled() {
+		return false
+	}
+	if j.last.IsRemoved {
+		return true
+	}
+
 	wasLocated := j.last.Locations[local].Index != "" && j.last.Locations[peer].Index != ""
-	hasNoFiles := wasLocated && j.seen == fingerprints{} && j.account.seen == j.seen // a job has looked for remaining files
-	return j.isUnlisted && j.isDisabled() && (j.last.IsRemoved || hasNoFiles)
+	hasNoFiles := wasLocated && j.seen == fingerprints{}
+	wasInspected := j.account.seen == j.seen // a job has looked for remaining files since they vanished
+	return hasNoFiles && wasInspected
 }
 
 // queues has the jobs that a round must start, by priority.
@@ -241,24 +256,35 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 	var disabled []*job
 	for _, j := range all {
 		isWatched := j.err == nil && j.seen.isKnown()
-		isFirstRetry := j.err != nil && j.pause < current.length && !j.last.NeedsRefill
+		isFirstFailure := j.err != nil && j.pause < current.length
+		isFirstRetry := isFirstFailure && !j.last.NeedsRefill
+		isPressing := isWatched || isFirstRetry
+		wasCopied := j.last.Activation != 0
+
 		switch {
-		case j.isRunning || j.endedAt.After(current.began): // its fingerprints may be from the middle of that work
+		case j.isRunning || j.endedAt.After(current.began):
+			// Its fingerprints may be from the middle of that work, so the next round decides.
 		case j.account.hasRequest():
+			// An administrator waits for the answer.
 			q[urgent] = append(q[urgent], j)
 		case j.isUnchanged():
+			// The mailbox is still complete, and needs only its hourly check.
 			j.last.Through, j.account.Through = current.began, current.began
 			if j.account.isCheckDue(current.began) && current.length > 0 {
 				q[background] = append(q[background], j)
 			}
-		case j.isDisabled() && j.seen == j.account.seen: // nothing shows that it was enabled
+		case j.isDisabled() && j.seen == j.account.seen:
+			// Nothing shows that the account was enabled, so it waits for its turn.
 			if time.Since(j.endedAt) >= j.pause {
 				disabled = append(disabled, j)
 			}
-		case j.isSlow && current.length == 0: // a switchover names it, and does not wait for it
-		case (isWatched || isFirstRetry) && j.last.Activation != 0:
+		case j.isSlow && current.waitsForJobs():
+			// A switchover names the mailbox, and does not wait for it.
+		case isPressing && wasCopied:
+			// The user has changed the mailbox, or its job has just failed for the first time.
 			q[urgent] = append(q[urgent], j)
-		case current.length == 0 || time.Since(j.endedAt) >= j.pause:
+		case current.waitsForJobs() || time.Since(j.endedAt) >= j.pause:
+			// The mailbox was never copied, keeps failing, or has no fingerprints.
 			q[background] = append(q[background], j)
 		}
 	}
@@ -284,8 +310,10 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) 
 	for {
 		// Start as many jobs as the limits allow.
 		for kind := range q {
-			for ; err == nil && len(q[kind]) > 0 && p.pending[kind] < jobsMax[kind]; q[kind] = q[kind][1:] {
+			canStart := func() bool { return len(q[kind]) > 0 && p.pending[kind] < jobsMax[kind] }
+			for err == nil && canStart() {
 				p.startJob(ctx, q[kind][0], priority(kind), current, work)
+				q[kind] = q[kind][1:]
 			}
 		}
 		if p.pending == [2]int{} {
@@ -315,7 +343,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	// Tell the work what the round knows about this mailbox. The work cannot read the job, because it runs without the lock.
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
 	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
-	current.mustLocate, current.verifiedAt = j.isDoubted() || j.err != nil, j.verifiedAt
+	current.mustLocate, current.verifiedAt = j.mayHaveMoved() || j.err != nil, j.verifiedAt
 	j.account.round = current
 
 	p.running.Go(func() {
@@ -331,11 +359,17 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		if err == nil {
 			j.hadFiles = [2]bool{}
 		}
-		j.isSlow = err != nil && (j.isSlow || j.endedAt.Sub(j.startedAt) > patience) && !j.isDisabled()
-		if j.isSlow && ctx.Err() != nil { // the roles have changed
+
+		hasFailed := err != nil && !j.isDisabled()
+		hasTakenLong := j.isSlow || j.endedAt.Sub(j.startedAt) > patience
+		j.isSlow = hasFailed && hasTakenLong
+
+		isInterrupted := ctx.Err() != nil // the roles have changed
+		if j.isSlow && isInterrupted {
 			j.err = errSlow
 		}
-		if err != nil && !j.isDisabled() && current.length > 0 && ctx.Err() == nil {
+		willRetry := current.length > 0 && !isInterrupted
+		if hasFailed && willRetry {
 			p.Logger.Warn("synchronization failed, will retry", "mailbox", j.account.user, "error", err)
 		}
 
@@ -400,22 +434,31 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		case j.last.Folders[local].countMessages() > 0:
 			withMail++
 		}
-		hasFailed := !j.isRunning && j.err != nil && j.err != errRefillPending
-		isFilling = isFilling || !hasFailed && (damage == Emptied || j.last.Activation == 0)
+
+		// The passive server is still being filled if a mailbox lacks its old mail, and its job has not failed.
+		hasError := j.err != nil && j.err != errRefillPending
+		hasFailed := hasError && !j.isRunning
+		lacksOldMail := damage == Emptied || j.last.Activation == 0
+		if lacksOldMail && !hasFailed {
+			isFilling = true
+		}
 	}
 
 	// A server that was filled is new again if the list had only a few of the users then.
 	isNew := neverCopied > known/2
 	hasNewSecret := errors.Is(roundErr, doveadm.ErrSecret) && !r.IsPeerActive // it was set up anew
-	if emptied > withMail || isNew || hasNewSecret {
+	lacksMost := emptied > withMail || isNew
+	if lacksMost || hasNewSecret {
 		r.Damage = Emptied
 	}
 
-	// A list with wrong names looks like one with disabled accounts. Users without mail cannot vouch for it.
-	isListCredible := known > 0 && (known == len(p.jobs) || withMail > 0)
-	hasTriedAll := roundErr == nil && isListCredible && !isFilling
-	lacksFew := emptied+neverCopied <= max(1, known/100)
-	r.IsFilled = hasTriedAll && lacksFew && r.Damage != Emptied
+	// The boundary may fail over to a filled server. So a list with wrong names must not make an empty server look filled. Such a
+	// list looks like one with disabled accounts. If there are any, another user must have mail that was copied.
+	isListCredible := known == len(p.jobs) || withMail > 0
+	hasGoodList := known > 0 && isListCredible
+	hasTriedAll := roundErr == nil && !isFilling
+	lacksFew := emptied+neverCopied <= max(1, known/100) && r.Damage != Emptied
+	r.IsFilled = hasGoodList && hasTriedAll && lacksFew
 
 	if roundErr != nil {
 		r.Failed, r.Waiting, r.Err = nil, 0, roundErr

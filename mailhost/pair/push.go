@@ -29,11 +29,16 @@ var errVanished = errors.New("messages have vanished during the synchronization"
 // shortPushMax limits the new messages, with those just before them, of a push that counts as short.
 const shortPushMax = 500
 
+// These are the values for isThorough of push.
+const comparingMessages, comparingCounters = true, false
+
 // push runs a push, and records it. before is a status of the folders that is known to hide no damage. recent has at least the
 // new messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
 func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
 	active, passive := a.active, a.passive
 	recent = recent.with(func(m message) bool { return m.side == active })
+
+	// First remove what is not worth copying.
 	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
 		if _, err := a.putTwinsAway(ctx, []side{active}, lookBack); err != nil {
 			return err
@@ -46,6 +51,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return err
 	}
 
+	// The active server may die while the push removes mail from the passive one. undoUnfinishedPush then needs this note.
 	if before[active].countGone() != a.Folders[active].countGone() {
 		a.RemovingAt, a.RemovingOn = time.Now(), passive
 		if err := a.save(); err != nil {
@@ -53,44 +59,18 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		}
 	}
 
+	// Copy the changes, and check the result.
 	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
-	flags := []string{"-1", "-s", a.State}
-	isFull := isThorough || a.State == ""
-	if isFull {
-		// Without -f or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
-		flags = []string{"-1", "-f", "-s", ""}
-		if err := a.deleteStaleFolders(ctx, before); err != nil {
-			return err
-		}
-		if err := a.removeStaleMessages(ctx, before[passive]); err != nil {
-			return err
-		}
+	state, err := a.copyChanges(ctx, before, len(recent), isThorough)
+	if err != nil {
+		return err
 	}
-	state, err := a.runSync(ctx, active, !isFull && len(recent) < shortPushMax, flags...)
+	isComparisonDue := isThorough || state == "" // a run without a state may have left something over
+	after, err := a.verifyPush(ctx, before, isComparisonDue)
 	if err != nil {
 		return err
 	}
 
-	after, err := a.readFolders(ctx)
-	if err != nil {
-		return err
-	}
-	if err := a.renewReplaced(ctx, before[active], after); err != nil {
-		return err
-	}
-	if err := a.checkNothingVanished(ctx, before[active], after); err != nil {
-		return err
-	}
-	if err := a.renewOvertaking(ctx, after); err != nil {
-		return err
-	}
-
-	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
-	if isThorough || !hasSameShape || state == "" {
-		if err := a.compareMessages(ctx, before[active], after); err != nil {
-			return err
-		}
-	}
 	if err := a.deleteSpares(ctx, after); err != nil {
 		return err
 	}
@@ -98,10 +78,11 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		state = ""
 	}
 
+	// Count the copies that the push has left on the passive server, because they decide when it is tidied.
 	hasDeletions := after[passive].findExpunged() != before[passive].findExpunged() // a deleted folder lowers countGone
-	mayHaveRemoved := isThorough || hasDeletions || after[passive].countGone() != before[passive].countGone()
+	hasRemoved := hasDeletions || after[passive].countGone() != before[passive].countGone()
 	removed := a.Removed[passive]
-	if mayHaveRemoved {
+	if isThorough || hasRemoved {
 		hidden, err := a.readStatus(ctx, passive, removedPattern)
 		if err != nil {
 			return err
@@ -111,6 +92,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	traces := after[passive].findExpunged().countGainedSince(a.Folders[passive].findExpunged())
 	a.Untidied += max(removed.countGainedSince(a.Removed[passive]), traces, 0)
 
+	// The record gets the active server's status from before the push, because its later changes may not have been copied.
 	isActiveChanged := !maps.Equal(before[active], a.Folders[active])
 	after[active] = before[active]
 	a.recordPush(after, removed, state)
@@ -118,11 +100,57 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return err
 	}
 
+	// If the active server has used the mailbox in this activation, it must have raised the UIDs (marker.go).
 	if a.Claimed != a.Activation && isActiveChanged {
 		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
 		return a.readClaim(ctx, recent.has(isDelivered))
 	}
 	return nil
+}
+
+// copyChanges runs doveadm for a push, and returns its state. recentCount is at least the number of new messages.
+func (a *account) copyChanges(ctx context.Context, before folders, recentCount int, isThorough bool) (state string, err error) {
+	if !isThorough && a.State != "" {
+		isShort := recentCount < shortPushMax
+		return a.runSync(ctx, a.active, isShort, syncOneWay, syncSinceState, a.State)
+	}
+
+	if err := a.deleteStaleFolders(ctx, before); err != nil {
+		return "", err
+	}
+	if err := a.removeStaleMessages(ctx, before[a.passive]); err != nil {
+		return "", err
+	}
+
+	// Without syncEverything or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
+	return a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything, syncSinceState, "")
+}
+
+// verifyPush returns the status of the folders after a push, or an error if the push must not be recorded. It compares all messages
+// if isComparisonDue is set, or if the counters differ.
+func (a *account) verifyPush(ctx context.Context, before folders, isComparisonDue bool) (after folders, err error) {
+	active, passive := a.active, a.passive
+	if after, err = a.readFolders(ctx); err != nil {
+		return after, err
+	}
+
+	// Look for harm that the run itself can have done.
+	if err := a.renewReplaced(ctx, before[active], after); err != nil {
+		return after, err
+	}
+	if err := a.checkNothingVanished(ctx, before[active], after); err != nil {
+		return after, err
+	}
+	if err := a.renewOvertaking(ctx, after); err != nil {
+		return after, err
+	}
+
+	// The user goes on working, so the passive server may have the state from before the run, or from after it.
+	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
+	if isComparisonDue || !hasSameShape {
+		return after, a.compareMessages(ctx, before[active], after)
+	}
+	return after, nil
 }
 
 // checkNothingVanished returns errVanished if the active server may have lost mail since its status before. The counters also
@@ -138,8 +166,9 @@ func (a *account) checkNothingVanished(ctx context.Context, before status, after
 		return errVanished
 	}
 
-	found, err := a.examine(ctx, after, false)
-	if found.isDamaged(a.active) || found.isDamaged(a.passive) || len(found.own) > 0 {
+	found, err := a.examine(ctx, after, trustingIndex)
+	isDamaged := found.isDamaged(a.active) || found.isDamaged(a.passive)
+	if isDamaged || len(found.own) > 0 {
 		return errVanished
 	}
 	return err
@@ -166,9 +195,11 @@ func (a *account) recordPush(f folders, removed folder, state string) {
 	a.Removed[a.active], a.Removed[a.passive] = a.hidden[a.active][dovecot.RemovedFolder], removed
 
 	for _, s := range bothSides {
-		// Dovecot makes the copy in Expunged first, so a surplus may belong to a deletion that the next run will see.
+		// Dovecot makes the copy in Expunged before it removes the message. So a surplus copy may belong to a deletion that only
+		// the next run will see, and must still count as new then. Otherwise that deletion would look like a loss.
 		// A first copy has nothing to compare with, and all old copies would pass for such a surplus.
-		if s == a.passive || a.Folders[s] == nil || f[s].countUnexplained(a.Folders[s]) >= 0 {
+		hasSurplus := a.Folders[s] != nil && f[s].countUnexplained(a.Folders[s]) < 0
+		if s == a.passive || !hasSurplus {
 			a.Deleted[s] = f[s].findExpunged()
 		}
 	}
@@ -188,8 +219,9 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		_, isCurrent := current[old.GUID]
 		_, isNameUsed := f[a.active][name]
 		isReplacedByPush := isNameUsed && old.UIDNext == 1 // it was never used
+		isStale := !isCurrent && !isReplacedByPush
 		mustStay := name == "INBOX" || a.isSpare(name)
-		if isCurrent || isReplacedByPush || mustStay {
+		if !isStale || mustStay {
 			continue
 		}
 
@@ -219,7 +251,8 @@ func (a *account) renameStrayFolders(ctx context.Context) error {
 	isStray := func(name string) bool {
 		source, hasSource := wanted[passive[name].GUID]
 		_, isNameTaken := passive[source.Name]
-		return hasSource && !isNameTaken && name != "INBOX"
+		canTakeName := hasSource && !isNameTaken
+		return canTakeName && name != "INBOX"
 	}
 
 	// A renaming takes subfolders along, and may move others out of the way. So a folder can need two passes.
@@ -295,7 +328,8 @@ func (a *account) removeStaleMessages(ctx context.Context, passive status) error
 	for _, name := range passive.listNames() {
 		copied := passive[name]
 		source, exists := current[copied.GUID]
-		if !exists || copied.Messages == 0 || source.countLeftSince(copied) == 0 {
+		hasShrunk := exists && source.countLeftSince(copied) != 0
+		if !hasShrunk || copied.Messages == 0 {
 			continue
 		}
 
@@ -356,8 +390,10 @@ func (a *account) renewReplaced(ctx context.Context, before status, after folder
 		old, isNameOld := before[name]
 		_, isOld := existed[f.GUID]
 
-		hasOldValidity := isNameOld && old.GUID != f.GUID && old.UIDValidity == f.UIDValidity
-		hasOldMail := !isOld && name != "INBOX" && copied[f.GUID].UIDNext > f.UIDNext
+		isReplaced := isNameOld && old.GUID != f.GUID
+		hasOldValidity := isReplaced && old.UIDValidity == f.UIDValidity
+		isCreated := !isOld && name != "INBOX"
+		hasOldMail := isCreated && copied[f.GUID].UIDNext > f.UIDNext
 		if hasOldValidity || hasOldMail {
 			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
 			failure := a.run(ctx, a.active, "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
@@ -413,9 +449,12 @@ func findDifference(before, now, passive status, all copies, active side) string
 
 	// Compare the folders.
 	for guid, f := range was {
-		c, isLeft := copied[guid], is[guid].Name == f.Name
-		isEqual := c.Name == f.Name && c.UIDValidity == f.UIDValidity && c.UIDNext >= f.UIDNext && c.UIDNext <= is[guid].UIDNext
-		if isLeft && !isEqual {
+		c := copied[guid]
+		hasKeptName := is[guid].Name == f.Name // otherwise the user has renamed or deleted it meanwhile
+		isSameFolder := c.Name == f.Name && c.UIDValidity == f.UIDValidity
+		isUpToDate := f.UIDNext <= c.UIDNext && c.UIDNext <= is[guid].UIDNext
+		isEqual := isSameFolder && isUpToDate
+		if hasKeptName && !isEqual {
 			return fmt.Sprintf("%s has UIDVALIDITY %d and UIDNEXT %d instead of %d and %d",
 				f.Name, c.UIDValidity, c.UIDNext, f.UIDValidity, f.UIDNext)
 		}
@@ -430,9 +469,16 @@ func findDifference(before, now, passive status, all copies, active side) string
 	for _, m := range all {
 		other, isOnBoth := stored[m.side.other()][m.place()]
 		old, isKnown := was[m.FolderGUID]
+
+		// A message is missing if it was there before the push, or if the passive folder has passed its UID.
+		shouldBeCopied := m.side == active && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
+		isMissing := shouldBeCopied && !isOnBoth
+
+		// In a folder that the user has not touched meanwhile, each difference counts.
 		isUnchanged := isKnown && old == is[m.FolderGUID]
-		isMissing := m.side == active && !isOnBoth && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
-		isStale := isUnchanged && (!isOnBoth || !m.hasFlagsOf(other))
+		isEqual := isOnBoth && m.hasFlagsOf(other)
+		isStale := isUnchanged && !isEqual
+
 		if isMissing || isStale {
 			return fmt.Sprintf("UID %d of the folder %s differs", m.UID, m.Folder)
 		}

@@ -65,12 +65,16 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 	// Forget the state of the last push, so that the next one is a first copy.
 	a.rememberFormer(folders{remaining})
 	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
-	a.NeedsRefill, a.Refills, a.RefilledAt = false, a.Refills+1, time.Now()
+	a.NeedsRefill, a.RefilledAt = false, time.Now()
+	a.Refills++
 	return a.save()
 }
 
-// undoUnfinishedPush returns the mail to INBOX that a push was removing from the active server when the other one died. The
-// user may have moved that mail, and the damaged server can no longer bring it to its new folder.
+// undoUnfinishedPush returns mail to INBOX that an interrupted push has removed from the server that is now active.
+//
+// Suppose that the user has moved a message on server A. The push to B removes it from the old folder, and A dies before the push
+// has stored it in the new one. B becomes active, and has the message only in RemovedFolder. A merge would repair that when A
+// returns. But if A returns damaged, its mailbox is put aside, and the user would never see the message again.
 func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	active := a.active
 	if a.RemovingAt.IsZero() || a.RemovingOn != active {
@@ -82,18 +86,27 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 		return err
 	}
 
-	isSettled := map[string]bool{} // by GUID: the user sees the message, or has deleted it after the failover
+	// A message must not return if the user sees it, or has deleted it after the failover. That failover has raised the UIDs, so
+	// such a deletion has a UID of the present activation.
+	firstNewUID := firstBlock(a.round.activation, active) * uidBlock
+	isSettled := map[string]bool{} // by GUID
 	for _, m := range all {
-		if m.isInFolder() || m.isExpunged && uint64(m.UID) >= firstBlock(a.round.activation, active)*uidBlock {
+		isDeletedSince := m.isExpunged && uint64(m.UID) >= firstNewUID
+		if m.isInFolder() || isDeletedSince {
 			isSettled[m.GUID] = true
 		}
 	}
 
+	// The push has made the copies that came into RemovedFolder after the last record, and before its job must have ended. Later
+	// ones are from a "doveadm expunge" of the site.
+	pushEnd := a.RemovingAt.Add(jobTimeout).Unix()
 	var missing copies
 	for _, m := range all {
-		isOfPush := m.isRemoved && !m.isBefore(a.Removed[active]) && int64(m.Saved) <= a.RemovingAt.Add(jobTimeout).Unix()
+		isRemovedSince := m.isRemoved && !m.isBefore(a.Removed[active])
+		isOfPush := isRemovedSince && int64(m.Saved) <= pushEnd
 		if isOfPush && !isSettled[m.GUID] {
-			missing, isSettled[m.GUID] = append(missing, m), true
+			missing = append(missing, m)
+			isSettled[m.GUID] = true // one copy is enough
 		}
 	}
 
@@ -131,7 +144,7 @@ func (a *account) findMissing(ctx context.Context) (missing copies, f folders, e
 	var found findings
 	for range syncAttempts { // Dovecot fails once if it must repair an index
 		if f, err = a.readFolders(ctx); err == nil {
-			found, err = a.examine(ctx, f, true)
+			found, err = a.examine(ctx, f, openingFiles)
 		}
 		if err == nil {
 			break
@@ -192,7 +205,7 @@ func (a *account) carryOver(ctx context.Context, messages copies, target string)
 	if err := a.transfer(ctx, options+"copy", carrier, buildQueries(messages)...); err != nil {
 		return err
 	}
-	if _, err := a.runSync(ctx, a.passive, false, "-1", "-f", "-m", carrier); err != nil {
+	if _, err := a.runSync(ctx, a.passive, longRun, syncOneWay, syncEverything, syncOnlyFolder, carrier); err != nil {
 		return err
 	}
 

@@ -88,7 +88,8 @@ func (a *account) readStorage(ctx context.Context, s side) (found storage, err e
 	}
 
 	hasDirectories := found.Home != "" && found.Paths[0] != ""
-	if hasDirectories && fields["uid"] != "" && fields["gid"] != "" {
+	hasOwner := fields["uid"] != "" && fields["gid"] != ""
+	if hasDirectories && hasOwner {
 		found.Owner = fields["uid"] + ":" + fields["gid"]
 	}
 	return found, nil
@@ -112,7 +113,7 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 		hadMail := j.last.Folders[active].countMessages() > 0 && !j.last.Through.IsZero()
 		isOldLoss := !j.last.LostAt.IsZero() && time.Since(j.last.LostAt) > massLossTime
 		switch {
-		case !hadMail || isOldLoss:
+		case !hadMail || isOldLoss: // it says nothing about the present disk
 		case j.seen[active] == 0 || j.last.IsStopped:
 			missing++
 		default:
@@ -132,8 +133,10 @@ func (a *account) checkRemoval(ctx context.Context, jobErr error) error {
 
 	switch {
 	case jobErr == nil:
+		// The mailbox works, so an earlier loss is over.
 		return a.setLostAt(time.Time{})
 	case a.lacksMostMailboxes && a.LostAt.IsZero():
+		// A disk may be gone. The mailbox must not pass for a removed one until its files are back.
 		return a.setLostAt(time.Now())
 	case !isDenied || !a.mayBeRemoved():
 		return nil
@@ -145,8 +148,10 @@ func (a *account) checkRemoval(ctx context.Context, jobErr error) error {
 	case err != nil:
 		return nil
 	case !isGone:
+		// The account is only disabled.
 		return errors.Join(a.setLostAt(time.Time{}), a.checkPassiveFiles(ctx))
 	case !a.LostAt.IsZero() || a.pair.isMailboxInUse(a.user, a.passive):
+		// The mail has vanished with most other mailboxes, or another name still needs the passive files.
 		return nil
 	}
 	return a.beginRemoval(ctx)
@@ -175,20 +180,28 @@ func (a *account) setLostAt(at time.Time) error {
 	return a.save()
 }
 
-// mayBeRemoved reports whether missing files could prove a removal. Without a time, the active server may have lost them, or never
-// got them, while it was passive. A passive server that is not filled may lack the volume that has the mailbox.
+// mayBeRemoved reports whether missing files could prove a removal.
 func (a *account) mayBeRemoved() bool {
 	isLocated := a.Storage[local].Owner != "" && a.Storage[peer].Owner != ""
-	isUnchanged := a.seen.isKnown() && a.seen == a.Fingerprints
-	return a.pair.looksAtFiles && isLocated && !isUnchanged && !a.Through.IsZero() && a.isPassiveFilled
+	if !a.pair.looksAtFiles || !isLocated {
+		return false // we cannot look for the files
+	}
+	if isUnchanged := a.seen.isKnown() && a.seen == a.Fingerprints; isUnchanged {
+		return false // the files are still there, so the account is only disabled
+	}
+
+	// If the mailbox is not known to be complete, the active server may have lost the files, or never got them, while it was
+	// passive. And a passive server that is not filled may lack the volume that has the mailbox.
+	return !a.Through.IsZero() && a.isPassiveFilled
 }
 
 // isMailGone reports whether the directory of the mailbox was deleted on a server. Our own commands create an empty one
 // while Dovecot still knows the user, for example from its cache.
 func (a *account) isMailGone(ctx context.Context, s side) (bool, error) {
-	state, err := a.pair.runOnStorage(ctx, s, a.Storage[s], "inspect", 0)
-	hadMail := a.Folders[s].countMessages() > 0
-	return state == "missing" || state == "empty" && hadMail, err
+	const noStamp = 0 // an inspection renames nothing
+	state, err := a.pair.runOnStorage(ctx, s, a.Storage[s], "inspect", noStamp)
+	isEmptied := state == "empty" && a.Folders[s].countMessages() > 0
+	return state == "missing" || isEmptied, err
 }
 
 // isMailboxInUse reports whether a name that is not denied leads into the files of a user on one side. Equal fingerprints
@@ -205,7 +218,8 @@ func (p *Pair) isMailboxInUse(user string, s side) bool {
 		}
 		theirs, ours := j.last.Locations[s], own.last.Locations[s]
 		hasSameFiles := own.seen[s] != 0 && j.seen[s] == own.seen[s]
-		if hasSameFiles || isInside(theirs.Home, ours.Home) || isInside(theirs.Mail, ours.Mail) {
+		isNested := isInside(theirs.Home, ours.Home) || isInside(theirs.Mail, ours.Mail)
+		if hasSameFiles || isNested {
 			return true
 		}
 	}

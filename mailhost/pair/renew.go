@@ -30,7 +30,8 @@ func (a *account) renewOvertaking(ctx context.Context, f folders) error {
 	for _, name := range f[a.passive].listNames() {
 		copied := f[a.passive][name]
 		source, exists := sources[copied.GUID]
-		if exists && copied.UIDNext > source.UIDNext && a.isRenewable(copied) {
+		hasOvertaken := exists && copied.UIDNext > source.UIDNext
+		if hasOvertaken && a.isRenewable(copied) {
 			overtaking = append(overtaking, copied)
 		}
 	}

@@ -82,8 +82,10 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	wanted := pending.Wanted
 
 	// The end of a stop puts the passive mailbox aside, so the boundary must first know that it is incomplete.
-	endsStop := a.IsStopped && (wanted == recoverMissing || wanted == acceptLoss)
-	if endsStop && (!a.NeedsRefill || !a.mayRefill) {
+	isDecision := wanted == recoverMissing || wanted == acceptLoss
+	endsStop := a.IsStopped && isDecision
+	isDamageReported := a.NeedsRefill && a.mayRefill
+	if endsStop && !isDamageReported {
 		return a.scheduleRefill(SetBack)
 	}
 

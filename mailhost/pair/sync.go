@@ -46,8 +46,8 @@ func (e stoppedError) Error() string {
 		`; if the active server is right or the user is new, use "accept" instead`
 }
 
-// synchronize sets Through if the passive server has all that the active one had when the round began. It may return
-// an error nevertheless.
+// synchronize makes the passive mailbox equal to the active one. It sets Through if the passive server has all that the active
+// one had when the round began. It may return an error nevertheless.
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
 
@@ -74,33 +74,14 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		return errRefillPending
 	}
 
-	if a.pair.looksAtFiles && (a.mustLocate || !a.seen.isKnown() || a.isCheckDue(a.began)) {
+	mayHaveMoved := a.mustLocate || !a.seen.isKnown() || a.isCheckDue(a.began)
+	if a.pair.looksAtFiles && mayHaveMoved {
 		if err := a.locate(ctx); err != nil {
 			return err
 		}
 	}
 
-	differences := 0
-	for attempt := 1; attempt <= syncAttempts; attempt++ {
-		if err = a.attempt(ctx, attempt > 1); errors.Is(err, errDiffers) {
-			differences++
-			err = errors.Join(err, a.renameStrayFolders(ctx))
-		}
-		if err == nil || err == errRefillPending || errors.As(err, new(stoppedError)) || ctx.Err() != nil {
-			break
-		}
-		a.State = ""
-	}
-
-	if errors.Is(err, errDiffers) && differences > 1 { // a single one may come from a user's changes during the comparison
-		if a.Mismatches >= refillsMax {
-			return a.stop(err.Error())
-		}
-		a.Mismatches++
-		a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
-		return a.scheduleRefill(SetBack)
-	}
-	if err != nil {
+	if err := a.attemptRepeatedly(ctx); err != nil {
 		return err
 	}
 
@@ -114,7 +95,45 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	return errors.Join(err, a.save())
 }
 
-// noteRemoved sets RemovedWhileActive for a new activation.
+// attemptRepeatedly applies the rules until that succeeds, up to syncAttempts times. If the mailboxes stay different, it schedules
+// a refill.
+func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
+	differences := 0
+	for attempt := 1; attempt <= syncAttempts; attempt++ {
+		isRetry := attempt > 1
+		if err = a.attempt(ctx, isRetry); errors.Is(err, errDiffers) {
+			differences++
+			err = errors.Join(err, a.renameStrayFolders(ctx))
+		}
+
+		isDecided := err == nil || isAboutDamage(err)
+		if isDecided || ctx.Err() != nil {
+			break
+		}
+		a.State = "" // the next push compares everything
+	}
+
+	// A single difference may come from a user's changes during the comparison.
+	staysDifferent := errors.Is(err, errDiffers) && differences > 1
+	if !staysDifferent {
+		return err
+	}
+
+	if a.Mismatches >= refillsMax {
+		return a.stop(err.Error())
+	}
+	a.Mismatches++
+	a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
+	return a.scheduleRefill(SetBack)
+}
+
+// isAboutDamage reports whether an error only says that the mailbox waits for a refill, or is stopped.
+func isAboutDamage(err error) bool {
+	return err == errRefillPending || errors.As(err, new(stoppedError))
+}
+
+// noteRemoved sets RemovedWhileActive for a new activation. Otherwise the mail that the site has removed with "doveadm expunge"
+// while the passive server was active would look like mail that a run has removed without a cause.
 func (a *account) noteRemoved(ctx context.Context) error {
 	hidden, err := a.readStatus(ctx, a.passive, removedPattern)
 	if err != nil {
@@ -136,11 +155,12 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 	a.noteHidden(f)
 
+	// In an unusual case, the counters of the folders are not enough, and all messages must be listed.
 	active, passive := a.active, a.passive
 	isNewActivation := a.Activation != a.round.activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
-	needsRepair := a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.Damage != Undamaged
-	isUnusual := isRetry || isNewActivation || isPassiveChanged || needsRepair || a.isReadingDue()
+	needsCheck := isPassiveChanged || a.needsRepair() || a.isReadingDue()
+	isUnusual := isRetry || isNewActivation || needsCheck
 
 	if err := a.deleteExpired(ctx); err != nil {
 		return err
@@ -151,8 +171,10 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 	a.subscribed = strings.TrimSpace(string(subscribed))
 
+	// If both servers have the counters of the record, they still have the same mail.
 	isUnchanged := maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed
-	if isUnchanged && !isUnusual && !a.isTidyingDue() {
+	hasWork := !isUnchanged || isUnusual || a.isTidyingDue()
+	if !hasWork {
 		a.Through, a.Fingerprints = a.began, a.seen
 		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all copies in Expunged are old
 		return nil
@@ -162,23 +184,29 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 		return err
 	}
 
+	// Usually, the counters show that the user has only received, moved or deleted mail, and rule 5 is enough. But they hide a
+	// restored backup that has got as much new mail as it lacks. Its latest UIDs then name other messages than on the passive server.
 	isUnusual = isUnusual || f[active].mayHideLoss(a.Folders[active])
-	if !isUnusual { // the counters hide a restored backup if it has got as much new mail as it lacks
+	if !isUnusual {
 		latest, err := a.fetchLatest(ctx, f)
 		if err != nil {
 			return err
 		}
 		if !hasConflict(latest) {
-			return a.push(ctx, f, latest, false)
+			return a.push(ctx, f, latest, comparingCounters)
 		}
 	}
 
-	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0 && f[active].countMessages() > 0
-	if isEmptied && !a.NeedsRefill {
-		return a.scheduleRefill(Emptied) // without a listing, so that the boundary soon learns of an empty server
+	// An emptied passive mailbox needs no listing, so the boundary soon learns of an empty server.
+	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0
+	canRefill := f[active].countMessages() > 0 && !a.NeedsRefill
+	if isEmptied && canRefill {
+		return a.scheduleRefill(Emptied)
 	}
 
-	found, err := a.examine(ctx, f, isRetry || isPassiveChanged || a.NeedsRefill || a.isReadingDue())
+	// List all messages, and apply rules 1 to 4.
+	mayLackFiles := isRetry || isPassiveChanged || a.NeedsRefill
+	found, err := a.examine(ctx, f, mayLackFiles || a.isReadingDue())
 	if err != nil {
 		return err
 	}
@@ -190,7 +218,13 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	if err != nil {
 		return err
 	}
-	return a.push(ctx, f, recent, true)
+	return a.push(ctx, f, recent, comparingMessages)
+}
+
+// needsRepair reports whether an earlier job has found something that a plain push cannot repair.
+func (r *record) needsRepair() bool {
+	isDamaged := r.NeedsRefill || r.IsStopped || r.Damage != Undamaged
+	return isDamaged || r.NeedsMerge
 }
 
 // noteHidden records the counters of the hidden folders. f is the status of the user's folders.
@@ -216,7 +250,10 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	if err != nil {
 		return f, err
 	}
-	isUsed := a.NeedsMerge || marker.exists && isPassiveChanged
+
+	// A login or a delivery leaves a marker. Without one, no user has made the changes of the passive mailbox.
+	isJustUsed := marker.exists && isPassiveChanged
+	isUsed := a.NeedsMerge || isJustUsed
 	isPassiveDamaged := found.isDamaged(passive) || a.NeedsRefill
 	if isPassiveDamaged {
 		a.markDamage(SetBack)
@@ -226,17 +263,24 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	lost := found.lost[active]
 	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.IsStopped
 	isSmallDoubt := isOnlyDamage && !a.isMassLoss(len(lost))
+	hasRaisedUIDs := isUsed && marker.block > 0
 
 	switch {
 	case len(lost) > 0 && !isSmallDoubt:
+		// A push would repeat the loss on the passive server, which has the last copies.
 		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(lost)))
 	case found.isSetBack[active] && f[passive].countMessages() > 0:
+		// A push would set the passive server back too.
 		return f, a.stop("the active server has an older state than before, or has lost an index")
 	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
+		// Only a merge brings this mail to the active server, and a merge needs a passive mailbox that is sound and was used.
+		// A push or a refill would discard the mail.
 		return f, a.stop(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
-	case isUsed && marker.block > 0 && a.countStrayUse() > strayUsesMax:
+	case hasRaisedUIDs && a.countStrayUse() > strayUsesMax:
+		// Each merge passes the raised UIDs on to the active server, which would soon have none left.
 		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
 	case isPassiveDamaged && !a.NeedsRefill:
+		// The boundary must learn of the damage first, so a later job puts the mailbox aside.
 		a.logPassiveDamage(found)
 		return f, a.scheduleRefill(SetBack)
 	}
@@ -254,8 +298,10 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		}
 	}
 
+	// End the sessions on the passive server. That removes the marker, so the record must remember that a merge is needed.
 	a.NeedsMerge = isUsed && !isPassiveDamaged
-	if (marker.exists || isUsed) && !isPassiveDamaged {
+	mayHaveSessions := marker.exists || isUsed
+	if mayHaveSessions && !isPassiveDamaged {
 		if err := a.releasePassive(ctx); err != nil {
 			return f, err
 		}
@@ -283,6 +329,9 @@ func (a *account) stop(reason string) error {
 	}
 	return stoppedError{user: a.user, reason: reason}
 }
+
+// These are the values for opensAll of examine.
+const openingFiles, trustingIndex = true, false
 
 // examine lists all messages of both servers, and judges them. With opensAll, it first opens each message.
 func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
@@ -342,7 +391,8 @@ func (a *account) listActiveAgain(ctx context.Context, all copies, before folder
 	for _, m := range again {
 		isListed[m.place()] = true
 	}
-	return append(all.without(func(m message) bool { return m.side == a.active && isListed[m.place()] }), again...), after, nil
+	isListedAgain := func(m message) bool { return m.side == a.active && isListed[m.place()] }
+	return append(all.without(isListedAgain), again...), after, nil
 }
 
 // isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
@@ -375,18 +425,31 @@ func (a *account) openAllMessages(ctx context.Context) (err error) {
 	return err
 }
 
+// Options of "doveadm sync".
+const (
+	syncOneWay      = "-1" // change only the other server
+	syncEverything  = "-f" // compare all messages
+	syncSinceState  = "-s" // followed by the state of the last run, or by ""; the run then prints its own state
+	syncOnlyFolder  = "-m" // followed by a name
+	syncLockTimeout = "-l" // followed by seconds
+)
+
+// longRun is the value for isShort of a run that may take long.
+const longRun = false
+
 // runSync runs "doveadm sync" on one server, towards the other, and returns its state. Exit code 2 only says that
 // something may be left over, which Dovecot 2.3.19 says for ever about a folder with "%" in its name. The caller
 // compares the mailboxes in any case, because exit code 0 is no proof either.
 //
-// Only a short run may use a connection, because it would go on there after a failover.
+// Only a short run may use a connection to Dovecot's doveadm server. We cannot interrupt a run there, so it would go on after
+// a failover.
 func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ...string) (state string, err error) {
 	lockSeconds := "30" // how long doveadm waits for another synchronization of this user
 	if isShort {
 		lockSeconds = "1"
 	}
 
-	command := doveadm.Command{Name: "sync", Args: append(flags, "-l", lockSeconds), IsFrequent: isShort, UsesTunnel: true}
+	command := doveadm.Command{Name: "sync", Args: append(flags, syncLockTimeout, lockSeconds), IsFrequent: isShort, UsesTunnel: true}
 	out, err := a.execute(ctx, from, command)
 	if doveadm.HasExitCode(err, doveadm.ExitIncomplete) {
 		return "", nil

@@ -43,7 +43,9 @@ func findSurplus(all copies) copies {
 			lastTrace[m.GUID] = max(lastTrace[m.GUID], m.UID)
 		}
 	}
-	return all.with(func(m message) bool { return isTrace(m) && (isShown[m.GUID] || m.UID < lastTrace[m.GUID]) })
+
+	hasOtherCopy := func(m message) bool { return isShown[m.GUID] || m.UID < lastTrace[m.GUID] }
+	return all.with(isTrace).with(hasOtherCopy)
 }
 
 // dropNewTraces destroys the traces of the latest moves before a push transfers them. It updates now, the active server's status.
@@ -75,7 +77,8 @@ func (a *account) dropNewTraces(ctx context.Context, now status) error {
 func (a *account) dropExpired(ctx context.Context, f folders) error {
 	source, copied := f[a.active].findExpunged(), f[a.passive].findExpunged()
 	hasShrunk := source.countLeftSince(copied) > 0 || a.NeedsMerge
-	if copied.Messages == 0 || source.GUID != copied.GUID || !hasShrunk {
+	hasCopies := copied.Messages != 0 && source.GUID == copied.GUID
+	if !hasCopies || !hasShrunk {
 		return nil
 	}
 
@@ -98,15 +101,17 @@ func (a *account) dropExpired(ctx context.Context, f folders) error {
 // tidy destroys the surplus copies on both servers after a push was recorded. With isThorough, it does not wait for more of them.
 func (a *account) tidy(ctx context.Context, isThorough bool) error {
 	hasCopies := a.Removed[a.passive].Messages+a.Folders[a.passive].findExpunged().Messages > 0
-	if hasCopies && isThorough || a.isTidyingDue() {
+	cannotWait := hasCopies && isThorough
+	if cannotWait || a.isTidyingDue() {
 		if err := a.dropOldCopies(ctx); err != nil {
 			return err
 		}
 	}
 
-	// The passive mailbox is complete also if this fails, and the next push tries again.
+	// An mdbox frees the space only in a purge. The passive mailbox is complete also if that fails, and the next push tries again.
 	threshold := purgeMin + a.Folders[a.passive].countMessages()*purgePerMessage
-	isWorthwhile := a.Unpurged >= threshold || a.Unpurged > 0 && a.ReadAt.Equal(a.began)
+	isDailyPurge := a.Unpurged > 0 && a.ReadAt.Equal(a.began) // this job has done the daily reading
+	isWorthwhile := a.Unpurged >= threshold || isDailyPurge
 	if a.pair.Format == "maildir" || !isWorthwhile {
 		return nil
 	}
@@ -179,7 +184,9 @@ func (a *account) destroyTraces(ctx context.Context, s side, known status, trace
 	was := known.findExpunged()
 	after, err := a.readStatus(ctx, s, a.pair.Expunged)
 	now := after.findExpunged()
-	if now.GUID == was.GUID && now.UIDNext == was.UIDNext && now.Messages == was.Messages-number(len(traces)) {
+	hasGainedNothing := now.GUID == was.GUID && now.UIDNext == was.UIDNext
+	hasLostOnlyTraces := now.Messages == was.Messages-number(len(traces))
+	if hasGainedNothing && hasLostOnlyTraces {
 		known[now.Name] = now
 	}
 	return err

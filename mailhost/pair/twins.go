@@ -104,13 +104,16 @@ func chooseWhileApart(older, newer copies) step {
 	shared := losers.with(keepers.hasFolderOf)
 	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
-	if len(onlyOld) > 0 && len(onlyNew) > 0 && !older.has(message.isPutAway) {
+	areInDifferentFolders := len(onlyOld) > 0 && len(onlyNew) > 0
+	if areInDifferentFolders && !older.has(message.isPutAway) {
 		oldCopy, newCopy := onlyOld[0], onlyNew[0]
 
 		// A move by IMAP leaves a copy in Expunged. This shows that the user has fetched a twin
 		// into INBOX from a folder such as Junk, where a rule has put the other twin.
-		isOldRescued := oldCopy.isInInbox() && older.has(message.isDeleted) && !newer.has(message.isDeleted)
-		isNewRescued := newCopy.isInInbox() && newer.has(message.isDeleted) && !older.has(message.isDeleted)
+		isOnlyOldMoved := older.has(message.isDeleted) && !newer.has(message.isDeleted)
+		isOnlyNewMoved := newer.has(message.isDeleted) && !older.has(message.isDeleted)
+		isOldRescued := oldCopy.isInInbox() && isOnlyOldMoved
+		isNewRescued := newCopy.isInInbox() && isOnlyNewMoved
 
 		// The remaining twin belongs where the user has put one of them. A twin in INBOX was probably just
 		// delivered there, so the other folder wins, unless that twin was rescued.
@@ -125,6 +128,7 @@ func chooseWhileApart(older, newer copies) step {
 			// The twins also share a folder, so the user has made both of these copies. They stay, and the
 			// twins in the shared folder are paired below.
 		case oldCopy.isMoved() && !newCopy.isMoved():
+			// The user has filed the older twin, and only a rule has filed the newer one.
 			return step{loser: onlyOld, keeper: onlyNew, folder: oldCopy.Folder}
 		default:
 			return step{loser: onlyOld, keeper: onlyNew}
@@ -171,7 +175,8 @@ func chooseByTime(older, newer copies) step {
 	isEarly := func(m message) bool {
 		// Dovecot's date of saving can be too late, but not too early, so one server's word is enough.
 		return older.has(func(o message) bool {
-			return o.sharesFolder(m) && o.UID == m.UID && o.Saved < newer[0].Received
+			isSameCopy := o.sharesFolder(m) && o.UID == m.UID
+			return isSameCopy && o.Saved < newer[0].Received
 		})
 	}
 
@@ -179,10 +184,12 @@ func chooseByTime(older, newer copies) step {
 	// So both stay unless each change of the older twin has a date before the arrival, on each server that has the newer one.
 	hasLateCopy := len(older.without(isEarly)) > 0
 	hasUndatedChange := older.has(func(m message) bool {
-		return m.isPutAway() || m.hasFlag(`\Deleted`) && !m.isExpunged
+		isOnlyMarked := m.hasFlag(`\Deleted`) && !m.isExpunged // a flag has no date
+		return m.isPutAway() || isOnlyMarked
 	})
 	isKnownEverywhere := len(newer.without(older.hasSideOf)) == 0
-	if hasLateCopy || hasUndatedChange || !isKnownEverywhere {
+	mayHaveSeenBoth := hasLateCopy || hasUndatedChange
+	if mayHaveSeenBoth || !isKnownEverywhere {
 		return step{}
 	}
 	return step{loser: newer.with(message.isVisible).without(message.isClaimed), keeper: older.with(message.isVisible)}
@@ -200,7 +207,9 @@ func (m message) isDeleted() bool             { return !m.isVisible() && !m.hasF
 // new UIDs there, which also renews the date. So in INBOX only a twin counts that we had put away before.
 func (m message) isMoved() bool {
 	const deliveryTime = 1 // second
-	return m.Saved > m.Received+deliveryTime && (!m.isInInbox() || m.hasFlag(mail.TwinKeyword))
+	isSavedLater := m.Saved > m.Received+deliveryTime
+	isDateCredible := !m.isInInbox() || m.hasFlag(mail.TwinKeyword)
+	return isSavedLater && isDateCredible
 }
 
 // isClaimed reports whether the user has shown that the message is wanted where it is.
@@ -375,6 +384,10 @@ func (s step) findMissingFlags(keeper message) string {
 		flags = append(flags, strings.Fields(m.Flags)...)
 	}
 	slices.Sort(flags)
-	isNotNeeded := func(flag string) bool { return flag == `\Recent` || flag == mail.TwinKeyword || keeper.hasFlag(flag) }
+
+	isNotNeeded := func(flag string) bool {
+		isInternal := flag == `\Recent` || flag == mail.TwinKeyword
+		return isInternal || keeper.hasFlag(flag)
+	}
 	return strings.Join(slices.DeleteFunc(slices.Compact(flags), isNotNeeded), " ")
 }

@@ -23,13 +23,14 @@ const (
 	verifyTimeout = 5 * time.Second
 )
 
-// isDoubted reports whether the name may lead to another mailbox than the recorded one. Only a job can settle that.
-func (j *job) isDoubted() bool { return j.verifiedAt.Before(j.doubtedAt) }
+// mayHaveMoved reports whether the name may lead to another mailbox than the recorded one. Only a job can settle that.
+func (j *job) mayHaveMoved() bool { return j.verifiedAt.Before(j.doubtedAt) }
 
 // verifyLocations asks for the names that have waited longest.
 func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
 	p.mu.Lock()
-	due := slices.DeleteFunc(slices.Clone(all), func(j *job) bool { return j.isDoubted() || j.last.Locations[current.active].Mail == "" })
+	needsJob := func(j *job) bool { return j.mayHaveMoved() || j.last.Locations[current.active].Mail == "" }
+	due := slices.DeleteFunc(slices.Clone(all), needsJob)
 	slices.SortStableFunc(due, func(a, b *job) int { return a.verifiedAt.Compare(b.verifiedAt) })
 	p.mu.Unlock()
 

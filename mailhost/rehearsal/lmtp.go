@@ -34,6 +34,7 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 		cmd.Args = append(cmd.Args, "-o", setting)
 	}
 
+	// Start the program with the rights of the service.
 	var messages strings.Builder
 	cmd.Env = r.listRights()
 	cmd.Dir, cmd.Stderr, cmd.WaitDelay = r.Dir, &messages, time.Second
@@ -45,6 +46,7 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 		return "", err
 	}
 
+	// Send the commands, up to the first failure.
 	replies := textproto.NewReader(bufio.NewReader(output))
 	_, _, err = replies.ReadResponse(220)
 	for _, command := range r.listCommands() {
@@ -52,9 +54,11 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 			break
 		}
 		fmt.Fprintf(input, "%s\r\n", command) // the reply shows a failure
+
 		var code int
 		var text string
-		if code, text, err = replies.ReadResponse(0); code >= 400 {
+		const anyCode = 0
+		if code, text, err = replies.ReadResponse(anyCode); code >= 400 {
 			err = fmt.Errorf("%d %s", code, text)
 		}
 	}

@@ -37,7 +37,8 @@ const (
 func Run(ctx context.Context, s doveadm.Server) error {
 	for attempt := 1; ; attempt++ {
 		err := runOnce(ctx, s)
-		if err == nil || errors.Is(err, ErrSkipped) || attempt == attempts {
+		hasFailed := err != nil && !errors.Is(err, ErrSkipped)
+		if !hasFailed || attempt == attempts {
 			return err
 		}
 

@@ -99,7 +99,9 @@ func (r *rehearsal) lookUp(ctx context.Context, user, protocol string) (map[stri
 
 	fields := map[string]string{}
 	for line := range strings.Lines(string(out)) {
-		if name, value, isField := strings.Cut(strings.TrimSuffix(line, "\n"), "\t"); isField && name != "field" && name != "user" {
+		name, value, isField := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
+		isHeading := name == "field" || name == "user"
+		if isField && !isHeading {
 			fields[name] = value
 		}
 	}
@@ -181,7 +183,8 @@ func formatReply(user string, fields map[string]string) string {
 	reply := user
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		// A user database gives numbers. A name comes from the settings, which still apply.
-		if _, err := strconv.Atoi(fields[name]); err != nil && (name == "uid" || name == "gid") {
+		isID := name == "uid" || name == "gid"
+		if _, err := strconv.Atoi(fields[name]); isID && err != nil {
 			continue
 		}
 		reply += "\t" + escape.Replace(name+"="+fields[name])

@@ -81,7 +81,8 @@ func (w *Watchdog) repeat(ctx context.Context, c *check) {
 		}
 
 		// A certificate can be about to expire for two weeks, and quick probes would fill the logs meanwhile.
-		isOnlyWarning := len(found) == 1 && found[0].Kind == api.FindingCertificateExpiring && t.isConfirmed
+		isOnlyExpiry := len(found) == 1 && found[0].Kind == api.FindingCertificateExpiring
+		isOnlyWarning := isOnlyExpiry && t.isConfirmed
 		pause := w.Every - time.Since(began)
 		switch {
 		case c.isUrgent:

@@ -54,7 +54,8 @@ func (w *Watchdog) checkDisks(ctx context.Context, _ turn) (found []api.Finding)
 			break
 		}
 		found = d.judge()
-		if len(found) > 0 || shown.bytes == 0 || d.freeBytes < shown.freeBytes {
+		hasLeastRoom := shown.bytes == 0 || d.freeBytes < shown.freeBytes
+		if len(found) > 0 || hasLeastRoom {
 			shown = d
 		}
 	}

@@ -124,7 +124,8 @@ func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFau
 		}
 
 		c.refusedSince = since
-		if time.Since(since) > activePatience*c.Every+2*c.retryPause()+2*reportEvery {
+		timeToReport := activePatience*c.Every + 2*c.retryPause() + 2*reportEvery // for the active server to find and confirm it
+		if time.Since(since) > timeToReport {
 			f.kind, f.text = api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, f.text)
 			kept = append(kept, f)
 		}

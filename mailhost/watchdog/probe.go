@@ -135,7 +135,8 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	if err == nil && p.inspect != nil {
 		err = p.inspect(source)
 	}
-	if err == nil && !p.hasTLS && p.askFeatures != "" {
+	mustAskFeatures := !p.hasTLS && p.askFeatures != ""
+	if err == nil && mustAskFeatures {
 		features, err = s.ask(p.askFeatures, p.features)
 	}
 	if err != nil {
@@ -255,7 +256,8 @@ func runAll[T, R any](items []T, try func(T) R) []R {
 // takeTurns returns every other port of a protocol, because the server logs each probe.
 func takeTurns[T any](ports []T, t turn) (chosen []T) {
 	for i, port := range ports {
-		if t.isThorough() || len(ports) == 1 || i%2 == t.number%2 {
+		hasTurn := len(ports) == 1 || i%2 == t.number%2
+		if t.isThorough() || hasTurn {
 			chosen = append(chosen, port)
 		}
 	}

@@ -147,13 +147,19 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 			p.errorCount++
 		}
 
-		// After the verdict, a few lookups for each report are enough, because Dovecot may log each failure.
+		// This verdict can cause a failover, so the trouble of a few accounts must not be enough for it.
 		isGeneralFault := hasKnownError && p.errorCount >= errorsMin
-		p.hasFailed = p.hasFailed || isGeneralFault || len(p.pending) == 0
+		hasTriedAll := len(p.pending) == 0
+		if isGeneralFault || hasTriedAll {
+			p.hasFailed = true
+		}
+
+		// After the verdict, a few lookups for each report are enough, because Dovecot may log each failure.
 		isLate := time.Since(began) > searchTime || ctx.Err() != nil
-		hasTriedEnough := tried >= errorsMin || len(p.pending) == 0
+		hasTriedEnough := tried >= errorsMin || hasTriedAll
+		mayEnd := hasTriedEnough || isLate
 		switch {
-		case p.hasFailed && (hasTriedEnough || isLate):
+		case p.hasFailed && mayEnd:
 			return api.UsersFailed, err
 		case isLate:
 			return api.UsersUntried, nil
@@ -232,7 +238,8 @@ func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
 		return nil
 	}
 	isUnsupported := strings.Contains(err.Error(), "support credentials lookups") // the exit code is that of any failure
-	if p.memory.HasPassdb && !isUnsupported && !isDenied(err) {
+	isFault := !isUnsupported && !isDenied(err)
+	if p.memory.HasPassdb && isFault {
 		return err
 	}
 

@@ -146,7 +146,8 @@ func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Cont
 		w.recordUsers(service, failure)
 
 		err := w.sendReport(ctx)
-		if err != nil && !hasFailed && ctx.Err() == nil {
+		isNewFailure := err != nil && !hasFailed
+		if isNewFailure && ctx.Err() == nil {
 			w.Logger.Warn("cannot report to the member of this host, will keep trying", "error", err)
 		}
 		if err == nil && hasFailed {
