@@ -118,7 +118,7 @@ func (a *additions) checkHiddenNamespaces() error {
 
 	var found obstacleList
 	for _, n := range a.namespaces {
-		looksPersonal := n.isHidden && n.isListed // LIST shows its folders, but NAMESPACE does not say whose they are
+		looksPersonal := n.isHidden && n.isListed // LIST shows its folders, but NAMESPACE does not show their owner
 		if n.kind != personal && looksPersonal {
 			found.add("%s is hidden but listed, so a master user that asks for missing mail would take its folders for "+
 				"the user's own; set hidden = no or list = no there", n.section)

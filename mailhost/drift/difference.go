@@ -54,7 +54,7 @@ func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Di
 			continue
 		case a.IsDefault && b.IsDefault: // the administrator has set it on neither server
 			continue
-		case parentDiffers: // the difference of the parent says it all
+		case parentDiffers: // only the parent is reported
 			continue
 		}
 

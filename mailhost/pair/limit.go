@@ -12,7 +12,7 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Two folders keep deleted mail: Expunged has what users delete, and RemovedFolder has what doveadm removes.
+// Two folders keep deleted mail: Expunged for the deletions of users, and RemovedFolder for those of doveadm.
 //
 // Expunged and RemovedFolder do not count for the quota, because deleting mail must always work. Without a limit of their own,
 // one user could fill the disks of both servers there. So each of them may hold as much as the user's quota, and the

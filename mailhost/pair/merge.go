@@ -13,8 +13,8 @@ import (
 // it failed. A merge brings them together with "doveadm sync" in both directions. It is the only step that carries
 // changes from the passive server to the active one, and it runs only if neither mailbox is damaged.
 //
-// Twins are two deliveries of one message (twins.go). Expunged keeps a copy of what users delete or move, and RemovedFolder keeps
-// what doveadm removes. A login or a delivery leaves a marker on its server (marker.go).
+// Twins are two deliveries of one message (twins.go). Expunged keeps the mail that users delete or move, and RemovedFolder keeps
+// the mail that doveadm removes. A login or a delivery leaves a marker on its server (marker.go).
 
 // merge merges the two mailboxes, whose status is f.
 func (a *account) merge(ctx context.Context, f folders) error {
@@ -126,7 +126,7 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	// A further copy in Expunged shows that the user has deleted the message meanwhile. The old ones may have new UIDs.
 	gained := map[string]int{} // by GUID
 	for _, m := range before {
-		endsOnActive := m.side == a.active || servers[m.place()] == 1 // the run copies what only the passive server has
+		endsOnActive := m.side == a.active || servers[m.place()] == 1 // the run adds those of the passive server
 		if m.isExpunged && endsOnActive {
 			gained[m.GUID]--
 		}

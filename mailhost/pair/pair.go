@@ -340,7 +340,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	p.pending[kind]++
 	j.isRunning, j.startedAt = true, time.Now()
 
-	// Tell the work what the round knows about this mailbox. The work cannot read the job, because it runs without the lock.
+	// Give the work its facts about this mailbox now. It cannot read the job later, because it runs without the lock.
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
 	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
 	current.mustLocate, current.verifiedAt = j.mayHaveMoved() || j.err != nil, j.verifiedAt

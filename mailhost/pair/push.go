@@ -17,8 +17,8 @@ import (
 // A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
 // one. "doveadm sync" can report success without having copied everything, so the mailboxes are compared afterwards.
 //
-// Only a push that has passed this comparison goes into the record, which is the service's file about the mailbox. Expunged keeps a
-// copy of what users delete or move, and RemovedFolder keeps what doveadm removes. doc.go defines the other words.
+// Only a push that has passed this comparison goes into the record, which is the service's file about the mailbox. Expunged keeps the
+// mail that users delete or move, and RemovedFolder keeps the mail that doveadm removes. doc.go defines the other words.
 
 // errDiffers means that a push has not made the passive mailbox equal to the active one.
 var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
@@ -38,7 +38,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	active, passive := a.active, a.passive
 	recent = recent.with(func(m message) bool { return m.side == active })
 
-	// First remove what is not worth copying.
+	// First remove the twins, the expired mail and the traces of moves, which are not worth copying.
 	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
 		if _, err := a.putTwinsAway(ctx, []side{active}, lookBack); err != nil {
 			return err

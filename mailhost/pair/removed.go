@@ -113,7 +113,7 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 		hadMail := j.last.Folders[active].countMessages() > 0 && !j.last.Through.IsZero()
 		isOldLoss := !j.last.LostAt.IsZero() && time.Since(j.last.LostAt) > massLossTime
 		switch {
-		case !hadMail || isOldLoss: // it says nothing about the present disk
+		case !hadMail || isOldLoss: // it is no evidence about the present disk
 		case j.seen[active] == 0 || j.last.IsStopped:
 			missing++
 		default:

@@ -278,7 +278,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		return err
 	}
 
-	// Tell the boundary at once of a passive server that lacks the old mail. After a failure, the end of the round repeats this.
+	// Report at once that the passive server lacks the old mail. After a failure, the end of the round repeats this.
 	if isFirst && !p.filled[current.passive] {
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
 	}
