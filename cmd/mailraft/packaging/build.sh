@@ -12,6 +12,7 @@ export SOURCE_DATE_EPOCH
 
 # build_program compiles mailraft, and fails if another version of Go was used.
 build_program() {
+	# shellcheck disable=SC2086 # BUILDFLAGS can have several words
 	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.packaged=$VERSION" -o "$STAGE/mailraft" ./cmd/mailraft
 	built=$(go version "$STAGE/mailraft")
 	case $built in

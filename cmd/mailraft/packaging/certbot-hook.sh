@@ -9,6 +9,7 @@ config=/etc/mailraft/mailraft.toml
 live=${RENEWED_LINEAGE:-}
 [ $# = 0 ] || live=/etc/letsencrypt/live/$1
 if [ -z "$live" ]; then
+	# shellcheck disable=SC2010 # the names are only shown
 	echo "usage: $0 NAME, where NAME is one of: $(ls /etc/letsencrypt/live 2>/dev/null | grep -v README | tr '\n' ' ')" >&2
 	exit 64
 fi
