@@ -35,9 +35,9 @@ write_manual() {
 	rm "$out/manual.md"
 }
 
-# copy_documents keeps the folders of the documents, so that the links between them work.
+# copy_documents keeps the folders of the documents, so that the links between them work. The guides also link to the design notes.
 copy_documents() {
-	git ls-files ':(glob)*.md' docs ':!*.go' | while read -r file; do
+	git ls-files ':(glob)*.md' ':(glob)**/DESIGN.md' docs ':!*.go' | while read -r file; do
 		install -D -m 644 "$file" "$STAGE/doc/$file"
 	done
 	find "$STAGE/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
