@@ -51,7 +51,7 @@ func TestRepliesDocument(t *testing.T) {
 	definitions := readDefinitions(t)
 	var b strings.Builder
 	for _, stage := range stages {
-		fmt.Fprintf(&b, "\n## %s\n\n| reply | text | when | limit |\n|---|---|---|---|\n", stage)
+		fmt.Fprintf(&b, "\n## %s\n\n| reply | text | when |\n|---|---|---|\n", stage)
 		var rows []*reply.Entry
 		for _, e := range reply.All() {
 			if e.At == stage {
@@ -62,13 +62,12 @@ func TestRepliesDocument(t *testing.T) {
 			return cmp.Or(cmp.Compare(x.Code, y.Code), cmp.Compare(x.Enhanced, y.Enhanced), cmp.Compare(x.Text, y.Text))
 		})
 		for _, e := range rows {
-			limit := ""
-			if e.Limit != "" {
-				limit = "`" + e.Limit + "`"
-			}
 			text := strings.NewReplacer("%s", "…", "%v", "…", "%d", "n", "<", "&lt;", "|", `\|`).Replace(e.Text)
 			when := definitions[e.Text+e.Enhanced].when
-			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", strings.TrimSpace(fmt.Sprint(e.Code, " ", e.Enhanced)), text, when, limit)
+			if e.Limit != "" && !strings.Contains(when, "`"+e.Limit+"`") {
+				when += " (`" + e.Limit + "`)"
+			}
+			fmt.Fprintf(&b, "| %s | %s | %s |\n", strings.TrimSpace(fmt.Sprint(e.Code, " ", e.Enhanced)), text, when)
 		}
 	}
 	checkGenerated(t, "docs/smtp.md", b.String())

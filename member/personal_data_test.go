@@ -34,7 +34,7 @@ import (
 	"mailraft/member/boundary"
 )
 
-// marks are the texts of the marked message, with their names in docs/personal-data.md.
+// marks are the texts of the marked message, with their names in store/DESIGN.md.
 var marks = []struct{ name, text string }{
 	{name: "sender", text: "mark-sender"},
 	{name: "recipient", text: "mark-recipient"},
@@ -63,7 +63,7 @@ func (f findings) listMarks() map[string]string {
 	return lists
 }
 
-// The table in docs/personal-data.md says where the texts of a message are, before and after the hold times.
+// The table in store/DESIGN.md says where the texts of a message are, before and after the hold times.
 func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	wantBefore, wantAfter := readPersonalDataTable(t)
 	h := newTestBoundary(t, 1)
@@ -114,7 +114,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 
 // readPersonalDataTable returns the two columns of the table, by place.
 func readPersonalDataTable(t *testing.T) (before, after map[string]string) {
-	text, err := os.ReadFile("../docs/personal-data.md")
+	text, err := os.ReadFile("../store/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}

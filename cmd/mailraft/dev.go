@@ -27,7 +27,7 @@ func devCommand() *cli.Command {
 		expect(anyArguments, runDev),
 		requiredFlag("dir", "`DIR` for data, mail and logs"),
 		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
-		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided"},
+		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided (experimental)"},
 		boolFlag("witness", "run a witness too"),
 		boolFlag("front-end", "run a front end too, on the port after those of the members"),
 		&cli.IntFlag{
