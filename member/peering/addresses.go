@@ -20,11 +20,16 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Addresses finds the other members. The address in the replicated state comes first. If the
-// member does not answer there, it may have moved while there was no quorum that could change
-// the state. Then other addresses are tried: the one at which the member was reached last, the
-// one that it has named itself, the one that this member has left, and those in the configuration
-// file. The certificate shows which member answers.
+// Addresses finds the other members, even after they have moved. The address in the replicated state comes first. But the
+// state can only change with a quorum, and members that cannot find each other have none. So if a member does not answer
+// there, these addresses are tried:
+//
+//  1. the one at which the member was reached last;
+//  2. the one that the member has named in its greeting, the first message of each Raft connection;
+//  3. the one that this member has left, because the two may have swapped their addresses;
+//  4. those in the configuration file.
+//
+// Trying a wrong address does no harm, because the certificate shows which member answers.
 type Addresses struct {
 	id    *datadir.Identity
 	state Settings
@@ -32,9 +37,9 @@ type Addresses struct {
 	peers []string // the configuration file lists these addresses
 	log   hclog.Logger
 
-	mu     sync.Mutex
-	claims map[mail.MemberID]string // the members have named these addresses in their greetings
-	proven map[mail.MemberID]string // addresses at which members were reached last; also kept in a file
+	mu      sync.Mutex
+	claims  map[mail.MemberID]string // the members have named these addresses in their greetings
+	reached map[mail.MemberID]string // addresses at which members were reached last; also kept in a file
 }
 
 // Settings gives the members and the configuration of the boundary.
@@ -49,33 +54,33 @@ type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 // configuration file.
 func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []string, log hclog.Logger) *Addresses {
 	return &Addresses{
-		id:     id,
-		state:  state,
-		dial:   dial,
-		peers:  peers,
-		log:    log,
-		claims: map[mail.MemberID]string{},
-		proven: readAddresses(id, log),
+		id:      id,
+		state:   state,
+		dial:    dial,
+		peers:   peers,
+		log:     log,
+		claims:  map[mail.MemberID]string{},
+		reached: readAddresses(id, log),
 	}
 }
 
 // readAddresses returns the addresses at which the members were reached last. The file is a cache, so damage is ignored.
 func readAddresses(id *datadir.Identity, log hclog.Logger) map[mail.MemberID]string {
-	proven := map[mail.MemberID]string{}
+	reached := map[mail.MemberID]string{}
 	b, err := os.ReadFile(id.Path(datadir.FileAddresses))
 	if err == nil {
-		err = json.Unmarshal(b, &proven)
+		err = json.Unmarshal(b, &reached)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		log.Warn("cannot read the last addresses of the other members, will find them again", "error", err)
 	}
-	return proven
+	return reached
 }
 
 // attemptTime limits the attempt at one address if there are other addresses to try.
 const attemptTime = 2 * time.Second
 
-// Dial connects to the member that a contact names, wherever it is now; see mail.MemberID.Contact.
+// Dial connects to a member, wherever it is now. A contact has the form ID@ADDRESS; see mail.MemberID.Contact.
 // If contact is a plain address, any member may answer.
 func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Conn, error) {
 	id, addr := mail.SplitContact(contact)
@@ -102,18 +107,19 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 		if err == nil || ctx.Err() != nil {
 			break
 		}
+
 		attempt, cancel := context.WithTimeout(ctx, timeout)
-		var otherErr error
-		if c, otherErr = a.dialMember(attempt, other, protocol, id); otherErr == nil {
-			err, addr = nil, other
-		}
+		otherConn, otherErr := a.dialMember(attempt, other, protocol, id)
 		cancel()
+		if otherErr == nil {
+			c, addr, err = otherConn, other, nil
+		}
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	a.prove(id, addr, c.RemoteAddr().String())
+	a.recordReached(id, addr, c.RemoteAddr().String())
 	return c, nil
 }
 
@@ -143,7 +149,7 @@ func (a *Addresses) others(id mail.MemberID, addr string) (list []string) {
 	ownFormer := a.recorded(a.id.ID) // the two members may have swapped their addresses
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, other := range append([]string{a.proven[id], a.claims[id], ownFormer}, a.peers...) {
+	for _, other := range append([]string{a.reached[id], a.claims[id], ownFormer}, a.peers...) {
 		isCandidate := other != "" && other != addr && other != a.id.Addr
 		if isCandidate && !slices.Contains(list, other) {
 			list = append(list, other)
@@ -166,29 +172,31 @@ func (a *Addresses) isTaken(addr string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, m := range members {
-		hasLeft := m.Retired != 0 || a.claims[m.ID] != "" && a.claims[m.ID] != addr
-		if m.ID != a.id.ID && m.Addr == addr && !hasLeft {
+		hasMoved := a.claims[m.ID] != "" && a.claims[m.ID] != addr
+		hasLeft := m.Retired != 0 || hasMoved
+		isOtherMember := m.ID != a.id.ID
+		if isOtherMember && m.Addr == addr && !hasLeft {
 			return true
 		}
 	}
 	return false
 }
 
-// prove records that a member was reached at addr. It stores remote, the IP address and port of the
+// recordReached records that a member was reached at addr. It stores remote, the IP address and port of the
 // connection, so that the member can also be found while there is no DNS.
-func (a *Addresses) prove(id mail.MemberID, addr, remote string) {
+func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.proven[id] == remote {
+	if a.reached[id] == remote {
 		return
 	}
 
 	if recorded := a.recorded(id); recorded != "" && addr != recorded {
 		a.log.Info("a member has moved", "member", id, "from", recorded, "to", addr)
 	}
-	a.proven[id] = remote
+	a.reached[id] = remote
 
-	b, err := json.Marshal(a.proven)
+	b, err := json.Marshal(a.reached)
 	if err == nil {
 		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)
 	}
@@ -206,6 +214,6 @@ func (a *Addresses) Find(ctx context.Context, id mail.MemberID, addr string) err
 	if err != nil {
 		return err
 	}
-	a.prove(id, addr, c.RemoteAddr().String())
+	a.recordReached(id, addr, c.RemoteAddr().String())
 	return c.Close()
 }

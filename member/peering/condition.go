@@ -20,9 +20,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// condition says whether this member takes part in its boundary. The member concludes it from the greetings of the
-// others, because it cannot notice by itself that its disk was restored from an old image, or that the boundary
-// has continued without it. The condition is stored in the data directory, so that a restart does not end it.
+// A member cannot notice by itself that its disk was restored from an old image, or that the boundary has continued
+// without it. So it surveys the other voters: it exchanges a greeting with each of them (greeter.go). This file runs
+// the surveys, and concludes from the answers whether the member may vote. It uses these terms:
+//
+//   - A member is set back if its disk was restored from an old image. Otherwise it is intact.
+//   - A clone is a second process that runs on a copy of a member's disk.
+//   - A member is serving while it has a lease from the leader, which shows that it belongs to a working majority.
+//   - A recovery lets one survivor continue after the majority was lost. It begins a new generation of the boundary.
+//   - A peer denies this member if it answers that this member does not belong to its boundary.
+//   - A rival is a serving peer of a boundary that was recovered without this member, and has several voters again.
+
+// condition says whether this member takes part in its boundary, and why not. It is stored in the data directory, so that
+// a restart does not end it.
 type condition struct {
 	kind   kind
 	reason string
@@ -69,15 +79,19 @@ type member struct {
 	voters     []mail.MemberID // the last configuration that it knows has these voters
 }
 
-// decide returns the condition that follows from what other members have said recently.
+// decide returns the condition that follows from the recent answers of other members.
 //
-// Any peer may be a clone, or may lie. So while this member is part of a working majority, the word of one peer
-// changes nothing. Otherwise one peer is enough to stop its votes, because these votes could undo committed entries.
-// This data directory becomes unusable only if a majority of the voters denies it, and each of them has a quorum.
+// There are two opposite dangers. If this member goes on wrongly, it may undo committed entries, or deliver mail beside
+// another group of members. But any peer may be a clone or may lie, and must not be able to stop a working majority.
+// So a member that belongs to a working majority believes no single peer.
 func decide(self member, peers map[mail.MemberID]peer) condition {
-	var denials, witnesses []string
+	// Has the boundary continued without this data directory? A denial alone is no proof, because the peer may be the
+	// clone. So denials count only from voters that have a quorum, and only if these voters are a majority.
+	var denials []string
 	for _, id := range self.voters {
-		if p := peers[id]; id != self.id && p.denies != "" && p.Serving {
+		p := peers[id]
+		deniesWithQuorum := p.denies != "" && p.Serving
+		if id != self.id && deniesWithQuorum {
 			denials = append(denials, p.name+": "+p.denies)
 		}
 	}
@@ -86,30 +100,38 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		return condition{kind: unusable, reason: reason}
 	}
 
+	// Was the boundary recovered without this member? Then the old members must not form a second boundary. But if their
+	// majority works, the peer may be a copy on which a recovery was only practised. Then two rivals must confirm it.
 	majorityWorks := self.served || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
-		return p.Served && p.Generation == self.generation && p.agrees()
+		isOfSameBoundary := p.Generation == self.generation && p.agrees()
+		return isOfSameBoundary && p.Served
 	})
-
 	rivals := 0
 	for _, p := range peers {
 		if p.isRival(self.generation) {
 			rivals++
 		}
-		if p.wasRecovered(self.generation) && (!majorityWorks || rivals > 1) {
+		isBelieved := !majorityWorks || rivals > 1
+		if p.wasRecovered(self.generation) && isBelieved {
 			return condition{kind: waiting, reason: "the boundary was recovered on " + p.name + " without this member"}
-		}
-		// A member gets a lease only after it has applied all that the leader has, so it has forgotten nothing.
-		if p.knowsMore && !self.served {
-			witnesses = append(witnesses, p.name)
 		}
 	}
 
-	if len(witnesses) > 0 {
-		slices.Sort(witnesses)
-		reason := "its disk was set back to an older image, as " + strings.Join(witnesses, " and ") + " can tell"
+	// Has this member forgotten entries? Its vote could then elect a leader that lacks them, so one peer is enough to stop
+	// its votes. But a member that has served has forgotten nothing, because a lease requires all entries of the leader.
+	var informants []string
+	for _, p := range peers {
+		if p.knowsMore && !self.served {
+			informants = append(informants, p.name)
+		}
+	}
+	if len(informants) > 0 {
+		slices.Sort(informants)
+		reason := "its disk was set back to an older image, as " + strings.Join(informants, " and ") + " can tell"
 		return condition{kind: setBack, reason: reason}
 	}
+
 	return condition{}
 }
 
@@ -137,9 +159,11 @@ func (g *Greeter) review() {
 		}
 	}
 
+	// Only an operator can end the condition waiting. So the member does not enter it before the first survey has shown
+	// whether its own majority works.
 	next := decide(self, recent)
-	// Whether the majority works is known only when all voters were asked.
-	if next.kind > g.condition.kind && (g.greeted || next.kind != waiting) {
+	isPremature := next.kind == waiting && !g.greeted
+	if next.kind > g.condition.kind && !isPremature {
 		g.enter(next)
 	}
 }
@@ -149,7 +173,7 @@ const greetingLife = 15 * time.Second
 
 func (p peer) isRecent() bool { return time.Since(p.at) < greetingLife }
 
-// enter changes the condition. The caller must hold mu.
+// enter changes the condition, stores it, and closes the connections to all members. The caller must hold mu.
 func (g *Greeter) enter(next condition) {
 	if next.kind != setBack {
 		next.reason += "; this data directory has " + g.countUndelivered()
@@ -219,13 +243,12 @@ func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID,
 }
 
 const (
-	surveyInterval = time.Second
-	surveyTime     = 2 * time.Second
+	surveyInterval = time.Second     // pause between two surveys
+	surveyTime     = 2 * time.Second // how long a survey waits for answers
 )
 
-// Run greets all voters once, so that this member can vote. Later it greets them while
-// there is no leader, while this member does not vote, and while it continues alone after a
-// recovery. It returns when ctx ends.
+// Run surveys the voters after the start, so that this member can vote. Later it surveys them while there is no leader,
+// and while needsAnswers has a reason. It returns when ctx ends.
 func (g *Greeter) Run(ctx context.Context, n Node) {
 	g.node.Store(&n)
 	for {
@@ -238,6 +261,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 			g.survey(ctx)
 		}
 		g.greetRivals(ctx)
+
 		if leader != 0 {
 			g.reportRollback(ctx) // returns soon, because other members may need answers for their votes
 		}
@@ -267,13 +291,15 @@ func (g *Greeter) hasServed() bool {
 // needsAnswers reports whether this member must greet the voters although it knows a leader.
 func (g *Greeter) needsAnswers() bool {
 	b := &g.State.Settings().Boundary
-	isAlone := b.Recovery != nil && len(b.Voters) == 1
+	isAlone := b.Recovery != nil && len(b.Voters) == 1 // the recovery may have been a mistake, which the former voters can show
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.greeted || isAlone || g.condition.kind != normal
+	isLimited := !g.greeted || g.condition.kind != normal
+	return isLimited || isAlone
 }
 
-// survey greets all other voters at the same time.
+// survey greets all other voters at the same time, and then updates the condition and the right to vote.
 func (g *Greeter) survey(ctx context.Context) {
 	began := time.Now()
 	applied, _ := g.State.Applied() // before the voters are read
@@ -286,7 +312,9 @@ func (g *Greeter) survey(ctx context.Context) {
 	g.greeted = g.greeted || g.hasAsked(voters, began, own)
 	g.review()
 	g.reviewHealing()
-	// A member that has healed itself applies the log from its beginning, and meanwhile knows the voters of long ago.
+
+	// A member that has given up a damaged log (heal.go) applies the log from its beginning. Until it reaches
+	// healing.Index, its state names the voters of long ago, and their answers must not let it vote.
 	if g.condition.kind == setBack && applied >= g.healing.Index {
 		g.reviewVotes(voters, began, own)
 	}
@@ -298,24 +326,26 @@ func (g *Greeter) greetRivals(ctx context.Context) {
 	generation := g.State.Settings().Boundary.Generation
 	var addrs []string
 	g.mu.Lock()
+	isTakingPart := g.condition.kind < waiting
 	for _, p := range g.peers {
-		if p.isRival(generation) && p.isRecent() && g.condition.kind < waiting {
+		isRecentRival := p.isRival(generation) && p.isRecent()
+		if isTakingPart && isRecentRival {
 			addrs = append(addrs, p.OtherVoters...)
 		}
 	}
 	g.mu.Unlock()
+
 	g.greetAll(ctx, g.Addresses.dial, addrs...)
 }
 
 const (
-	restartTime = 30 * time.Second // a member that was down for longer may have another disk
-	patience    = time.Minute      // how long such a member waits for the others
+	restartTime   = 30 * time.Second // a member that was down for longer may have another disk
+	answerWaitMax = time.Minute      // how long such a member waits for the answers of the others
 )
 
-// hasAsked reports whether enough voters have answered since began, so that one of them knows
-// every committed entry that this member may have forgotten. A member that was down for a short
-// time only does not wait for members that are down, and no member waits for ever. The caller
-// must hold mu.
+// hasAsked reports whether this member has asked enough voters since its start, so that it may begin to vote. The danger
+// is that its disk was set back while it was down, which only other voters can know. Only answers since the
+// survey began count. own is the greeting of this member. The caller must hold mu.
 func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting) bool {
 	answers := 0
 	for _, id := range voters {
@@ -326,16 +356,28 @@ func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting
 		}
 	}
 
-	isOnlyVoter := len(g.State.Settings().Boundary.Voters) < 2
-	hasEnoughAnswers := answers >= len(voters)-len(voters)/2
 	// The log knows better when this member was last running, because an idle member rarely syncs its state.
 	var logTime mail.Time
 	if _, last := g.readLastEntry(); last.Type == raft.LogCommand {
 		_, logTime, _, _ = command.Header(last.Data) // zero if the log is empty
 	}
-	wasDownBriefly := g.started.Sub(max(own.Time, logTime).Std()).Abs() < restartTime
-	return isOnlyVoter || hasEnoughAnswers || wasDownBriefly || time.Since(g.started) > patience
+	downTime := g.started.Sub(max(own.Time, logTime).Std()).Abs()
+
+	switch {
+	case len(g.State.Settings().Boundary.Voters) < 2:
+		return true // there is no other voter to ask
+	case overlapsEveryMajority(answers, len(voters)):
+		return true // for each committed entry, a voter that has stored it has answered
+	case downTime < restartTime:
+		return true // the disk is hardly another one, so a restart does not wait for voters that are down
+	default:
+		// The wait must end, because otherwise a boundary whose other members are lost for good would never start.
+		return time.Since(g.started) > answerWaitMax
+	}
 }
+
+// overlapsEveryMajority reports whether each majority of the voters includes at least one of any n voters.
+func overlapsEveryMajority(n, voters int) bool { return n >= voters-voters/2 }
 
 // Abstains reports whether another member does not vote now, because its disk was set back or it
 // waits for an operator. If too many disks were set back, their members vote all the same.
@@ -344,19 +386,26 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
-	remembering := len(voters) // voters that have forgotten nothing
+	intact := len(voters)
 	if g.condition.kind == setBack {
-		remembering--
+		intact--
 	}
 	for _, p := range g.peers {
-		if p.SetBack && p.agrees() && p.isRecent() {
-			remembering--
+		isTrusted := p.agrees() && p.isRecent()
+		if isTrusted && p.SetBack {
+			intact--
 		}
 	}
 
-	p := g.peers[id]
-	abstains := p.waits != "" || p.SetBack && remembering > len(voters)/2
-	return abstains && p.isRecent()
+	switch p := g.peers[id]; {
+	case !p.isRecent():
+		return false
+	case p.waits != "":
+		return true
+	default:
+		canElectWithoutIt := intact > len(voters)/2
+		return p.SetBack && canElectWithoutIt
+	}
 }
 
 // MayMove reports whether this member may record a new address in the state. A clone that was
@@ -412,6 +461,7 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 	return g.checkPeer(id)
 }
 
+// checkPeer returns why the last conversation with a member does not allow an exchange with it, or nil.
 func (g *Greeter) checkPeer(id mail.MemberID) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -11,6 +11,7 @@
 //	greeter.go    the conversation, and what a member remembers of it
 //	condition.go  what follows from the answers of the others
 //	vote.go       when a member may vote whose disk was set back
+//	heal.go       when a member may give up a damaged log and state
 //	addresses.go  finding members whose addresses have changed
 //	introduce.go  recording this member's own address
 //	rollback.go   reporting that mail may be missing

@@ -53,9 +53,16 @@ type Node interface {
 	Lease() *cluster.Lease
 }
 
-// Greeter protects the boundary from members whose disks were restored from an old image, or copied. Before
-// each Raft connection, the two members exchange a greeting that describes their logs, and a verdict about
-// each other. This file has that conversation. condition.go decides what follows from it.
+// Greeter protects the boundary from members whose disks were restored from an old image (set back), or copied (clones).
+// Such a member may have forgotten entries, or may have another history: other entries at the same log indexes.
+//
+// Before each Raft connection, the two members have a conversation of three messages:
+//
+//  1. The dialling member sends its greeting, which describes its log and its state.
+//  2. The listening member answers with its own greeting, and with its verdict: whether it accepts the other member.
+//  3. The dialling member sends its verdict.
+//
+// This file has that conversation. greeting.go defines the messages, and condition.go decides what follows from them.
 type Greeter struct {
 	Config
 	process [16]byte // random, so that others can tell this process from a clone of this member
@@ -64,16 +71,17 @@ type Greeter struct {
 	served  atomic.Int64         // when this process last had a quorum, in nanoseconds since it started; zero if never
 
 	mu     sync.Mutex
-	peers  map[mail.MemberID]peer   // it has the last conversation with each member
+	peers  map[mail.MemberID]peer   // the last conversation with each member
 	clones map[api.Notice]time.Time // when other processes last used the identity of a running member
+
 	// greeted is set when enough voters were asked since the start of this process; see hasAsked.
 	//
 	// Invariant: the member gives no vote before, because its disk may have been set back without its knowledge.
 	greeted    bool
-	condition  condition
-	votes      voteRule
+	condition  condition       // whether this member takes part in its boundary
+	votes      voteRule        // when it may vote again, while it is set back
 	wasSetBack bool            // the disk was set back when this process started, or later
-	healing    datadir.Healing // zero if the member has not healed itself
+	healing    datadir.Healing // when it last gave up a damaged log and state; zero if it never did
 	rollback   mail.Time       // mail from after this time may be missing, and that is not reported yet; see markRollback
 }
 
@@ -92,15 +100,17 @@ type peer struct {
 	isSuspect bool
 }
 
-// wasRecovered reports whether the peer says that the boundary was recovered without this member, whose
-// generation is given. A suspect peer is not believed.
+// wasRecovered reports whether the peer says that an operator has recovered the boundary without this member. Each
+// recovery begins a new generation, and generation is that of this member. A suspect peer is not believed.
 func (p peer) wasRecovered(generation uint64) bool {
-	return p.denies != "" && p.Generation > generation && !p.isSuspect
+	claimsRecovery := p.denies != "" && p.Generation > generation
+	return claimsRecovery && !p.isSuspect
 }
 
 // isRival reports whether the peer says that it belongs to a recovered boundary with several voters and a quorum.
 func (p peer) isRival(generation uint64) bool {
-	return p.wasRecovered(generation) && p.Serving && len(p.OtherVoters) > 0
+	hasQuorumOfSeveral := p.Serving && len(p.OtherVoters) > 0
+	return p.wasRecovered(generation) && hasQuorumOfSeveral
 }
 
 // agrees reports whether the peer and this member accept each other.
@@ -117,7 +127,7 @@ func New(c Config) *Greeter {
 	return g
 }
 
-// errQuestion ends a connection whose other side only wanted an answer.
+// errQuestion ends a connection whose other side only wanted our greeting, and no Raft connection; see ask.
 var errQuestion = errors.New("the other side only asked")
 
 // Dialled greets the member to which this member has connected. It implements transport.Greeter.
@@ -151,10 +161,11 @@ func (g *Greeter) Accepted(c net.Conn) error {
 		return err
 	}
 
+	// Two processes must not act as one member. A question needs no such check, because no Raft connection follows.
 	mine := g.judge(who, &theirs)
 	isClone := false
 	if !theirs.Question {
-		if addr := g.findOther(who, &theirs); addr != "" {
+		if addr := g.findOriginal(who, &theirs); addr != "" {
 			isClone = true
 			mine.Denied = fmt.Sprintf("%s already runs, and answers at %s", who.Name, addr)
 		}
@@ -202,7 +213,7 @@ func (g *Greeter) newGreeting() greeting {
 		}
 	}
 	own.History = v.Position()
-	if lastEntry.Term > own.History.Last.Term {
+	if lastEntry.Term > own.History.Last.Term { // the log has terms that the state does not know yet
 		own.Unapplied = g.readUnappliedTerms(own.History, last)
 	}
 	own.Time = at.Time
@@ -244,6 +255,7 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 	const termsMax = 20 // so that the greeting is not too long
 	term, index := p.Last.Term, p.Applied
 	for len(terms) < termsMax && index < last {
+		// Find the first entry of a later term.
 		var l raft.Log
 		skipped := sort.Search(int(last-index), func(n int) bool {
 			return g.Log.GetLog(index+1+uint64(n), &l) != nil || l.Term > term
@@ -257,6 +269,7 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 			continue
 		}
 
+		// The first command of a term has the random number that identifies the term.
 		term = l.Term
 		var start command.TermStart
 		kind, _, body, _ := command.Header(l.Data) // an entry without a valid header has no body
@@ -278,11 +291,13 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	defer v.Close()
 	b, _ := v.Boundary()
 	row, _ := v.Member(who.Member)
-	mine.Commit = row.Commit
+	mine.Commit = row.Commit // lets the other member find out whether it was set back
 
+	// The fork is the first log index at which the two histories differ, or zero.
 	fork, known := v.FindFork(theirs.History)
-	// Raft replaces unapplied entries of earlier terms. Those of later terms could win an election, and then replace
-	// entries that this member has applied.
+
+	// The unapplied entries of the other member may be of another history, too. That is harmless for earlier terms, because
+	// Raft replaces such entries. But those of later terms could win an election, and replace entries that we have applied.
 	for _, t := range theirs.Unapplied {
 		if fork == 0 && t.Term >= v.Applied().Term {
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
@@ -303,17 +318,18 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	return mine
 }
 
-// findOther finds out whether the process that has connected is a clone of a running member. The real member is
-// the process that answers at the recorded address. If another process answers there, findOther returns that
-// address. If no process answers there, the member may have moved, and findOther returns "".
-func (g *Greeter) findOther(who pki.Identity, theirs *greeting) string {
+// findOriginal finds out whether the process that has connected is a clone of a running member. The original is
+// the process that answers at the recorded address. If another process answers there, findOriginal returns that
+// address. If no process answers there, the member may have moved, and findOriginal returns "".
+func (g *Greeter) findOriginal(who pki.Identity, theirs *greeting) string {
 	g.mu.Lock()
-	known := g.peers[who.Member].Process == theirs.Process
+	isKnownProcess := g.peers[who.Member].Process == theirs.Process
 	g.mu.Unlock()
 	addr := g.Addresses.recorded(who.Member)
-	if known || addr == "" {
+	if isKnownProcess || addr == "" {
 		return ""
 	}
+
 	if other, err := g.ask(addr, who.Member); err == nil && other.Process != theirs.Process {
 		return addr
 	}
@@ -340,8 +356,8 @@ func (g *Greeter) ask(addr string, id mail.MemberID) (greeting, error) {
 	return a.Greeting, err
 }
 
-// conclude remembers the result of a conversation. It returns an error if the two members
-// must not exchange messages.
+// conclude remembers the result of a conversation. mine is our verdict about the other member, and back is its verdict
+// about us. conclude returns an error if the two members must not exchange messages.
 func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) error {
 	who := identityOf(c)
 	theirs.sender = who.Member
@@ -362,13 +378,19 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	_, isListed := v.Member(who.Member)
 	b, _ := v.Boundary()
 	v.Close()
-	// When a rotation ends, the state forgets the theft a moment before the port stops trusting the stolen CA.
-	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
-	p.isSuspect = isFormer || !isListed && mayBeForged
 
-	// A member with a lease knows its leader, so it needs no entries from an unknown member. This is no denial, because a
-	// member that has just joined is unknown for a moment too, and denials would put its data directory out of use.
-	if !isListed && p.refused == "" && g.isServing() {
+	// A thief of a member's disk has the key of the CA, and can make certificates for members that we do not know. The
+	// certificate is checked too, because when the CA is replaced, the state forgets the theft a moment before the port
+	// stops trusting the stolen CA.
+	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
+	mayBeInvented := !isListed && mayBeForged
+	p.isSuspect = isFormer || mayBeInvented
+
+	// A member with a lease knows its leader, so it needs no entries from an unknown member. It only ends the connection,
+	// and denies nothing: a member that has just joined is unknown for a moment too, and denials would put its data
+	// directory out of use.
+	isStranger := !isListed && p.refused == ""
+	if isStranger && g.isServing() {
 		return fmt.Errorf("%s is not a member of this boundary, or not yet", who.Name)
 	}
 
@@ -396,9 +418,13 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 func hasOtherCA(c net.Conn, caDER []byte) bool {
 	conn, ok := c.(interface{ PeerCertificates() []*x509.Certificate })
 	ca, err := x509.ParseCertificate(caDER) // fails on a new member, which has no state yet
-	return ok && err == nil && conn.PeerCertificates()[0].CheckSignatureFrom(ca) != nil
+	if !ok || err != nil {
+		return false
+	}
+	return conn.PeerCertificates()[0].CheckSignatureFrom(ca) != nil
 }
 
+// identityOf returns the identity in the certificate of the other side, or zero if the connection has none.
 func identityOf(c net.Conn) pki.Identity {
 	if p, ok := c.(interface{ Peer() pki.Identity }); ok {
 		return p.Peer()

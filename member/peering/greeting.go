@@ -17,19 +17,25 @@ import (
 type greeting struct {
 	sender mail.MemberID // not sent; the receiver takes it from the certificate
 
-	Process    [16]byte        `cbor:"1,keyasint"`  // random, different for each process
-	Address    string          `cbor:"2,keyasint"`  // other members reach the sender at this address
-	Generation uint64          `cbor:"3,keyasint"`  // rises with each recovery of the boundary; zero if the sender has no state yet
-	History    tables.Position `cbor:"5,keyasint"`  // identifies the entries that it has applied
-	Time       mail.Time       `cbor:"6,keyasint"`  // its last applied entry has this time
-	Term       uint64          `cbor:"7,keyasint"`  // highest term in which it may have voted
-	LastTerm   uint64          `cbor:"8,keyasint"`  // term of its last log entry
-	Last       uint64          `cbor:"9,keyasint"`  // index of its last log entry
-	Serving    bool            `cbor:"10,keyasint"` // it has contact with a majority of its voters
-	Served     bool            `cbor:"14,keyasint"` // it has had contact with a majority lately
-	Leads      bool            `cbor:"11,keyasint"` // it is the leader
-	SetBack    bool            `cbor:"12,keyasint"` // it has forgotten entries or votes, and does not vote
-	Question   bool            `cbor:"13,keyasint"` // it only wants an answer, and no connection
+	Process [16]byte `cbor:"1,keyasint"` // random, different for each process
+	Address string   `cbor:"2,keyasint"` // other members reach the sender at this address
+
+	// The state of the sender.
+	Generation uint64          `cbor:"3,keyasint"` // rises with each recovery of the boundary; zero if the sender has no state yet
+	History    tables.Position `cbor:"5,keyasint"` // identifies the entries that it has applied
+	Time       mail.Time       `cbor:"6,keyasint"` // its last applied entry has this time
+
+	// The Raft log of the sender.
+	Term     uint64 `cbor:"7,keyasint"` // highest term in which it may have voted
+	LastTerm uint64 `cbor:"8,keyasint"` // term of its last log entry
+	Last     uint64 `cbor:"9,keyasint"` // index of its last log entry
+
+	// The present role of the sender.
+	Serving  bool `cbor:"10,keyasint"` // it has contact with a majority of its voters
+	Served   bool `cbor:"14,keyasint"` // it has had contact with a majority lately
+	Leads    bool `cbor:"11,keyasint"` // it is the leader
+	SetBack  bool `cbor:"12,keyasint"` // its disk has lost entries or votes, so it does not vote
+	Question bool `cbor:"13,keyasint"` // it only wants an answer, and no connection
 
 	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
 	// Unapplied has the terms that begin in its log after History. After a crash, the log is ahead of the state.

@@ -19,8 +19,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A member whose log or state is damaged may give both up only if the others can do without them. It cannot read
-// who the voters are, so it asks at the addresses that it has reached last. DESIGN.md has the proof.
+// A member whose log or state is damaged heals itself: it puts both aside, and fetches them from the other members.
+// That erases its entries and its votes, which Raft assumes never to happen. The member is then set back, like one whose
+// disk was restored from an old image, and does not vote until it has caught up (vote.go).
+//
+// So a member may heal only if the others can do without it. This file finds that out, by polling the other members
+// for their greetings, which describe their logs. The member cannot read the voters from its damaged state, so it asks
+// at the addresses that it has reached last. A voter is intact if it is not set back. DESIGN.md has the whole proof.
 
 // Heal puts the damaged log and state in fs aside, or returns why that is not safe now. The member must not
 // answer at its cluster port meanwhile, so that another damaged member does not count on it.
@@ -47,20 +52,31 @@ var errNoQuorum = errors.New("the other members have no quorum without it; start
 // stepDownTime is longer than a leader stays in office without a quorum.
 const stepDownTime = 3 * time.Second
 
-// awaitQuorum returns the term and the end of the log of a leader that has a quorum without this member. It waits
-// only while enough voters answer, because a member that can still run with its damage may be needed for a quorum.
+// awaitQuorum returns the term and the end of the log of a leader that has a quorum without this member. It returns
+// errNoQuorum if there is no such leader.
 func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.Healing, error) {
 	for began := time.Now(); time.Since(began) < 2*candidacyMax; time.Sleep(surveyInterval) {
-		isSettled := time.Since(began) >= stepDownTime // the leader no longer counts on this member
-		hasWaited := time.Since(began) > candidacyMax  // no vote that this member has given counts any more
-
+		silentFor := time.Since(began) // this member has answered no other member for at least so long
 		p := pollVoters(id, dial, addrs)
-		if !p.isMajority(p.remembering) {
+
+		// Without an intact majority, the others need this member for a quorum. It gives up at once, because it may
+		// still be able to run with its damage.
+		if !p.isMajority(p.intact) {
 			break
 		}
 
-		hasLeader := p.newest.Leads && p.newest.Serving && isSettled
-		if hasLeader && (hasWaited || p.remembering >= len(p.voters)-1) {
+		// The first danger is that a committed entry is lost with our log. A leader has all committed entries. If it still
+		// has a quorum although we have been silent for stepDownTime, it does not depend on us.
+		hasIndependentLeader := p.newest.Leads && p.newest.Serving && silentFor >= stepDownTime
+
+		// The second danger is that a candidate of a later term still counts a vote that we forget. If we voted in that
+		// term again, it could get two leaders. There is no such candidate if all other voters have answered, because
+		// then we know the highest term. Otherwise we wait until every candidate has given up.
+		haveAllAnswered := p.intact >= len(p.voters)-1
+		haveOldVotesExpired := silentFor > candidacyMax
+		canForgetVotes := haveAllAnswered || haveOldVotesExpired
+
+		if hasIndependentLeader && canForgetVotes {
 			return datadir.Healing{Term: p.newest.Term, Index: p.newest.Last}, nil
 		}
 	}
@@ -96,12 +112,12 @@ func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []s
 	return slices.AppendSeq(slices.Clone(c.Cluster.Peers), maps.Values(readAddresses(id, log)))
 }
 
-// poll is what the other members answer to a damaged one.
+// poll has the answers of the other members to a damaged one.
 type poll struct {
-	newest      greeting // of the leader, if another member leads
-	voters      []string // addresses of all voters, including the damaged one
-	remembering int      // voters that have answered, and are not set back
-	serving     int      // remembering voters that have a lease, and so have caught up
+	newest  greeting // an answer from the highest term; that of its leader, if the leader has answered
+	voters  []string // addresses of all voters, including the damaged one
+	intact  int      // voters that have answered, and are not set back
+	serving int      // intact voters that have a lease, and so have caught up
 }
 
 func (p poll) isMajority(n int) bool { return n > len(p.voters)/2 }
@@ -112,7 +128,11 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 	p := poll{newest: findLatestTerm(maps.Values(answers))}
 	p.voters = append(slices.Clone(p.newest.OtherVoters), p.newest.Address)
 
-	isNew := func(addr string) bool { return addr != "" && addr != id.Addr && !slices.Contains(addrs, addr) }
+	// If the answer names voters that were not asked, begin again with all addresses.
+	isNew := func(addr string) bool {
+		isOtherVoter := addr != "" && addr != id.Addr
+		return isOtherVoter && !slices.Contains(addrs, addr)
+	}
 	if slices.ContainsFunc(p.voters, isNew) {
 		return pollVoters(id, dial, slices.Concat(addrs, p.voters))
 	}
@@ -121,7 +141,7 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 		if !slices.Contains(p.voters, a.Address) || a.SetBack {
 			continue
 		}
-		p.remembering++
+		p.intact++
 		if a.Serving {
 			p.serving++
 		}
@@ -144,12 +164,18 @@ func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.Member
 				return
 			}
 			defer c.Close()
+
 			_ = c.SetDeadline(time.Now().Add(surveyTime)) // the exchange fails if the connection is closed
 			a, err := exchange(c, greeting{Address: id.Addr, Question: true})
+			if err != nil {
+				return
+			}
 
-			mu.Lock()
-			defer mu.Unlock()
-			if from := identityOf(c).Member; err == nil && from != id.ID && a.Verdict.Denied+a.Verdict.Waiting == "" {
+			from := identityOf(c).Member
+			acceptsUs := a.Verdict.Denied == "" && a.Verdict.Waiting == ""
+			if from != id.ID && acceptsUs {
+				mu.Lock()
+				defer mu.Unlock()
 				answers[from] = a.Greeting
 			}
 		})

@@ -10,13 +10,15 @@ import (
 	"mailraft/member/proposal"
 )
 
-// Introduce updates what the replicated state knows about this member from the
-// configuration: its addresses, host name and site. The configuration may have
-// been changed since the member joined. Messages that were accepted before a change
-// of the site keep their shadow servers.
+// Introduce records this member's addresses, host name and site in the replicated state, because the configuration file
+// may have been changed since the member joined. It retries until that is done or refused, or until ctx ends. Messages
+// that were accepted before a change of the site keep their shadow servers.
 func (g *Greeter) Introduce(ctx context.Context, p *proposal.Proposer, settings tables.MemberSettings) {
-	const introduceEvery = time.Second
-	for !g.updateOwnRow(ctx, p, settings) && await.Sleep(ctx, introduceEvery) {
+	const retryInterval = time.Second
+	for !g.updateOwnRow(ctx, p, settings) {
+		if !await.Sleep(ctx, retryInterval) {
+			return
+		}
 	}
 }
 
@@ -27,13 +29,19 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	self, ok := v.Member(g.Identity.ID)
 	v.Close()
 
+	// The old address stays for now if this member may be a clone, or if another member has the new address.
+	// The other settings are recorded anyway, and the address follows in a later attempt.
 	addr := g.Identity.Addr
 	if !g.MayMove() || g.Addresses.isTaken(addr) {
 		addr = self.Addr
 	}
-	isRecorded := self.Settings() == settings && self.Addr == addr
-	if !ok || isRecorded {
-		return ok && addr == g.Identity.Addr // otherwise try again when this member may move
+	isFinalAddr := addr == g.Identity.Addr
+
+	switch {
+	case !ok: // this member has not applied the entry that has added it yet
+		return false
+	case self.Settings() == settings && self.Addr == addr: // there is nothing to record
+		return isFinalAddr
 	}
 
 	ctx, cancel := p.WithCommitTimeout(ctx)
@@ -51,5 +59,5 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 
 	g.Logger.Info("recorded this member's configuration",
 		"address", addr, "smtp", settings.SMTP, "hostname", settings.Host, "site", settings.Site)
-	return addr == g.Identity.Addr
+	return isFinalAddr
 }

@@ -59,22 +59,26 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	if text := describe(g.condition.kind, g.condition.reason); text != "" {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
-	if !g.greeted && time.Since(g.started) > 2*surveyTime {
+	isFirstSurveyOver := time.Since(g.started) > 2*surveyTime // the first attempt to greet all voters has ended
+	if !g.greeted && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,
 			"waits up to a minute for the other members before it votes, because it was down for long")
 	}
 
 	for id, p := range g.peers {
-		isRecent := p.isRecent()
 		recorded := "" // the address in the state; empty if the peer is no member any more
 		if m := g.State.Settings().Member(id); m != nil && m.Retired == 0 {
 			recorded = m.Addr
 		}
-		switch {
-		case recorded != "" && p.refused != "":
+		isMember := recorded != ""
+		namesOtherAddress := p.Address != "" && p.Address != recorded
+
+		// Most reasons are shown only after a recent greeting. Those that need an operator stay while the peer is a member.
+		switch isRecent := p.isRecent(); {
+		case isMember && p.refused != "":
 			add(id, p.name, "is refused: "+p.refused+
 				"; replace it, and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
-		case p.refused != "" && isRecent:
+		case isRecent && p.refused != "":
 			add(id, p.name, "is refused: "+p.refused)
 		case isRecent && p.denies != "":
 			add(g.Identity.ID, g.Identity.Name, "is refused by "+p.name+": "+p.denies)
@@ -82,7 +86,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 			add(id, p.name, describe(waiting, p.waits))
 		case isRecent && p.SetBack:
 			add(id, p.name, describe(setBack, "its disk was set back to an older image, or was damaged"))
-		case recorded != "" && p.Address != "" && p.Address != recorded:
+		case isMember && namesOtherAddress:
 			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; "+
 				"if this does not change, check advertise in [cluster] of its configuration")
 		}
