@@ -148,7 +148,7 @@ func checkTornTail(t *testing.T, segment string, seg []byte, contents map[int]in
 // After damage, the next record is found by its marker. The segment is searched in windows, and
 // the marker can begin in one window and end in the next.
 func TestRecordAcrossTwoSearchWindowsIsFound(t *testing.T) {
-	const window = segmentHeaderLen + 1 + directMin // end of the first window
+	const window = segmentHeaderLen + 1 + searchWindowLen // end of the first window
 	for start := window - 9; start <= window+1; start++ {
 		contents := map[int]int{1: start - segmentHeaderLen - headerLen, 2: 100}
 		segment, _, seg, _ := newSegmentFile(t, false, contents, []int{1, 2})

@@ -15,7 +15,16 @@ import (
 )
 
 // This file opens the store after a stop or a crash, and repairs damaged indexes. Both read the records
-// of a segment file to find out which contents are intact.
+// of a segment to find out which contents, the bytes of messages, are intact.
+//
+// A segment is a file to which records are appended (record.go has the format):
+//
+//	segment:  header | record | record | ...
+//	record:   marker, checksums, synced offset | data
+//
+// A small content is one record. A large content is several chunk records, which may lie in several segments, and an
+// end record with their positions. When a segment is full, it is sealed: it gets no more records, and an index file
+// is written with one entry for each content.
 //
 // An invalid record has one of two causes. A crash may have interrupted its write. That is harmless,
 // because the content was never acknowledged. Or the disk has damaged it, and the content must be
@@ -23,9 +32,9 @@ import (
 // synced when the record was written. The highest of these offsets is called the proof: an invalid
 // record before the proof was durable once, so it is damage.
 
-// loadSegments opens the directory. It reads only the ends of the indexes. A segment
-// without an index was being written when the process ended. Its records are recovered and synced,
-// and it gets an index. Nothing is appended to it.
+// loadSegments opens the directory, and makes all its segments known as sealed. Of a segment with an index, it reads
+// only the end of the index. A segment without an index was being written when the process ended. Its records are
+// recovered and synced, and it gets an index. Nothing is appended to it.
 func (s *Store) loadSegments() error {
 	if !s.ReadOnly {
 		if err := s.prepareDir(); err != nil {
@@ -39,16 +48,19 @@ func (s *Store) loadSegments() error {
 	}
 
 	slices.Sort(files)
-	have := map[segmentID]bool{}
+	hasSegment := map[segmentID]bool{}
 	for _, f := range files {
 		if segID, suffix, ok := parseName(f); ok && suffix == segmentSuffix {
-			have[segID] = true
+			hasSegment[segID] = true
 		}
 	}
 
 	var segments []*segment
 	for _, f := range files {
 		segID, suffix, ok := parseName(f)
+		isUnfinishedIndex := suffix == newSuffix
+		isOrphanedIndex := suffix == indexSuffix && !hasSegment[segID]
+
 		switch {
 		case !ok: // not a file of a segment
 		case suffix == segmentSuffix:
@@ -59,8 +71,8 @@ func (s *Store) loadSegments() error {
 			s.newest = segID.number
 			segments = append(segments, seg)
 		case s.ReadOnly: // nothing may be removed
-		case suffix == newSuffix || suffix == indexSuffix && !have[segID]: // an unfinished or orphaned index
-			if suffix == indexSuffix {
+		case isUnfinishedIndex || isOrphanedIndex:
+			if isOrphanedIndex {
 				s.reportDamage("a content segment is missing, but its index exists", "segment", segID.number)
 			}
 			if err := s.FS.Remove(s.FS.PathJoin(s.Dir, f)); err != nil {
@@ -86,33 +98,35 @@ func (s *Store) prepareDir() (err error) {
 	return nil
 }
 
-// loadSegment loads the index of a segment, or creates it from the records.
+// loadSegment loads the index of a segment. If the index is missing or damaged, it is created from the records.
 func (s *Store) loadSegment(segID segmentID) (*segment, error) {
-	seg, err := s.loadIndex(segID)
-	if err == nil {
-		st, e := s.FS.Stat(s.path(segID, segmentSuffix))
-		if isUnreadable(e) {
-			s.reportDamage("a content segment is unreadable", "segment", segID.number, "error", e)
+	seg, indexErr := s.loadIndex(segID)
+
+	// An index is only valid if the segment is as long as the index says.
+	if indexErr == nil {
+		info, err := s.FS.Stat(s.path(segID, segmentSuffix))
+		switch {
+		case isUnreadable(err):
+			s.reportDamage("a content segment is unreadable", "segment", segID.number, "error", err)
 			return seg, nil // the index tells which contents are damaged
-		}
-		if e != nil {
-			return nil, e
-		}
-		if st.Size() >= seg.end {
+		case err != nil:
+			return nil, err
+		case info.Size() >= seg.end:
 			return seg, nil
 		}
-		err = fmt.Errorf("segment has %d bytes of %d", st.Size(), seg.end)
+		indexErr = fmt.Errorf("segment has %d bytes of %d", info.Size(), seg.end)
 	}
 
-	if errors.Is(err, errVersion) {
-		return nil, err
-	}
-	if !errors.Is(err, fs.ErrNotExist) {
+	switch {
+	case errors.Is(indexErr, errVersion): // another version of the program has written the index, so it must stay
+		return nil, indexErr
+	case errors.Is(indexErr, fs.ErrNotExist): // no damage: the segment was still open when the process ended
+	default:
 		s.reportDamage("the index of a content segment is damaged, using the records instead",
-			"segment", segID.number, "error", err)
+			"segment", segID.number, "error", indexErr)
 	}
 
-	seg, err = s.recoverSegment(segID)
+	seg, err := s.recoverSegment(segID)
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +170,7 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	defer s.damages.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.sealed.segment(bad.number) != bad {
+	if s.sealed.segment(bad.number) != bad { // a sweep has deleted the segment meanwhile
 		return nil, nil
 	}
 	s.sealed = s.sealed.with(seg)
@@ -168,7 +182,7 @@ type gap struct{ from, to int64 }
 
 // scan is the result of reading a complete segment.
 type scan struct {
-	entries []entry
+	entries []entry // the index of the intact contents
 	gaps    []gap
 	size    int64            // of the file
 	end     int64            // end of the last valid record
@@ -197,6 +211,7 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	}
 	defer f.Close()
 
+	// A read error may be temporary, and makes contents look missing. readFailed keeps such a segment from being deleted.
 	watched := &readWatcher{File: f}
 	scanned, err := scanSegment(watched, segID)
 	if err != nil {
@@ -254,10 +269,10 @@ func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error
 	}
 
 	end := min(scanned.end, scanned.size)
-	b := make([]byte, min(coalesceMax, max(0, end-from)))
+	b := make([]byte, min(rewriteBufferLen, max(0, end-from)))
 	for off := from; off < end; {
 		k, err := f.ReadAt(b[:min(int64(len(b)), end-off)], off)
-		if k == 0 && err != nil {
+		if k == 0 && err != nil { // skip the part that the disk cannot read
 			off += sectorLen
 			continue
 		}
@@ -273,7 +288,11 @@ func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error
 	return nil
 }
 
-const sectorLen = 4096 // bytes that are skipped if the disk cannot read them
+const (
+	sectorLen        = 4096     // bytes that are skipped if the disk cannot read them
+	rewriteBufferLen = 1 << 20  // bytes that rewriteUnproven writes at once
+	searchWindowLen  = 64 << 10 // bytes that findRecord searches at once
+)
 
 // scanSegment reads all records of a segment. After an invalid one it searches for the next
 // valid one.
@@ -284,13 +303,15 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	}
 	scanned := scan{size: st.Size(), end: segmentHeaderLen}
 
-	b := make([]byte, headerLen+chunkMax)
+	// A damaged header is only a gap, because the name of the file has the number and the marker too.
+	b := make([]byte, headerLen+chunkMax) // room for the largest record
 	k, _ := f.ReadAt(b[:segmentHeaderLen], 0)
 	number, marker, err := decodeSegmentHeader(b[:k])
 	if errors.Is(err, errVersion) {
 		return scan{}, err
 	}
-	if err != nil || number != segID.number || marker != segID.marker {
+	matchesName := number == segID.number && marker == segID.marker
+	if err != nil || !matchesName {
 		scanned.gaps = append(scanned.gaps, gap{from: 0, to: segmentHeaderLen})
 	}
 
@@ -303,6 +324,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 			off = next
 			continue
 		}
+
 		scanned.proof = max(scanned.proof, int64(h.synced))
 		scanned.addRecord(segID, h, uint32(off), b, chunks)
 		off += headerLen + int64(h.length)
@@ -311,10 +333,10 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	return scanned, nil
 }
 
-// addRecord adds a valid record to the scan. A small content is one record, and gets an index entry at once.
-// A large content is several chunk records, which are collected in chunks, and an end record with their
-// positions. It gets an entry only if all its chunks exist. Chunks in earlier segments need no check, because
-// they were synced before this segment was created.
+// addRecord adds the valid record at off to the scan. b has its bytes. A small content gets an index entry at once.
+// The chunks of a large content are collected in chunks, until its end record lists their positions (extents). It gets an
+// entry only if all its chunks exist. Chunks in earlier segments need no check, because they were synced before this
+// segment was created.
 func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks map[uint32]extent) {
 	e := entry{Content: h.content, off: off}
 	switch h.kind {
@@ -323,7 +345,7 @@ func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks
 		return
 	case kindEnd:
 		extents, err := decodeExtents(b[headerLen:headerLen+int(h.length)], h.content.Size)
-		if err != nil || extents[0].segment > segID.number {
+		if err != nil || extents[0].segment > segID.number { // no chunk can be written after its end record
 			return
 		}
 		for _, x := range extents {
@@ -332,7 +354,7 @@ func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks
 				return
 			}
 		}
-		e.span = segID.number - extents[0].segment
+		e.span = segID.number - extents[0].segment // so many segments before this one have a part of the content
 	}
 	s.entries = append(s.entries, e)
 }
@@ -357,14 +379,16 @@ func readAnyRecord(f vfs.File, segID segmentID, off int64, b []byte) (header, bo
 func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 	var marker [8]byte
 	binary.LittleEndian.PutUint64(marker[:], segID.marker)
-	window := make([]byte, directMin)
+	window := make([]byte, searchWindowLen)
+
 	for off < size {
 		k, err := f.ReadAt(window[:min(int64(len(window)), size-off)], off)
-		if k == 0 && err != nil {
+		if k == 0 && err != nil { // skip the part that the disk cannot read
 			off += sectorLen
 			continue
 		}
 
+		// Try each place in the window that has the marker.
 		at := 0
 		for {
 			i := bytes.Index(window[at:k], marker[:])
@@ -378,14 +402,14 @@ func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 			at++
 		}
 
-		if err != nil && off+int64(k) < size {
-			off += int64(k) // the next read fails there and skips it
-			continue
+		switch {
+		case err != nil && off+int64(k) < size: // the read has failed in the window; the next one skips that place
+			off += int64(k)
+		case k < len(marker): // the rest of the file is too short for a record
+			return size
+		default: // the windows overlap, because a marker may lie across their border
+			off += int64(k - len(marker) + 1)
 		}
-		if k < len(marker) {
-			break
-		}
-		off += int64(k - len(marker) + 1) // the windows overlap, because a marker may lie across their border
 	}
 	return size
 }
