@@ -9,8 +9,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file removes mail from the Safety Net when its hold time is over. The leader proposes that as a command, so that
-// all members remove the same messages at the same point of the log.
+// The Safety Net keeps delivered mail for a while, so that a resubmit request can send it again if a mailbox server loses
+// it. This file removes mail from the Safety Net. The leader proposes that as a command, so that all members remove the
+// same messages at the same point of the log.
 //
 // A message is removed when the hold time (the parameter safety-net-hold-time) has passed since its last
 // recipient got an outcome. There are three exceptions:
@@ -28,12 +29,14 @@ import (
 // submissions, requests that ended long ago, and old events of the boundary.
 func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	limit := tables.LimitRows(c.Rows)
-	unpinned := unpinMessages(t, limit)
-	due := expiredMessages(t, limit)
+	morePins := unpinMessages(t, limit)
 
-	n, requests := 0, slices.Collect(t.OpenRequests())
+	due := expiredMessages(t, limit)
+	requests := slices.Collect(t.OpenRequests())
+	n := 0
 	for i, id := range due {
-		if t.IsSpent() || i > 0 && id == due[i-1] {
+		isRepeated := i > 0 && id == due[i-1]
+		if isRepeated || t.IsSpent() { // an entry is spent when it has done as much work as one entry may
 			continue
 		}
 		if e := t.Open(id); e != nil {
@@ -46,8 +49,9 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	moreRequests := removeOldRequests(t, limit)
 	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
 
-	moreMessages := unpinned || len(due) == limit || t.IsSpent()
-	return command.Answer{Count: n, More: moreMessages || moreAnswers || moreRequests || moreEvents}
+	moreMessages := morePins || len(due) == limit || t.IsSpent()
+	moreRecords := moreAnswers || moreRequests || moreEvents
+	return command.Answer{Count: n, More: moreMessages || moreRecords}
 }
 
 // expiredMessages returns at most limit messages of which a delivery, or the message itself, has outlived
@@ -71,11 +75,13 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 	}
 
 	p := t.Params()
-	_, paused := FindPause(t, now)
-	_, kept := t.PausedByRestore(now)
-	return !paused && !kept && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
-		hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) ||
-		hasOlder(tables.TabRequestEnded, p.RequestRetention) ||
+	_, isPausedByOutage := FindPause(t, now)
+	_, isPausedByRestore := t.PausedByRestore(now)
+	mayMailExpire := !isPausedByOutage && !isPausedByRestore
+
+	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) || // delivered mail
+		hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) || // answers to submissions
+		hasOlder(tables.TabRequestEnded, p.RequestRetention) || // requests that have ended
 		len(obsoletePins(t)) > 0 ||
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
 }
@@ -95,7 +101,8 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
 		// Each delivery has its own hold time. But if only the shadow server still keeps the message, the
 		// deliveries stay until the message is removed.
 		r := &e.Recipients[i]
-		if r.Held() && r.Done < cut && e.Status != tables.StatusShadowOnly {
+		hasExpired := r.Held() && r.Done < cut
+		if hasExpired && e.Status != tables.StatusShadowOnly {
 			r.LeftSafetyNet = true
 		}
 	}

@@ -9,7 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A failover can only restore mail that is still in the Safety Net. This file answers three questions:
+// The Safety Net keeps delivered mail for the hold time. After a failover to another copy of a mailbox database, the
+// mail that this copy lacks is sent again from there, so it must not have expired. This file answers three questions:
 //
 //  1. How far back does the Safety Net reach (HeldSince)? Normally one hold time.
 //  2. Is expiry paused? It is for a while after an outage, a long time without a quorum. FindPause only reads
@@ -43,8 +44,9 @@ func FindPause(t tables.Tables, now mail.Time) (h Pause, ok bool) {
 	}
 
 	for d := range t.Databases() {
-		// The active copy is from before the end of the outage, and has not been found healthy since.
-		if d.Active != "" && d.Since < h.Since && t.HealthOf(d, d.Active).LastHealthy < h.Since {
+		// A database may still need a failover if its active copy was neither activated nor found healthy since the outage.
+		isFromBefore := d.Active != "" && d.Since < h.Since
+		if isFromBefore && t.HealthOf(d, d.Active).LastHealthy < h.Since {
 			h.Databases = append(h.Databases, d.Name)
 		}
 	}

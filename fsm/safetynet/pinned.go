@@ -13,11 +13,14 @@ import (
 // the number of the request. A pinned message has one key in the index TabPinned, instead of its keys in TabExpiry.
 // When the request has nothing more to send, the message is unpinned and expires.
 
-// findPinning returns the number of the first of the open requests that needs a message, or zero if none does. It skips
-// the parts of a request (Children, which name it as their Parent), because the parent does their work.
+// findPinning returns the number of the first of the open requests that needs a message, or zero if none does.
 func findPinning(t tables.Tables, m *tables.Message, requests []tables.Request) uint64 {
 	for i := range requests {
-		if r := &requests[i]; r.Parent == 0 && Pins(r) && needsMessage(t, r, m) {
+		r := &requests[i]
+		if r.Parent != 0 { // r only counts a part of the mail of its parent, which does the work
+			continue
+		}
+		if Pins(r) && needsMessage(t, r, m) {
 			return r.ID
 		}
 	}
@@ -31,11 +34,16 @@ func findPinning(t tables.Tables, m *tables.Message, requests []tables.Request) 
 //  2. The request asks for a delivery of the message, and its scan has either not reached the delivery yet, or
 //     has set it aside to wait for a member.
 func needsMessage(t tables.Tables, r *tables.Request, m *tables.Message) bool {
-	if m.Request == r.ID || m.Request != 0 && slices.Contains(r.Children, m.Request) {
+	isOfChild := m.Request != 0 && slices.Contains(r.Children, m.Request)
+	if m.Request == r.ID || isOfChild {
 		return true
 	}
+
 	for i := range m.Recipients {
-		if matches(r, m, i) && (isAhead(r, m, i) || isWaiting(t, r, m, i)) {
+		if !matches(r, m, i) {
+			continue
+		}
+		if isAhead(r, m, i) || isWaiting(t, r, m, i) {
 			return true
 		}
 	}
@@ -44,7 +52,10 @@ func needsMessage(t tables.Tables, r *tables.Request, m *tables.Message) bool {
 
 // Pins reports whether the request may still have something to send, so that mail
 // must be kept for it.
-func Pins(r *tables.Request) bool { return r.Open() && (!r.Scanned || len(r.Waiting) > 0) }
+func Pins(r *tables.Request) bool {
+	hasUnsentMail := !r.Scanned || len(r.Waiting) > 0
+	return r.Open() && hasUnsentMail
+}
 
 // unpinMessages lets up to limit messages expire that no open request needs any
 // more. It returns true if there may be more.
@@ -75,7 +86,7 @@ func obsoletePins(t tables.Tables) (ids []uint64) {
 	pins := tables.Tab(tables.TabPinned)
 	k := t.FirstKey(pins, pins.End())
 	for k != nil {
-		id := binary.BigEndian.Uint64(k[2:])
+		id := binary.BigEndian.Uint64(k[2:]) // the number of the request follows the two bytes of the table
 		if r, ok := t.Request(id); !ok || !Pins(&r) {
 			ids = append(ids, id)
 		}

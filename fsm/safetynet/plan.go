@@ -99,7 +99,7 @@ func (p *Plan) add(d *decider, c choice) {
 		countWaiting(r, c, d.now)
 		return
 	}
-	if c.source.onBehalf != 0 { // that member cannot send the message
+	if c.source.onBehalf != 0 { // a shadow server sends the message in place of that member
 		r = p.shadowRequestFor(r, c)
 	}
 
@@ -124,6 +124,7 @@ func (p *Plan) add(d *decider, c choice) {
 		d.planned.add(c.origin, recipients)
 	}
 
+	// If the original envelope was looked up in the directory again, a later choice must not repeat that.
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)
 	}

@@ -33,8 +33,14 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if refusal != nil {
 		return command.Answer{Refused: refusal}
 	}
-	if n := len(slices.Collect(t.OpenIDs())); n >= requestsOpenMax || r.OwnMail && n >= ownMailOpenMax {
-		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
+
+	open := len(slices.Collect(t.OpenIDs()))
+	limit := requestsOpenMax
+	if r.OwnMail { // the request comes from a helpdesk
+		limit = ownMailOpenMax
+	}
+	if open >= limit {
+		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", open)
 	}
 
 	r = addRequest(t, r)
@@ -120,10 +126,12 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 	}
 
+	hasFilter := c.Database != "" || c.Recipient != "" || c.Sender != "" || c.MessageID != ""
+	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
-	case c.Database == "" && c.Recipient == "" && c.Sender == "" && c.MessageID == "":
+	case !hasFilter:
 		return r, mail.Replyf(501, "5.5.4", "name a database, a recipient, a sender or a Message-ID")
-	case c.Rate < 0 || c.Start < 0 || c.End < 0:
+	case hasNegativeValue:
 		return r, mail.Replyf(501, "5.5.4", "times and rates must not be negative")
 	case r.Start >= r.End:
 		return r, mail.Replyf(501, "5.5.4", "the interval from %s to %s is empty", r.Start, r.End)
@@ -240,8 +248,8 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 	}
 }
 
-// lostPart is a part of a request's interval for which the Primary Safety Net was
-// lost.
+// lostPart is a part of a request's interval in which a member delivered mail that it cannot send again, for example
+// because it was removed together with its Primary Safety Net.
 type lostPart struct {
 	member     mail.MemberID // this member had the Safety Net
 	start, end mail.Time
@@ -253,7 +261,8 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 	held := HeldSince(t, now)
 	for f := range t.Formers() {
 		start, end := max(r.Start, f.Joined), min(r.End, f.At)
-		if f.SafetyNetLost && start < end && end > held {
+		isStillHeld := start < end && end > held
+		if f.SafetyNetLost && isStillHeld {
 			parts = append(parts, lostPart{member: f.ID, start: start, end: end})
 		}
 	}

@@ -40,16 +40,20 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 		return command.Refuse(550, "5.5.0", "request %d is %s", r.ID, r.State)
 	}
 
+	// An operator ranks above back pressure. So an operator can take over a suspension by back pressure, and back
+	// pressure never resumes a request that an operator has suspended.
 	isSuspended := r.State == tables.RequestSuspended
-	operatorOverrides := r.ByBackPressure && !c.ByBackPressure // an operator's order replaces that of back pressure
-	mayResume := r.ByBackPressure || !c.ByBackPressure         // back pressure does not resume what an operator has suspended
+	isFromOperator := !c.ByBackPressure
+	maySuspend := !isSuspended || r.ByBackPressure && isFromOperator
+	mayResume := isSuspended && (r.ByBackPressure || isFromOperator)
+
 	switch {
 	case c.Op == ops.Cancel:
 		endRequest(t, r, tables.RequestCancelled, c.Reason, c.By)
-	case c.Op == ops.Suspend && (!isSuspended || operatorOverrides):
+	case c.Op == ops.Suspend && maySuspend:
 		setState(t, r, tables.RequestSuspended, c.Reason, c.By)
 		r.ByBackPressure = c.ByBackPressure
-	case c.Op == ops.Resume && isSuspended && mayResume:
+	case c.Op == ops.Resume && mayResume:
 		r.ByBackPressure = false
 		setState(t, r, tables.RequestRunning, "", "")
 	default: // the request is in that state already, or back pressure may not change it
@@ -82,15 +86,17 @@ func endRequest(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reas
 	t.DeleteRange(k, k.End())
 }
 
-// recordMissing concerns the request that was created when the active copy of a mailbox database became active. If
-// that request ends without having sent everything, recordMissing notes in the database since when the copy lacks
-// mail. Otherwise copies that are filled from the active one would count as complete. recordMissing must be called
-// before the request ends.
+// recordMissing notes in a mailbox database since when its active copy lacks mail. When a copy becomes active, a request
+// sends it the mail that it lacks. If that request ends without having sent everything, the copy stays incomplete.
+// Without the note, copies that are filled from it would count as complete, and a later failover would not send them
+// this mail either. recordMissing must be called before the request ends.
 func recordMissing(t *tables.Tx, r *tables.RequestEdit) {
 	d, ok := t.Database(r.Database)
-	if !ok || r.Parent != 0 || r.Activation != d.Activation {
+	isForActiveCopy := ok && r.Parent == 0 && r.Activation == d.Activation
+	if !isForActiveCopy {
 		return
 	}
+
 	if from, ok := findUnsent(t.Tables, r.Request); ok {
 		d.MissingFrom = from
 		t.PutDatabase(d)
@@ -112,7 +118,7 @@ func UpdateState(t *tables.Tx, root *tables.RequestEdit) {
 // r itself if it has none.
 func updateState(t *tables.Tx, r, root *tables.RequestEdit) {
 	switch {
-	case !r.Open():
+	case !r.Open(): // it has ended already
 	case isComplete(t, r, root):
 		endRequest(t, r, finalState(t, r), "", "")
 	case r.State == tables.RequestSuspended: // it stays so until it is resumed
@@ -123,35 +129,39 @@ func updateState(t *tables.Tx, r, root *tables.RequestEdit) {
 	}
 }
 
-// isComplete reports whether r has nothing left to do: queued mail was retried, the scan is finished, nothing waits,
-// and every message that r created has an outcome. root is the parent of r, or r itself if it has none. A parent is
-// complete only after its shadow requests have ended.
+// isComplete reports whether r has nothing left to do. root is the parent of r, or r itself if it has none.
 func isComplete(t *tables.Tx, r, root *tables.RequestEdit) bool {
-	if !root.Scanned || root.RetryCursor != nil || len(root.Waiting) > 0 {
+	switch {
+	case root.RetryCursor != nil: // it is still retrying the queued mail of its database, which precedes the scan
+		return false
+	case !root.Scanned || len(root.Waiting) > 0: // it may still create messages
+		return false
+	case r.Counts.Pending() > 0 || r.Expanding > 0: // some of its messages have no outcome yet
 		return false
 	}
-	if r.Counts.Pending() > 0 || r.Expanding > 0 {
-		return false
-	}
+
+	// A parent is complete only after its shadow requests have ended.
 	return !slices.ContainsFunc(t.EditChildren(r), (*tables.RequestEdit).Open)
 }
 
 // finalState returns the state that a complete request ends in. Gaps are worse than
 // failures, and those of its shadow requests count, too.
 func finalState(t *tables.Tx, r *tables.RequestEdit) tables.RequestState {
-	state := tables.RequestCompleted
-	if r.Counts.Failed > 0 {
-		state = tables.RequestFailures
-	}
-	if len(r.Gaps) > 0 {
-		state = tables.RequestGaps
-	}
+	hasGaps := len(r.Gaps) > 0
+	hasFailures := r.Counts.Failed > 0
 	for _, c := range t.EditChildren(r) {
-		if c.State == tables.RequestGaps || c.State == tables.RequestFailures && state == tables.RequestCompleted {
-			state = c.State
-		}
+		hasGaps = hasGaps || c.State == tables.RequestGaps
+		hasFailures = hasFailures || c.State == tables.RequestFailures
 	}
-	return state
+
+	switch {
+	case hasGaps:
+		return tables.RequestGaps
+	case hasFailures:
+		return tables.RequestFailures
+	default:
+		return tables.RequestCompleted
+	}
 }
 
 // removeOldRequests removes at most limit requests that ended longer ago than

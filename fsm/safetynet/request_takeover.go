@@ -26,13 +26,15 @@ import (
 
 // RequestOfActivation returns the request that the next activation of a database creates, for all mail that was delivered
 // from start until now. It takes over the unsent mail of earlier activations' requests, so it may begin before start.
-// spared may be nil.
+// spared names the mailboxes that are known to have the older part of this mail, and may be nil.
 func RequestOfActivation(t tables.Tables, d tables.Database, start mail.Time, spared *tables.Spared, now mail.Time) tables.Request {
 	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1, Spared: spared}
 	r.Gaps = findGaps(t, r, now)
 	for _, old := range unsentRequests(t, d.Name) {
 		extend(t, &r, &old.Request, old.from, now)
-		if r.Spared != nil { // the copy may lack the unsent mail of any mailbox
+
+		// No mailbox is spared the unsent mail, because the copy may lack it in any mailbox.
+		if r.Spared != nil {
 			r.Spared = new(*r.Spared)
 			r.Spared.Before = min(r.Spared.Before, old.from)
 		}
@@ -52,40 +54,40 @@ func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 	return addRequest(t, r)
 }
 
-// extend makes next cover the unsent mail of the older request r, which begins at the time unsent. It also corrects
-// the gaps of next in that interval, because r has kept some mail from expiring.
-func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
+// extend makes the request next cover the unsent mail of the request old, which begins at the time unsent.
+//
+// It also corrects the gaps of next. They were computed from the hold time, but old has kept (pinned) the mail that it
+// still needed beyond that time. Without the correction, next would report mail as lost that is still there.
+func extend(t tables.Tables, next, old *tables.Request, unsent, now mail.Time) {
 	next.Start = min(next.Start, unsent)
 	addGap := func(g tables.RequestGap) {
 		next.Gaps = append(cutGaps(next.Gaps, g.Start, g.End), g)
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// Mail that the scan of r has passed without sending it may have expired, if r was created before HeldSince,
-	// the time back to which delivered mail is kept.
-	if unsent < r.Position() && r.Created < HeldSince(t, now) {
-		for _, g := range findGaps(t, tables.Request{Database: r.Database, Start: unsent, End: r.End}, now) {
+	// A request does not pin all the mail that its scan has passed. If some of that mail is unsent, and old is older than
+	// the hold time, the mail may have expired. Then all gaps that follow from the hold time count.
+	hasPassedUnsentMail := unsent < old.Position()
+	if hasPassedUnsentMail && old.Created < HeldSince(t, now) {
+		for _, g := range findGaps(t, tables.Request{Database: old.Database, Start: unsent, End: old.End}, now) {
 			addGap(g)
 		}
 		return
 	}
 
-	// Otherwise everything is still held, except where r has found gaps itself:
-	// mail that its scan had not reached does not expire while r is open, and mail
-	// that it has sent was delivered within the hold time.
-	//
-	// Gaps with known deliveries (Count > 0) are not taken over: next tries them
-	// again.
-	next.Gaps = cutGaps(next.Gaps, unsent, r.End)
-	for _, g := range r.Gaps {
+	// Otherwise the unsent mail is still there, except in the gaps that old has found itself. Known gaps are not taken
+	// over, because next tries their deliveries again.
+	next.Gaps = cutGaps(next.Gaps, unsent, old.End)
+	for _, g := range old.Gaps {
 		g.Start = max(g.Start, unsent)
-		if g.Count == 0 && g.Start < g.End {
+		isKnown := g.Count != 0
+		if !isKnown && g.Start < g.End {
 			addGap(g)
 		}
 	}
 
-	// An operator may have purged mail that the scan of r had passed, because r did not pin that mail any more.
-	passed := tables.Request{Database: r.Database, Start: unsent, End: r.Position()}
+	// An operator may have purged mail that the scan of old had passed, because that mail was not pinned any more.
+	passed := tables.Request{Database: old.Database, Start: unsent, End: old.Position()}
 	for _, g := range purgedGaps(t, passed, HeldSince(t, now)) {
 		addGap(g)
 	}
@@ -139,7 +141,10 @@ func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
 // findUnsent returns the earliest delivery time that a request has not sent, or could not send. It returns false if the
 // request has sent everything.
 func findUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
-	first, ok = r.Position(), Pins(r)
+	// The numbers are those of the three cases at the top of this file.
+	first, ok = r.Position(), Pins(r) // 1. the scan has not reached the delivery
+
+	// 2. The delivery waits. The keys of a wait are sorted by time, so its first key is enough.
 	for _, w := range r.Waiting {
 		for k := range t.ScanPrefix(tables.WaitingKey(r.ID, w)) {
 			first = min(first, tables.DeliveryOf(k).At)
@@ -147,6 +152,7 @@ func findUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
 		}
 	}
 
+	// 3. The delivery is in a known gap.
 	gaps := slices.Clone(r.Gaps)
 	for _, id := range r.Children {
 		child, _ := t.Request(id)

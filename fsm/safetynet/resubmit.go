@@ -11,7 +11,11 @@ import (
 )
 
 // A resubmit request sends mail again that was delivered before, for example because the database copy that received it was lost.
-// The mail comes from the Primary Safety Net of its primary server, or from the Shadow Safety Net of its shadow server.
+// Two members keep each delivered message for that: its primary server, which delivered it, in its Primary Safety Net, and
+// its shadow server in its Shadow Safety Net. The shadow server sends the message only if the primary server cannot.
+//
+// The operator sees such mail in a shadow request: a child of the request that does no work, and only counts the messages
+// that are sent in place of one unavailable member. Mail that no member has any more is a gap of the request.
 //
 // This is what happens to a request, from beginning to end:
 //
@@ -53,7 +57,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 		endRequest(t, r, tables.RequestFailed, refusal.String(), "")
 		return command.Answer{}
 	}
-	d.silent = c.Silent
+	d.silent = c.Silent // members that do not answer the leader are avoided, even if they do not count as down yet
 
 	// Deliveries that waited for a member go before the rest of the scan.
 	if w, ok := nextServable(t.Tables, r.Request, t.Now()); ok {
@@ -73,16 +77,18 @@ const (
 	resolvedMessagesMax = 8 // waiting deliveries that are looked up again; each may lead to many recipients
 )
 
-// CanAdvance reports whether Advance would do something for the request at the
-// given time. It is false for a shadow request, because the parent request does the
-// work of both.
+// CanAdvance reports whether Advance would do something for the request at the given time.
 func CanAdvance(t tables.Tables, r *tables.Request, now mail.Time) bool {
-	if !r.Open() || r.State == tables.RequestSuspended || r.Parent != 0 {
+	switch {
+	case !r.Open() || r.State == tables.RequestSuspended:
 		return false
-	}
-	if r.RetryCursor != nil || !r.Scanned {
+	case r.Parent != 0: // a shadow request has no work of its own, because its parent does the work of both
+		return false
+	case r.RetryCursor != nil || !r.Scanned: // queued mail must be retried, or the scan must continue
 		return true
 	}
+
+	// Only deliveries that wait for a member are left.
 	_, ok := nextServable(t, r, now)
 	return ok
 }
@@ -112,6 +118,7 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 // messages. A message that is deferred again meanwhile may be returned twice, but
 // not without end, because the cursor only moves forward.
 func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (ids []mail.ID, next tables.Key) {
+	// The index TabDue is sorted by member, then by queue, then by the time of the next attempt.
 	for _, m := range t.Settings().Members {
 		for _, queue := range mail.DatabaseQueues(database) {
 			base := tables.Tab(tables.TabDue).Mem(m.ID).Queue(queue)
@@ -119,6 +126,7 @@ func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (i
 			if bytes.Compare(cursor, from) >= 0 {
 				from = tables.KeyAfter(cursor)
 			}
+
 			for k := range t.Scan(from, base.End()) {
 				if len(ids) == limit {
 					return ids, next
@@ -149,7 +157,9 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	// A running member has until the deadline to fetch content that it lacks. After
 	// that, deliveries whose content is still missing become a gap.
 	s := t.Settings()
-	if m := s.Member(w.Member); w.ContentMissing && m != nil && m.Up {
+	m := s.Member(w.Member)
+	isRunning := m != nil && m.Up
+	if w.ContentMissing && isRunning {
 		d.awaitFetch = t.Now() < fetchDeadline(s, w, m)
 	}
 
@@ -161,7 +171,8 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 // continueScan resubmits the next deliveries that the scan finds, up to rows of
 // them.
 func continueScan(t *tables.Tx, r *tables.RequestEdit, d *decider, rows int) {
-	for rows > 0 && !r.Scanned && t.MessagesCreated < messagesMax && d.resolved < resolvedMax {
+	hasRoom := func() bool { return t.MessagesCreated < messagesMax && d.resolved < resolvedMax }
+	for rows > 0 && !r.Scanned && hasRoom() {
 		n := min(rows, messagesMax)
 		if d.resolveAgain {
 			n = 1 // a single message may lead to as many recipients as one entry can take
@@ -180,6 +191,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	if !ok {
 		return
 	}
+
 	c := d.decide(m, f.recipients)
 	switch {
 	case len(c.matched) == 0: // the request asks for no delivery of this message
@@ -189,7 +201,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 		return
 	}
 
-	if c.source.onBehalf != 0 { // that member cannot send the message from its Primary Safety Net
+	if c.source.onBehalf != 0 { // another member sends the message in place of that one
 		r = shadowRequestFor(t, r, c)
 	}
 
@@ -199,22 +211,25 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	}
 }
 
-// shadowRequestFor returns the shadow request for a choice, and creates it if needed. A shadow request is a child of
-// r that only counts: it has the messages that other members send in place of one unavailable member.
+// shadowRequestFor returns the shadow request of r that counts a choice, and creates it if needed. There is one for each
+// member that cannot send its mail.
 func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.RequestEdit {
 	for _, s := range t.EditChildren(r) {
 		if s.OnBehalfOf != c.source.onBehalf {
 			continue
 		}
-		// A lost Safety Net may have held more than the interval that was known
-		// when the shadow request was created.
+
+		// The shadow request may cover only the time in which the unavailable member belonged to the boundary. But the
+		// member may have kept older mail too, so the interval grows to include these deliveries.
 		for _, i := range c.matched {
 			done := c.message.Recipients[i].Done
 			s.Start, s.End = min(s.Start, done), max(s.End, done+1)
 		}
 		return s
 	}
-	return addShadowRequest(t, r, lostPart{member: c.source.onBehalf, start: r.Start, end: r.End})
+
+	wholeInterval := lostPart{member: c.source.onBehalf, start: r.Start, end: r.End}
+	return addShadowRequest(t, r, wholeInterval)
 }
 
 // createResubmission creates the message that sends the selected deliveries again.
@@ -231,11 +246,11 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	}
 	e.Trace, e.Fields, e.Overlay = old.Trace, old.Fields, old.Overlay
 	e.Request, e.Origin = r.ID, c.origin
-	e.Recategorized = c.resolvedAgain
+	e.Recategorized = c.resolvedAgain // the recipients come from looking up the original envelope again
 	e.Recipients = c.recipients
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
-	// The new message needs a primary server, a shadow server and holders.
+	// The new message needs a primary server, a shadow server and holders, the members that have its content.
 	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.Has(old) })
@@ -250,6 +265,8 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	// The event needs no text: the row has the request and the original message.
 	e.NoteBy(e.Primary, t.Now(), tables.EventResubmit, "")
 	queue.NoteShadow(t, e.Message)
+
+	// Large groups are expanded by later entries.
 	if len(c.groups) > 0 {
 		queue.BeginExpansion(t, e.Message, c.groups)
 		// The expansion must skip recipients that have the message already.

@@ -28,7 +28,7 @@ type decider struct {
 	request    *tables.Request
 	now        mail.Time
 	resubmitTo directory.Resolved // mailbox of request.ResubmitTo; zero if it names none
-	healthy    tables.NameSet     // the mailboxes of request.Spared
+	healthy    tables.NameSet     // mailboxes that need no older mail; see resubmit_spare.go
 	silent     []mail.MemberID    // members that do not answer the leader; a dry run knows none
 
 	// resolveAgain is true if the parameter shadow-resubmit-recipients is
@@ -41,8 +41,8 @@ type decider struct {
 	// that member instead of being counted as lost, as a gap of the request. resumeWaiting ends this after a timeout.
 	awaitFetch bool
 
-	resubmitted resubmittedIDs
-	planned     *plannedSends // nil unless this is a dry run
+	resubmitted resubmittedIDs // finds out which messages were resubmitted before
+	planned     *plannedSends  // nil unless this is a dry run
 }
 
 // newDecider returns a decider for a request. It refuses if the mailbox that the
@@ -65,11 +65,11 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 // choice is the decision about the deliveries of one message.
 type choice struct {
 	message  *tables.Message
-	origin   mail.ID // the message as it was first accepted; see tables.OriginOf
-	matched  []int   // recipients with deliveries that the request asks for
-	selected []int   // those of matched that are not skipped
-	source   source
-	sent     sentBefore
+	origin   mail.ID    // the message as it was first accepted; see tables.OriginOf
+	matched  []int      // recipients with deliveries that the request asks for
+	selected []int      // those of matched that are not skipped
+	source   source     // the member that sends the message
+	sent     sentBefore // recipients that must be skipped, because they get the message from an earlier resubmission
 
 	// The new message. None is created without recipients and groups.
 	recipients    []tables.Recipient
@@ -101,7 +101,8 @@ func (c *choice) addRecipient(rc tables.Recipient, now mail.Time) {
 // wasDeliveredTo reports whether a mailbox has accepted the message before.
 func (c *choice) wasDeliveredTo(address string) bool {
 	return slices.ContainsFunc(c.message.Recipients, func(rc tables.Recipient) bool {
-		return rc.Address == address && (rc.State == tables.Delivered || rc.DeliveredBefore)
+		hasAccepted := rc.State == tables.Delivered || rc.DeliveredBefore
+		return rc.Address == address && hasAccepted
 	})
 }
 
@@ -141,7 +142,7 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 		d.selectSameRecipients(&c)
 	}
 
-	if !c.sends() { // all were skipped: there is nothing to wait for, and no gap
+	if !c.sends() { // all deliveries were skipped, so there is nothing to wait for, and no gap
 		c.source.state = nothingToSend
 	}
 	if c.source.state == contentLost {
@@ -172,23 +173,27 @@ const (
 // waits reports whether the message cannot be sent before s.member is available.
 func (s source) waits() bool { return s.state == waitsForPrimary || s.state == waitsForContent }
 
-// chooseSource returns the member that sends a message again. That is the primary
-// server, from its Primary Safety Net. A Shadow Safety Net takes its place if the
-// primary server was lost or removed, no longer holds the message, or is down for
-// longer than unresponsive-primary-timeout. An operator can name it unresponsive,
-// so that the request does not wait.
+// chooseSource returns the member that sends a message again. Normally that is the primary server, from its Primary
+// Safety Net. Otherwise a Shadow Safety Net takes its place.
 func (d *decider) chooseSource(m *tables.Message) source {
 	s := d.Settings()
 	primary := s.Member(m.Primary)
+	isRemoved := primary == nil || primary.Retired != 0
+
 	switch {
-	case m.LostWith != 0 || primary == nil || primary.Retired != 0: // LostWith is a primary server that was removed
+	case isRemoved || m.LostWith != 0:
+		// The primary server was removed, or an earlier one (LostWith) was, without handing over the message.
 		return d.shadowSource(m)
-	case m.Status == tables.StatusShadowOnly: // the message has expired there, and only the shadow is left
+	case m.Status == tables.StatusShadowOnly:
+		// The message has expired on the primary server.
 		return d.shadowSource(m)
 	case slices.Contains(d.request.Unresponsive, m.Primary):
+		// The operator does not want to wait for the primary server.
 		return d.shadowSource(m)
-	case primary.Draining: // it may be off for maintenance, and another member takes its part without a wait
+	case primary.Draining:
+		// It may be off for maintenance. That is no failure, so another member takes its part below, without a wait.
 	case !primary.Up && d.now < primary.Since.Add(s.Params.UnresponsivePrimaryTimeout):
+		// It has not been down for long, and may return.
 		return source{state: waitsForPrimary, member: primary.ID}
 	case !primary.Up:
 		return d.shadowSource(m)
@@ -217,8 +222,13 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 	unresponsive := func(mb *tables.Member) bool {
 		return slices.Contains(d.request.Unresponsive, mb.ID) || slices.Contains(d.silent, mb.ID)
 	}
+
 	for _, id := range preferred {
-		if mb := s.Member(id); mb != nil && mb.CanDeliver() && mb.Has(m) && !unresponsive(mb) {
+		mb := s.Member(id)
+		if mb == nil || !mb.CanDeliver() {
+			continue
+		}
+		if mb.Has(m) && !unresponsive(mb) {
 			return id
 		}
 	}
@@ -226,7 +236,10 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 	var good, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
-		case !mb.Up || mb.Witness || mb.Retired != 0 || mb.IsEmptied() || !mb.Has(m): // cannot send the message at all
+		case !mb.Up || mb.Retired != 0: // it is down or was removed
+		case mb.Witness: // a witness only votes and stores, and never delivers
+		case mb.IsEmptied(): // a drain has moved all its mail away, so it may be removed at any time
+		case !mb.Has(m): // it lacks the content
 		case mb.InService() && !unresponsive(mb):
 			good = append(good, mb.ID)
 		default:
@@ -236,21 +249,25 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 	return cmp.Or(queue.PickMember(good, m.Content.ID), queue.PickMember(lastResort, m.Content.ID))
 }
 
-// missingContent returns the source of a message whose content no running member
-// has. Only members count whose duty it is to store the content. The request waits for the first of these:
-//
-//  1. a member that is down and had the content, or else any member that is down
-//  2. a member that has not joined again since "boundary recover", and whose disk had the content
-//  3. a running member that may still fetch the content, such as from the witness
-//
-// Without any of these, or if the content is marked as lost, the message is lost.
+// missingContent returns the source of a message whose content no running member can send. A gap is final for the
+// request, so the request waits as long as some member may still bring the content. Otherwise the message is lost.
 func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) source {
+	if id := d.findContentBringer(m); id != 0 {
+		return source{state: waitsForContent, member: id, onBehalf: onBehalf}
+	}
+	return source{state: contentLost, onBehalf: cmp.Or(onBehalf, m.Primary)}
+}
+
+// findContentBringer returns the member that is most likely to bring the missing content of a message, or zero.
+func (d *decider) findContentBringer(m *tables.Message) mail.MemberID {
+	s := d.Settings()
 	var downWithContent, down, up mail.MemberID // the first member of each kind
+
+	// If the content is marked as lost, none of the present members has it.
 	if !m.Lost() {
-		s := d.Settings()
 		for i := range s.Members {
 			switch mb := &s.Members[i]; {
-			case mb.Retired != 0 || !mb.Keeps(m):
+			case mb.Retired != 0 || !mb.Keeps(m): // it is not the duty of this member to store the content
 			case !mb.Up && mb.Has(m) && downWithContent == 0:
 				downWithContent = mb.ID
 			case !mb.Up && down == 0:
@@ -261,18 +278,24 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 		}
 	}
 
-	waitFor := cmp.Or(downWithContent, down)
-	if waitFor == 0 && d.Settings().Boundary.Recovery != nil { // this wait also ends when a running member has fetched the content
-		waitFor = findOldDisk(d.Tables, m)
-	}
-	if waitFor == 0 && (d.awaitFetch || isOnlyOnWitness(d.Settings(), m)) {
-		waitFor = up
+	// A member that is down may have the content, even if it has not reported that.
+	if id := cmp.Or(downWithContent, down); id != 0 {
+		return id
 	}
 
-	if waitFor != 0 {
-		return source{state: waitsForContent, member: waitFor, onBehalf: onBehalf}
+	// So may a member that has not joined again since "boundary recover". This wait also ends when a running member has
+	// fetched the content.
+	if s.Boundary.Recovery != nil {
+		if id := findOldDisk(d.Tables, m); id != 0 {
+			return id
+		}
 	}
-	return source{state: contentLost, onBehalf: cmp.Or(onBehalf, m.Primary)}
+
+	// A running member may still fetch the content, for example from the witness.
+	if d.awaitFetch || isOnlyOnWitness(s, m) {
+		return up
+	}
+	return 0
 }
 
 // selectSameRecipients sends the message to its previous recipients. It skips
@@ -289,7 +312,7 @@ func (d *decider) selectSameRecipients(c *choice) {
 			c.gone++
 		case !tables.SameName(database, rc.Database) && !followsMailbox:
 			c.moved++
-		case d.wasSent(c, rc.Address) || slices.Contains(c.sent.envelope, cmp.Or(rc.Original, rc.Address)):
+		case d.wasSent(c, rc.Address) || c.sent.hasEnvelopeOf(rc):
 			c.already++
 			if c.sent.recipients[directory.AddressKey(rc.Address)] == sentPending {
 				c.underway++

@@ -9,8 +9,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The scan finds the deliveries that a resubmit request must send again. It goes through the index of the Safety Net:
-// one database after the other, each in order of delivery time. A request with a Message-ID goes through the index of
+// The scan finds the deliveries that a resubmit request must send again. A delivery is the arrival of one message in one
+// mailbox. The scan goes through the index of the Safety Net, which lists the deliveries that can still be repeated: one
+// mailbox database after the other, each in order of delivery time. A request with a Message-ID goes through the index of
 // Message-IDs instead.
 //
 // One log entry scans only a little. Request.Cursor is the last key that the scan has passed, and it moves
@@ -20,7 +21,7 @@ import (
 // are neighbours in the index are resubmitted together.
 type foundMessage struct {
 	id         mail.ID
-	recipients []int // whose deliveries were found; nil: all that the request asks for
+	recipients []int // positions of the recipients whose deliveries were found; nil stands for all recipients
 }
 
 // appendDelivery adds a delivery to the last message found, or as a new one.
@@ -51,9 +52,10 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 		if bytes.Compare(start, from) > 0 {
 			from = start
 		}
+
 		for k := range t.Scan(from, to) {
 			d := tables.DeliveryOf(k)
-			if limit <= 0 && d.ID != found[len(found)-1].id {
+			if limit <= 0 && d.ID != found[len(found)-1].id { // the limit is reached, and the last message is complete
 				return found
 			}
 			found = appendDelivery(found, d)
@@ -61,6 +63,7 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 			limit--
 		}
 
+		// Continue with the next database.
 		start = database.End()
 		r.Cursor = start // no key is equal to it, so none is skipped
 		database = nextDatabase(t, r, start)
@@ -134,11 +137,15 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 	return passed, ahead, true
 }
 
-// isAhead reports whether the scan has not reached a delivery yet.
+// isAhead reports whether the scan has not reached the delivery of a message to its i-th recipient yet.
 func isAhead(r *tables.Request, m *tables.Message, i int) bool {
-	if r.Scanned || r.Cursor == nil {
-		return !r.Scanned
+	switch {
+	case r.Scanned:
+		return false
+	case r.Cursor == nil: // the scan has not begun
+		return true
 	}
+
 	k := m.DeliveryKey(i)
 	if r.MessageID != "" {
 		k = tables.MessageIDPrefix(r.MessageID).Id(m.ID)
@@ -165,12 +172,13 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case r.Sender != "" && r.Sender != tables.SenderKey(m.Envelope.ReversePath):
 		return false
-	case r.Recipient != "" && r.Recipient != directory.AddressKey(rc.Address) &&
-		r.Recipient != directory.AddressKey(rc.Original):
+	case r.Recipient != "" && !isAddressedTo(rc, r.Recipient):
 		return false
 	case r.OwnMail && r.Recipient != directory.AddressKey(rc.Address):
+		// A helpdesk may only restore the mail that the named mailbox got itself, and not that of a group's members.
 		return false
-	case r.OwnMail && m.Suspension != nil: // the new message would be neither suspended nor poison
+	case r.OwnMail && m.Suspension != nil:
+		// The new message would not be suspended, so a helpdesk could release mail that an administrator holds back.
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
 		// The request was made when another copy of the database became active, and has the number of that
@@ -178,4 +186,9 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	}
 	return true
+}
+
+// isAddressedTo reports whether an address is the mailbox of a recipient, or the envelope address that has led to it.
+func isAddressedTo(rc *tables.Recipient, addressKey string) bool {
+	return addressKey == directory.AddressKey(rc.Address) || addressKey == directory.AddressKey(rc.Original)
 }

@@ -2,6 +2,7 @@ package safetynet
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
 	"mailraft/fsm/tables"
@@ -9,11 +10,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file keeps resubmit requests from causing duplicates. The rules are:
+// A resubmit request sends delivered mail again. This file keeps it from causing duplicates. The rules are:
 //
 //  1. A request sends a message to each recipient only once.
 //  2. It skips a recipient to whom another request is sending the message right now, unless the operator has asked
-//     for the mail in any case (Request.Again). With Request.OwnMail it always skips, because that message may be suspended.
+//     for the mail in any case (Request.Again). The request of a helpdesk (Request.OwnMail) always skips such a
+//     recipient, because an administrator may have suspended the other message.
 //  3. A finished delivery of another request is no reason to skip, because the mailbox may have lost the message since.
 //
 // There is no separate record of this. The messages that requests have created (resubmissions) are the record, and
@@ -44,29 +46,36 @@ func (s *sentBefore) add(address string, state sendState) {
 	s.recipients[k] = max(s.recipients[k], state)
 }
 
+// hasEnvelopeOf reports whether this request has sent the message for the envelope address that led to a recipient.
+func (s *sentBefore) hasEnvelopeOf(rc *tables.Recipient) bool {
+	return slices.Contains(s.envelope, cmp.Or(rc.Original, rc.Address))
+}
+
 // findSentBefore returns the recipients that rules 1 and 2 exclude for the original message origin.
 func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	if d.planned != nil {
 		s.envelope = slices.Clone(d.planned.envelopes[origin])
 	}
-	if s.exists = d.resubmitted.contains(d.Tables, origin); !s.exists {
+	s.exists = d.resubmitted.contains(d.Tables, origin)
+	if !s.exists {
 		return s
 	}
 
+	skipsPending := !d.request.Again || d.request.OwnMail
 	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
 		// The Children of a request are its parts, and count as the request itself.
 		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request)
 		if own && m.Recategorized { // the recipients of m come from looking up the envelope again
-
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}
+
 		for i := range m.Recipients {
 			rc := &m.Recipients[i]
 			switch {
-			case own:
+			case own: // rule 1
 				s.add(rc.Address, sentDone)
-			case rc.State == tables.Pending && (!d.request.Again || d.request.OwnMail):
+			case rc.State == tables.Pending && skipsPending: // rule 2
 				s.add(rc.Address, sentPending)
 			}
 		}
@@ -82,6 +91,7 @@ func (d *decider) wasSent(c *choice, address string) bool {
 	return d.wasSentKey(c, directory.AddressKey(address))
 }
 
+// wasSentKey is wasSent for the directory.AddressKey of an address.
 func (d *decider) wasSentKey(c *choice, addressKey string) bool {
 	return c.sent.recipients[addressKey] != 0 || d.planned.has(c.origin, addressKey)
 }
@@ -99,11 +109,11 @@ type resubmittedIDs struct {
 // message up again when asked twice, because it may have been resubmitted in
 // between.
 func (s *resubmittedIDs) contains(t tables.Tables, id mail.ID) bool {
-	between := s.last.Compare(id) < 0 && id.Compare(s.next) < 0
-	if !between {
+	isKnownAbsent := s.last.Compare(id) < 0 && id.Compare(s.next) < 0
+	if !isKnownAbsent {
 		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // after all IDs, in case no resubmitted message follows
 		for k := range t.Scan(tables.Tab(tables.TabOrigin).Id(id), tables.Tab(tables.TabOrigin).End()) {
-			copy(s.next[:], k[2:])
+			copy(s.next[:], k[2:]) // the ID of the original message follows the two bytes of the table
 			break
 		}
 	}

@@ -7,11 +7,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// If some mailboxes of a copy are behind the others, the request of its activation begins at the earliest of them. This file
-// spares the other mailboxes that older mail, which could bring back messages that their users have deleted. A delivery is spared
-// only if its address leads to a name whose time the replication has reported. All other addresses get the mail.
+// When another copy of a mailbox database becomes active, a resubmit request sends it the delivered mail that it lacks.
+// Suppose that replication has failed for Ann's mailbox since Monday, and has worked for all others until today. Then the
+// request must begin on Monday. But the other mailboxes have that mail, and sending it again could bring back messages that
+// their users have deleted. So this file spares them: the request skips their older deliveries.
+//
+// Request.Spared has what the replication has reported: the healthy mailboxes, which are complete up to Spared.Before,
+// and the exceptions such as Ann's, each with a time of its own. Skipping a delivery wrongly would lose mail. So a
+// delivery is spared only if the report names its mailbox. All other addresses get the mail.
 
-// loadHealthy returns the healthy mailboxes that a request spares. It returns none if they are not stored any more.
+// loadHealthy returns the healthy mailboxes that a request spares. It returns none if a later report has replaced them.
 func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
 	if r.Spared == nil {
 		return nil
@@ -23,12 +28,18 @@ func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
 	return set
 }
 
-// isSpared reports whether the copy is known to have a delivery that lies in the interval of the request.
+// isSpared reports whether the copy is known to have a delivery, so that the request can skip it.
 func (d *decider) isSpared(rc *tables.Recipient) bool {
 	spared := d.request.Spared
-	if spared == nil || spared.Naming.IsUnknown || rc.Done >= spared.Before {
+	switch {
+	case spared == nil:
+		return false
+	case spared.Naming.IsUnknown: // an address cannot be translated into the name that the report has for its mailbox
+		return false
+	case rc.Done >= spared.Before: // even a healthy mailbox may lack this delivery
 		return false
 	}
+
 	address, err := mail.ParseAddress(rc.Address)
 	if err != nil {
 		return false
@@ -39,7 +50,8 @@ func (d *decider) isSpared(rc *tables.Recipient) bool {
 		return d.healthy.Has(name) || slices.ContainsFunc(spared.Named, isComplete)
 	}
 
-	// A member sends the detail, and leaves it out if the server refuses it. So either address may have got the message.
+	// The detail is the "+news" of ann+news@example.org. A member sends it, and leaves it out if the server refuses it.
+	// So either address may have got the message, and both must be known to have it.
 	withDetail := address
 	withDetail.Local += rc.Detail
 	return hasDelivery(spared.Naming.NameOf(address)) && hasDelivery(spared.Naming.NameOf(withDetail))

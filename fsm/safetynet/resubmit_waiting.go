@@ -9,17 +9,18 @@ import (
 
 // A resubmit request cannot send a message again while the member that keeps it is down, or while no
 // running member has its content. That must not delay the other mail. So such deliveries are set aside,
-// each with a key in TabWaiting, and the request counts them in one wait for each member. This file adds
-// deliveries to a wait, and decides when a wait is over. Then the request decides about its deliveries anew.
+// each with a key in the table TabWaiting, and the request counts them in one wait (tables.RequestWait) for each member.
+// This file adds deliveries to a wait, and decides when a wait is over. Then the request decides about its deliveries anew.
 //
 //  1. A wait for the member that keeps the message is over when the member is up, or has been down for the parameter
 //     unresponsive-primary-timeout. After that time, another member sends the message instead.
 //  2. A wait for the content (ContentMissing) is over when a member has the content, or when the awaited member has
 //     been running for that time without fetching it. While the member is down, the wait has no limit, because the
-//     member may be the last holder. Nor has it while only a witness has the content.
-//  3. Any wait is over if the member was removed. But a recovery shuts out members whose disks may be intact, and
-//     may have all mail of a shard. So a wait for their content lasts until a member has it, it counts as lost, or
-//     an operator gives the member up.
+//     member may be the last one that has it. There is no limit either while only a witness has the content. A witness
+//     is a member that stores some mail, but cannot deliver it.
+//  3. Any wait is over if the member was removed. The exception is a member that "boundary recover" has shut out, because
+//     its disk may be intact. A wait for its content lasts until another member has the content, the content is marked
+//     as lost, or an operator gives the member up.
 
 // nextServable returns the first wait of a request that is over. It returns false
 // if there is none.
@@ -35,26 +36,45 @@ func nextServable(t tables.Tables, r *tables.Request, now mail.Time) (w tables.R
 // isServable reports whether a wait is over: the member can serve the deliveries
 // now, or it is time to decide about them without it.
 func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, now mail.Time) bool {
-	s := t.Settings()
-	m := s.Member(w.Member)
-	switch {
-	case (m == nil || m.Retired != 0) && !w.ContentMissing:
-		return true // it will not come back
-	case !w.ContentMissing:
-		return m.Up || m.Draining || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
+	if w.ContentMissing {
+		return isContentWaitOver(t, r, w, now)
 	}
 
+	s := t.Settings()
+	switch m := s.Member(w.Member); {
+	case m == nil || m.Retired != 0: // it was removed, and will not come back
+		return true
+	case m.Up: // it is back
+		return true
+	case m.Draining: // it is off for maintenance, and another member takes its part
+		return true
+	default:
+		return now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
+	}
+}
+
+// isContentWaitOver reports whether a wait for missing content is over. It looks only at the first message of the wait.
+func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now mail.Time) bool {
 	first, ok := firstWaiting(t, r, w)
 	if !ok {
 		return true
 	}
-	isContentBack := slices.ContainsFunc(s.Members, func(mb tables.Member) bool { return mb.CanDeliver() && mb.Has(first) })
-	if former, isFormer := t.Former(w.Member); isFormer || m == nil {
-		return isContentBack || !former.MayHave(first)
-	}
 
-	hasTimedOut := m.Up && now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, first)
-	return isContentBack || hasTimedOut
+	s := t.Settings()
+	m := s.Member(w.Member)
+	former, isFormer := t.Former(w.Member)
+	canSend := func(mb tables.Member) bool { return mb.CanDeliver() && mb.Has(first) }
+
+	switch {
+	case slices.ContainsFunc(s.Members, canSend): // the content is back
+		return true
+	case isFormer || m == nil: // the member has left, but it may join again with its old disk
+		return !former.MayHave(first)
+	case !m.Up: // it may be the last member that has the content
+		return false
+	default: // it is running, and gets a limited time to fetch the content
+		return now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, first)
+	}
 }
 
 // fetchDeadline returns until when a running member may fetch content that it lacks
@@ -73,7 +93,7 @@ func firstWaiting(t tables.Tables, r *tables.Request, w tables.RequestWait) (*ta
 }
 
 // isOnlyOnWitness reports whether a witness has the content of a message, and no other running member does. The witness
-// cannot send the message, but the message is not lost: its shard fetches it, which may take hours over a slow link.
+// cannot send the message, but the message is not lost: the other members fetch it, which may take hours over a slow link.
 func isOnlyOnWitness(s *tables.Settings, m *tables.Message) bool {
 	has := func(mb tables.Member) bool { return mb.Up && mb.Retired == 0 && mb.Has(m) }
 	hasAndSends := func(mb tables.Member) bool { return has(mb) && !mb.Witness }
@@ -91,8 +111,8 @@ func findOldDisk(t tables.Tables, m *tables.Message) mail.MemberID {
 	return 0
 }
 
-// addWaiting lets the deliveries that a choice would send again (c.selected) wait for the member c.source.member.
-// The deliveries that the choice skips need not wait, and are counted now.
+// addWaiting lets the deliveries of one message wait for the member that is to send them, c.source.member. Only those wait
+// that are to be sent again (c.selected). The deliveries that the request skips are counted now.
 func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	countSkipped(r.Request, c)
 	w := countWaiting(r.Request, c, t.Now())
