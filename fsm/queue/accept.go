@@ -43,13 +43,14 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 	if from != nil {
 		t.DeleteStranded(from.Term, from.ID)
 	}
-	return command.Answer{ID: createMessage(t, s, admitted, mail.ID{})} // no origin, because the message is not our own DSN
+	var noOrigin mail.ID // only our own DSNs have an origin
+	return command.Answer{ID: createMessage(t, s, admitted, noOrigin)}
 }
 
 // admission has the decisions about a submission that was admitted.
 type admission struct {
-	shadow mail.MemberID // zero: the message has no shadow server yet
-	lacks  tables.Risks  // too few members may have the content, if the parameters allow that
+	shadow mail.MemberID // zero if the message has no shadow server yet
+	risks  tables.Risks  // set if the parameters allow a message that too few members have
 }
 
 // admitSubmission decides whether a submission can become a message, in the state at this
@@ -60,14 +61,16 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		return a, refusal
 	}
 
+	// Enough voters must have the content, so that the message survives the loss of a disk.
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
-	a.lacks.FewHolders = !settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds)
-	if a.lacks.FewHolders && p.RequiresShadow() {
+	a.risks.FewHolders = !settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds)
+	if a.risks.FewHolders && p.RequiresShadow() {
 		return a, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 	}
 
+	// One of the holders becomes the shadow server, which delivers the message if the primary server fails.
 	if !p.ShadowRedundancyEnabled {
 		return a, nil
 	}
@@ -75,6 +78,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	if a.shadow != 0 || !p.RejectMessageOnShadowFailure {
 		return a, nil
 	}
+
 	// The parameters demand a shadow server, and no holder in service qualifies. A drained holder is the last resort.
 	if a.shadow = findDrainedShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
@@ -94,19 +98,22 @@ func CheckShape(s mail.Submission) *mail.Reply {
 	return nil
 }
 
-// checkPrimary refuses a submission if its primary server may not accept mail now or
-// lacks the content, or if the upload is too old.
+// checkPrimary refuses a submission if its primary server may not accept mail now or lacks the content, or if the upload
+// is too old. Each upload has a not-after time. From then on, members may delete its content unless a message refers to it.
 func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) *mail.Reply {
 	settings := t.Settings()
 	primary := settings.Member(s.Primary)
+	isAccepting := primary != nil && maySubmit(primary) && settings.Voter(s.Primary)
+
 	switch {
 	case !settings.Boundary.Opened: // a new cluster has not reached min-voters yet
 		return reply.NoVoters.Reply()
 	case t.Now() >= s.Content.NotAfter: // members may have deleted the content
 		return reply.UploadExpired.Reply()
-	case s.Content.NotAfter > t.Now().Add(notAfterMax): // the upload could outlive its stored answer
+	case s.Content.NotAfter > t.Now().Add(notAfterMax):
+		// The stored answer could be deleted before that time, and a repeated command would then create a second message.
 		return reply.ClocksDiffer.Reply()
-	case primary == nil || !maySubmit(primary) || !settings.Voter(s.Primary):
+	case !isAccepting:
 		return reply.PrimaryNotAccepting.Reply()
 	case !slices.Contains(s.Holders, s.Primary):
 		return reply.PrimaryWithoutContent.Reply()
@@ -133,7 +140,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
 	e.Fields, e.Overlay = s.Fields, s.Overlay
 	e.Primary, e.Shadow = s.Primary, a.shadow
-	e.Holders, e.Risks = s.Holders, a.lacks
+	e.Holders, e.Risks = s.Holders, a.risks
 	e.Shard = t.Settings().Member(s.Primary).Shard
 	e.Origin = origin
 
@@ -142,6 +149,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	ReopenDrain(t, a.shadow)
 	addFilterResults(t, e.Message, s)
 
+	// Look up where the mail for each envelope recipient goes.
 	var lookup directory.Lookup = t.Tables
 	relay := s.Envelope.Relay
 	if !origin.IsZero() { // our own DSNs may go to any address
@@ -150,7 +158,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	// rest has the groups that are too large for this entry. Later entries expand them; see expand.go.
 	resolved, rest := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
 	addRecipients(t, e.Message, resolved)
-	oweExpansions(e.Message, rest) // the sender may have asked to be told that a group was expanded
+	addExpansionNotices(e.Message, rest) // the sender may have asked for a DSN when a group is expanded
 	if len(rest) > 0 {
 		BeginExpansion(t, e.Message, rest)
 	}
@@ -210,6 +218,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 			Resubmitted: m.Request != 0,
 		}
 
+		// If an alias or a group has led to the recipient, the history shows that.
 		if r.Original != r.Address {
 			rc.Original = r.Original
 			kind := tables.EventResolve

@@ -36,9 +36,10 @@ func Expand(t *tables.Tx, c command.Expand) command.Answer {
 	if e == nil || !e.Expands() {
 		return command.Answer{}
 	}
+
 	if len(e.PendingGroups) > 0 {
 		createPiece(t, e)
-	} else if queuePieces(t, e.Message) {
+	} else if isLast := queuePieces(t, e.Message); isLast {
 		e.Status, e.Abort = tables.StatusQueued, nil
 		dropGroups(t, e.Message)
 		t.ForgetReached(e.ID)
@@ -126,18 +127,21 @@ func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
 	t.MarkReached(parent, k.Key())
 }
 
-// keepGroups keeps the versions of the groups that refs name, until dropGroups. So a change
-// of a group does not affect an expansion that has begun.
+// keepGroups keeps the versions of the groups that refs name, by counting a reference to each until dropGroups.
+// So a change of a group does not affect an expansion that has begun.
 func keepGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 	kept := map[directory.GroupRef]bool{}
 	for _, g := range m.Groups {
 		kept[g] = true
 	}
 	for _, g := range refs {
-		p := directory.GroupRef{Address: g.Address, Version: g.Version}
-		if !g.Expanded() && !kept[p] && t.RefGroup(g.Address, g.Version, 1) {
-			kept[p] = true
-			m.Groups = append(m.Groups, p)
+		version := directory.GroupRef{Address: g.Address, Version: g.Version} // without the progress of the expansion
+		if g.Expanded() || kept[version] {
+			continue
+		}
+		if exists := t.RefGroup(g.Address, g.Version, 1); exists {
+			kept[version] = true
+			m.Groups = append(m.Groups, version)
 		}
 	}
 }

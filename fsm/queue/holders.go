@@ -10,6 +10,9 @@ import (
 // Net. This file replaces a holder that is drained or removed, so that the message keeps two holders if possible. A
 // member is drained to move its mail to other members in an orderly way. A removed member is called retired.
 //
+// The members of a shard store the same mail. If too few of them can, a member from outside the shard is a holder: a
+// stand-in. A witness is a member without a shard. It can be a stand-in, but it never delivers mail.
+//
 // The status of the message says how far the shadow server is:
 //
 //   - StatusFinished: it has not confirmed the end of the delivery yet (with the command Discard), or there is none.
@@ -27,13 +30,14 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	hasContent := func(holder tables.Member) bool { return isLost || holder.Has(msg) }
 
 	// Replace m as the shadow server. If m is running, it first confirms with Discard that the message is finished.
-	if msg.Shadow == m.ID && (!m.Up || msg.Status != tables.StatusFinished) {
+	awaitsDiscard := m.Up && msg.Status == tables.StatusFinished
+	if msg.Shadow == m.ID && !awaitsDiscard {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
 		case shadow != 0:
 			msg.Shadow = shadow
 			msg.NoteBy(shadow, t.Now(), tables.EventHolder, "Shadow Safety Net, from "+m.ID.String())
 		case !isShadowOnly && mustKeepAlone(t, msg, msg.Primary, m):
-			msg.Shadow, msg.Status = 0, tables.StatusFinished
+			dropShadow(msg)
 		}
 	}
 	if msg.Primary != m.ID {
@@ -45,9 +49,10 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	primary := chooseMember(t, msg.Shadow, msg.Content.ID, func(holder tables.Member) bool {
 		return !holder.Witness && (isShadowOnly || hasContent(holder))
 	})
-	if primary == 0 && !isShadowOnly && mustKeepAlone(t, msg, msg.Shadow, m) {
+	mayPromoteShadow := primary == 0 && !isShadowOnly
+	if mayPromoteShadow && mustKeepAlone(t, msg, msg.Shadow, m) {
 		primary = msg.Shadow
-		msg.Shadow, msg.Status = 0, tables.StatusFinished
+		dropShadow(msg)
 	}
 
 	if primary == 0 {
@@ -63,18 +68,32 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	msg.NoteBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+m.ID.String())
 }
 
-// mustKeepAlone reports whether keeper becomes the only holder of a message, because the other holder goes and the
-// shard has no third member that may replace it later. A third member may be down now, or lack the content.
-//
-// A witness never keeps a message alone. Another stand-in does so only if the holder that goes is retired. Otherwise all
-// members of a shard could be drained and removed while its mail is on the single disk of the stand-in.
+// dropShadow leaves a finished message without a shadow server.
+func dropShadow(msg *tables.Message) {
+	msg.Shadow, msg.Status = 0, tables.StatusFinished
+}
+
+// mustKeepAlone reports whether keeper becomes the only holder of a message, because the other holder, gone, leaves and
+// cannot be replaced.
 func mustKeepAlone(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, gone *tables.Member) bool {
+	// A third member of the shard can replace the holder later, even if it is down now, or lacks the content.
 	for m := range t.Members() {
 		isThird := m.ID != gone.ID && m.ID != keeper
-		if isThird && m.InShard(msg.Shard) && m.Retired == 0 && !m.Draining {
+		if isThird && m.InShard(msg.Shard) && staysInBoundary(&m) {
 			return false
 		}
 	}
-	k, ok := t.Member(keeper)
-	return ok && k.ID != gone.ID && !k.Witness && (k.InShard(msg.Shard) || gone.Retired != 0)
+
+	switch k, ok := t.Member(keeper); {
+	case !ok || k.ID == gone.ID: // there is no other holder
+		return false
+	case k.Witness: // it could not send the message again
+		return false
+	case k.InShard(msg.Shard):
+		return true
+	default:
+		// The keeper is a stand-in. If it kept mail alone during a drain, all members of a shard could be drained and
+		// removed while their mail is on its single disk. So it does so only if the other holder is removed already.
+		return gone.Retired != 0
+	}
 }

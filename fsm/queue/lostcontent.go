@@ -7,15 +7,19 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// ContentLost applies the command ContentLost: it marks messages whose content no member has any more. Each member
-// reports up to which log entry it has the content of all messages. A content that cannot be fetched would stop that
-// progress for ever, so members skip the marked messages.
+// The content of a message, its bytes, is stored outside the replicated state, and members fetch it from each other. Each
+// member reports up to which log entry it has the content of all messages. A content that no member has any more would
+// stop that progress for ever. So its messages are marked as lost, and members skip them.
 //
-// The messages stay queued, and are delivered if a member finds the content. That member then sends the same command
-// with FoundOn set. The mark stays even so, and only the members in Holders count as having the content.
+// The marked messages stay queued, and are delivered if a member finds the content. The mark stays even then, so only
+// the members in Message.Holders count as having the content.
 //
-// Members that a recovery has shut out stay in Holders while they may join again. So their mail does not count as lost,
-// and requests wait for it. When they are replaced or given up, the members send the command again.
+// After "boundary recover", the content may be on the disk of a member that has not joined again yet. Such a member is
+// awaited, and stays in Holders, so that resubmit requests wait for its mail. When it is replaced or given up, the members
+// send the command again.
+
+// ContentLost applies the command ContentLost. It marks the content of the listed messages as lost, or records that the
+// member c.FoundOn has found it.
 func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
 		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
@@ -40,7 +44,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	})
 }
 
-// addFinder records that a member has found the content of messages that are lost, or whose shard is out of reach.
+// addFinder records that a member has found the content of messages, which was lost or only on unreachable members.
 // The command Protect then finds a member to deliver the messages that have none.
 func addFinder(t *tables.Tx, c command.ContentLost) command.Answer {
 	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {

@@ -13,17 +13,17 @@ import (
 // Besides failures, a sender is notified of delays, and on request of successful deliveries and the expansion of
 // groups (RFC 3461). Such a notice, a DSN, is sent exactly once:
 //
-//  1. The log entry that makes the notice necessary marks it as pending, or owed. Recipient.PendingNotices has the
+//  1. The log entry that makes the notice necessary marks it as pending. Recipient.PendingNotices has the
 //     notices about a recipient, and Message.Expanded has those about groups.
 //  2. The primary server writes the notice, and includes it in the command Report.
 //  3. Report accepts the notice as a new message and removes the mark, both in one entry.
 //
 // Silent messages cause no notices. They have no sender, or they repeat mail that was delivered before.
 
-// oweExpansions adds pending notices about the groups of the envelope whose success the
-// sender has asked for (RFC 3461 §5.2.7.3 (c)). An envelope recipient is a group if it is in rest, the groups that
-// are still to be expanded, or if a recipient of m was found through it (Via).
-func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
+// addExpansionNotices adds a pending notice for each group of the envelope whose success the sender has asked for
+// (RFC 3461 §5.2.7.3 (c)). An envelope recipient is a group if it is in rest, the groups that are still to be expanded,
+// or if a recipient of m was found through it (Via).
+func addExpansionNotices(m *tables.Message, rest []directory.GroupRef) {
 	if m.Silent() {
 		return
 	}
@@ -31,8 +31,10 @@ func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
 		if !m.Envelope.DSNParamsOf(i).Notify.Wants(mail.NotifySuccess) {
 			continue
 		}
+
+		position := i + 1 // see indexAsked
 		isThisGroup := func(g directory.GroupRef) bool { return g.Original == text }
-		isGroupMember := func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == i+1 }
+		isGroupMember := func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == position }
 		if slices.ContainsFunc(rest, isThisGroup) || slices.ContainsFunc(m.Recipients, isGroupMember) {
 			m.Expanded = append(m.Expanded, i)
 		}
@@ -42,29 +44,32 @@ func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
 // Delays applies the command Delays: the senders of the listed messages must be told that their mail is late.
 func Delays(t *tables.Tx, c command.Delays) command.Answer {
 	acceptedBy := t.Now().Add(-t.Params().DelayNotificationTimeout)
-	return changeMessages(t, c.IDs, func(e *tables.Edit) bool { return oweDelays(e.Message, acceptedBy) })
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayNotices(e.Message, acceptedBy) })
 }
 
 // NeedsDelayNotice reports whether the command Delays would change the message.
 func NeedsDelayNotice(m *tables.Message, p *params.Params, now mail.Time) bool {
-	c := *m
-	c.Recipients = slices.Clone(m.Recipients)
-	return oweDelays(&c, now.Add(-p.DelayNotificationTimeout))
+	trial := *m // a copy, because m must not change
+	trial.Recipients = slices.Clone(m.Recipients)
+	return addDelayNotices(&trial, now.Add(-p.DelayNotificationTimeout))
 }
 
-// oweDelays adds pending notices about the delay of each pending recipient, if the message
+// addDelayNotices adds pending notices about the delay of each pending recipient, if the message
 // was accepted at or before the given time. It reports whether it has added any.
-func oweDelays(m *tables.Message, before mail.Time) (owed bool) {
-	if !m.Active() || m.Silent() || m.Accepted > before {
+func addDelayNotices(m *tables.Message, acceptedBy mail.Time) (added bool) {
+	isLate := m.Active() && m.Accepted <= acceptedBy
+	if !isLate || m.Silent() {
 		return false
 	}
+
 	for r := range m.PendingRecipients() {
 		if !r.DelayNotified && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
-			r.DelayNotified, owed = true, true
+			r.DelayNotified = true
 			r.PendingNotices |= mail.NotifyDelay
+			added = true
 		}
 	}
-	return owed
+	return added
 }
 
 // applyNotices accepts the notice in a report, and removes the events in r.Notified from the pending
@@ -72,7 +77,7 @@ func oweDelays(m *tables.Message, before mail.Time) (owed bool) {
 // sender cannot be notified, the report has no notice, but still removes the events.
 func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.Reply {
 	for _, x := range r.Notified {
-		if !isOwed(m, x) {
+		if !isNoticePending(m, x) {
 			return mail.Replyf(451, "4.3.0", "the notice is not pending any more")
 		}
 	}
@@ -86,7 +91,7 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 	}
 
 	for _, x := range r.Notified {
-		if x.Event == 0 { // the notice is about a group, and x.Recipient is its position in the envelope
+		if isAboutGroup(x) {
 			m.Expanded = slices.DeleteFunc(m.Expanded, func(i int) bool { return i == x.Recipient })
 		} else {
 			m.Recipients[x.Recipient].PendingNotices &^= x.Event
@@ -99,13 +104,16 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 	return nil
 }
 
-// isOwed reports whether a notice is pending.
-func isOwed(m *tables.Message, x mail.NoticeEvent) bool {
-	if x.Event == 0 {
+// isAboutGroup reports whether a notice is about the expansion of a group. Then x.Recipient is the position of the group
+// in the envelope, and not that of a recipient.
+func isAboutGroup(x mail.NoticeEvent) bool { return x.Event == 0 }
+
+// isNoticePending reports whether a notice must still be sent.
+func isNoticePending(m *tables.Message, x mail.NoticeEvent) bool {
+	if isAboutGroup(x) {
 		return slices.Contains(m.Expanded, x.Recipient)
 	}
-	isRecipient := x.Recipient >= 0 && x.Recipient < len(m.Recipients)
-	return isRecipient && m.Recipients[x.Recipient].PendingNotices&x.Event == x.Event
+	return hasRecipient(m, x.Recipient) && m.Recipients[x.Recipient].PendingNotices&x.Event == x.Event
 }
 
 // dropNotices removes all pending notices of a message.

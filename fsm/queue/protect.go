@@ -8,8 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Protect applies the command Protect, which restores the redundancy of queued messages. A message may have been
-// accepted with too few holders. After a failure it may also lack a running primary server, or a shadow server.
+// Protect applies the command Protect, which restores the redundancy of queued messages. A message may have been accepted
+// with too few holders, the members that have its content. After a failure it may also lack a running primary server,
+// which delivers it, or a shadow server, which stands by.
 //
 // Each entry repairs the next few of these messages as far as possible, and after the last one Protect
 // begins again. The progress is in the boundary's row, so another leader can continue.
@@ -22,7 +23,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows) // TabNeed lists these messages
 	n := 0
 	for _, k := range keys {
-		if t.IsSpent() {
+		if t.IsSpent() { // one entry may not do more work
 			last = false
 			break
 		}
@@ -31,6 +32,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 		if e == nil {
 			continue
 		}
+
 		before, _ := tables.Enc.Marshal(e.Message) // to write only messages that have changed
 		repairMessage(t, e.Message)
 		if after, _ := tables.Enc.Marshal(e.Message); !bytes.Equal(before, after) {

@@ -25,11 +25,12 @@ const redirectedMax = 4 * command.RecipientsPerRow
 // Redirection returns where a redirect leads: to a database, with an empty address, or to a
 // single mailbox or outside recipient. It refuses groups and unknown addresses.
 func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolved, refusal *mail.Reply) {
-	if (c.Database == "") == (c.To == "") {
+	namesDatabase, namesAddress := c.Database != "", c.To != ""
+	if namesDatabase == namesAddress {
 		return to, mail.Replyf(501, "5.5.4", "redirect: name either a database or an address")
 	}
 
-	if c.To == "" {
+	if namesDatabase {
 		d, ok := t.Database(c.Database)
 		if !ok {
 			return to, mail.Replyf(550, "5.1.0", "there is no database %q", c.Database)
@@ -55,7 +56,9 @@ func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	case r.State != tables.Pending || r.BouncedByOperator:
 		return false
 	case to.Address == "": // the redirect is to a database
-		return r.Database != "" && (r.Unrouted || !tables.SameName(r.Database, to.Database))
+		isMailbox := r.Database != ""
+		isThereAlready := !r.Unrouted && tables.SameName(r.Database, to.Database)
+		return isMailbox && !isThereAlready
 	}
 	return !leadsTo(r, to)
 }
@@ -77,10 +80,11 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 	}
 
 	target, _ := Redirection(t.Tables, c) // Message has checked it
-	all := len(c.Recipients) == 0
-	var from []int
+	var from []int                        // positions of the recipients to redirect
 	for i := range e.Recipients {
-		if Redirectable(&e.Recipients[i], target) && (all || slices.Contains(c.Recipients, e.Recipients[i].Address)) {
+		r := &e.Recipients[i]
+		isNamed := len(c.Recipients) == 0 || slices.Contains(c.Recipients, r.Address)
+		if isNamed && Redirectable(r, target) {
 			from = append(from, i)
 		}
 	}
@@ -97,6 +101,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		r.State, r.Done = tables.Redirected, t.Now()
 		r.Next, r.PendingNotices = 0, 0
 		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), describeOrder(c))
+
 		if len(from) <= recipientEventsMax {
 			e.Note(tables.Event{
 				Kind:      tables.EventRedirected,
@@ -173,9 +178,15 @@ func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
 // isUnnecessary reports whether all recipients that the n-th one replaces have the message.
 func isUnnecessary(m *tables.Message, n int) bool {
 	from := findReplaced(m, n)
-	return len(from) > 0 && !slices.ContainsFunc(from, func(i int) bool {
-		s := m.Recipients[i].State
-		hasMessage := s == tables.Delivered || s == tables.Relayed || s == tables.Redirected && isUnnecessary(m, i)
-		return !hasMessage
-	})
+	lacksMessage := func(i int) bool {
+		switch m.Recipients[i].State {
+		case tables.Delivered, tables.Relayed:
+			return false
+		case tables.Redirected: // it may be a replacement itself, and the recipients that it replaces may have the message
+			return !isUnnecessary(m, i)
+		default:
+			return true
+		}
+	}
+	return len(from) > 0 && !slices.ContainsFunc(from, lacksMessage)
 }

@@ -10,15 +10,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// After each attempt, a member reports what became of the recipients. This file records these outcomes,
-// until no recipient is pending and the message is finished. Reports may arrive late, twice, or from a
-// member that has lost the message to another one. Two rules keep them from losing mail: a delivery counts
-// only if the message has reached the mailbox server that is in use now, and a failure counts only
-// together with the notification (DSN) to the sender, if one is necessary.
+// After each attempt, a member reports the outcome for each recipient. This file records these outcomes, until no
+// recipient is pending and the message is finished. Reports may arrive late, twice, or from a member that has lost the
+// message to another one. Two rules keep them from losing mail:
 //
-// The owner of a message is its present primary server. Each activation of a copy increases the activation number of
-// its database. A resubmission is a message that a resubmit request has created, and has the number of the request in
-// Message.Request. Resubmissions and DSNs are Silent: they cause no DSN themselves.
+//  1. A delivery counts only if it went to the copy of the mailbox database that is active now. Each failover to another
+//     copy increases the activation number of the database, and each outcome has the number under which it began.
+//  2. A failure counts only together with the notification (DSN) to the sender, if one is necessary.
+//
+// The owner of a message is its present primary server, the member that must deliver it. A resubmission is a message that
+// sends delivered mail again, and has the number of its resubmit request in Message.Request. Resubmissions and DSNs are
+// Silent: they cause no DSN themselves.
 
 // Report applies the outcomes of a member's deliveries. Answer.Items has one reply for each
 // message. It is nil if the report was applied. Otherwise it is the reason why failures could not be
@@ -31,11 +33,13 @@ func Report(t *tables.Tx, c command.Report) command.Answer {
 		if e == nil {
 			e = t.Open(r.ID)
 		}
-		if e == nil {
+		if e == nil { // the message was removed
 			continue
 		}
 		a.Items[i] = applyReport(t, e, r, c.Member)
-		if i+1 == len(c.Reports) || c.Reports[i+1].ID != r.ID {
+
+		isLastOfMessage := i+1 == len(c.Reports) || c.Reports[i+1].ID != r.ID
+		if isLastOfMessage {
 			t.Save(e)
 			e = nil
 		}
@@ -52,16 +56,19 @@ const refusedPause = 10 * time.Second
 // delivers the message.
 func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.MemberID) *mail.Reply {
 	m := t.Settings().Member(by)
-	owner := m != nil && m.Up && e.Primary == by
+	isUp := m != nil && m.Up
+	owner := isUp && e.Primary == by
 
-	var dsn admission
-	var refusal *mail.Reply
 	if owner || r.Fault != nil { // a member that has crashed may have lost its messages to another one
 		recordFault(t, e.Message, r.Fault, by)
 	}
 	if owner {
 		followDirectory(t, e.Message, r.Outcomes)
 	}
+
+	// Decide about the failures before any outcome is applied, because they are recorded together with their DSN or not at all.
+	var dsn admission
+	var refusal *mail.Reply
 	hasFailures := owner && slices.ContainsFunc(r.Outcomes, func(o mail.Outcome) bool {
 		return isFailure(e.Message, o)
 	})
@@ -70,7 +77,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	}
 
 	for _, o := range r.Outcomes {
-		if o.Recipient < 0 || o.Recipient >= len(e.Recipients) {
+		if !hasRecipient(e.Message, o.Recipient) {
 			continue
 		}
 		switch {
@@ -88,7 +95,8 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	}
 
 	failuresRecorded := hasFailures && refusal == nil
-	if failuresRecorded && r.DSN != nil && !e.Silent() {
+	hasDSN := r.DSN != nil && !e.Silent()
+	if failuresRecorded && hasDSN {
 		createDSN(t, e.Message, *r.DSN, dsn)
 	}
 
@@ -105,14 +113,20 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 // isFailure reports whether the outcome ends the delivery to a pending recipient without
 // success.
 func isFailure(m *tables.Message, o mail.Outcome) bool {
-	isRecipient := o.Recipient >= 0 && o.Recipient < len(m.Recipients)
-	return o.Result.IsFailure() && isRecipient && m.Recipients[o.Recipient].State == tables.Pending
+	if !o.Result.IsFailure() || !hasRecipient(m, o.Recipient) {
+		return false
+	}
+	return m.Recipients[o.Recipient].State == tables.Pending
 }
+
+// hasRecipient reports whether i, which comes from a command, is the position of a recipient of the message.
+func hasRecipient(m *tables.Message, i int) bool { return i >= 0 && i < len(m.Recipients) }
 
 // admitFailures decides whether the failures in a report can be recorded. They are recorded
 // together with their DSN, or not at all, so that the sender is always notified. The primary
 // server decides whether a DSN is necessary. There is none about a DSN or a resubmission.
 func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a admission, refusal *mail.Reply) {
+	// A failure from a destination that is not in use any more does not count, because the new one may accept the message.
 	for _, o := range r.Outcomes {
 		if !isFailure(m, o) {
 			continue
@@ -129,6 +143,8 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 	if r.DSN == nil || m.Silent() {
 		return a, nil
 	}
+
+	// The DSN was written for all failures of the report, so each of them must still be true.
 	for _, o := range r.Outcomes {
 		if o.Result.IsFailure() && !isFailure(m, o) {
 			return a, mail.Replyf(451, "4.3.0", "the DSN names a recipient that has an outcome already")
@@ -137,9 +153,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 	return admitDSN(t, *r.DSN)
 }
 
-// admitDSN decides whether a DSN can become a message, under the same conditions as any
-// submission. But a member may write DSNs until its drain ends. If its whole shard is drained, no other member
-// can take over a message that has failed, so the message would never be returned and the drain would never end.
+// admitDSN decides whether a DSN can become a message, under nearly the same conditions as any submission.
 func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply) {
 	if s.Envelope.ReversePath != "" {
 		return a, mail.Replyf(451, "4.3.0", "the DSN has a reverse-path, so it could cause another DSN")
@@ -147,7 +161,14 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply
 	if _, ok := findAnswer(t, s.Content.ID); ok {
 		return a, mail.Replyf(451, "4.3.0", "the submission of the DSN was answered before")
 	}
-	return admitSubmission(t, s, func(m *tables.Member) bool { return m.Up && m.Retired == 0 && m.Drained == 0 && !m.Witness })
+
+	// A member that is being drained accepts no mail, but may write DSNs until its drain ends. There may be no other
+	// member that can take over the failed message, which would then never be returned, and keep the drain from ending.
+	mayWriteDSN := func(m *tables.Member) bool {
+		isRunning := m.Up && m.Retired == 0
+		return isRunning && m.Drained == 0 && !m.Witness
+	}
+	return admitSubmission(t, s, mayWriteDSN)
 }
 
 // createDSN creates the message of an admitted DSN about m.
@@ -156,11 +177,11 @@ func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) 
 	m.NoteBy(s.Primary, t.Now(), tables.EventDSN, id.String())
 }
 
-// isOutdated reports whether an outcome is from a database copy that is no longer the active
-// one. Without a destination, no copy was tried.
+// isOutdated reports whether an outcome is from a database copy that is no longer the active one.
 func isOutdated(t *tables.Tx, database string, o mail.Outcome) bool {
 	d, ok := t.SharedDatabase(database)
-	return database != "" && ok && o.Queue != mail.UnroutedQueue && o.Activation < d.Activation
+	hasTriedCopy := database != "" && o.Queue != mail.UnroutedQueue
+	return ok && hasTriedCopy && o.Activation < d.Activation
 }
 
 // applyDelivery records a successful delivery, even if the recipient had failed or was
@@ -187,14 +208,14 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		return
 	}
 
-	if r.State == tables.Undelivered { // its resubmission had failed, and another request may be waiting to repeat it
+	if r.State == tables.Undelivered { // a resubmission had failed, and another request may be waiting to repeat it
 		stopWaiting(t, m, o.Recipient)
 	}
 
 	// The directory may have changed during the attempt. The Safety Net needs the database that has the message.
 	r.Database, r.NextHop = reached.Database, reached.NextHop
-	switch { // the state depends on the recipient, because only mail for mailboxes can be resubmitted
-	case r.Database == "":
+	switch {
+	case r.Database == "": // mail for another system is only relayed, and is never resubmitted
 		r.State, ev.Kind = tables.Relayed, tables.EventSend
 	case o.Duplicate:
 		r.State, ev.Kind = tables.Delivered, tables.EventDuplicate
@@ -202,16 +223,19 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		r.State = tables.Delivered
 	}
 
-	if m.Request != 0 {
+	if m.Request != 0 { // the message is a resubmission
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
-		// If the mailbox already had an old message, this delivery does not begin a new hold time. Otherwise
-		// repeated requests would keep the message for ever, and bring it back after its user has deleted it.
-		// InDoubt means that an earlier attempt may have stored the message, so then it counts as a delivery.
+
+		// Each delivery stays in the Safety Net for the hold time. If that held for a mailbox that only found a duplicate,
+		// repeated requests would keep the message for ever, and bring it back after its user has deleted it. So such a
+		// delivery leaves at once if the original is older than the hold time. InDoubt means that an earlier attempt
+		// may have stored the duplicate, so then it counts as a real delivery.
 		wasOnlyFound := o.Duplicate && !r.InDoubt
 		r.LeftSafetyNet = wasOnlyFound && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
 
-	if !m.Silent() && !o.NotifiesSender && m.Asked(r).Notify.Wants(mail.NotifySuccess) {
+	mustNotify := !m.Silent() && !o.NotifiesSender // the next server may have taken over this duty
+	if mustNotify && m.Asked(r).Notify.Wants(mail.NotifySuccess) {
 		r.PendingNotices |= mail.NotifySuccess
 	}
 
@@ -307,22 +331,26 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 		return
 	}
 	for range m.PendingRecipients() {
-		return
+		return // at least one recipient is pending
 	}
+
 	m.Status, m.Finished = tables.StatusFinished, t.Now()
 	m.Risks = tables.Risks{}
 	endSuspension(m)
 }
 
-// Discard applies the command Discard: the finished messages move into the Shadow Safety Net
-// of their shadow server. Answer.More means that some of them are left for another entry.
+// Discard applies the command Discard, with which a shadow server confirms that messages are finished. It no longer stands
+// by to deliver them, and keeps them in its Shadow Safety Net. Answer.More means that some are left for another entry.
 func Discard(t *tables.Tx, c command.Discard) (a command.Answer) {
 	for _, id := range c.IDs {
-		if a.More = t.IsSpent(); a.More {
+		if t.IsSpent() { // one entry may not do more work
+			a.More = true
 			break
 		}
+
 		e := t.Open(id)
-		if e == nil || e.Status != tables.StatusFinished || e.Shadow != c.Member {
+		awaitsDiscard := e != nil && e.Status == tables.StatusFinished && e.Shadow == c.Member
+		if !awaitsDiscard {
 			continue
 		}
 		e.Status = tables.StatusAcknowledged

@@ -62,24 +62,28 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
 	hasRoute := to.Database != "" || to.NextHop != ""
-	if !isQueued || !isPending || !hasRoute {
+	mayMove := isQueued && isPending && hasRoute
+	if !mayMove {
 		return to, false
 	}
 
-	// An address whose own domain was in the directory must not fall back to the default route.
+	// If the domain of the address was in the directory and has been removed, the mail must wait. It must not fall back
+	// to the default route, which would send it out of the organisation.
 	var lookup directory.Lookup = t
-	listed := to.Database != "" || to.HasDomainRoute
-	if isNotice := !m.Origin.IsZero(); isNotice && t.Params().NoticeNextHop != "" {
-		lookup, listed = t.NoticeDirectory(), false
+	hadOwnDomain := to.Database != "" || to.HasDomainRoute
+	isNotice := !m.Origin.IsZero()
+	if isNotice && t.Params().NoticeNextHop != "" { // our own notices to senders all go to one next hop
+		lookup, hadOwnDomain = t.NoticeDirectory(), false
 	}
-	now, ok := directory.Relocate(lookup, to.Address, listed)
+	now, ok := directory.Relocate(lookup, to.Address, hadOwnDomain)
 
-	renamed := ok && to.Address != now.Address && directory.AddressKey(to.Address) != directory.AddressKey(now.Address)
-	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
+	renamed := ok && !isSameAddress(to.Address, now.Address)
+	sameDestination := tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
+	isUnchanged := !to.Unrouted && sameDestination && !renamed
 	switch {
 	case !ok && to.Unrouted: // there is still no destination
 		return to, false
-	case ok && sameRoute && !renamed:
+	case ok && isUnchanged:
 		return to, false
 	case isDatabaseChosen(m, i): // the operator's choice overrides the directory
 		return to, false
@@ -104,6 +108,11 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	return to, true
 }
 
+// isSameAddress reports whether two addresses differ at most in their spelling.
+func isSameAddress(a, b string) bool {
+	return a == b || directory.AddressKey(a) == directory.AddressKey(b)
+}
+
 // isDatabaseChosen reports whether an operator has redirected a recipient to its database. If
 // the recipient was redirected to another address, the directory decides about that one.
 func isDatabaseChosen(m *tables.Message, i int) bool {
@@ -121,7 +130,7 @@ func isDatabaseChosen(m *tables.Message, i int) bool {
 func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	for i := range outcomes {
 		o := &outcomes[i]
-		if o.Result.IsSuccess() || o.Recipient < 0 || o.Recipient >= len(m.Recipients) {
+		if o.Result.IsSuccess() || !hasRecipient(m, o.Recipient) {
 			continue
 		}
 		if o.Queue == "" {
@@ -134,5 +143,7 @@ func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 // hasMoved reports whether a pending recipient has got another destination since the attempt
 // with this outcome began.
 func hasMoved(r *tables.Recipient, o mail.Outcome) bool {
-	return o.Queue != "" && r.State == tables.Pending && !r.BouncedByOperator && o.Queue != r.Destination()
+	followsDirectory := r.State == tables.Pending && !r.BouncedByOperator
+	hasOtherQueue := o.Queue != "" && o.Queue != r.Destination()
+	return followsDirectory && hasOtherQueue
 }

@@ -13,10 +13,11 @@ import (
 // and Accept removes each from the list. So a message is accepted once, even if the tool runs twice or
 // several disks have the message.
 //
-// The log of such a disk has diverged from that of the cluster, so it is another history. One command covers the
-// entries From to End of one Raft term of that history, and lists their undelivered messages. All other messages in
-// this range count as finished. The state remembers up to which index the term is covered (SalvagedTo), so the
-// ranges must leave no gap. Where two disks cover the same range, a message is stranded only if both list it.
+// The log of such a disk has diverged from that of the cluster: it has other entries at the same indexes. One command
+// covers the entries From to End of one Raft term of that log, and lists the undelivered messages that these entries have
+// created. All other messages in this range count as finished. The state remembers up to which index the term is covered
+// (SalvagedTo), so the ranges must leave no gap. Where two disks cover the same range, a message is stranded only if both
+// list it, because otherwise one of them knows that it was delivered.
 
 // Salvage applies the command Salvage: from now on, the listed messages can be accepted from
 // any disk with the same history, each of them once.
@@ -36,34 +37,34 @@ func Salvage(t *tables.Tx, c command.Salvage) command.Answer {
 	return command.Answer{Count: len(list)}
 }
 
-// FindStranded returns the messages of the command that can be accepted when it is applied. Other disks may have
-// reported on the same term, up to the index SalvagedTo.
-//
-//  1. A message after that index is new, and is taken as found.
-//  2. Any other message must still be stranded, because otherwise it is finished or was salvaged.
-//  3. A recipient of such a message is pending only if all disks say so. An empty list stands for all recipients.
+// FindStranded returns the messages of the command that can be accepted when it is applied, each with its pending
+// recipients. An empty list of recipients stands for all of them.
 func FindStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
-	end := t.SalvagedTo(c.Term)
-	pending := map[mail.ID][]int{}
+	knownTo := t.SalvagedTo(c.Term)
+	pending := map[mail.ID][]int{} // the pending recipients of each stranded message, according to the other disks
 	for _, s := range t.Stranded(c.Term, c.From, c.End) {
 		pending[s.ID] = s.Recipients
 	}
 
 	for _, s := range c.Messages {
-		if s.ID.Index() <= end {
-			others, ok := pending[s.ID]
-			if !ok {
-				continue
-			}
+		others, isStranded := pending[s.ID]
+		switch {
+		case s.ID.Index() > knownTo:
+			// No other disk has reported on this message.
+		case !isStranded:
+			// Another disk shows that it is finished, or it was salvaged already.
+			continue
+		case len(s.Recipients) == 0:
+			// All recipients are pending on this disk, so the other disks decide.
+			s.Recipients = others
+		case len(others) == 0:
+			// All recipients are pending on the other disks, so this disk decides.
+		default:
+			// A recipient is pending only if all disks say so.
+			isFinishedElsewhere := func(r int) bool { return !slices.Contains(others, r) }
+			s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), isFinishedElsewhere)
 			if len(s.Recipients) == 0 {
-				s.Recipients = others
-			} else if len(others) > 0 {
-				s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), func(r int) bool {
-					return !slices.Contains(others, r)
-				})
-				if len(s.Recipients) == 0 {
-					continue
-				}
+				continue
 			}
 		}
 		list = append(list, s)

@@ -8,9 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file chooses the shadow server of a message among the members that have its content. By default it prefers
-// another site, so that the loss of one site does not hit both. All members must choose alike, so the random ID of the
-// content stands in for a random number.
+// The primary server of a message delivers it, and its shadow server stands by to take over. This file chooses the shadow
+// server among the members that have the content. By default it prefers another site, so that the loss of one site does not
+// hit both. All members must choose alike, so the random ID of the content (spread) serves as the random number.
 
 // ChooseShadow returns the shadow server for a message of the primary server: one of the members
 // in service that CanShadow allows and that qualify, or zero if there is none. The spread
@@ -36,7 +36,8 @@ func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID,
 
 	var best, second []mail.MemberID
 	for _, m := range settings.Members {
-		if m.ID == other || !m.InService() || !qualifies(m) {
+		isCandidate := m.ID != other && m.InService()
+		if !isCandidate || !qualifies(m) {
 			continue
 		}
 		if settings.SameSite(&m, other) == prefersLocal {

@@ -11,8 +11,9 @@ import (
 // temporary error, and after its Withdraw no late Accept may succeed. So the first answer to a submission
 // is stored under the id of its content, and never changes.
 
-// notAfterMax limits how far ahead the not-after time of an upload may be. After that time, the upload is refused.
-// So when an answer is deleted, that submission can no longer be accepted.
+// notAfterMax limits how far ahead the not-after time of an upload may be, after which Accept refuses the upload.
+// Answers are deleted after SubmissionLife, and a late Accept could then create a second message. Because of this limit,
+// the not-after time has passed by then.
 const notAfterMax = tables.SubmissionLife / 2
 
 // findAnswer returns the answer to a submission, if it was answered before.

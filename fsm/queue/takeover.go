@@ -70,12 +70,13 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
 // down, drained or removed.
 func Takeover(t *tables.Tx, c command.MemberChange) (a command.Answer) {
 	m, ok := t.Member(c.Member)
+	isDraining := m.Draining && m.Drained == 0 && m.Retired == 0
 	switch {
 	case !ok:
 		return command.Answer{}
-	case !m.Up && m.Phase.MovesActive():
+	case !m.Up && m.Phase.MovesActive(): // the active messages of a failed member come first, because they must not wait
 		a = reassignMessages(t, &m, c.Rows)
-	case m.Phase == tables.PhaseHolders, m.Draining && m.Drained == 0 && m.Retired == 0:
+	case m.Phase == tables.PhaseHolders || isDraining:
 		a = drainMessages(t, &m, c.Rows)
 	default:
 		return command.Answer{}
@@ -100,7 +101,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 
 	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
 	for i, k := range keys {
-		if t.IsSpent() {
+		if t.IsSpent() { // one entry may not do more work
 			keys, last = keys[:i], false
 			break
 		}
@@ -121,7 +122,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		t.Save(e)
 	}
 
-	if last {
+	if last { // the next phase begins
 		m.TakeoverCursor = nil
 		switch {
 		case movesPrimaries:
@@ -159,37 +160,42 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 	retryPending(t, m, queue)
 }
 
-// findPrimary returns the member that takes over an active message: its shadow server if
-// possible, otherwise any running member that has the content, or zero if there is none. A
-// shadow server that is being drained is the last choice, and only if the primary server is
-// down. If allowed is not empty, only these members qualify. A witness never does.
-//
-// If the content is lost, a member that is drained or removed gives the message to any other
-// member, where it waits for its content.
+// findPrimary returns the member that takes over an active message from the member from, or zero if there is none. If
+// allowed is not empty, only these members qualify. A witness never does, because it cannot deliver mail.
 func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
+	// The new primary server must have the content. But if the content is lost, a member that is drained or removed could
+	// never leave. So then the message goes to any member, and waits there for its content.
 	owner, _ := t.Member(from)
-	needsNoContent := (owner.Draining || owner.Retired != 0) && t.IsContentMissing(m)
+	isOwnerLeaving := owner.Draining || owner.Retired != 0
+	needsNoContent := isOwnerLeaving && t.IsContentMissing(m)
 	qualifies := func(mb tables.Member) bool {
 		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
-		return isAllowed && !mb.Witness && (needsNoContent || mb.Has(m))
+		hasContent := needsNoContent || mb.Has(m)
+		return isAllowed && !mb.Witness && hasContent
 	}
 
+	// The shadow server is the first choice.
 	shadow, ok := t.Member(m.Shadow)
 	shadowQualifies := ok && qualifies(shadow)
 	if shadowQualifies && shadow.InService() {
 		return shadow.ID
 	}
 
+	// Any other member in service is the second choice.
 	var up []mail.MemberID
 	for mb := range t.Members() {
-		if mb.InService() && mb.ID != from && qualifies(mb) {
+		isCandidate := mb.InService() && mb.ID != from
+		if isCandidate && qualifies(mb) {
 			up = append(up, mb.ID)
 		}
 	}
-	switch {
-	case len(up) > 0:
+	if len(up) > 0 {
 		return up[int(m.ID[len(m.ID)-3])%len(up)] // a byte of the queue id spreads the messages, alike on all members
-	case shadowQualifies && shadow.Up && shadow.Retired == 0 && !owner.Up:
+	}
+
+	// A shadow server that is being drained is the last choice, if the message would otherwise not be delivered at all.
+	isShadowRunning := shadow.Up && shadow.Retired == 0
+	if shadowQualifies && isShadowRunning && !owner.Up {
 		return shadow.ID
 	}
 	return 0
@@ -202,7 +208,9 @@ func DeleteRetired(t *tables.Tx, m tables.Member) {
 	if slices.Contains(b.Voters, m.ID) || slices.Contains(b.Learners, m.ID) {
 		return
 	}
-	if m.Retired != 0 && !m.Up && m.Phase == tables.PhaseDone {
+
+	isTakenOver := !m.Up && m.Phase == tables.PhaseDone
+	if m.Retired != 0 && isTakenOver {
 		t.DeleteMember(m.ID)
 	}
 }
