@@ -6,22 +6,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Boundary is the row about the boundary as a whole. It has the facts of which there is only one: the identity and the
-// certificate authority (CA), the leader and the voters, some counters, and the remaining facts about the last outage
-// or disaster. Commands read them from here, because the result of a command may depend on nothing but the state.
-//
-// There are three kinds of disaster, each with a field of its own:
-//
-//   - Recovery: a majority of the voters was lost for good, and the boundary continues from one survivor.
-//   - Restored: all members were lost, and a new boundary was made from a backup.
-//   - Rollback: a majority continued with older disks, such as snapshots of virtual machines.
+// Boundary is the row about the boundary, the cluster of members, as a whole. It has the facts of which there is only one.
+// Commands read them from here, because the result of a command may depend on nothing but the state.
 type Boundary struct {
+	// The identity of the boundary, and the certificate authority (CA) that signs the certificates of its members.
+
 	Boundary   string    `cbor:"1,keyasint"` // a random text that identifies the boundary; empty means that it is not founded yet
 	Name       string    `cbor:"2,keyasint"`
 	Generation uint64    `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
 	CA         []byte    `cbor:"4,keyasint"`
 	CAKey      []byte    `cbor:"5,keyasint"` // private key, encrypted
 	Created    mail.Time `cbor:"6,keyasint"`
+
+	// The leader and the voters of Raft.
+
 	// Opened is set once the number of voters has reached the parameter min-voters. Before that, no mail is accepted.
 	Opened      bool            `cbor:"7,keyasint,omitempty"`
 	Term        uint64          `cbor:"8,keyasint,omitempty"`
@@ -30,47 +28,58 @@ type Boundary struct {
 	Learners    []mail.MemberID `cbor:"11,keyasint,omitempty"` // these members get the log, but do not vote yet
 	Config      []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
 	ConfigIndex uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
+
+	// Values that a command must remember from one log entry to the next.
+
 	// LastGroupVersion numbers the versions of the groups (mailing lists) in the directory.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
-	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that have too
-	// few holders, or lack a primary or shadow server.
+	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that too few
+	// members have stored, or that lack a member to deliver them or to stand by.
 	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
 	// PreviousSpan is the value of shadow-resubmit-time-span before its last change, which was at SpanChanged.
 	// LongestSpan explains the parameter, and why its old value matters.
 	PreviousSpan mail.Duration `cbor:"16,keyasint,omitempty"`
 	SpanChanged  mail.Time     `cbor:"17,keyasint,omitempty"`
 	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // the newest resubmit request has this number
-	// QuorumReturned is when the quorum returned after an outage. From then on, no delivered mail expires
-	// until the mailbox databases are healthy again.
+
+	// The age of mail. Queued mail is returned to its sender when it is too old, and delivered mail is deleted after the
+	// hold time. After an outage or a jump of the clocks, all mail is old at once. These times keep that from harming mail.
+
+	// QuorumReturned is when the last outage ended, and QuorumLost is when it began. From QuorumReturned on, no delivered
+	// mail is deleted until the mailbox databases are healthy again, because a failover may need that mail.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
-	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"` // when that outage began
-	// Mail that was queued at GraceFrom, the end of an outage, is not returned before GraceUntil.
+	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"`
+	// GraceFrom is the end of an outage. Mail that was queued then could not be tried during the outage, so it is not
+	// returned to its sender before GraceUntil, an hour later.
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
-	// FollowJumpAt is when the common time may follow clocks that have jumped ahead. It is zero without a jump.
+	// FollowJumpAt is set when the clocks of the members jump ahead, say by a year. That may be a mistake, so the time in
+	// the log entries follows only at FollowJumpAt, if the jump lasts until then. It is zero without a jump.
 	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
-	// HeldFrom is set when the hold time is made longer. Mail that was delivered before HeldFrom may have expired under
-	// the shorter time.
-	HeldFrom mail.Time   `cbor:"24,keyasint,omitempty"`
-	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
-	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
-	Restored *Restored   `cbor:"27,keyasint,omitempty"` // backup from which the boundary was restored; nil: none
-	// Rollback is the last time that mail may have been lost because members were set back to older disks, or
-	// nil.
-	Rollback *Rollback `cbor:"29,keyasint,omitempty"`
-	Format   uint64    `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
-	Theft    *Theft    `cbor:"50,keyasint,omitempty"` // nil unless a thief has the key of a CA that is still trusted
+	// HeldFrom is set when the hold time is made longer, which brings no deleted mail back. Mail that was delivered before
+	// HeldFrom may be gone, although it is younger than the new hold time.
+	HeldFrom mail.Time `cbor:"24,keyasint,omitempty"`
+
+	// Disasters and rare operations. Each pointer is nil unless its event has happened.
+
+	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // a majority was lost for good, and one survivor has continued
+	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // the CA is being replaced
+	Restored *Restored   `cbor:"27,keyasint,omitempty"` // all members were lost, and this boundary was made from a backup
+	Rollback *Rollback   `cbor:"29,keyasint,omitempty"` // a majority has continued with older disks, so mail may be missing
+	Format   uint64      `cbor:"28,keyasint,omitempty"` // newest format of log entries that upgrades have enabled; zero means 1
+	Theft    *Theft      `cbor:"50,keyasint,omitempty"` // a thief has the key of a CA that is still trusted
 
 	// NextFormat is a newer format that all members know, or zero. The leader begins to use it at NextFormatAt.
 	NextFormat   uint64    `cbor:"70,keyasint,omitempty"`
 	NextFormatAt mail.Time `cbor:"71,keyasint,omitempty"`
 }
 
-// Theft records that a member was stolen. Its disk has the key of the CA, so the thief can make certificates
-// until a rotation is finished that has begun after the removal of the member.
+// Theft records that a member was stolen. Its disk has the key of the CA, so the thief can make certificates until the CA
+// is replaced. A replacement (rotation) that was under way at the theft does not help, because the disk has the key of
+// that new CA too. Only a rotation that begins after the removal of the member ends the theft.
 type Theft struct {
 	Member string `cbor:"1,keyasint"` // the stolen member had this name
-	// KnownPin identifies the new CA of a rotation that was under way. The thief has the key of this CA too.
+	// KnownPin is the hash of the new CA's public key, if a rotation was under way. Otherwise it is empty.
 	KnownPin string `cbor:"2,keyasint,omitempty"`
 }
 
@@ -83,22 +92,13 @@ func (t Tables) Boundary() (Boundary, bool) {
 // PutBoundary writes the row about the boundary.
 func (t *Tx) PutBoundary(b Boundary) { t.Put(BoundaryKey, b) }
 
-// GraceFor returns the time before which a message is not returned, however old it is, or zero.
+// GraceFor returns the time before which a message is not returned to its sender, however old it is. It returns zero for
+// a message that was accepted after the last outage.
 func (b *Boundary) GraceFor(accepted mail.Time) mail.Time {
 	if accepted >= b.GraceFrom {
 		return 0
 	}
 	return b.GraceUntil
-}
-
-// Count returns how many members satisfy has.
-func Count[M any](members []M, has func(M) bool) (n int) {
-	for _, m := range members {
-		if has(m) {
-			n++
-		}
-	}
-	return n
 }
 
 // Uses reports whether entries of the given format may be in the log.
@@ -127,7 +127,7 @@ type Recovery struct {
 	Generation uint64    `cbor:"1,keyasint" json:"generation"`
 	At         mail.Time `cbor:"2,keyasint" json:"at"`
 	Index      uint64    `cbor:"3,keyasint" json:"index"` // the recovery has this log index
-	// Entries after this one may have been only in the log of the survivor.
+	// CertainIndex is the last entry that is known to be committed. Later ones may have been only in the log of the survivor.
 	CertainIndex uint64        `cbor:"4,keyasint" json:"certain_index"`
 	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"` // the boundary has continued from the disk of this member
 	By           string        `cbor:"6,keyasint,omitempty" json:"by,omitempty"`
@@ -166,5 +166,8 @@ func (r *Restored) Suspended() bool { return r != nil && r.Resumed == 0 }
 func (t Tables) PausedByRestore(now mail.Time) (r *Restored, ok bool) {
 	s := t.Settings()
 	r = s.Boundary.Restored
-	return r, r != nil && (r.Suspended() || now < r.Resumed.Add(s.Params.SafetyNetHoldTime))
+	if r == nil {
+		return nil, false
+	}
+	return r, r.Suspended() || now < r.Resumed.Add(s.Params.SafetyNetHoldTime)
 }

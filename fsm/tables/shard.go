@@ -94,3 +94,13 @@ func (s *Settings) HoldersNeeded(shard Shard) int {
 func (s *Settings) HasEnoughHolders(shard Shard, has func(mail.MemberID) bool) bool {
 	return Count(s.Boundary.Voters, has) >= s.HoldersNeeded(shard)
 }
+
+// Count returns how many members satisfy has.
+func Count[M any](members []M, has func(M) bool) (n int) {
+	for _, m := range members {
+		if has(m) {
+			n++
+		}
+	}
+	return n
+}
