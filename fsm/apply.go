@@ -12,21 +12,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// applyLog applies one entry of the Raft log. Every change of the replicated state passes through here:
-// applyLog advances the time, calls the handler for the kind of the command, and records the events that
-// the entry has caused.
-func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer) {
+// applyLog applies one entry of the Raft log. Every change of the replicated state passes through here.
+func applyLog(t *tables.Tx, l *raft.Log) command.Answer {
 	switch l.Type {
+	case raft.LogCommand:
+		return applyCommand(t, l)
 	case raft.LogConfiguration:
 		before := t.Settings()
 		applyConfiguration(t, raft.DecodeConfiguration(l.Data), l.Index, l.Data)
 		recordEvents(t, before, nil)
 		return command.Answer{}
-	case raft.LogCommand: // continues below
 	default: // Raft's own entries change nothing
 		return command.Answer{}
 	}
+}
 
+// applyCommand advances the time, calls the handler for the kind of the command, and records the events that
+// the command has caused in the audit trail.
+func applyCommand(t *tables.Tx, l *raft.Log) (a command.Answer) {
 	kind, at, body, err := command.Header(l.Data)
 	if err != nil {
 		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
@@ -35,24 +38,30 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer) {
 
 	recordOutage(t, at)
 	advanceTime(t, at)
+	t.MessagesCreated, t.RecipientsRead = 0, 0 // these counters limit the work of one entry
 
-	t.MessagesCreated, t.RecipientsRead = 0, 0
-	t.CachedSettings = t.Settings() // a handler that changes a setting resets this to nil, which recordEvents notices
-	before := t.CachedSettings
+	// Most events, such as a member going down, are differences between the settings before and after the command.
+	// Comparing them for every command would be slow. So the settings are cached here, t drops the cache when a row of
+	// the settings is written, and recordEvents compares only if the cache is gone.
+	before := t.Settings()
+	t.CachedSettings = before
 
 	record, malformed := command.DecodeRecord(l.Data) // an administrator's note for the audit trail, or nil
-	handle, ok := handlers[kind]
+	handle, isKnown := handlers[kind]
 	switch {
 	case malformed != nil:
 		a = refuseMalformed(t, malformed)
-	case ok:
+	case isKnown:
 		a = handle(t, body)
 		saveRequests(t)
-		if a.Refused != nil {
+		if a.Refused != nil { // the change that the note describes was not made
 			record = nil
 		}
 		recordEvents(t, before, record)
-	case kind&command.KindSkippable == 0: // skipping an unknown kind would make our state differ from the others'
+	case kind&command.KindSkippable != 0:
+		// A newer version has marked this kind as one that older members may ignore.
+	default:
+		// Skipping any other unknown kind would make our state differ from that of the other members.
 		t.Fatal(fmt.Errorf("apply entry %d: kind %d: %w: this member runs an older version than its boundary",
 			l.Index, kind, command.ErrEntry))
 	}

@@ -21,10 +21,12 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 	if err := checkObjects(t, c); err != nil {
 		return command.Refuse(501, "5.5.4", "%v", err)
 	}
+
 	// The admin API has searched all groups for the removed addresses, which is too slow for a log entry. Its
 	// result is outdated if a group was written since. GroupsAsOf is LastGroupVersion at the time of the search plus
 	// one, so that zero can mean that there was no search.
-	if c.GroupsAsOf != 0 && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
+	wasSearched := c.GroupsAsOf != 0
+	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
 		return command.Refuse(451, "4.3.0", "a group was changed at the same time; try again")
 	}
 	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
@@ -112,52 +114,82 @@ type AddressConflict struct {
 }
 
 // AddressConflicts returns a conflict for each address that would belong to two objects after a command.
-// Only a group that keeps the mail may have the main address of a mailbox.
-func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []AddressConflict) {
-	leaving := findLeaving(c)
-	owners := map[string]command.ObjectName{} // objects of the command, by the keys of their addresses
-	// claim gives an address to an object, or records a conflict. sharesWith is the kind of object that may have the
-	// same address as its main address. It is empty if there is none.
-	claim := func(object command.ObjectName, key string, sharesWith ops.Object) {
-		owner, isClaimed := owners[key]
-		mailbox, isMailbox := t.Mailbox(key)
-		group, isGroup := t.Group(key, 0)
-		partner := command.ObjectName{Kind: sharesWith, Name: key}
-		isMailbox = isMailbox && byKey(ops.Mailbox, mailbox.Address) != partner
-		isGroup = isGroup && (sharesWith != ops.Group || !group.KeepsMail())
-		var reason string
-		switch {
-		case isClaimed && byKey(owner.Kind, owner.Name) == byKey(object.Kind, object.Name):
-			reason = "it is in the list twice"
-		case isClaimed && byKey(owner.Kind, owner.Name) != partner:
-			reason = fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name)
-		case isMailbox && !leaving[byKey(ops.Mailbox, mailbox.Address)]:
-			reason = key + " belongs to mailbox " + mailbox.Address
-		case isGroup && !leaving[byKey(ops.Group, group.Address)]:
-			reason = group.Address + " is a group"
-		default:
-			owners[key] = object
-			return
-		}
-		conflicts = append(conflicts, AddressConflict{Object: object, Reason: reason})
-	}
+//
+// There is one exception. A group may list its own address as a member, so that ann@example.org both keeps her mail and
+// forwards it. Such a group keeps the mail, and shares its address with the mailbox that has it as its main address.
+func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
+	claims := addressClaims{stored: t, leaving: findLeaving(c), owners: map[string]command.ObjectName{}}
 
 	for _, m := range c.Mailboxes {
 		object, keys := command.ObjectName{Kind: ops.Mailbox, Name: m.Address}, m.Keys()
-		claim(object, keys[0], ops.Group)
-		for _, alias := range keys[1:] {
-			claim(object, alias, "")
+		mainAddress, aliases := keys[0], keys[1:]
+		claims.add(object, mainAddress, ops.Group)
+		for _, alias := range aliases {
+			claims.add(object, alias, sharesWithNone)
 		}
 	}
 
 	for _, g := range c.Groups {
-		var sharesWith ops.Object
+		sharesWith := sharesWithNone
 		if g.KeepsMail() {
 			sharesWith = ops.Mailbox
 		}
-		claim(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)
+		claims.add(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)
 	}
-	return conflicts
+	return claims.conflicts
+}
+
+// addressClaims collects the addresses that the mailboxes and groups of one command ask for.
+type addressClaims struct {
+	stored    tables.Tables                 // the directory before the command
+	leaving   map[command.ObjectName]bool   // stored objects that the command removes or replaces
+	owners    map[string]command.ObjectName // objects of the command, by the keys of their addresses
+	conflicts []AddressConflict
+}
+
+// sharesWithNone means that no other object may have the same address.
+const sharesWithNone ops.Object = ""
+
+// add gives the address with this key to an object, or records a conflict. sharesWith is the kind of object that may
+// have the same address as its main address.
+func (c *addressClaims) add(object command.ObjectName, key string, sharesWith ops.Object) {
+	if reason, found := c.findConflict(object, key, sharesWith); found {
+		c.conflicts = append(c.conflicts, AddressConflict{Object: object, Reason: reason})
+		return
+	}
+	c.owners[key] = object
+}
+
+// findConflict returns why an object cannot have an address, or false if it can.
+func (c *addressClaims) findConflict(object command.ObjectName, key string, sharesWith ops.Object) (reason string, found bool) {
+	mayShare := func(other command.ObjectName) bool { return other.Kind == sharesWith && other.Name == key }
+
+	// An earlier object of the same command may have the address.
+	if owner, ok := c.owners[key]; ok {
+		switch name := byKey(owner.Kind, owner.Name); {
+		case name == byKey(object.Kind, object.Name):
+			return "it is in the list twice", true
+		case !mayShare(name):
+			return fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name), true
+		}
+	}
+
+	// So may a stored mailbox, unless the command removes or replaces it.
+	if mailbox, ok := c.stored.Mailbox(key); ok {
+		name := byKey(ops.Mailbox, mailbox.Address)
+		if !mayShare(name) && !c.leaving[name] {
+			return key + " belongs to mailbox " + mailbox.Address, true
+		}
+	}
+
+	// So may a stored group.
+	if group, ok := c.stored.Group(key, 0); ok {
+		isShared := sharesWith == ops.Group && group.KeepsMail()
+		if !isShared && !c.leaving[byKey(ops.Group, group.Address)] {
+			return group.Address + " is a group", true
+		}
+	}
+	return "", false
 }
 
 // byKey names a mailbox or group by the key of its address, so that all spellings are equal.
