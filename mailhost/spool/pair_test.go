@@ -142,8 +142,8 @@ func (c *conn) Call(ctx context.Context, _ string, request, reply any) (err erro
 		if c.from.free != 0 {
 			*reply.(*int64) = c.from.free
 		}
-	case string:
-		err = r.Leave(request, reply.(*string))
+	case Origin:
+		err = r.Leave(request, reply.(*Origin))
 	}
 
 	if c.isBroken() {

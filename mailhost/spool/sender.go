@@ -56,6 +56,8 @@ type sender struct {
 
 	conn      Conn // nil while there is none
 	token     string
+	mark      Mark    // the latest one that the other server may have
+	earlier   History // of the sessions before this one
 	isPeerOff bool
 	orphans   map[string]orphan // the copies that have no entry in files
 	peerFree  int64             // bytes on the other server's disk
@@ -248,8 +250,8 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	s.disconnect()
 	s.isPeerOff = false
 
-	greeting := Greeting{Spool: sp.id}
-	if greeting.Serial, err = sp.readSerial(serialFile); err != nil {
+	var greeting Greeting
+	if greeting.Origin, err = sp.readOrigin(); err != nil {
 		return err
 	}
 	dial, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -266,6 +268,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
+			s.mark, s.earlier = welcome.Mark, greeting.History.cutAfter(welcome.Mark)
 			s.adopt(welcome)
 			return nil
 		}
@@ -459,13 +462,12 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 	if len(b.copies) == 0 {
 		return nil
 	}
-	serial, err := sp.raiseSerial()
-	if err != nil {
+	if err := s.recordNextMark(sp); err != nil {
 		return err
 	}
 
 	began := time.Now()
-	if err := s.call(ctx, "Put", Delivery{Session: s.token, Serial: serial, Copies: b.copies}, new(struct{}), b.bytes); err != nil {
+	if err := s.call(ctx, "Put", Delivery{Mark: s.mark, Copies: b.copies}, new(struct{}), b.bytes); err != nil {
 		return err
 	}
 
@@ -477,11 +479,37 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 	return nil
 }
 
-// finishRound drops copies, and confirms that the remaining ones are current.
-func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, began time.Time) error {
-	// Files that vanish together with the spool were not delivered.
+// recordNextMark writes the mark of the next call into the history of the spool.
+func (s *sender) recordNextMark(sp *spool) error {
+	if err := s.checkSpool(sp); err != nil {
+		return err
+	}
+
+	if s.mark.Session != s.token {
+		s.mark = Mark{Session: s.token}
+	}
+	s.mark.Serial++
+	return sp.writeHistory(append(s.earlier, s.mark))
+}
+
+// checkSpool returns an error if the spool was replaced or set back during the session. The files that have vanished with it
+// were not delivered, so the other server must get a new greeting instead of an order to drop their copies.
+func (s *sender) checkSpool(sp *spool) error {
 	if id, err := os.Readlink(path.Join(sp.Name(), idFile)); id != sp.id {
 		return errors.Join(errors.New("the spool was replaced"), err)
+	}
+
+	origin, err := sp.readOrigin()
+	if err == nil && !origin.History.includes(s.mark) {
+		return errors.New("the spool was set back")
+	}
+	return err
+}
+
+// finishRound drops copies, and confirms that the remaining ones are current.
+func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, began time.Time) error {
+	if err := s.checkSpool(sp); err != nil {
+		return err
 	}
 
 	end := RoundEnd{Session: s.token, Took: time.Since(began)}

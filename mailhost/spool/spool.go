@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -25,11 +24,11 @@ import (
 
 const (
 	// ownDir is inside the spool, so that it is lost with the spool, and so that files can be renamed between it and the queues.
-	ownDir     = "mailraft"
-	idFile     = ownDir + "/id"
-	serialFile = ownDir + "/serial"
-	stageDir   = ownDir + "/stage"
-	asideDir   = ownDir + "/aside"
+	ownDir      = "mailraft"
+	idFile      = ownDir + "/id"
+	historyFile = ownDir + "/history"
+	stageDir    = ownDir + "/stage"
+	asideDir    = ownDir + "/aside"
 
 	incoming = "incoming"
 	hold     = "hold"
@@ -72,7 +71,7 @@ func RemoveOwnFiles(dir string) (left string) {
 	}
 	defer root.Close()
 
-	for _, name := range []string{idFile, serialFile, stageDir, asideDir, ownDir} {
+	for _, name := range []string{idFile, historyFile, stageDir, asideDir, ownDir} {
 		if ignoreMissing(root.Remove(name)) != nil { // fails for a directory with entries
 			left = path.Join(dir, ownDir)
 		}
@@ -179,27 +178,6 @@ func (sp *spool) prepare() error {
 	}
 	sp.id, err = sp.Readlink(idFile)
 	return err
-}
-
-// readSerial returns the number in a file, or zero if there is none.
-func (d disk) readSerial(name string) (uint64, error) {
-	text, err := d.ReadFile(name)
-	serial, _ := strconv.ParseUint(string(text), 10, 64)
-	return serial, ignoreMissing(err)
-}
-
-// raiseSerial counts a change of the copies. A spool that returns with a lower serial was set back, for example to a backup.
-func (sp *spool) raiseSerial() (uint64, error) {
-	serial, err := sp.readSerial(serialFile)
-	if err != nil {
-		return 0, err
-	}
-
-	serial++
-	if err := sp.replace(serialFile, strconv.AppendUint(nil, serial, 10)); err != nil {
-		return 0, err
-	}
-	return serial, sp.sync(ownDir)
 }
 
 // walk calls visit with the path of each entry that has the name of a message. It follows no links.

@@ -10,7 +10,6 @@ import (
 	"os"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -27,7 +26,7 @@ const (
 	takenDir  = "taken"  // only notes are left, which name the files that the other server must move aside
 
 	// These files are in each set.
-	setSerial  = ".serial"  // the highest serial that the spool has had
+	setMark    = ".mark"    // the Mark of the last call that has stored copies
 	setCurrent = ".current" // its mtime is the time at which the set was last equal to the spool
 	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time; its mtime is our last look at that server
 )
@@ -36,8 +35,7 @@ var errSessionEnded = errors.New("the other server has restarted, or has taken o
 
 // Greeting begins a session.
 type Greeting struct {
-	Spool      string
-	Serial     uint64
+	Origin
 	MovedAside []string // names of the takeovers that the sender has obeyed
 }
 
@@ -46,6 +44,7 @@ type Welcome struct {
 	IsOff     bool
 	Takeovers []Takeover
 	Session   string
+	Mark      Mark // of the set
 	Copies    map[string]digest
 	Free      int64 // bytes on the disk
 }
@@ -58,9 +57,8 @@ type Takeover struct {
 
 // Delivery has encoded messages by their queue ids.
 type Delivery struct {
-	Session string
-	Serial  uint64
-	Copies  map[string][]byte
+	Mark
+	Copies map[string][]byte
 }
 
 // RoundEnd is sent each second, and so is also the sign of life.
@@ -153,6 +151,12 @@ func (st store) beginSession(w *Welcome) error {
 	if err := errors.Join(st.clearFailure(dir), st.sync(dir)); err != nil {
 		return err
 	}
+	mark, err := st.readMark(dir)
+	if err != nil {
+		return err
+	}
+	w.Mark = mark
+
 	names, err := st.listCopies(dir)
 	if err != nil {
 		return err
@@ -183,7 +187,7 @@ func (r *receiver) useSession(session string, use func(st store, dir string) err
 // Put stores copies durably.
 func (r *receiver) Put(d Delivery, _ *struct{}) error {
 	return r.useSession(d.Session, func(st store, dir string) error {
-		if err := st.replace(path.Join(dir, setSerial), strconv.AppendUint(nil, d.Serial, 10)); err != nil {
+		if err := st.writeMark(dir, d.Mark); err != nil {
 			return err
 		}
 
@@ -228,24 +232,37 @@ func (r *receiver) EndRound(end RoundEnd, free *int64) error {
 	})
 }
 
-// Leave deletes the copies of a server that stops copying, and returns the id of this server's spool.
-func (r *receiver) Leave(leaving string, own *string) error {
-	if r.mirror.IsOff {
-		return nil
-	}
-	if !isName(leaving) {
-		return fmt.Errorf("%q is no id of a spool", leaving)
-	}
-
-	sp, err := r.mirror.openSpool(r.ctx)
-	if err != nil {
+// Leave deletes the copies of a server that stops copying, and returns the origin of this server's spool.
+func (r *receiver) Leave(leaving Origin, own *Origin) (err error) {
+	if *own, err = r.mirror.findOrigin(r.ctx); err != nil {
 		return err
 	}
-	defer sp.Close()
-	*own = sp.id
+	return r.mirror.forgetPeer(leaving)
+}
 
-	return r.mirror.useStore(func(st store) error {
-		return errors.Join(st.remove(path.Join(copiesDir, leaving)), st.sync(copiesDir))
+// findOrigin returns the origin of this server's spool.
+func (m *Mirror) findOrigin(ctx context.Context) (Origin, error) {
+	sp, err := m.openSpool(ctx)
+	if err != nil {
+		return Origin{}, err
+	}
+	defer sp.Close()
+	return sp.readOrigin()
+}
+
+// forgetPeer deletes the copies of the other server's present spool. The sets of lost spools stay, because they have the last
+// copies of their mail.
+func (m *Mirror) forgetPeer(peer Origin) error {
+	if !isName(peer.Spool) {
+		return fmt.Errorf("%q is no id of a spool", peer.Spool)
+	}
+
+	return m.useStore(func(st store) error {
+		st.session, st.peerSpool = "", peer.Spool
+		if err := st.detachIfSetBack(peer); err != nil {
+			return err
+		}
+		return errors.Join(st.remove(path.Join(copiesDir, peer.Spool)), st.sync(copiesDir))
 	})
 }
 

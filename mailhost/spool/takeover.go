@@ -168,16 +168,8 @@ func (st store) noteWatched(s set) error {
 
 // takeReplaced takes over the sets of the spools that the other server has lost. Stale ones are left to the administrator.
 func (st store) takeReplaced(g Greeting) error {
-	// A spool that was set back lacks mail that has copies. These get another name, so that the sender does not drop them.
-	dir := path.Join(copiesDir, g.Spool)
-	serial, err := st.readSerial(path.Join(dir, setSerial))
-	if err != nil {
+	if err := st.detachIfSetBack(g.Origin); err != nil {
 		return err
-	}
-	if g.Serial < serial {
-		if err := errors.Join(st.rename(dir, dir+"."+rand.Text()), st.sync(copiesDir)); err != nil {
-			return err
-		}
 	}
 
 	sets, err := st.listSets()
@@ -406,9 +398,11 @@ var ErrStranded = errors.New("this server has copies of mail from the other serv
 // Retire deletes the copies on both servers, so that none can become stale. It must not run beside Run. It returns
 // ErrStranded if that could lose mail. Files that were moved aside stay.
 func (m *Mirror) Retire(ctx context.Context) error {
-	peerSpool, err := m.leave(ctx)
+	peer, err := m.leave(ctx)
 	if err != nil { // that server keeps its copies, which soon count as stale
 		m.Logger.Warn("cannot delete the copies on the other server", "error", err)
+	} else if err := m.forgetPeer(peer); err != nil {
+		return err
 	}
 
 	return m.useStore(func(st store) error {
@@ -419,7 +413,7 @@ func (m *Mirror) Retire(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(sets, func(s set) bool { return s.messages > 0 && s.name != peerSpool }) {
+		if slices.ContainsFunc(sets, func(s set) bool { return s.messages > 0 }) {
 			return ErrStranded
 		}
 
@@ -430,22 +424,21 @@ func (m *Mirror) Retire(ctx context.Context) error {
 	})
 }
 
-// leave lets the other server delete the copies of this spool, and returns the id of its own spool.
-func (m *Mirror) leave(ctx context.Context) (peerSpool string, err error) {
-	sp, err := m.openSpool(ctx)
+// leave lets the other server delete the copies of this spool, and returns the origin of that server's spool.
+func (m *Mirror) leave(ctx context.Context) (peer Origin, err error) {
+	own, err := m.findOrigin(ctx)
 	if err != nil {
-		return "", err
+		return Origin{}, err
 	}
-	defer sp.Close()
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	conn, err := m.Dial(ctx)
 	if err != nil {
-		return "", err
+		return Origin{}, err
 	}
 	defer conn.Close()
 
-	err = conn.Call(ctx, "Spool.Leave", sp.id, &peerSpool)
-	return peerSpool, err
+	err = conn.Call(ctx, "Spool.Leave", own, &peer)
+	return peer, err
 }

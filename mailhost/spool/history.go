@@ -1,0 +1,106 @@
+package spool
+
+import (
+	"crypto/rand"
+	"errors"
+	"io/fs"
+	"path"
+	"slices"
+
+	"github.com/fxamacker/cbor/v2"
+)
+
+// This file tells a spool from its snapshots, backups and clones.
+//
+// The danger: such a spool has the id of the original, but lacks the newer mail. Its sender would take that mail for delivered,
+// and drop the last copies. A counter cannot prevent this, because a clone can count past the original.
+//
+// So each call that stores copies has a mark, which the spool records before the call, and the set records with the copies.
+// The mark includes the random token of the session, which only one running sender ever gets. Therefore a spool that has the mark
+// of a set has also had each message of that set. Any other spool is called "set back", and counts as lost.
+
+// sessionsMax is the number of sessions that a spool remembers. The earlier sessions are needed only if the other server is
+// restored from a snapshot, and has an old mark again.
+const sessionsMax = 50
+
+// Mark names one call that stores copies. The zero value is the mark of a set that has never confirmed a copy.
+type Mark struct {
+	Session string
+	Serial  uint64 // counts the calls of the session
+}
+
+// History has the last mark of each session of a spool, with the oldest session first.
+type History []Mark
+
+// Origin identifies a spool together with its past.
+type Origin struct {
+	Spool   string
+	History History
+}
+
+// includes reports whether the spool has made the call with this mark.
+func (h History) includes(mark Mark) bool {
+	if mark == (Mark{}) {
+		return true
+	}
+	return slices.ContainsFunc(h, func(last Mark) bool { return last.Session == mark.Session && last.Serial >= mark.Serial })
+}
+
+// cutAfter returns the sessions up to that of a set's mark, with room for one more. It omits the later sessions, which have
+// stored nothing, so that a long series of failed calls cannot push the mark out.
+func (h History) cutAfter(mark Mark) History {
+	end := 1 + slices.IndexFunc(h, func(last Mark) bool { return last.Session == mark.Session })
+	return slices.Clip(h[max(0, end-sessionsMax+1):end])
+}
+
+// readOrigin returns the id and the history of the spool. A damaged history counts as empty.
+func (sp *spool) readOrigin() (Origin, error) {
+	encoded, err := sp.ReadFile(historyFile)
+	origin := Origin{Spool: sp.id}
+	if cbor.Unmarshal(encoded, &origin.History) != nil {
+		origin.History = nil
+	}
+	return origin, ignoreMissing(err)
+}
+
+// writeHistory replaces the history of the spool durably.
+func (sp *spool) writeHistory(h History) error {
+	encoded, _ := cbor.Marshal(h) // these types cannot fail
+	if err := sp.replace(historyFile, encoded); err != nil {
+		return err
+	}
+	return sp.sync(ownDir)
+}
+
+// damagedMark stands for a mark that cannot be decoded. No history includes it.
+var damagedMark = Mark{Session: "damaged"}
+
+// readMark returns the mark of the set in a directory, or the zero mark if there is none.
+func (st store) readMark(dir string) (mark Mark, err error) {
+	encoded, err := st.ReadFile(path.Join(dir, setMark))
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return Mark{}, nil
+	case err != nil:
+		return Mark{}, err
+	case cbor.Unmarshal(encoded, &mark) != nil:
+		return damagedMark, nil
+	}
+	return mark, nil
+}
+
+// writeMark replaces the mark of the set in a directory. The caller must sync that directory.
+func (st store) writeMark(dir string, mark Mark) error {
+	encoded, _ := cbor.Marshal(mark) // these types cannot fail
+	return st.replace(path.Join(dir, setMark), encoded)
+}
+
+// detachIfSetBack renames the set of a spool that lacks the mark of that set, so that its sender cannot drop the copies.
+func (st store) detachIfSetBack(origin Origin) error {
+	dir := path.Join(copiesDir, origin.Spool)
+	mark, err := st.readMark(dir)
+	if err != nil || origin.History.includes(mark) {
+		return err
+	}
+	return errors.Join(st.rename(dir, dir+"."+rand.Text()), st.sync(copiesDir))
+}
