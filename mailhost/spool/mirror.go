@@ -48,10 +48,12 @@ type Mirror struct {
 	// AnswersSMTP reports whether port 25 of the other server is open.
 	AnswersSMTP func(context.Context) bool
 
-	beforeStep func(step) error // lets tests end the process at each access to a disk
+	beforeStep  func(step) error // lets tests end the process at each access to a disk
+	pretendFree func() int64     // lets tests replace the free bytes of the disk
 
 	storeMu            sync.Mutex // guards Dir, together with a lock for other processes, and the next fields
 	session, peerSpool string     // of the last greeting
+	usedBytes          int64      // the room that the set of the session takes
 	memberUpSince      time.Time  // zero unless the other server's member runs while its service is silent
 
 	mu          sync.Mutex

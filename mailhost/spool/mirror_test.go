@@ -315,10 +315,7 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		const size, disk = 20_000, 1_000_000
-		a.afterCall = func(any) error {
-			a.free = disk - int64(len(b.listCopies()))*(size+blockBytes)
-			return nil
-		}
+		b.limitDisk(disk)
 		a.pass(agePromised)
 		for range 30 {
 			a.accept("deferred", strings.Repeat("x", size-len("P \n")))
@@ -340,6 +337,46 @@ func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
 		if s := a.mirror.Status(); len(b.listCopies()) != 5 || s.Uncopied != 0 || s.Trouble != nil {
 			t.Errorf("after the flood: %d copies, status %+v", len(b.listCopies()), s)
 		}
+	})
+}
+
+func TestLogsCountForTheRoom(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		const disk = 1_000_000
+		b.limitDisk(disk)
+		copied := a.accept("deferred", "first", "second")
+		a.pass(agePromised)
+
+		for _, file := range []string{copied, a.accept("deferred", "new")} {
+			a.must(os.WriteFile(a.locate("bounce", filepath.Base(file)), make([]byte, disk/2), 0o600))
+		}
+		a.attempt(copied)
+		a.accept("deferred", "small")
+		a.pass(2 * troubleAfter)
+		s := a.mirror.Status()
+		if len(b.listCopies()) != 2 || b.mirror.pretendFree() < disk*3/4 || s.Uncopied != 2 || !errors.Is(s.Trouble, errNoRoom) {
+			t.Errorf("%d copies, %d bytes free, status %+v", len(b.listCopies()), b.mirror.pretendFree(), s)
+		}
+	})
+}
+
+func TestReceiverEnforcesTheRoom(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		file := a.accept("deferred", "done", "pending")
+		a.pass(agePromised)
+
+		b.limitDisk(0)
+		a.accept("deferred", "uncopied")
+		a.attempt(file)
+		if err := a.sender.runRound(t.Context()); !errors.Is(err, errRoomExceeded) {
+			t.Errorf("a sender that expects more room gets %v", err)
+		}
+
+		// A copy that does not grow is still replaced.
+		a.pass(agePromised)
+		a.shutDown()
+		b.takeOver(SendCurrent)
+		b.expect(counts{"done": 1, "pending": 1})
 	})
 }
 

@@ -30,7 +30,6 @@ type server struct {
 	isCut         bool // from the other server
 	beforeStep    func(*server, step) error
 	afterCall     func(request any) error // sees each call of this server that has succeeded
-	free          int64                   // replaces the free bytes that the other server reports, unless it is zero
 }
 
 // makeFastDir returns a directory in memory if there is one, because the tests sync thousands of files.
@@ -139,9 +138,6 @@ func (c *conn) Call(ctx context.Context, _ string, request, reply any) (err erro
 		err = r.Put(request, nil)
 	case RoundEnd:
 		err = r.EndRound(request, reply.(*int64))
-		if c.from.free != 0 {
-			*reply.(*int64) = c.from.free
-		}
 	case Origin:
 		err = r.Leave(request, reply.(*Origin))
 	}
@@ -178,6 +174,19 @@ func (s *server) pass(d time.Duration) {
 func (s *server) listCopies() []string {
 	files, _ := filepath.Glob(filepath.Join(s.home, "state", copiesDir, "*", "[^.]*")) // the pattern is valid
 	return files
+}
+
+// limitDisk lets the running service see a disk of some bytes, which has only the copies.
+func (s *server) limitDisk(bytes int64) {
+	s.mirror.pretendFree = func() int64 {
+		free := bytes
+		for _, file := range s.listCopies() {
+			info, err := os.Stat(file)
+			s.must(err)
+			free -= info.Size() + blockBytes
+		}
+		return max(0, free)
+	}
 }
 
 // expect lets the running Postfixes deliver all that they can, and compares the deliveries so far.

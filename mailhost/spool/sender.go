@@ -31,11 +31,7 @@ const (
 	// clockTick is the time in which a file can change again without a new ctime.
 	clockTick = 50 * time.Millisecond
 
-	// The copies may take a quarter of the room on the other server, up to these limits.
-	roomShare  = 4
-	bytesMax   = 4 << 30
-	filesMax   = 20_000
-	blockBytes = 4096 // the least that a copy takes
+	filesMax = 20_000 // each file is kept open
 
 	batchBytes = 8 << 20
 	batchFiles = 200
@@ -60,8 +56,7 @@ type sender struct {
 	earlier   History // of the sessions before this one
 	isPeerOff bool
 	orphans   map[string]orphan // the copies that have no entry in files
-	peerFree  int64             // bytes on the other server's disk
-	room      int64             // bytes that further copies may take
+	room      int64             // bytes that the other server still accepts
 	lacksRoom bool              // in this round
 }
 
@@ -74,15 +69,24 @@ type waiting struct {
 	isListed  bool // since the last round began
 	queue     string
 
-	read   digest // of the message since the last change of state; zero if it must be read
-	copied digest // of its copy; zero if it has none
+	read   Version // of the message since the last change of state; zero if it must be read
+	copied Version // of its copy; zero if it has none
 }
 
-func (w *waiting) hasCopy() bool { return w.copied != digest{} }
+func (w *waiting) hasCopy() bool { return w.copied != Version{} }
+
+// isOutdated reports whether the message is known to differ from its copy.
+func (w *waiting) isOutdated() bool { return w.read != Version{} && w.read != w.copied }
+
+// measureGrowth returns the room that a new copy would need beyond that of the present one. Until the message is read, its logs
+// are unknown, so the result can be too low.
+func (w *waiting) measureGrowth() int64 {
+	return max(0, max(w.read.Bytes, w.state.Size)-w.copied.Bytes)
+}
 
 // orphan is a copy without a file. The file is gone, or was not found since the connection began.
 type orphan struct {
-	copied     digest
+	copied     Version
 	roundsLeft int // until it is dropped
 }
 
@@ -104,7 +108,7 @@ func (s *sender) disconnect() {
 	}
 	s.conn, s.orphans = nil, map[string]orphan{}
 	for _, w := range s.files {
-		w.copied = digest{}
+		w.copied = Version{}
 	}
 }
 
@@ -147,7 +151,8 @@ func (s *sender) runRound(ctx context.Context) error {
 func (s *sender) count() Status {
 	st := Status{IsOff: s.isPeerOff, IsCounted: true, Waiting: len(s.files) + s.unread, Uncopied: s.unread}
 	for _, w := range s.files {
-		if !w.hasCopy() && time.Since(w.found) >= agePromised {
+		lacksCopy := !w.hasCopy() || w.isOutdated()
+		if lacksCopy && time.Since(w.found) >= agePromised {
 			st.Uncopied++
 		}
 	}
@@ -199,7 +204,7 @@ func (w *waiting) refresh(sp *spool, name string) error {
 	case err != nil:
 		return err
 	case !isUnchanged:
-		w.state, w.read = state, digest{}
+		w.state, w.read = state, Version{}
 		w.isSettled = now.Sub(time.Unix(state.changed.Sec, int64(state.changed.Nsec))) > clockTick
 	case w.isListed: // otherwise its directory may have left the queue, which changes no ctime of a file
 		return nil
@@ -293,7 +298,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 
 // adopt learns which copies the other server has from earlier connections.
 func (s *sender) adopt(welcome Welcome) {
-	s.token, s.isPeerOff, s.peerFree = welcome.Session, welcome.IsOff, welcome.Free
+	s.token, s.isPeerOff, s.room = welcome.Session, welcome.IsOff, welcome.Room
 	for name, copied := range welcome.Copies {
 		if w := s.files[name]; w != nil {
 			w.copied = copied
@@ -311,7 +316,7 @@ func (s *sender) call(ctx context.Context, method string, request, reply any, si
 
 // updateCopies sends the new and the changed files, and then drops the copies of finished mail.
 func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) error {
-	s.measureRoom()
+	s.lacksRoom = false
 
 	// Which copies lose recipients is decided first, because only the heirs that exist then are sure to be listed.
 	var ended []string
@@ -326,7 +331,7 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) e
 	var changed batch
 	for name, w := range s.files {
 		if w.hasCopy() {
-			changed.add(sp, name, w)
+			s.addToBatch(&changed, sp, name, w)
 		}
 		if changed.isFull() {
 			if err := s.sendAfterHeirs(ctx, sp, &changed); err != nil {
@@ -345,16 +350,6 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) e
 		return err
 	}
 	return s.finishRound(ctx, sp, ended, began)
-}
-
-func (s *sender) measureRoom() {
-	var used int64
-	for _, w := range s.files {
-		if w.hasCopy() {
-			used += w.state.Size + blockBytes
-		}
-	}
-	s.room, s.lacksRoom = min(bytesMax, (s.peerFree+used)/roomShare)-used, false
 }
 
 func (s *sender) sendAfterHeirs(ctx context.Context, sp *spool, changed *batch) error {
@@ -397,15 +392,8 @@ func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.
 			if w.hasCopy() || time.Since(w.found) < age {
 				continue
 			}
-			size := w.state.Size + blockBytes
-			if size > s.room {
-				s.lacksRoom = true
-				continue
-			}
 
-			if fresh.add(sp, name, w) {
-				s.room -= size
-			}
+			s.addToBatch(&fresh, sp, name, w)
 			if fresh.isFull() {
 				if err := s.send(ctx, sp, &fresh); err != nil {
 					return err
@@ -431,30 +419,44 @@ type batch struct {
 
 func (b *batch) isFull() bool { return len(b.copies) >= batchFiles || b.bytes >= batchBytes }
 
-// add adds a file with a missing or outdated copy, and reports whether it has. The file counts as copied from then on,
-// because a failed call ends the connection.
-func (b *batch) add(sp *spool, name string, w *waiting) bool {
+// addToBatch adds a file whose copy is missing or outdated, if the other server has room. The file counts as copied from then
+// on, because a failed call ends the connection.
+func (s *sender) addToBatch(b *batch, sp *spool, name string, w *waiting) {
 	isCurrent := w.hasCopy() && w.read == w.copied
 	isInQueue := w.queue != maildrop && w.queue != ""
 	if isCurrent || !isInQueue {
-		return false
+		return
 	}
 
+	// The room is also checked before the read, so that a flood is not read again in each round.
+	if !s.hasRoomFor(w) {
+		return
+	}
 	msg, err := sp.readMessage(name, w)
 	if err != nil {
-		return false // it keeps its old copy, or is counted
+		return // it keeps its old copy, or is counted
 	}
 	encoded, _ := cbor.Marshal(msg) // these types cannot fail
-	if w.read = sha256.Sum256(encoded); w.read == w.copied {
-		return false
+	w.read = Version{Digest: sha256.Sum256(encoded), Bytes: measureCopy(encoded)}
+	if w.read == w.copied || !s.hasRoomFor(w) {
+		return
 	}
 
 	if b.copies == nil {
 		b.copies = map[string][]byte{}
 	}
+	s.room -= w.measureGrowth()
 	b.copies[name], w.copied = encoded, w.read
 	b.bytes += len(encoded)
-	return true
+}
+
+// hasRoomFor reports whether the other server would accept a new copy of a file, and notes a refusal for the status.
+func (s *sender) hasRoomFor(w *waiting) bool {
+	fits := isWithinRoom(w.measureGrowth(), s.room)
+	if !fits {
+		s.lacksRoom = true
+	}
+	return fits
 }
 
 // send stores a batch durably on the other server, and empties it.
@@ -520,5 +522,5 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, beg
 		}
 	}
 	end.IsComplete = len(s.orphans) == 0
-	return s.call(ctx, "EndRound", end, &s.peerFree, 0)
+	return s.call(ctx, "EndRound", end, &s.room, 0)
 }

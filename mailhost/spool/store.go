@@ -45,8 +45,14 @@ type Welcome struct {
 	Takeovers []Takeover
 	Session   string
 	Mark      Mark // of the set
-	Copies    map[string]digest
-	Free      int64 // bytes on the disk
+	Copies    map[string]Version
+	Room      int64 // bytes that further copies may take
+}
+
+// Version describes a copy. The zero value stands for no copy.
+type Version struct {
+	Digest digest
+	Bytes  int64 // that the copy takes of the room
 }
 
 // Takeover lists messages of the sender that are durably in the queue of the receiver.
@@ -161,14 +167,16 @@ func (st store) beginSession(w *Welcome) error {
 	if err != nil {
 		return err
 	}
-	w.Copies = map[string]digest{}
+	w.Copies, st.usedBytes = map[string]Version{}, 0
 	for _, name := range names {
-		w.Copies[name] = st.readDigest(path.Join(dir, name))
+		file := path.Join(dir, name)
+		w.Copies[name] = Version{Digest: st.readDigest(file), Bytes: st.measureStored(file)}
+		st.usedBytes += w.Copies[name].Bytes
 	}
 
 	st.session = rand.Text()
 	w.Session = st.session
-	w.Free, err = st.measureFree()
+	w.Room, err = st.measureRoom()
 	return err
 }
 
@@ -184,9 +192,12 @@ func (r *receiver) useSession(session string, use func(st store, dir string) err
 	})
 }
 
-// Put stores copies durably.
+// Put stores copies durably, unless they exceed the room.
 func (r *receiver) Put(d Delivery, _ *struct{}) error {
 	return r.useSession(d.Session, func(st store, dir string) error {
+		if err := st.checkRoom(dir, d.Copies); err != nil {
+			return err
+		}
 		if err := st.writeMark(dir, d.Mark); err != nil {
 			return err
 		}
@@ -195,21 +206,27 @@ func (r *receiver) Put(d Delivery, _ *struct{}) error {
 			if !isName(name) {
 				return fmt.Errorf("%q is no queue id", name)
 			}
-			if err := st.writeCopy(path.Join(dir, name), encoded); err != nil {
+			file := path.Join(dir, name)
+			growth := measureCopy(encoded) - st.measureStored(file)
+			if err := st.writeCopy(file, encoded); err != nil {
 				return err
 			}
+			st.usedBytes += growth
 		}
 		return st.sync(dir)
 	})
 }
 
-// EndRound drops copies, and returns the free bytes of the disk.
-func (r *receiver) EndRound(end RoundEnd, free *int64) error {
+// EndRound drops copies, and returns the room for further copies.
+func (r *receiver) EndRound(end RoundEnd, room *int64) error {
 	return r.useSession(end.Session, func(st store, dir string) (err error) {
 		for _, name := range slices.DeleteFunc(end.Drop, func(name string) bool { return !isName(name) }) {
-			if err := st.remove(path.Join(dir, name)); err != nil {
+			file := path.Join(dir, name)
+			freed := st.measureStored(file)
+			if err := st.remove(file); err != nil {
 				return err
 			}
+			st.usedBytes -= freed
 		}
 		if len(end.Drop) > 0 {
 			if err := st.sync(dir); err != nil {
@@ -227,7 +244,7 @@ func (r *receiver) EndRound(end RoundEnd, free *int64) error {
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
 		}
-		*free, err = st.measureFree()
+		*room, err = st.measureRoom()
 		return err
 	})
 }
@@ -310,10 +327,4 @@ func (st store) clearFailure(dir string) error {
 		return nil
 	}
 	return errors.Join(st.remove(path.Join(dir, setFailed)), st.sync(dir))
-}
-
-func (st store) measureFree() (int64, error) {
-	var fs syscall.Statfs_t
-	err := syscall.Statfs(st.Dir, &fs)
-	return int64(fs.Bavail) * int64(fs.Bsize), err
 }
