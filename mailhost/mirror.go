@@ -40,6 +40,8 @@ const (
 	consentDiscard   = "discard-copies"
 )
 
+var errNoPostfix = errors.New(`no Postfix is connected on this host; see "mailraft host connect"`)
+
 // hasMirror reports whether this server copies the mail of its Postfix.
 func (s savedHost) hasMirror() bool { return s.hasPostfixPair() && !s.IsMirrorOff }
 
@@ -47,11 +49,16 @@ func (s savedHost) hasPostfixPair() bool { return len(s.Postfix) > 0 && len(s.Se
 
 // newMirror returns the mirror of this server. It trusts only the saved address of the other one, and needs no member.
 func (s savedHost) newMirror(server *drift.Server, log hclog.Logger) *spool.Mirror {
+	findQueue := new(queueFinder).find
+	if !s.hasPostfixPair() { // a Postfix that is not connected must not get our files
+		findQueue = func(context.Context) (string, error) { return "", errNoPostfix }
+	}
+
 	return &spool.Mirror{
 		Dir:       copiesDir,
 		IsOff:     !s.hasMirror(),
 		Logger:    log,
-		FindQueue: new(queueFinder).find,
+		FindQueue: findQueue,
 		Wake: func(ctx context.Context) {
 			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // a stopped Postfix finds the mail when it starts
 		},
@@ -176,7 +183,7 @@ func onMirror(ctx context.Context, o Options, run func(*host) error) (err error)
 		return err
 	}
 	if !h.saved.hasPostfixPair() {
-		return errors.New(`no Postfix is connected on this host; see "mailraft host connect"`)
+		return errNoPostfix
 	}
 	return run(h)
 }

@@ -1,6 +1,7 @@
 package spool
 
 import (
+	"context"
 	"errors"
 	"os"
 	"os/exec"
@@ -134,6 +135,55 @@ func TestDamagedDirectoryKeepsItsCopies(t *testing.T) {
 		a.pass(2 * troubleAfter)
 		if s := a.mirror.Status(); len(b.listCopies()) != 1 || !errors.Is(s.Trouble, errNoQueue) {
 			t.Errorf("the copies are %q, and the status is %+v", b.listCopies(), s)
+		}
+	})
+}
+
+func TestServerThatMissedTheRetirementDeletesOnlyCopiesWithAnOriginal(t *testing.T) {
+	for _, isSpoolLost := range []bool{false, true} {
+		withPair(t, func(t *testing.T, a, b *server) {
+			a.accept(hold, "held")
+			a.pass(agePromised)
+			b.shutDown()
+			a.must(a.mirror.Retire(t.Context()))
+			a.mirror.IsOff = true
+
+			var want int
+			if isSpoolLost {
+				a.replaceDisk()
+				want = 1
+			}
+			time.Sleep(10 * time.Minute)
+			b.boot()
+			b.work()
+			if s := b.mirror.Status(); len(b.listCopies()) != want || s.Stranded != want || b.list(hold) != nil {
+				t.Errorf("spool lost: %t; copies %q, status %+v, taken over %q", isSpoolLost, b.listCopies(), s, b.list(hold))
+			}
+		})
+	}
+}
+
+func TestTakeoverIsObeyedAfterTheMirrorWasTurnedOff(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "taken")
+		a.pass(agePromised)
+		a.shutDown()
+		b.takeOver(SendCurrent)
+		b.must(b.mirror.Retire(t.Context()))
+		b.mirror.IsOff = true
+
+		a.boot()
+		a.expect(counts{"taken": 1})
+
+		// The file that was moved aside also expires while the mirror is off.
+		then := time.Now().Add(-asideTime - time.Hour)
+		a.must(os.Chtimes(filepath.Dir(a.list(asideDir)[0]), then, then))
+		a.mirror.IsOff = true
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		a.mirror.Run(ctx)
+		if aside := a.list(asideDir); aside != nil {
+			t.Errorf("after a week, aside are %q", aside)
 		}
 	})
 }

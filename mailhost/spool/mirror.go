@@ -20,9 +20,10 @@ import (
 // (store.go). This file has the loops of the service, and their status.
 
 const (
-	roundInterval = time.Second
-	retryInterval = 2 * time.Second // after a failed round
-	tendInterval  = 5 * time.Second // between two looks at the copies of a silent server
+	roundInterval  = time.Second
+	retryInterval  = 2 * time.Second // after a failed round
+	tendInterval   = 5 * time.Second // between two looks at the copies of a silent server
+	expireInterval = time.Hour       // between two looks for expired files, while the mirror is off
 
 	// troubleAfter is how long mail may lack a copy before that is a fault. A restart of either service must fit into it.
 	troubleAfter = 90 * time.Second
@@ -110,6 +111,9 @@ func (m *Mirror) Register(ctx context.Context, methods *rpc.Server) {
 func (m *Mirror) Run(ctx context.Context) {
 	m.publish(Status{IsOff: m.IsOff})
 	if m.IsOff {
+		m.repeat(ctx, "cannot delete expired files, will retry", expireInterval, func(ctx context.Context) error {
+			return m.useStore(func(st store) error { return st.expireOld(ctx) })
+		})
 		return
 	}
 

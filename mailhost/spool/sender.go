@@ -275,6 +275,9 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 		if len(welcome.Takeovers) == 0 {
 			s.mark, s.earlier = welcome.Mark, greeting.History.cutAfter(welcome.Mark)
 			s.adopt(welcome)
+			if welcome.IsOff && welcome.Origin.Spool != "" {
+				return s.forgetPeer(welcome.Origin)
+			}
 			return nil
 		}
 

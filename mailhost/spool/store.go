@@ -42,6 +42,7 @@ type Greeting struct {
 // Welcome is the answer to a Greeting. While it has Takeovers, there is no session.
 type Welcome struct {
 	IsOff     bool
+	Origin    Origin // of the receiver's spool, if IsOff is set and that spool is readable
 	Takeovers []Takeover
 	Session   string
 	Mark      Mark // of the set
@@ -120,11 +121,12 @@ type receiver struct {
 
 // Greet returns the takeovers from the sender's spool, or else begins a session.
 func (r *receiver) Greet(g Greeting, w *Welcome) error {
-	if w.IsOff = r.mirror.IsOff; w.IsOff {
-		return nil
-	}
 	if !isName(g.Spool) {
 		return fmt.Errorf("%q is no id of a spool", g.Spool)
+	}
+
+	if r.mirror.IsOff {
+		return r.declineSession(g, w)
 	}
 
 	return r.mirror.useStore(func(st store) (err error) {
@@ -136,6 +138,20 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 			return err
 		}
 		return st.beginSession(w)
+	})
+}
+
+// declineSession answers a greeting while the mirror is off. The sender may have been down when the mirror was turned off. So it
+// still gets its takeovers, and learns which of its copies it can delete.
+func (r *receiver) declineSession(g Greeting, w *Welcome) error {
+	w.IsOff = true
+	if own, err := r.mirror.findOrigin(r.ctx); err == nil {
+		w.Origin = own
+	}
+
+	return r.mirror.useStore(func(st store) (err error) {
+		w.Takeovers, err = st.listTakeovers(r.ctx, g)
+		return err
 	})
 }
 

@@ -399,7 +399,7 @@ var ErrStranded = errors.New("this server has copies of mail from the other serv
 // ErrStranded if that could lose mail. Files that were moved aside stay.
 func (m *Mirror) Retire(ctx context.Context) error {
 	peer, err := m.leave(ctx)
-	if err != nil { // that server keeps its copies, which soon count as stale
+	if err != nil { // that server deletes its copies when it next greets this one
 		m.Logger.Warn("cannot delete the copies on the other server", "error", err)
 	} else if err := m.forgetPeer(peer); err != nil {
 		return err
