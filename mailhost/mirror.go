@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/await"
 	"mailraft/internal/program"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/drift"
@@ -32,6 +33,8 @@ const (
 
 	// fenceTimeout is how long Postfix waits at boot for the other server. A duplicate is better than no mail.
 	fenceTimeout = 30 * time.Second
+	// routeTimeout is how long Postfix waits before that for a slow network, as with DHCP.
+	routeTimeout = time.Minute
 	probeTimeout = 5 * time.Second
 	// queueDirLife is the time after which Postfix is asked for its queue directory again.
 	queueDirLife = time.Minute
@@ -152,6 +155,10 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 	if err != nil || !saved.hasMirror() {
 		return err
 	}
+
+	if err := awaitRoute(ctx, saved.Servers[1].Addr); err != nil {
+		log.Warn("the network has no route to the other server", "error", err)
+	}
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
 
@@ -165,6 +172,23 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 		log.Warn("cannot ask the other server whether it has taken over mail; Postfix starts anyway", "error", err)
 	}
 	return nil
+}
+
+// awaitRoute waits until this host has a route to an address, for at most routeTimeout. The unit does not wait for
+// network-online.target instead, because an unused interface can delay that target for minutes.
+func awaitRoute(ctx context.Context, addr string) error {
+	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+	defer cancel()
+
+	for {
+		conn, err := new(net.Dialer).DialContext(ctx, "udp", net.JoinHostPort(addr, "25")) // sends no packet
+		if err == nil {
+			return conn.Close()
+		}
+		if !await.Sleep(ctx, time.Second) {
+			return err
+		}
+	}
 }
 
 // openMirror returns the mirror for a command.
