@@ -124,6 +124,7 @@ func (o ServiceOptions) askQuorum(ctx context.Context, addr string, since time.T
 		isOtherDisk := m.State == api.MemberRetired || m.Joined.Std().After(since)
 		switch {
 		case at != addr || isOtherDisk:
+			// This is not the member whose spool has the copies.
 		case m.Reach == api.ReachHeard:
 			return spool.MemberUp
 		case m.Reach == api.ReachUnheard:
@@ -229,6 +230,7 @@ func (h *host) takeOverSpool() error {
 	return err
 }
 
+// takeOverCopies sends the current copies, and sends or deletes the stale ones with consent. It returns the number of both.
 func (h *host) takeOverCopies() (messages int, err error) {
 	if !h.saved.hasMirror() || h.IsDryRun {
 		return 0, nil

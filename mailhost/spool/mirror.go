@@ -1,6 +1,15 @@
 // Package spool gives the mail that waits in Postfix a copy on the other server, which sends it if this server is lost.
 //
 // It never parses a queue file, and Postfix never waits for it. DESIGN.md has the reasons for the order of its steps.
+//
+// The package uses these words:
+//   - A spool is the queue directory of one Postfix. It has a random id, so that a new disk is another spool.
+//   - A copy is one queue file with its logs, stored on the other server. A set has all copies of one spool.
+//   - A session begins when the sender greets the other server. In it, the sender updates the set in a round each second.
+//   - In a takeover, a server gives the copies of a set to its own Postfix. Each copy is then replaced by a note, which tells
+//     the first server to move its file aside if it returns.
+//   - A set is current if its server has failed soon after the last round. Otherwise it may be stale, because that server may
+//     have sent or deleted the mail since. A set that waits for a takeover is stranded.
 package spool
 
 import (
@@ -89,7 +98,7 @@ type Status struct {
 	Trouble error
 }
 
-// The reasons for Status.Trouble.
+// The reasons for Status.Trouble. The status prints them after "the mail gets no copy".
 var (
 	errNoAnswer = errors.New("the service mailraft-host of the other server does not answer, or cannot store them")
 	errNoQueue  = errors.New("the queue of Postfix cannot be read")
@@ -117,6 +126,7 @@ func (m *Mirror) Run(ctx context.Context) {
 		return
 	}
 
+	// The copies of the other server are tended beside the rounds, because a round can wait long for that server.
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() {
@@ -174,7 +184,8 @@ func (m *Mirror) Status() Status {
 	switch {
 	case s.IsOff || wasHealthyLately:
 		s.Trouble = nil
-	case s.Trouble == nil: // a round does not end
+	case s.Trouble == nil:
+		// The last round was healthy, but that is long ago, so the present round does not end.
 		s.Trouble = errSlow
 	}
 	return s

@@ -17,8 +17,10 @@ import (
 
 // This file keeps the copies of this server's mail up to date, in rounds.
 //
-// Postfix often passes a recipient on to a new file, the heir: behind a content filter, or as a bounce. Invariant: before a
-// copy loses a recipient or is dropped, all files that existed then have a copy, however young they are.
+// Postfix often passes a recipient on to a new file, behind a content filter or as a bounce. We call the new file an heir.
+// The danger: the old file loses its copy while its heir is too young to have a copy, and then the disk is lost. We parse no
+// file, so we cannot tell which file is an heir. Therefore, before a copy loses a recipient or is dropped, all files that
+// existed then get a copy, however young they are.
 
 const (
 	// ageMin lets a file wait for the round after the one that has found it. Most mail has left by then, and costs nothing.
@@ -148,6 +150,7 @@ func (s *sender) runRound(ctx context.Context) error {
 	return err
 }
 
+// count returns the status after a round.
 func (s *sender) count() Status {
 	st := Status{IsOff: s.isPeerOff, IsCounted: true, Waiting: len(s.files) + s.unread, Uncopied: s.unread}
 	for _, w := range s.files {
@@ -177,6 +180,7 @@ func (s *sender) scan(sp *spool) error {
 		s.spoolID, s.incoming = sp.id, sp.incoming
 	}
 
+	// A file that is in no queue has ended. Its copy becomes an orphan, which this round drops.
 	for name, w := range s.files {
 		if err := w.refresh(sp, name); err != nil {
 			return err
@@ -199,6 +203,7 @@ func (s *sender) scan(sp *spool) error {
 func (w *waiting) refresh(sp *spool, name string) error {
 	now := time.Now()
 	state, err := readState(w.file)
+
 	isUnchanged := state == w.state && w.isSettled
 	switch {
 	case err != nil:
@@ -206,8 +211,10 @@ func (w *waiting) refresh(sp *spool, name string) error {
 	case !isUnchanged:
 		w.state, w.read = state, Version{}
 		w.isSettled = now.Sub(time.Unix(state.changed.Sec, int64(state.changed.Nsec))) > clockTick
-	case w.isListed: // otherwise its directory may have left the queue, which changes no ctime of a file
+	case w.isListed:
 		return nil
+	default:
+		// The last listing has missed the file. Its directory may have left the queue, which changes no ctime of a file.
 	}
 
 	w.queue, err = sp.findQueueOf(w.file, name)
@@ -223,6 +230,8 @@ func (s *sender) openNew(sp *spool) error {
 			w.isListed = true
 			return nil
 		}
+
+		// A file with a copy is opened even beyond the limit, because its copy would otherwise be dropped.
 		old, hasCopy := s.orphans[name]
 		if len(s.files) >= filesMax && !hasCopy {
 			s.unread++
@@ -235,7 +244,7 @@ func (s *sender) openNew(sp *spool) error {
 			return nil
 		case err != nil:
 			s.unread++
-			if hasCopy { // it may be the last good one
+			if hasCopy { // keep the copy, because the file may be damaged
 				s.orphans[name] = orphan{copied: old.copied, roundsLeft: listingsMax}
 			}
 			return nil
@@ -259,6 +268,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	if greeting.Origin, err = sp.readOrigin(); err != nil {
 		return err
 	}
+
 	dial, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := s.Dial(dial)
@@ -267,6 +277,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	}
 	s.conn = conn
 
+	// The other server begins no session until a greeting confirms that all its takeovers were obeyed.
 	for {
 		var welcome Welcome
 		if err := s.call(ctx, "Greet", greeting, &welcome, 0); err != nil {
@@ -311,6 +322,7 @@ func (s *sender) adopt(welcome Welcome) {
 	}
 }
 
+// call calls the other server, with a timeout that grows with the size of the request.
 func (s *sender) call(ctx context.Context, method string, request, reply any, size int) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout+time.Duration(size/slowestRate)*time.Second)
 	defer cancel()
@@ -321,7 +333,8 @@ func (s *sender) call(ctx context.Context, method string, request, reply any, si
 func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) error {
 	s.lacksRoom = false
 
-	// Which copies lose recipients is decided first, because only the heirs that exist then are sure to be listed.
+	// An heir that is created after the listing gets no copy in this round. So the files that have ended or changed are
+	// determined first: their heirs exist already, and the listing finds them.
 	var ended []string
 	for name, o := range s.orphans {
 		if o.roundsLeft == 0 {
@@ -355,6 +368,7 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) e
 	return s.finishRound(ctx, sp, ended, began)
 }
 
+// sendAfterHeirs copies all files that can be heirs, and only then sends the changed files, which may have lost recipients.
 func (s *sender) sendAfterHeirs(ctx context.Context, sp *spool, changed *batch) error {
 	if err := s.awaitPickup(ctx, sp); err != nil {
 		return err
@@ -517,6 +531,7 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, beg
 		return err
 	}
 
+	// A listing may have found the file of an orphan again since the round began.
 	end := RoundEnd{Session: s.token, Took: time.Since(began)}
 	for _, name := range ended {
 		if o, isStillGone := s.orphans[name]; isStillGone && o.roundsLeft == 0 {
@@ -524,6 +539,7 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, beg
 			delete(s.orphans, name)
 		}
 	}
+
 	end.IsComplete = len(s.orphans) == 0
 	return s.call(ctx, "EndRound", end, &s.room, 0)
 }

@@ -151,6 +151,7 @@ func (m *Mirror) openSpool(ctx context.Context) (*spool, error) {
 	return sp, nil
 }
 
+// prepare creates our directories and the id if they are missing, and reads the id and the user of Postfix.
 func (sp *spool) prepare() error {
 	info, err := sp.Stat(incoming)
 	if err != nil {
@@ -356,6 +357,7 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 			return nil
 		}
 
+		// Postfix may have given the name to a new message, which the other server does not have. Its identity then differs.
 		f, state, err := sp.openFile(file)
 		if err != nil {
 			return ignoreMissing(err)
@@ -368,13 +370,15 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 		moved[name] = true
 		return ignoreMissing(sp.rename(file, path.Join(aside, name)))
 	}
-	for range listingsMax { // Postfix may be running
+
+	// Postfix may be running, and one listing misses a file that it moves meanwhile.
+	for range listingsMax {
 		if err := sp.walk(queues, moveMessage); err != nil {
 			return 0, err
 		}
 	}
 
-	// Postfix would keep the logs for ever.
+	// The logs follow their messages, because Postfix would keep them for ever.
 	err := sp.walk(append([]string{"defer"}, logs...), func(file string) error {
 		log, _, _ := strings.Cut(file, "/")
 		if name := path.Base(file); moved[name] {

@@ -155,6 +155,7 @@ func (r *receiver) declineSession(g Greeting, w *Welcome) error {
 	})
 }
 
+// beginSession prepares the set of the spool that has greeted, and describes it in the welcome.
 func (st store) beginSession(w *Welcome) error {
 	dir := path.Join(copiesDir, st.peerSpool)
 	if err := st.makeDirs(dir); err != nil {
@@ -169,7 +170,8 @@ func (st store) beginSession(w *Welcome) error {
 		}
 	}
 
-	// The sender trusts the copies that are listed, and a crash of the service may have left some of them unsynced.
+	// The sender never sends a listed copy again, but a crash of this service may have left that copy unsynced. So the set is
+	// synced before it is listed.
 	if err := errors.Join(st.clearFailure(dir), st.sync(dir)); err != nil {
 		return err
 	}
@@ -256,7 +258,8 @@ func (r *receiver) EndRound(end RoundEnd, room *int64) error {
 			}
 		}
 
-		// An administrator may have taken over the copies from before the spool was set back.
+		// An administrator may have taken over the copies from before the spool was set back. The spool can have some of that
+		// mail too. Ending the session makes the sender greet again, and so fetch the notes.
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
 		}
@@ -299,6 +302,7 @@ func (m *Mirror) forgetPeer(peer Origin) error {
 	})
 }
 
+// writeCopy stores an encoded message behind its digest. The caller must sync the directory.
 func (st store) writeCopy(name string, encoded []byte) error {
 	sum := sha256.Sum256(encoded)
 	return st.replace(name, append(sum[:], encoded...))
@@ -332,7 +336,7 @@ func (st store) listSetsOf(place, spool string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, spool+".") }), err
 }
 
-// noteCurrent needs no sync, because an earlier time only makes the copies look older.
+// noteCurrent records when a set was last equal to its spool. It needs no sync, because an earlier time only makes the copies look older.
 func (st store) noteCurrent(dir string, at time.Time) error {
 	return st.Chtimes(path.Join(dir, setCurrent), at, at)
 }

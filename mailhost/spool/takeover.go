@@ -18,8 +18,10 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// This file decides when this server sends the mail of the other one, and gives that mail to Postfix. Invariant: the other
-// server hears of the takeover of a message only after the message is durably in the queue of this server.
+// This file decides when this server sends the mail of the other one, and gives that mail to Postfix.
+//
+// The danger: the other server moves its file aside, and a crash of this server undoes the takeover, so that neither sends the
+// message. Therefore the other server hears of a takeover only after the message is durably in the queue of this server.
 
 const (
 	// quietAfter is the silence from which a server no longer counts as running.
@@ -51,8 +53,8 @@ func (e StaleError) Error() string {
 type set struct {
 	name      string
 	messages  int
-	current   time.Time
-	hasFailed bool
+	current   time.Time // when it was last equal to its spool
+	hasFailed bool      // its server was seen dead within staleAfter of that time, and has been watched since
 }
 
 func (s set) dir() string        { return path.Join(copiesDir, s.name) }
@@ -61,6 +63,7 @@ func (s set) age() time.Duration { return time.Since(s.current).Abs() }
 // isCurrent reports whether the set is as its server has left the spool.
 func (s set) isCurrent() bool { return s.messages == 0 || s.hasFailed || s.age() < staleAfter }
 
+// listSets returns the sets that have not been taken over.
 func (st store) listSets() (sets []set, err error) {
 	names, err := st.list(copiesDir)
 	if err != nil {
@@ -122,13 +125,16 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		st.memberUpSince = time.Time{}
 		return false, nil
 	}
+
+	// The server has greeted with another spool. takeReplaced has left this set, because it may be stale.
 	wasSetBack := strings.Contains(s.name, ".")
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
 	if wasSetBack || isReplaced {
 		return true, nil
 	}
 
-	// A server that has run again has sent mail. It gets a minute to connect, or to greet with a new spool.
+	// If the member runs again, Postfix probably sends mail too, so the set must stop counting as current. The server first
+	// gets a minute to greet, because it may have a new spool, and the set should then be taken over without consent.
 	member := st.AskQuorum(ctx, s.current)
 	if member == MemberUp {
 		if st.memberUpSince.IsZero() {
@@ -204,6 +210,7 @@ func (st store) restoreAll(ctx context.Context) (left int, err error) {
 	return left, err
 }
 
+// restoreSet gives the messages of a set to Postfix, and only then moves the set to takenDir, from where the notes are given out.
 func (st store) restoreSet(ctx context.Context, set string) error {
 	sp, err := st.openSpool(ctx)
 	if err != nil {
@@ -269,6 +276,7 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 
 var errDamaged = errors.New("the copy is damaged")
 
+// readCopy returns a copy or a note, or errDamaged if it does not match its digest.
 func (st store) readCopy(name string) (msg message, err error) {
 	text, err := st.ReadFile(name)
 	if err != nil {
@@ -295,6 +303,7 @@ func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Take
 		return nil, err
 	}
 
+	// Only finished takeovers are in takenDir, so each of their messages is in the queue of this server.
 	sets, err := st.listSetsOf(takenDir, g.Spool)
 	if err != nil || len(sets) == 0 {
 		return nil, err
@@ -316,8 +325,8 @@ func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Take
 	return takeovers, err
 }
 
-// readNotes returns the messages of a set that were given to a spool. If this server has lost that spool since, the other
-// server has their last files.
+// readNotes returns the messages of a set that were given to the present spool of this server. It omits those that were given
+// to a spool that is lost since, because the other server has their last files, and must not move them aside.
 func (st store) readNotes(set, spool string) (Takeover, error) {
 	t := Takeover{Name: set, Messages: map[string]Identity{}}
 	names, err := st.listCopies(path.Join(takenDir, set))
@@ -329,6 +338,7 @@ func (st store) readNotes(set, spool string) (Takeover, error) {
 	return t, err
 }
 
+// expireOld deletes the old notes, and the old files that were moved aside.
 func (st store) expireOld(ctx context.Context) error {
 	sp, err := st.openSpool(ctx)
 	if err != nil {
@@ -351,7 +361,7 @@ const (
 // TakeOver gives the mail of the other server to Postfix, unless that server still sends copies. It returns the number of
 // messages, also together with a StaleError. It can be repeated.
 func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err error) {
-	// A server that has just failed looks like one that runs.
+	// A server that has just failed looks like a running server, so wait until it can have been silent for quietAfter.
 	var wait time.Duration
 	err = m.useStore(func(st store) error {
 		sets, err := st.listSets()
@@ -372,7 +382,9 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 		for _, s := range sets {
 			switch {
 			case s.messages == 0 || s.age() < quietAfter:
+				// There is no mail, or the server still runs.
 			case choice == Discard && s.isCurrent():
+				// The consent to delete covers only stale copies.
 			case choice == Discard:
 				messages += s.messages
 				err = errors.Join(err, st.remove(s.dir()), st.sync(copiesDir))
@@ -383,6 +395,7 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 				stale = StaleError{Messages: stale.Messages + s.messages, Age: max(stale.Age, s.age())}
 			}
 		}
+
 		_, failure := st.restoreAll(ctx)
 		return errors.Join(err, failure)
 	})
@@ -409,6 +422,8 @@ func (m *Mirror) Retire(ctx context.Context) error {
 		if _, err := st.restoreAll(ctx); err != nil {
 			return err
 		}
+
+		// The other server has not confirmed the spool of any set that is left, so such a set may have the last copies.
 		sets, err := st.listSets()
 		if err != nil {
 			return err
