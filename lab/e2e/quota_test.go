@@ -80,5 +80,5 @@ func TestFullMailbox(t *testing.T) {
 	restart("1M", "")
 	run(guide.Block("message retry"))
 	awaitStored("waiting")
-	guide.CheckComplete("")
+	guide.CheckComplete("Find a message")
 }

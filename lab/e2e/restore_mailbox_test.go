@@ -16,8 +16,8 @@ import (
 	"mailraft/lab/page"
 )
 
-// The sections about IMAP, verify and the restore of a mailbox in docs/dovecot.md are used as they are printed. The
-// mailbox is lost twice, because an earlier resubmission must not keep a later one from sending mail.
+// The sections about IMAP and verify in docs/dovecot.md, and "Restore one mailbox" in docs/failover.md, are used as they are
+// printed. The mailbox is lost twice, because an earlier resubmission must not keep a later one from sending mail.
 func TestRestoreOneMailbox(t *testing.T) {
 	t.Parallel()
 	s := startAskedSite(t)
@@ -108,7 +108,8 @@ func startAskedSite(t *testing.T) *askedSite {
 	d, imaps := newDovecot(t), portOf(t, freePort(t))
 	d.users = pageUsers
 	s := &askedSite{d: d, password: filepath.Join(d.dir, "password")}
-	s.Page = page.Read(t, "dovecot").Replace("DB1", "DB2", "anna@", "ann@", "imaps://mbx1.example.org", "imaps://localhost:"+imaps,
+	s.Page = page.Read(t, "dovecot", "failover").Replace("DB1", "DB2", "anna@", "ann@",
+		"imaps://mbx1.example.org", "imaps://localhost:"+imaps,
 		"mailraft database copy set DB1 b --imap imaps://mbx2.example.org\n", "", `"mbx1.example.org"`, `"localhost"`,
 		"/etc/mailraft/imap.password", s.password, `# ca-file = "/etc/mailraft/mailbox-ca.pem"`, `ca-file = "`+d.dir+`/ca.pem"`,
 		"/etc/dovecot/mailraft-", d.dir+"/etc/mailraft-", "192.0.2.11", "127.0.0.1", "PASSWORD", masterPassword, "chown root:dovecot", "chown nobody")

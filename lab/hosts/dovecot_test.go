@@ -60,7 +60,7 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 		a.typeCommand(host, "systemctl restart dovecot && dovecot --version | grep ^"+version)
 	}
 	copyPackage(a.t, packageDir, a.mailboxHosts()...)
-	return &mailboxes{administrator: a, Page: page.Read(a.t, "dovecot")}
+	return &mailboxes{administrator: a, Page: page.Read(a.t, "dovecot", "failover", "everyday")}
 }
 
 func (m *mailboxes) setUpPair() {
@@ -126,7 +126,7 @@ func (m *mailboxes) failOver() {
 // goBack starts the first server, and returns to it.
 func (m *mailboxes) goBack() {
 	m.t.Helper()
-	blocks := m.Section("Return to the first server after a failure")
+	blocks := m.Section("A server has returned")
 	debianHosts(m.t, "", "start", mbx1)
 	m.awaitComplete("a")
 	m.awaitHealthy()

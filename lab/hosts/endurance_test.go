@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"mailraft/lab/bench"
-	"mailraft/lab/page"
 )
 
 // The site of docs/behind-postfix.md runs for a long time, while users work and servers fail. No received message may be lost
@@ -91,7 +90,7 @@ var servers = [2]struct{ host, name, copy string }{
 func startEndurance(t *testing.T, packageDir string) *endurance {
 	a := &administrator{t: t, hasWitness: true}
 	t.Cleanup(a.printLogs)
-	e := &endurance{site: &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}, users: newUsers(t)}
+	e := &endurance{site: &site{mailboxes: &mailboxes{administrator: a, Page: readSitePages(t)}}, users: newUsers(t)}
 	e.packages, e.team.accepted = packageDir, map[string]time.Time{}
 	e.build()
 	for _, server := range servers {

@@ -106,7 +106,12 @@ type site struct {
 func newSite(t *testing.T) *site {
 	a := &administrator{t: t, hasWitness: true}
 	t.Cleanup(a.printLogs)
-	return &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}
+	return &site{mailboxes: &mailboxes{administrator: a, Page: readSitePages(t)}}
+}
+
+// readSitePages reads the documents whose commands the administrator of a site types.
+func readSitePages(t *testing.T) *page.Page {
+	return page.Read(t, "behind-postfix", "failover", "everyday")
 }
 
 func (s *site) build() {

@@ -12,7 +12,7 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file knows the mail that the user of a history should have, and checks the promises of docs/dovecot.md:
+// This file knows the mail that the user of a history should have, and checks the promises of docs/failover.md:
 //
 //  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
 //  2. Deleted mail stays deleted.
