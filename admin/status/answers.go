@@ -11,17 +11,20 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
+// The status answers three questions: is mail accepted, is it delivered, and is it protected against the loss of a disk?
+// This file words the answers and the headline of a healthy boundary. Each problem that is found later may replace an
+// answer by a worse one (see judge.go).
+
 // singleDisk explains why the mail of a boundary with one member is not protected.
 const singleDisk = "Accepted mail is on a single disk, because the boundary has one member."
 
-// describeAnswers returns the answers to the three questions of the status (is mail accepted, delivered, protected?)
-// that hold if nothing is wrong. Each problem that is found later may replace them with worse answers. Tolerance is how
-// many more voters may fail.
+// describeAnswers returns the answers that hold if nothing is wrong.
 func (j *judgement) describeAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}
 	}
 
+	// Holders is the number of disks that have each message, and Tolerance the number of members that may still fail.
 	b := &j.Boundary
 	a := api.Answers{
 		Accepted:  yes(j.describeAccepted()),
@@ -39,6 +42,8 @@ func (j *judgement) describeAnswers() api.Answers {
 // describeHealthy returns the headline if nothing is wrong.
 func describeHealthy(st *api.Status) string {
 	text := "Mail flows. "
+
+	// A drained member was taken out of service on purpose. That is no fault, but the headline mentions it.
 	isAnyDrained := false
 	for _, m := range st.Members {
 		if m.State == api.MemberDraining || m.State == api.MemberDrained {
@@ -62,9 +67,9 @@ func describeHealthy(st *api.Status) string {
 // describeAccepted says which members accept mail, and how much.
 func (j *judgement) describeAccepted() string {
 	accepting, _ := j.findAccepting()
-	on := "on " + english.WordSeries(accepting, "and") + "."
+	where := "on " + english.WordSeries(accepting, "and") + "."
 	if n := len(accepting); n > 2 && n == j.Boundary.Voters {
-		on = fmt.Sprintf("on all %d members.", n)
+		where = fmt.Sprintf("on all %d members.", n)
 	}
 
 	rate := 0.0
@@ -73,35 +78,48 @@ func (j *judgement) describeAccepted() string {
 	}
 
 	if amount := describeAmount(rate, j.day.accepted, "message"); amount != "" {
-		return amount + ", " + on
+		return amount + ", " + where
 	}
-	return "Mail is accepted " + on
+	return "Mail is accepted " + where
 }
 
-// findAccepting returns the names of the voters that accept mail, and the running voters that refuse mail.
-// A witness never accepts mail. It counts as refusing if it cannot stand in.
-//
-// A member that has sent no report may only be slow, so it counts as accepting. But if it stays silent, or if
-// another member has no quorum at the same time, the silent member has probably failed, and is in neither list.
+// findAccepting returns the names of the members that accept mail, and the members that should accept mail but refuse it.
+// Members that are out of service, or that have probably failed, are in neither list.
 func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
-	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
-	noQuorum := slices.ContainsFunc(j.Checks, lacksQuorum) ||
-		slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
+	isQuorumInDoubt := j.anyMemberLacksQuorum()
+	ownCheckFails := slices.ContainsFunc(j.Checks, isFailed)
 
 	for i := range j.Members {
 		m := &j.Members[i]
 		isSelf := m.ID == j.Member.ID
-		staysSilent := j.reports[j.Member.ID].Unanswered[m.ID].Std() >= contactMax
+		unansweredFor := j.reports[j.Member.ID].Unanswered[m.ID].Std()
+
 		switch {
-		case m.Role == api.RoleNonVoter, m.State != api.MemberUp, noQuorum && !j.hasReplied(m), staysSilent:
-			// in neither list
-		case m.Refusal != nil, isSelf && slices.ContainsFunc(j.Checks, isFailed):
+		case m.Role == api.RoleNonVoter:
+			// A new member accepts mail only after it has got its vote.
+		case m.State != api.MemberUp:
+			// The member is down, drained or removed, so it is not expected to accept mail.
+		case unansweredFor >= contactMax:
+			// A member that misses one report may only be slow. This member has been silent for too long.
+		case isQuorumInDoubt && !j.hasReplied(m):
+			// A missing report together with a missing quorum means that the member has probably failed.
+		case m.Refusal != nil, isSelf && ownCheckFails:
+			// This includes a witness that could not store mail in place of a failed member.
 			refusing = append(refusing, m)
-		case !m.Witness:
+		case m.Witness:
+			// A witness votes, but has no SMTP clients.
+		default:
 			accepting = append(accepting, m.Name)
 		}
 	}
 	return accepting, refusing
+}
+
+// anyMemberLacksQuorum reports whether this member or another one refuses mail because it has no contact to a majority.
+func (j *judgement) anyMemberLacksQuorum() bool {
+	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
+	refusesForQuorum := func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) }
+	return slices.ContainsFunc(j.Checks, lacksQuorum) || slices.ContainsFunc(j.Members, refusesForQuorum)
 }
 
 func isFailed(c api.Check) bool { return !c.OK }
@@ -116,7 +134,7 @@ func (j *judgement) describeDelivered() (text string) {
 		text = amount + ". "
 	}
 
-	if j.Queue.Truncated {
+	if j.Queue.Truncated { // only the beginning of a very long queue was counted
 		text += "At least "
 	}
 	switch q := &j.Queue; {
@@ -145,6 +163,7 @@ func describeAmount(perSecond float64, lastDay uint64, noun string) string {
 	return ""
 }
 
+// formatRate returns a rate with one decimal, or from 10 on as a whole number.
 func formatRate(perSecond float64) string {
 	if perSecond >= 10 {
 		return humanize.Comma(int64(perSecond + 0.5))

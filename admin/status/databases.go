@@ -13,27 +13,31 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
+// This file finds the problems of mailbox databases. A database is a group of mailboxes, and a copy is a mailbox server
+// that stores the database. Only the active copy gets mail. If the active copy dies, mail waits until the leader or an
+// administrator activates another copy, which is a failover. So everything that prevents a failover is a problem, too.
+//
+// A copy is dead if a majority of the members finds that it does not answer, or stores nothing. The state of a database is
+// DatabaseDead if its active copy is dead but another copy is not, and DatabaseLost if all its copies are dead.
+//
+// Each problem has a line for the list of reasons, a headline, and commands that help (see problem in judge.go).
+
 // waitingIsDelivered is the effect of a remedy that lets a destination get mail again.
 const waitingIsDelivered = "The waiting mail is delivered at once."
 
-// judgeDatabases reports the problems of mailbox databases. If the active copy dies, mail waits until the leader or an
-// administrator activates another copy (a failover). So everything that prevents a failover is a problem, too.
-//
-// A copy is dead if a majority of the members finds that it does not answer or stores nothing. The state of a
-// database is DatabaseDead if its active copy is dead but another copy is not, and DatabaseLost if all are dead.
-// Only the leader knows why it has not replaced a dead active copy. It reports such a database as stuck.
+// judgeDatabases reports the problems of all mailbox databases.
 func (j *judgement) judgeDatabases() {
 	for i := range j.Databases {
 		d := &j.Databases[i]
-		if why := j.findObstacle(d); why != "" {
+		if why := j.explainWaitingMail(d); why != "" {
 			j.reportWaitingMail(d, why)
 		}
 
 		j.judgeSwitchover(d)
-		j.judgeSuspicion(d)
+		j.judgeSuspectedCopy(d)
 		j.judgeCopies(d)
 		j.judgeActivation(d)
-		j.judgeDoubts(d)
+		j.judgeMailKeptAside(d)
 
 		for _, c := range d.Copies {
 			j.judgeReplication(d, c)
@@ -41,27 +45,30 @@ func (j *judgement) judgeDatabases() {
 	}
 }
 
-// judgeSwitchover reports a planned activation that waits for the last run of the replication. This takes seconds,
-// but up to two minutes if the service is silent. Meanwhile the database gets no mail, and its users are kept out.
+// judgeSwitchover reports a switchover, which is a planned activation of another copy. It waits until the replication has
+// copied the users' last changes. That takes seconds, but up to two minutes if the replicating service is silent. Meanwhile the
+// database gets no mail, and its users cannot log in.
 func (j *judgement) judgeSwitchover(d *api.Database) {
-	if d.Switchover <= j.now {
+	deadline := d.Switchover // zero without a switchover
+	if deadline <= j.now {
 		return
 	}
 
-	left := formatSpan(d.Switchover.Sub(j.now))
+	left := formatSpan(deadline.Sub(j.now))
 	key := "database " + d.Name + ": a planned switch waits for the replication"
 	j.add(problem{
-		key:      key,
-		text:     key + ", for at most " + left,
-		headline: fmt.Sprintf("Mail and users of %s wait for a planned switch, for at most %s.", d.Name, left),
-		stopped:  []string{d.Name},
-		since:    unknownSince,
+		key:              key,
+		text:             key + ", for at most " + left,
+		headline:         fmt.Sprintf("Mail and users of %s wait for a planned switch, for at most %s.", d.Name, left),
+		stoppedDatabases: []string{d.Name},
+		stoppedSince:     unknownSince,
 		remedies: []remedy{advise("If the switch takes more than a few seconds, read the log of the service that synchronizes the copies",
 			"journalctl -u mailraft-dovecot")},
 	})
 }
 
-// findStuck returns the leader's explanation of why it has not replaced the dead active copy, which is empty if there is none.
+// findStuck returns the leader's explanation of why it has not replaced the dead active copy of a database. Only the leader
+// knows that. The result is empty if the leader has given no explanation.
 func (j *judgement) findStuck(d *api.Database) api.StuckDatabase {
 	for _, s := range j.LeaderView.Stuck {
 		if s.Database == d.Name {
@@ -71,13 +78,14 @@ func (j *judgement) findStuck(d *api.Database) api.StuckDatabase {
 	return api.StuckDatabase{}
 }
 
-// findObstacle returns why mail for a database waits until an administrator does something, or "".
-func (j *judgement) findObstacle(d *api.Database) string {
+// explainWaitingMail returns why the mail for a database waits until an administrator acts. It returns "" if the mail flows,
+// or will flow again by itself.
+func (j *judgement) explainWaitingMail(d *api.Database) string {
 	stuck := j.findStuck(d)
 	switch state := d.State(); {
 	case state == api.DatabaseLost:
 		return "no copy is healthy"
-	case state != api.DatabaseDead:
+	case state != api.DatabaseDead: // the active copy is not dead
 		return ""
 	case stuck.ActivationPending: // the leader will soon activate another copy by itself
 		return ""
@@ -93,19 +101,19 @@ func (j *judgement) findObstacle(d *api.Database) string {
 func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 	active := d.ActiveCopy()
 	p := problem{
-		key:      "database " + d.Name + ": its mail waits",
-		critical: true,
-		text:     fmt.Sprintf("database %s: its mail waits: %s", d.Name, why),
-		stopped:  []string{d.Name},
-		since:    active.Health.Since,
-		remedies: restartServer(active, waitingIsDelivered),
+		key:              "database " + d.Name + ": its mail waits",
+		critical:         true,
+		text:             fmt.Sprintf("database %s: its mail waits: %s", d.Name, why),
+		stoppedDatabases: []string{d.Name},
+		stoppedSince:     active.Health.Since,
+		remedies:         restartServer(active, waitingIsDelivered),
 	}
 
 	switch {
 	case d.State() == api.DatabaseDead:
 		p.headline = fmt.Sprintf("%s gets no mail, because %s %s, and no other copy was activated.",
 			d.Name, serverOf(active), faultOf(active))
-		p.remedies = append(p.remedies, useOtherCopy(d)...)
+		p.remedies = append(p.remedies, adviseOtherCopy(d)...)
 	case len(d.Copies) == 1:
 		p.headline = fmt.Sprintf("%s gets no mail, because its only server %s %s.", d.Name, serverOf(active), faultOf(active))
 	default: // all of several copies are dead
@@ -132,8 +140,8 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 	j.add(p)
 }
 
-// useOtherCopy returns the remedy to activate a healthy copy, or nothing if there is none.
-func useOtherCopy(d *api.Database) []remedy {
+// adviseOtherCopy returns the remedy to activate a healthy copy, or nothing if there is none.
+func adviseOtherCopy(d *api.Database) []remedy {
 	for _, c := range d.Copies {
 		if c.Name != d.Active && c.IsHealthy() {
 			return []remedy{advise("Or use copy "+c.Name, "mailraft database activate", d.Name, "--copy", c.Name).
@@ -149,69 +157,90 @@ func (j *judgement) isSuspended(d *api.Database) bool {
 	return slices.ContainsFunc(j.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(queue) })
 }
 
-// judgeCopies reports dead copies, and copies to which a failover would send too much mail. A failover sends the
-// mail that the new copy may lack again from the Safety Net, which keeps delivered mail. If nothing is known about
-// the copy, that is all of this mail, and Resends is set.
+// judgeCopies reports the problems of each copy of a database.
 func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
-		isUnfilled := c.Replication != nil && c.Replication.Unfilled // judgeReplication reports this
-		if c.Resends != nil && !isUnfilled {
-			j.add(problem{
-				key:  fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
-				text: d.DescribeResends(c.Copy, *c.Resends),
-				headline: fmt.Sprintf(
-					"A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.",
-					d.Name, c.Name),
-				remedies: adviseLive(d, c),
-			})
+		j.judgeFailoverCost(d, c)
+		if c.IsDead() && !j.isExplainedByServer(d, c) {
+			j.reportDeadCopy(d, c)
 		}
-		if !c.IsDead() || j.isExplainedByServer(d, c) {
-			continue
-		}
-
-		var p problem
-		which := "copy"
-		if c.Name == d.Active {
-			which = "active copy"
-			p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(c), faultOf(c))
-			p.stopped = []string{d.Name}
-			p.since = c.Health.Since
-			p.remedies = restartServer(c, waitingIsDelivered)
-		} else {
-			p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s runs on copy %s.",
-				c.Name, d.Name, serverOf(c), faultOf(c), d.Name, d.Active)
-			p.remedies = restartServer(c, fmt.Sprintf("%s stays on copy %s until you activate another one.", d.Name, d.Active))
-		}
-		subject := fmt.Sprintf("database %s: %s %s", d.Name, which, c.Name)
-		p.key = subject + " is dead"
-		p.text = fmt.Sprintf("%s has been dead for %s: %s", subject, j.formatAge(c.Health.Since), c.Health.Error)
-		j.add(p)
 	}
 }
 
-// isExplainedByServer reports whether a dead copy belongs to a site, where the problem of its server or member stands for it.
+// judgeFailoverCost reports a passive copy to which a failover would send far too much mail. The members keep delivered mail
+// for some days, in the Safety Net. A failover sends from there whatever the new copy may lack. If it is not known which mail
+// the copy has, the failover must send everything, and users may get days of mail twice.
+func (j *judgement) judgeFailoverCost(d *api.Database, c api.DatabaseCopy) {
+	wouldGetAllMail := c.Resends != nil
+	awaitsFirstFill := c.Replication != nil && c.Replication.Unfilled // it really lacks the mail, which judgeReplication reports
+	if !wouldGetAllMail || awaitsFirstFill {
+		return
+	}
+
+	j.add(problem{
+		key:  fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
+		text: d.DescribeResends(c.Copy, *c.Resends),
+		headline: fmt.Sprintf(
+			"A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.",
+			d.Name, c.Name),
+		remedies: adviseDeclaringLive(d, c),
+	})
+}
+
+// reportDeadCopy reports a dead copy. Mail stops only if it is the active one.
+func (j *judgement) reportDeadCopy(d *api.Database, c api.DatabaseCopy) {
+	var p problem
+	which := "copy"
+	if c.Name == d.Active {
+		which = "active copy"
+		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(c), faultOf(c))
+		p.stoppedDatabases = []string{d.Name}
+		p.stoppedSince = c.Health.Since
+		p.remedies = restartServer(c, waitingIsDelivered)
+	} else {
+		p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s runs on copy %s.",
+			c.Name, d.Name, serverOf(c), faultOf(c), d.Name, d.Active)
+		p.remedies = restartServer(c, fmt.Sprintf("%s stays on copy %s until you activate another one.", d.Name, d.Active))
+	}
+
+	subject := fmt.Sprintf("database %s: %s %s", d.Name, which, c.Name)
+	p.key = subject + " is dead"
+	p.text = fmt.Sprintf("%s has been dead for %s: %s", subject, j.formatAge(c.Health.Since), c.Health.Error)
+	j.add(p)
+}
+
+// isExplainedByServer reports whether another problem already names the cause of a dead copy, so that the status need not
+// list the copy again. That is possible if the host of the copy reports about its own programs (see site.go).
 func (j *judgement) isExplainedByServer(d *api.Database, c api.DatabaseCopy) bool {
-	x := j.findServer(d, c.Name)
+	srv := j.findServer(d, c.Name)
 	switch {
-	case x == nil:
+	case srv == nil:
+		// The host of this copy sends no reports.
 		return false
 	case storesNothing(c):
-		return x.Users == api.UsersFailed || x.Has(api.FindingDiskUnusable)
+		// The host knows two causes for that: Dovecot cannot look up its users, or the disk is unusable.
+		return srv.Users == api.UsersFailed || srv.Has(api.FindingDiskUnusable)
+	case srv.Active && srv.isMemberAway:
+		// The status says that the member on this host is down, but not yet that the mail of the database waits.
+		return false
+	default:
+		// The status names the fault of this Dovecot, or says that the member beside this passive copy is down.
+		return true
 	}
-	return !x.Active || !x.isAway // the problem of a member does not say that the mail of a database waits
 }
 
 // judgeActivation reports what delays or prevents the automatic activation of another copy.
 func (j *judgement) judgeActivation(d *api.Database) {
 	if stuck := j.findStuck(d); stuck.ActivationPending && d.State() == api.DatabaseDead {
 		key := "database " + d.Name + ": another copy will be activated"
-		j.warnAs(key, key+": "+stuck.Reason)
+		j.warnWithKey(key, key+": "+stuck.Reason)
 	}
 
-	// copyName is empty if the activation of all copies is suspended.
+	// An administrator can suspend automatic activation for the whole database, or for single copies.
+	const allCopies = ""
 	reportSuspension := func(s *api.Stop, copyName string) {
 		resume := mail.ShellCommand("mailraft database resume-activation", d.Name)
-		if copyName != "" {
+		if copyName != allCopies {
 			resume = mail.ShellCommand(resume, "--copy", copyName)
 		}
 		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
@@ -223,7 +252,7 @@ func (j *judgement) judgeActivation(d *api.Database) {
 	}
 
 	if d.Suspended != nil {
-		reportSuspension(d.Suspended, "")
+		reportSuspension(d.Suspended, allCopies)
 		return
 	}
 	for _, c := range d.Copies {

@@ -8,7 +8,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A small site gets no message in most seconds, so the status tells it how much mail there was in the last day.
+// A small site gets no message in most seconds, so a rate per second would nearly always be 0. The status then shows the mail
+// of the last day instead. The replicated state has one row of counts for each minute, and this file adds the rows up.
 
 // dayCount is the mail of the boundary in the last 24 hours.
 type dayCount struct {
@@ -25,16 +26,22 @@ type dayCounter struct {
 
 // countDay returns the mail of the 24 hours before the last minute that all members have reported.
 func (d *dayCounter) countDay(v *tables.View) dayCount {
-	const reportTime = 10 * time.Second
+	const reportTime = 10 * time.Second // the members need this long to report the counts of a minute
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if end := v.Tables.Applied().Time.Add(-reportTime).Truncate(time.Minute); end != d.end && end > 0 {
-		d.end, d.count = end, dayCount{}
-		for minute := range v.MailCounts(max(end.Add(-24*time.Hour), 0), end) {
-			d.count.accepted += minute.Accepted
-			d.count.delivered += minute.Delivered
-		}
+	end := v.Tables.Applied().Time.Add(-reportTime).Truncate(time.Minute)
+	isCounted := end == d.end
+	hasNoTimeYet := end <= 0 // no log entry was applied so far
+	if isCounted || hasNoTimeYet {
+		return d.count
+	}
+
+	d.end, d.count = end, dayCount{}
+	start := max(end.Add(-24*time.Hour), 0)
+	for minute := range v.MailCounts(start, end) {
+		d.count.accepted += minute.Accepted
+		d.count.delivered += minute.Delivered
 	}
 	return d.count
 }

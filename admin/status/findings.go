@@ -7,15 +7,17 @@ import (
 	"mailraft/internal/metric"
 )
 
-// This file shows the findings of a site's servers where the problems of the status do not reach: beside each server in the
-// console, before an activation, and in the metrics.
+// A site has two mailbox servers, each with Postfix, HAProxy and Dovecot. A service on each server tests these programs, and
+// reports each fault as a finding, such as "Postfix does not greet". servers.go turns the findings into problems of the status.
+// This file shows them in three other places: beside each server in the console, as warnings before an administrator moves the
+// users to a server, and in the metrics.
 
 // describeFinding returns a finding in words, without the name of its server.
 func describeFinding(f api.Finding) string {
 	return faultOfKind(f.Kind).text + mail.Prefix(": ", f.Detail)
 }
 
-// explainFindings sets Problems of each server.
+// explainFindings words the findings of each server as sentences, which the console shows.
 func explainFindings(servers []api.Server) {
 	for i := range servers {
 		for _, f := range servers[i].Findings {
@@ -28,16 +30,21 @@ func explainFindings(servers []api.Server) {
 // does not report.
 func ListActivationWarnings(v *tables.View, database, copy string, now mail.Time) (warnings []string) {
 	for _, r := range v.Servers(database) {
-		if r.Copy != copy || now.Sub(r.Reported) > silenceMax {
+		isOutdated := now.Sub(r.Reported) > silenceMax
+		if r.Copy != copy || isOutdated {
 			continue
 		}
 
+		// A failed lookup of users is a field of the report, and not one of its findings.
 		findings := r.Report.Findings
 		if r.Report.Users == api.UsersFailed {
 			findings = append([]api.Finding{{Kind: findingUsersFail, Detail: r.Report.UsersError}}, findings...)
 		}
+
+		// Users notice a program that fails, and an expired certificate. They do not notice a disk that is only nearly full.
 		for _, f := range findings {
-			if faultOfKind(f.Kind).condition.Value == api.ValueNo || f.Kind == api.FindingCertificateExpired {
+			breaksProgram := faultOfKind(f.Kind).condition.Value == api.ValueNo
+			if breaksProgram || f.Kind == api.FindingCertificateExpired {
 				warnings = append(warnings, "on the server of copy "+copy+", "+describeFinding(f))
 			}
 		}
@@ -46,6 +53,7 @@ func ListActivationWarnings(v *tables.View, database, copy string, now mail.Time
 }
 
 // writeServers writes the metrics of a site's servers. It leaves out the details of findings, which may name users.
+// The arguments of w.Gauge are the name, the help text, the value, and pairs of a label and its value.
 func writeServers(w metric.Writer, st *api.Status) {
 	for _, s := range st.Servers {
 		w.Gauge("server_active", "1 for the server of a site that has the users.",
@@ -79,6 +87,7 @@ func writeServers(w metric.Writer, st *api.Status) {
 		}
 	}
 
+	// The servers also compare their settings and users. There is no metric before the first comparison.
 	for _, d := range st.Databases {
 		if c := st.FindComparison(d.Name); c.At != 0 {
 			w.Gauge("server_differences", "Differences between the servers of a site that no administrator has accepted.",

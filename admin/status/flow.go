@@ -10,9 +10,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// describeFlow shows administrators where mail moves and where it is stuck: how much mail each member accepts
-// (In), and how much each destination gets (Out). Each member measures only its own deliveries, so describeFlow
-// adds up their reports. waiting has the number of waiting messages by destination.
+// The flow shows administrators where mail moves and where it is stuck. It has an inflow for each member, with the mail that the
+// member accepts, and an outflow for each destination. A destination is a mailbox database or another mail server, and has a
+// queue of its own.
+
+// describeFlow returns the flow of the whole boundary. waiting has the number of waiting messages by destination.
 func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting map[mail.QueueKey]int) api.Flow {
 	flow := api.Flow{In: []api.Inflow{}, Out: []api.Outflow{}}
 	out := map[mail.QueueKey]api.Outflow{}
@@ -20,6 +22,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 		out[queue] = api.Outflow{Queue: queue, Waiting: messages}
 	}
 
+	// Each member measures only its own deliveries, so add up the reports.
 	for i := range st.Members {
 		m := &st.Members[i]
 		if m.State == api.MemberRetired || m.Witness {
@@ -56,39 +59,46 @@ func inflowState(m *api.MemberInfo) api.FlowState {
 	return api.FlowUp
 }
 
-// addOutflows adds b, which one member delivers to a destination, to the sum a of other members. The worse state
-// counts. But if only some members cannot deliver, the destination is slow, and not down.
-func addOutflows(a, b api.Outflow) api.Outflow {
-	sum := a
-	sum.Queue = b.Queue
-	sum.Rate += b.Rate
-	sum.Note = cmp.Or(a.Note, b.Note)
-	if a.State != api.FlowDown && (b.State == api.FlowDown || b.State == api.FlowSlow) {
-		sum.State = b.State
+// addOutflows adds the deliveries of one member to the sum of the other members, for the same destination.
+func addOutflows(sum, member api.Outflow) api.Outflow {
+	sum.Queue = member.Queue
+	sum.Rate += member.Rate
+	sum.Note = cmp.Or(sum.Note, member.Note)
+
+	// The worse state counts.
+	memberHasTrouble := member.State == api.FlowDown || member.State == api.FlowSlow
+	if memberHasTrouble && sum.State != api.FlowDown {
+		sum.State = member.State
 	}
+
+	// But a destination that still gets mail from some members is only slow.
 	if sum.State == api.FlowDown && sum.Rate > 0 {
 		sum.State = api.FlowSlow
 	}
 	return sum
 }
 
-// judgeOutflow returns the state of a destination, and the reason or a remark. The first of these that applies counts:
-// an administrator has suspended it, there is no leader, it waits for a planned switch, the members report trouble with
-// it, or it is a mailbox database whose active copy is dead. Otherwise it is up, or "again" if its queue has delivered
-// mail that a resubmit request sends again. The remark then names that request or a recent failover.
+// judgeOutflow returns the state of a destination, and a note with the reason or a remark. The note may be empty.
 func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
-	d := st.FindDatabase(f.Queue.Database())
+	d := st.FindDatabase(f.Queue.Database()) // nil if the destination is no mailbox database
+
+	// First look for a reason why the mail does not flow.
 	switch {
 	case v.Settings().IsSuspended(f.Queue):
 		return api.FlowSuspended, ""
-	case st.Member.Leader == 0:
+	case st.Member.Leader == 0: // members deliver only while there is a leader
 		return api.FlowWaits, ""
-	case d != nil && d.Switchover > st.Now():
+	case d != nil && d.Switchover > st.Now(): // the database is being moved to another server
 		return api.FlowWaits, "planned switch"
-	case f.State == api.FlowDown || f.State == api.FlowSlow:
+	case f.State == api.FlowDown || f.State == api.FlowSlow: // as the members have reported
 		return f.State, f.Note
+	case d != nil && f.Rate == 0:
+		if fault := activeCopyError(d); fault != "" {
+			return api.FlowDown, fault
+		}
 	}
 
+	// The mail flows. A resubmit request sends delivered mail again, for example after a failover, and has a separate queue.
 	state = api.FlowUp
 	if f.Queue.Kind() == mail.QueueResubmit {
 		state = api.FlowAgain
@@ -97,23 +107,21 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 		return state, ""
 	}
 
-	if fault := activeCopyError(d); fault != "" && f.Rate == 0 {
-		return api.FlowDown, fault
-	}
-
+	// While a resubmit request for the database is open, the note names the request or the failover that has caused it.
 	for _, r := range st.Requests.Items {
 		switch {
 		case r.Database != d.Name:
+			continue
 		case state == api.FlowAgain:
 			return state, "request " + r.ID
-		case r.ID == d.Request: // the last failover is so recent that its mail is still being sent again
+		case r.ID == d.Request: // the request of the last failover
 			return state, "now on copy " + d.Active
 		}
 	}
 	return state, ""
 }
 
-// activeCopyError returns why the active copy of a database is dead, or "".
+// activeCopyError returns why the active copy of a database, the server that gets its mail, is dead. It returns "" if it is not.
 func activeCopyError(d *api.Database) string {
 	switch active := d.ActiveCopy(); {
 	case active.Name == "":

@@ -46,8 +46,10 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
 
 		_, err := netip.ParseAddr(strings.Trim(name, "[]"))
-		isPublicName := err != nil && strings.Contains(name, ".")
-		if isPublicName && !slices.ContainsFunc(r.Names, func(n string) bool { return strings.EqualFold(n, name) }) {
+		isAddress := err == nil
+		isPublicName := !isAddress && strings.Contains(name, ".")
+		isOurs := slices.ContainsFunc(r.Names, func(n string) bool { return strings.EqualFold(n, name) })
+		if isPublicName && !isOurs {
 			const format = "this is not the host %q; use its IP address, or add the name to http.names in the configuration"
 			http.Error(w, fmt.Sprintf(format, name), http.StatusMisdirectedRequest)
 			return
@@ -85,7 +87,9 @@ const catchUpTime = time.Second
 
 // serveActive replies to load balancers for IMAP, which send users only to the active copy. It catches up
 // with the leader first, because a member that was stopped or cut off may have missed an activation.
-// A passive copy has its own HTTP status (409), because only this answer may end the sessions of users.
+//
+// A load balancer may close the users' sessions with a copy that has become passive. It must not do that only because this
+// member has no quorum. So the two cases have different codes, 409 and 503.
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	ctx, cancel := context.WithTimeout(req.Context(), catchUpTime)
 	defer cancel()

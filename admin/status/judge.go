@@ -12,23 +12,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file turns the facts of a status into what an administrator needs during an outage: a headline,
-// the answers to a few questions (is mail accepted, delivered, protected?), and commands that help.
-// The judge... methods of the other files each add the problems of one subject. report then ranks them.
+// This file turns the facts of a status into what an administrator needs during an outage: a headline, commands that help,
+// and the answers to three questions. Is mail accepted? Is it delivered? Is it protected against the loss of a disk?
+//
+//  1. The judgement begins with the answers of a healthy boundary.
+//  2. The judge… methods, which are in the other files, each add the problems of one subject. A problem can make answers worse.
+//  3. writeVerdict ranks the problems. The worst problem gives the headline, and the worst answer to each question counts.
 
 // problem is a fault of the boundary with its remedies.
 type problem struct {
-	critical   bool      // some mail is not accepted or delivered now, or may be lost
-	text       string    // one line for Status.Reasons
-	key        string    // names the problem for alerts, if text has parts that change while the problem lasts
-	headline   string    // the fault and its effect on mail, in full sentences; if it is empty, text is used
-	stopped    []string  // databases that get no mail because of the problem
-	since      mail.Time // since when these databases get no mail
-	remedies   []remedy  // the most likely remedy first
-	lastResort []remedy  // remedies that may lose mail
+	critical bool   // some mail is not accepted or delivered now, or may be lost
+	text     string // one line for Status.Reasons
+	key      string // names the problem for alerts, if text has parts that change while the problem lasts
+	headline string // the fault and its effect on mail, in full sentences; if it is empty, text is used
 
-	accepted, delivered, protected api.StatusAnswer // empty unless the problem changes the answer
-	readable                       api.StatusAnswer // only ranks the problem; site.go gives this answer
+	remedies   []remedy // the most likely remedy first
+	lastResort []remedy // remedies that may lose mail
+
+	// The answers that the status must give because of the problem. An answer is empty if the problem does not affect it.
+	acceptance api.StatusAnswer // Is mail accepted?
+	delivery   api.StatusAnswer // Is mail delivered?
+	protection api.StatusAnswer // May a disk fail without loss of mail?
+	mailAccess api.StatusAnswer // Can users read their mail? It only ranks the problem, because site.go gives this answer.
+
+	// The databases that get no mail because of the problem, and since when. answerForStopped derives delivery from them.
+	stoppedDatabases []string
+	stoppedSince     mail.Time
 }
 
 // health returns the health of a boundary that has only this problem.
@@ -47,7 +56,10 @@ func advise(label, command string, words ...string) remedy {
 	return remedy{Label: label, Command: mail.ShellCommand(command, words...)}
 }
 
-// on returns the remedy for one host.
+// anyHost is the host of a remedy that can be run on any host.
+const anyHost = ""
+
+// on returns the remedy with the host on which it must be run.
 func (r remedy) on(host string) remedy {
 	r.Host = host
 	return r
@@ -62,16 +74,25 @@ func (r remedy) withEffect(effect string) remedy {
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
 	params.Params
-	reports     map[mail.MemberID]api.MemberReport // it lacks the members that have not replied
-	day         dayCount                           // mail of the last 24 hours
-	peers       []tables.Peer                      // clients of the API
-	awaited     []string                           // members that a recovery has shut out, and that may still join again
-	filling     map[mail.MemberID]bool             // these new members still fetch the delivered mail of their shard
-	suspensions []tables.Suspension                // operators have suspended these queues
-	waiting     map[string]int                     // it counts the active messages of each database
-	notices     stuckNotices                       // that notice-next-hop has not accepted
-	siteRecords map[string]siteRecords             // by database; it lacks those whose servers do not report
-	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
+
+	// About the members.
+	reports   map[mail.MemberID]api.MemberReport // it lacks the members that have not replied
+	isFilling map[mail.MemberID]bool             // true for a new member that is still fetching the older mail
+
+	// awaitedMembers names the members that were left behind when the boundary was recovered from the loss of a majority.
+	// Their disks may have mail that no other disk has, so the boundary waits for them to join again.
+	awaitedMembers []string
+
+	// About the mail.
+	day               dayCount            // mail of the last 24 hours
+	suspensions       []tables.Suspension // queues that administrators have suspended
+	waitingByDatabase map[string]int      // number of undelivered messages
+	notices           stuckNotices        // bounces that cannot be sent
+	largestClients    []tables.Stored     // SMTP clients by the size of their mail; nil unless disk space is short
+
+	// About other hosts.
+	peers       []tables.Peer          // clients of the API
+	siteRecords map[string]siteRecords // reports of mailbox servers, by database; it lacks those whose servers do not report
 }
 
 // judgement collects the problems of a boundary.
@@ -79,8 +100,8 @@ type judgement struct {
 	facts
 	*api.Status                // the status has the other facts, and gets the verdict
 	self        api.MemberInfo // the member that replies; empty if the state does not have it yet
-	shards      []api.Shard
-	sites       []*site
+	shards      []api.Shard    // groups of members that store the same mail
+	sites       []*site        // databases whose mailbox servers report
 	now         mail.Time
 	problems    []problem
 }
@@ -91,25 +112,32 @@ func judge(st *api.Status, f facts) {
 	j.sites = j.describeSites()
 	base := j.describeAnswers()
 
+	// Does the boundary work at all?
 	switch {
 	case st.Boundary.Opened:
+		// This is the usual case. Enough members have joined, so SMTP is open.
 		j.judgeQuorum()
 		j.judgeAcceptance()
 		j.limitToOwnView()
-	case f.reports[st.Member.ID].SetBack: // it has put its damaged state aside
+	case f.reports[st.Member.ID].SetBack:
+		// The boundary only looks new, because this member has put its damaged state aside and waits for a fresh one.
 		text := st.Member.Name + " accepts and delivers no mail until it has the state again. Ask another member."
 		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
 		base = api.Answers{Accepted: notHere, Delivered: notHere, Protected: notHere}
-		j.add(problem{critical: true, text: text, accepted: notHere, delivered: notHere, protected: notHere})
+		j.add(problem{critical: true, text: text, acceptance: notHere, delivery: notHere, protection: notHere})
 	default:
+		// The boundary is new, and waits for more members.
 		base = j.judgeSetup()
 	}
 
+	// The reports of the members are up to date even without a leader.
 	j.judgeMembers()
 	j.judgeReports()
 	j.judgeSettings()
 	j.judgeStates()
-	if st.Member.Leader != 0 { // otherwise the rest of the state may be old, and cannot be changed
+
+	// The rest comes from the replicated state. Without a leader that state may be old, and no remedy could change it.
+	if st.Member.Leader != 0 {
 		j.judgeContacts()
 		j.judgeClocks()
 		j.judgeBoundary()
@@ -120,8 +148,8 @@ func judge(st *api.Status, f facts) {
 	}
 
 	j.answerForSites(&base)
-	j.judgeReadiness(base.Failover)
-	j.report(base)
+	j.judgeFailoverReadiness(base.Failover)
+	j.writeVerdict(base)
 }
 
 // add adds a problem, unless it is known already.
@@ -136,15 +164,15 @@ func (j *judgement) warn(text string, remedies ...remedy) {
 	j.add(problem{text: text, remedies: remedies})
 }
 
-// warnAs adds a problem that changes no answer, and whose text has counts or ages. Alerts recognize the
+// warnWithKey adds a problem that changes no answer, and whose text has counts or ages. Alerts recognize the
 // problem by its key.
-func (j *judgement) warnAs(key, text string, remedies ...remedy) {
+func (j *judgement) warnWithKey(key, text string, remedies ...remedy) {
 	j.add(problem{key: key, text: text, remedies: remedies})
 }
 
-// warnOf adds a problem that a member reports only as a text.
-func (j *judgement) warnOf(member, text string, remedies ...remedy) {
-	j.warnAs(member+": "+stablePart(text), member+": "+text, remedies...)
+// warnForMember adds a problem that a member has reported only as a text, and derives a key from that text.
+func (j *judgement) warnForMember(member, text string, remedies ...remedy) {
+	j.warnWithKey(member+": "+stablePart(text), member+": "+text, remedies...)
 }
 
 // stablePart returns a key for a problem that another component reports only as a text, such as an error
@@ -161,9 +189,9 @@ func stablePart(text string) string {
 // actionsMax limits the remedies in a status. Further remedies appear when the first problems are solved.
 const actionsMax = 5
 
-// report writes the results into the status, with the worst problem first. base has the answers that
+// writeVerdict writes the results into the status, with the worst problem first. base has the answers that
 // hold without any problem.
-func (j *judgement) report(base api.Answers) {
+func (j *judgement) writeVerdict(base api.Answers) {
 	j.answerForStopped()
 	slices.SortStableFunc(j.problems, func(a, b problem) int {
 		return cmp.Or(b.health()-a.health(), b.severity()-a.severity())
@@ -176,9 +204,9 @@ func (j *judgement) report(base api.Answers) {
 	for _, p := range j.problems {
 		st.Reasons = append(st.Reasons, p.text)
 		st.Problems[cmp.Or(p.key, p.text)] = p.text
-		worsen(&st.Answers.Accepted, p.accepted)
-		worsen(&st.Answers.Delivered, p.delivered)
-		worsen(&st.Answers.Protected, p.protected)
+		replaceIfWorse(&st.Answers.Accepted, p.acceptance)
+		replaceIfWorse(&st.Answers.Delivered, p.delivery)
+		replaceIfWorse(&st.Answers.Protected, p.protection)
 	}
 	st.Actions = j.chooseActions()
 	st.Warnings = j.findWarnings()
@@ -193,7 +221,8 @@ func (j *judgement) report(base api.Answers) {
 
 	worst := j.problems[0]
 	st.Health = api.HealthName(worst.health())
-	st.Headline.Value = severities[max(worst.severity(), slices.Index(severities, api.ValueWarn))]
+	leastSeverity := slices.Index(severities, api.ValueWarn) // even if the problem changes no answer
+	st.Headline.Value = severities[max(worst.severity(), leastSeverity)]
 	headline := j.describeFailovers() + cmp.Or(worst.headline, sentence(worst.text))
 	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // replies of servers may have several lines
 }
@@ -207,12 +236,14 @@ func (j *judgement) chooseActions() (actions []api.Action) {
 		rank    int // index in the remedies of that problem
 	}
 
+	// Collect the remedies. Several problems may suggest the same command, which is listed once.
 	var all []candidate
 	var lastResort []remedy
 	for i, p := range j.problems {
 		lastResort = append(lastResort, p.lastResort...)
 		for rank, a := range p.remedies {
-			if !slices.ContainsFunc(all, func(b candidate) bool { return a.Command == b.Command && a.Host == b.Host }) {
+			isSame := func(b candidate) bool { return a.Command == b.Command && a.Host == b.Host }
+			if !slices.ContainsFunc(all, isSame) {
 				all = append(all, candidate{remedy: a, problem: i, rank: rank})
 			}
 		}
@@ -239,13 +270,13 @@ var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo
 // severityOf returns the index of an answer in severities. It is negative for an empty answer.
 func severityOf(a api.StatusAnswer) int { return slices.Index(severities, a.Value) }
 
-// severity returns the index in severities of the worst answer, which is the best value if the problem changes none.
+// severity returns the index in severities of the worst answer of the problem, or 0 if the problem changes no answer.
 func (p *problem) severity() int {
-	return max(0, severityOf(p.accepted), severityOf(p.delivered), severityOf(p.protected), severityOf(p.readable))
+	return max(0, severityOf(p.acceptance), severityOf(p.delivery), severityOf(p.protection), severityOf(p.mailAccess))
 }
 
-// worsen replaces the answer a with the answer by, if by is worse.
-func worsen(a *api.StatusAnswer, by api.StatusAnswer) {
+// replaceIfWorse replaces the answer a with the answer by, if by is worse.
+func replaceIfWorse(a *api.StatusAnswer, by api.StatusAnswer) {
 	if severityOf(by) > severityOf(*a) {
 		*a = by
 	}
@@ -259,17 +290,29 @@ func sentence(text string) string {
 	return strings.TrimSuffix(text, ".") + "."
 }
 
-// unknownSince is the time of an answer whose beginning the state does not record. memory fills it in.
+// unknownSince is the time of an answer whose beginning the state does not record. answerHistory fills it in.
 const unknownSince = 0
 
-// no returns the answer "No", which text explains.
-func no(since mail.Time, text string) api.StatusAnswer {
+// answerNo returns the answer "No", which text explains.
+func answerNo(since mail.Time, text string) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueNo, Short: "No", Since: since, Text: text}
 }
 
-// yesBut returns the answer "Yes, but", followed by the exception what, which may be empty.
-func yesBut(what string, since mail.Time, text string) api.StatusAnswer {
-	return api.StatusAnswer{Value: api.ValueWarn, Short: strings.TrimSuffix("Yes, but "+what, " "), Since: since, Text: text}
+// answerDegraded returns the answer "Yes, but", for something that works and needs attention. text says why.
+func answerDegraded(since mail.Time, text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueWarn, Short: "Yes, but", Since: since, Text: text}
+}
+
+// answerPartly is like answerDegraded, but names the limit in the short answer, as in "Yes, but not on m1".
+func answerPartly(limit string, since mail.Time, text string) api.StatusAnswer {
+	a := answerDegraded(since, text)
+	a.Short += " " + limit
+	return a
+}
+
+// answerUnknown returns the answer to a question that the boundary cannot answer now.
+func answerUnknown(text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueNone, Short: "Unknown", Text: text}
 }
 
 func (j *judgement) formatAge(t mail.Time) string { return formatSpan(j.now.Sub(t)) }

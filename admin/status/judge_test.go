@@ -241,7 +241,7 @@ func TestDatabaseJudgement(t *testing.T) {
 // Of a very long queue, only a part is counted.
 func TestPartOfWaitingMailIsNotReportedAsAll(t *testing.T) {
 	st := api.Status{Queue: api.QueueTotals{Truncated: true}, Databases: []api.Database{{Name: "DB1"}, {Name: "DB2"}}}
-	j := judgement{facts: facts{waiting: map[string]int{"DB1": queueScanMax}}, Status: &st}
+	j := judgement{facts: facts{waitingByDatabase: map[string]int{"DB1": queueScanMax}}, Status: &st}
 	st.Queue.Messages = queueScanMax
 	if got, want := j.describeDelivered(), "At least 50,000 messages are in the queue."; got != want {
 		t.Errorf("%q, want %q", got, want)

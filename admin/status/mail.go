@@ -14,23 +14,19 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file finds the problems that delay accepted mail or may lose it: destinations that accept nothing,
-// suspended queues, messages that are stuck, and risks of the boundary as a whole. The problems become part of
-// the status, see judge.go.
+// This file finds the problems that delay accepted mail, or may lose it: destinations that accept nothing, suspended queues,
+// and messages that are stuck. A destination is a mailbox database or another mail server, and has a queue of its own. A member
+// reports a destination as unusable while all its attempts to deliver there fail.
+//
+// Each problem has a line for the list of reasons, and commands that help. It can also make the answer to a question of the
+// status worse, such as "Is mail delivered?" (see problem in judge.go).
 
-// Problems of the boundary that are reported only after some time, or some time in advance.
+// Short delays are normal, so they are reported only after these times.
 const (
-	clockOffsetMax = 5 * time.Second      // clocks with a larger offset are ignored when members agree on the time
-	caWarnTime     = 365 * 24 * time.Hour // before the CA expires; certificates issued later expire with it
-	rotationMax    = time.Hour            // for one step of a rotation of the CA
-	unusableMax    = 15 * time.Minute     // for a destination without deliveries, such as a server that restarts
-	waitingMax     = 45 * time.Second     // for mail of one member that waits for a database, see judgeWaiting
-	refusalMax     = 8 * 24 * time.Hour   // for a refused import that was not repeated; most are repeated every day or week
-	overdueMax     = 15 * time.Minute     // until a message that is due for a database is attempted
+	unusableMax = 15 * time.Minute // for a destination without deliveries, such as a server that restarts
+	waitingMax  = 45 * time.Second // for the mail of one member that waits for a database, see judgeWaiting
+	overdueMax  = 15 * time.Minute // until a message that is due for a database is attempted
 )
-
-// clientLife is how long the certificate of a client is valid. A test compares it with pki.ClientLife.
-const clientLife = 365 * 24 * time.Hour
 
 // Commands of several remedies.
 const (
@@ -58,7 +54,13 @@ func (j *judgement) judgeMail() {
 	j.judgeWaiting()
 	j.judgeQueue()
 	j.judgeImports()
+	j.judgeRequests()
+	j.judgeExpiryPause()
+}
 
+// judgeRequests reports resubmit requests that wait for a member. Such a request sends delivered mail again, and needs a
+// running member that still has the content (the bytes) of each message.
+func (j *judgement) judgeRequests() {
 	for _, r := range j.Requests.Items {
 		for _, w := range r.Waiting {
 			p := problem{key: "resubmissions wait for " + w.Member, text: describeWait(r.ID, w)}
@@ -68,18 +70,23 @@ func (j *judgement) judgeMail() {
 			j.add(p)
 		}
 	}
+}
 
-	if h := j.SafetyNet.ExpiryPause; h != nil {
-		j.warnAs("nothing in the Safety Net expires", fmt.Sprintf(
+// judgeExpiryPause reports that the Safety Net, which keeps delivered mail for a failover, deletes nothing at present. After a
+// long outage a failover may still need the old mail, so the mail stays until the active copies are known to be healthy.
+func (j *judgement) judgeExpiryPause() {
+	if pause := j.SafetyNet.ExpiryPause; pause != nil {
+		j.warnWithKey("nothing in the Safety Net expires", fmt.Sprintf(
 			"nothing in the Safety Net expires: there was no quorum from %s to %s, "+
 				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
-			h.From, h.Until, strings.Join(h.Databases, ", "), h.Ends))
+			pause.From, pause.Until, strings.Join(pause.Databases, ", "), pause.Ends))
 	}
 }
 
-// giveUpAwaited returns the command that ends the wait for the disk of a member that a recovery has shut out.
+// giveUpAwaited returns the last resort for missing content. After a recovery from the loss of a majority, the boundary waits
+// for the disks of the lost members, because they may have that content. The commands end this wait.
 func (j *judgement) giveUpAwaited() (remedies []remedy) {
-	for _, name := range j.awaited {
+	for _, name := range j.awaitedMembers {
 		remedies = append(remedies,
 			advise("Only if the disk of "+name+" will never return, give it up", "mailraft boundary remove", name).
 				withEffect("Asks for consent. Mail that only this disk has then counts as lost."))
@@ -98,110 +105,16 @@ func describeWait(request string, w api.RequestWait) string {
 		"let the other deliveries finish, and then run: mailraft resubmit cancel " + request
 }
 
-// judgeBoundary reports what remains to do after a restore or a loss of disks, a protection that is
-// switched off, and a certificate authority (CA) that needs attention.
-func (j *judgement) judgeBoundary() {
-	b := &j.Boundary
-	if b.Restored.Suspended() {
-		text := "Nothing is delivered until you resume all queues, because the boundary was restored from a backup."
-		j.add(problem{
-			critical: true,
-			text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues",
-				b.Restored.BackupTime),
-			headline:  text,
-			delivered: no(unknownSince, text),
-			remedies:  []remedy{advise("Start to deliver", resumeAll)},
-		})
-	}
-
-	if r := b.Rollback; r != nil && r.Confirmed == 0 {
-		j.warnAs("accepted mail may be missing",
-			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks",
-				r.From, r.Until),
-			advise("If you have a newer disk, send its mail", "mailraft salvage DIR"),
-			advise("Otherwise end this warning", "mailraft boundary confirm-loss"))
-	}
-
-	if b.Lost > 0 {
-		text := "no member has the content of " + english.Plural(b.Lost, "message", "")
-		j.add(problem{
-			key:      "the content of messages is lost",
-			text:     text,
-			headline: sentence(text + ", because the disks that had it were lost or damaged"),
-			remedies: []remedy{salvageContent, listMessages(api.StateLost)},
-		})
-	}
-
-	if !b.Protected {
-		text := "Other members do not store new mail, because shadow-redundancy-enabled is false."
-		j.add(problem{
-			text:      "UNPROTECTED: shadow-redundancy-enabled is false",
-			headline:  text,
-			protected: no(unknownSince, text),
-			remedies:  []remedy{advise("Protect mail again", "mailraft config set shadow-redundancy-enabled=true")},
-		})
-	}
-
-	replaceCA := advise("Replace the CA", "mailraft boundary ca rotate")
-	showRotation := advise("See what the rotation waits for", "mailraft boundary ca show")
-	if b.StolenMember != "" {
-		next := replaceCA
-		if b.CARotationSince != 0 {
-			next = showRotation
-		}
-		j.warn(fmt.Sprintf("the thief of %s can make certificates until the CA is replaced", b.StolenMember), next)
-	}
-
-	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
-		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
-	}
-
-	for _, p := range j.peers {
-		j.judgePeer(p)
-	}
-
-	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
-		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", showRotation)
-	}
-}
-
-// judgePeer reports the certificate of a client or a mailbox server that expires soon. They renew it long
-// before, unless they are not used. With an expired certificate they cannot connect, and so cannot report it.
-func (j *judgement) judgePeer(p tables.Peer) {
-	subject := "client " + p.Name
-	renew := advise("Use it once on its host, which renews it", "mailraft --addr HOST:PORT --identity DIR status")
-	if p.Role == tables.RoleMailbox {
-		subject = "mailbox server " + p.Name
-		renew = advise("See why its service does not report", "journalctl -u mailraft-dovecot")
-	}
-
-	end := max(p.Joined, p.Renewed).Add(clientLife)
-	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
-	if j.now > end {
-		j.warn(subject+": its certificate has expired", advise("Remove it; if you need it, enroll it again", remove))
-	} else if end.Sub(j.now) < certWarnTime {
-		j.warn(subject+": its certificate expires at "+end.String(), renew, advise("Or remove it", remove))
-	}
-}
-
-// judgeImports reports imports of the directory that were refused because they need the consent of an
-// administrator. Until the import is repeated, its new addresses are missing.
-func (j *judgement) judgeImports() {
-	for _, r := range j.RefusedImports {
-		if j.now.Sub(r.At) < refusalMax {
-			key := "the import of " + r.Source + " changed nothing"
-			j.warnAs(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
-		}
-	}
-}
-
-// judgeDestinations reports destinations that accept no mail. Only mailbox databases are critical, because
-// other servers may belong to strangers.
+// judgeDestinations reports destinations that have long accepted no mail from this member, and get none from other members
+// either. Only mailbox databases are critical, because other servers may belong to strangers.
 func (j *judgement) judgeDestinations() {
 	for _, u := range j.Member.Unusable {
-		isLasting := j.Time.Sub(u.Since) >= unusableMax && !j.getsMail(u.Queue)
-		if !isLasting || j.explainsNotices(u.Queue) {
+		isLasting := j.Time.Sub(u.Since) >= unusableMax
+		if !isLasting || j.getsMail(u.Queue) {
 			continue
+		}
+		if j.isStuckNoticeHop(u.Queue) {
+			continue // judgeNotices has reported this server
 		}
 
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
@@ -216,12 +129,12 @@ func (j *judgement) judgeDestinations() {
 
 		p.remedies = []remedy{seeWaiting}
 		if d := j.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
-			if j.explainsDelivery(d) {
-				continue
+			if j.serverFaultStopsDelivery(d) {
+				continue // judgeSites has reported the cause
 			}
 			p.critical = true
-			p.stopped = []string{d.Name}
-			p.since = u.Since
+			p.stoppedDatabases = []string{d.Name}
+			p.stoppedSince = u.Since
 			if active := d.ActiveCopy(); active.Name != "" {
 				p.remedies = append(restartServer(active, waitingIsDelivered), p.remedies...)
 			}
@@ -242,38 +155,44 @@ func (j *judgement) getsMail(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(j.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
 }
 
-// judgeWaiting reports each member whose mail waits for a destination, unless another problem says that no
-// member delivers there. It does not wait for unusableMax if the destination is a database, or if others deliver there.
+// judgeWaiting reports each member that cannot deliver to a destination, for example because a firewall blocks only this
+// member. Every member delivers its own messages, so those messages wait even while other members deliver theirs.
 func (j *judgement) judgeWaiting() {
 	for _, m := range j.Members {
 		for _, u := range j.reports[m.ID].Unusable {
-			if j.explainsNotices(u.Queue) {
+			if j.isStuckNoticeHop(u.Queue) {
 				continue
 			}
 
-			key := unusableKey(m.Name, u.Queue)
-			isExplained := func(p problem) bool { return p.key == key || slices.Contains(p.stopped, u.Queue.Database()) }
+			// A server of strangers may be down for a while. Our own database, or a server that other members reach, should not be.
 			limit := unusableMax
 			if u.Queue.Kind() == mail.QueueDatabase || j.getsMail(u.Queue) {
 				limit = waitingMax
 			}
-			if j.Time.Sub(u.Since) >= limit && !slices.ContainsFunc(j.problems, isExplained) {
-				j.warnAs(key, fmt.Sprintf("%s: %s has accepted no mail from it for %s", m.Name, u.Name, j.formatAge(u.Since)), seeWaiting)
+			if j.Time.Sub(u.Since) < limit {
+				continue
+			}
+
+			key := unusableKey(m.Name, u.Queue)
+			saysTheSame := func(p problem) bool { return p.key == key || slices.Contains(p.stoppedDatabases, u.Queue.Database()) }
+			if !slices.ContainsFunc(j.problems, saysTheSame) {
+				text := fmt.Sprintf("%s: %s has accepted no mail from it for %s", m.Name, u.Name, j.formatAge(u.Since))
+				j.warnWithKey(key, text, seeWaiting)
 			}
 		}
 	}
 }
 
-// answerForStopped sets the answer of each problem that stops databases. It names the databases of all
-// these problems, because together they may be all databases of the boundary.
+// answerForStopped answers "Is mail delivered?" for the problems that stop the mail of databases. All these problems get the
+// same answer. One problem alone would say "Yes, but not to DB1", although together they may stop every database.
 func (j *judgement) answerForStopped() {
 	var databases []string
 	var since mail.Time
 	for _, p := range j.problems {
-		if len(p.stopped) > 0 {
-			databases = append(databases, p.stopped...)
-			if since == 0 || p.since < since {
-				since = p.since
+		if len(p.stoppedDatabases) > 0 {
+			databases = append(databases, p.stoppedDatabases...)
+			if since == 0 || p.stoppedSince < since {
+				since = p.stoppedSince
 			}
 		}
 	}
@@ -282,8 +201,8 @@ func (j *judgement) answerForStopped() {
 	databases = slices.Compact(databases)
 
 	for i := range j.problems {
-		if p := &j.problems[i]; len(p.stopped) > 0 {
-			p.delivered = j.deliveredExcept(since, databases)
+		if p := &j.problems[i]; len(p.stoppedDatabases) > 0 {
+			p.delivery = j.deliveredExcept(since, databases)
 		}
 	}
 }
@@ -292,7 +211,7 @@ func (j *judgement) answerForStopped() {
 func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.StatusAnswer {
 	waiting := 0
 	for _, name := range databases {
-		waiting += j.waiting[name]
+		waiting += j.waitingByDatabase[name]
 	}
 	names := english.WordSeries(databases, "and")
 	text := fmt.Sprintf("New mail for %s waits.", names)
@@ -304,9 +223,10 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 	}
 
 	if len(databases) == len(j.Databases) {
-		return no(since, text)
+		return answerNo(since, text)
 	}
 
+	// Claim that all other mail is delivered only if no other destination is in trouble.
 	isDelayed := func(f api.Outflow) bool {
 		flows := f.State == api.FlowUp || f.State == api.FlowAgain
 		return !flows && !slices.Contains(databases, f.Queue.Name())
@@ -318,20 +238,25 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 	if len(databases) > 2 { // the answer must be short, and its explanation lists the names
 		names = english.Plural(len(databases), "database", "")
 	}
-	return yesBut("not to "+names, since, text)
+	return answerPartly("not to "+names, since, text)
 }
 
 // judgeQueue reports messages that are stuck, or that are less protected than they should be.
 func (j *judgement) judgeQueue() {
 	q := &j.Queue
-	if until := j.Boundary.GraceUntil; q.Oldest != 0 && q.Oldest.Add(j.MessageExpirationTimeout) < until {
-		j.warnAs("old mail gets more attempts",
+
+	// After an outage, mail that has become too old gets a grace period, so that it is not returned without a fair attempt.
+	until := j.Boundary.GraceUntil
+	needsGrace := q.Oldest != 0 && q.Oldest.Add(j.MessageExpirationTimeout) < until
+	if needsGrace {
+		j.warnWithKey("old mail gets more attempts",
 			fmt.Sprintf("queued mail has become too old during an outage or a jump of the time; it is tried until %s, and then returned", until),
 			advise("See which mail waits, and why", listQueues))
 	}
 
+	// A message is poison if it has caused internal errors.
 	if q.Poison > 0 {
-		j.warnAs("messages are set aside as poison",
+		j.warnWithKey("messages are set aside as poison",
 			countMessages(q.Poison, "is", "are")+" set aside as poison", listMessages(api.StatePoison))
 	}
 
@@ -340,43 +265,56 @@ func (j *judgement) judgeQueue() {
 		j.add(problem{
 			key:        "messages wait for their content",
 			text:       text,
-			delivered:  yesBut("", unknownSince, sentence(text)),
+			delivery:   answerDegraded(unknownSince, sentence(text)),
 			remedies:   []remedy{listMessages(api.StateWaiting), salvageContent},
 			lastResort: j.giveUpAwaited(),
 		})
 	}
 
 	if q.Unrouted > 0 {
-		j.warnAs("messages have no destination",
+		j.warnWithKey("messages have no destination",
 			countMessages(q.Unrouted, "waits", "wait")+" because a mailbox or domain is not in the directory any more",
 			listMessages(api.StateUnrouted))
 	}
 
+	j.judgeUnprotectedMail()
+	j.judgeOverdueMail()
+}
+
+// judgeUnprotectedMail reports queued messages that the failure of one member could delay or lose. It reports none while
+// replication is switched off, which is a problem of its own.
+func (j *judgement) judgeUnprotectedMail() {
+	q := &j.Queue
 	reportUnprotected := func(n int, state api.State, predicate string) {
 		if n > 0 && j.Boundary.Protected {
 			text := english.Plural(n, "message", "") + " " + predicate
 			j.add(problem{
-				key:       "messages have the state " + string(state),
-				text:      text,
-				protected: yesBut("", unknownSince, sentence(text)),
-				remedies:  []remedy{listMessages(state)},
+				key:        "messages have the state " + string(state),
+				text:       text,
+				protection: answerDegraded(unknownSince, sentence(text)),
+				remedies:   []remedy{listMessages(state)},
 			})
 		}
 	}
+
 	// The shadow server of a message is the member that takes over its delivery after a failure.
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
 	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
+}
 
-	// Overdue mail is a problem of its own only if no other problem explains it.
-	explainsDelay := func(p problem) bool { return p.delivered.Value != "" || len(p.stopped) > 0 }
+// judgeOverdueMail reports messages that should have been attempted long ago, although no error is known. It must run after
+// the other problems of delivery were added, because it reports only a delay that none of them explains.
+func (j *judgement) judgeOverdueMail() {
+	q := &j.Queue
+	explainsDelay := func(p problem) bool { return p.delivery.Value != "" || len(p.stoppedDatabases) > 0 }
 	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, explainsDelay) {
 		text := fmt.Sprintf("no member delivers %s for mailbox databases, due for more than %s",
 			english.Plural(q.Overdue, "message", ""), mail.FormatDuration(overdueMax))
 		j.add(problem{
-			key:       "messages are overdue",
-			critical:  true,
-			text:      text,
-			delivered: no(unknownSince, sentence(text)),
+			key:      "messages are overdue",
+			critical: true,
+			text:     text,
+			delivery: answerNo(unknownSince, sentence(text)),
 			remedies: []remedy{
 				advise("See which queues are late", listQueues),
 				advise("See what the members report", "journalctl -u mailraft -p warning"),
@@ -414,10 +352,10 @@ func (j *judgement) judgeSuspensions() {
 	if slices.Contains(queues, api.AllQueues) {
 		subject = "All queues have"
 		p.remedies[0].Command = resumeAll
-		p.delivered = no(oldest.At, "All queues are suspended, and their mail waits.")
+		p.delivery = answerNo(oldest.At, "All queues are suspended, and their mail waits.")
 	} else {
-		p.stopped = databases
-		p.since = oldest.At
+		p.stoppedDatabases = databases
+		p.stoppedSince = oldest.At
 	}
 
 	p.headline = fmt.Sprintf("%s been suspended for %s%s, and mail waits%s.",

@@ -10,9 +10,14 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// This file turns what each member reports about itself (certificates, mail filters, disk, memory) into problems
-// with remedies. So the status of any member shows the problems of all members. members.go judges what concerns
-// the members together, such as the quorum.
+// This file turns what each member reports about itself (certificates, mail filters, disk, memory) into problems. So the
+// status of any member shows the problems of all members. members.go judges the members as a group, such as their quorum.
+//
+// Each problem has a line for the list of reasons, and commands that help. It can also make the answer to a question of the
+// status worse: acceptance answers "Is mail accepted?", and protection "May a disk fail without loss of mail?" (see judge.go).
+//
+// The last part is about content, the stored bytes of messages. A member reads all its content regularly to find damage
+// (Scrub), and fetches what is damaged or missing from other members (Refill).
 
 // Problems of a member that are reported only after some time, or some time in advance.
 const (
@@ -27,7 +32,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 
 	for i := range members {
 		m := &members[i]
-		j := judgement{now: now}
+		j := judgement{now: now} // collects only the problems of this member
 		report := reports.ByMember[m.ID]
 		j.judgeMember(&report.MemberStatus, m)
 		for _, p := range j.problems {
@@ -42,9 +47,11 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 func (j *judgement) judgeReports() {
 	self := &j.Member
 	j.judgeMember(self, &j.self)
-	// If this member has back pressure itself, judgePressure has reported it.
-	if reason := j.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
-		j.warnAs("resubmission waits because of back pressure",
+
+	// The leader delays resubmission, the sending of delivered mail once more, while any member is short of resources.
+	isReported := self.Pressure.Number() != 0 // if this member is short itself, judgePressure has said so
+	if reason := j.LeaderView.RequestDelayReason; reason != "" && !isReported {
+		j.warnWithKey("resubmission waits because of back pressure",
 			"resubmission waits because of back pressure: "+reason)
 	}
 
@@ -60,13 +67,13 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 
 	for _, n := range m.Notices {
-		j.warnOf(n.Name, n.Text)
+		j.warnForMember(n.Name, n.Text)
 	}
 	j.judgeCertificates(m, host)
 
 	for _, fault := range m.Faults {
 		check := advise("Check the configuration of "+m.Name, "mailraft config check").on(host).withEffect("Names the file and the error.")
-		j.warnOf(m.Name, fault, check)
+		j.warnForMember(m.Name, fault, check)
 	}
 
 	for _, milter := range m.Milters {
@@ -80,7 +87,8 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 		}
 	}
 
-	if !info.Witness { // it has no clients and resubmits nothing; judgeAcceptance reports if its disk is full
+	// A witness only votes. It has no SMTP clients to slow down, and judgeAcceptance reports if its disk is full.
+	if !info.Witness {
 		j.judgePressure(m, host)
 		j.judgeSpace(m, host)
 	}
@@ -106,7 +114,8 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 	}
 
 	for _, c := range m.SMTPCerts {
-		lifetime := c.NotAfter.Sub(c.NotBefore) // some certificates are valid for a few days only
+		// Some certificates are valid for a few days only, and would always cause a warning. Warn of those in their last quarter.
+		lifetime := c.NotAfter.Sub(c.NotBefore)
 		left := c.NotAfter.Sub(j.now)
 		if left >= min(certWarnTime, lifetime/4) {
 			continue
@@ -125,7 +134,7 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		if left <= 0 {
 			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
 			p.headline = fmt.Sprintf("The SMTP certificate of %s has expired. Clients that check it send no mail.", m.Name)
-			p.accepted = yesBut("", c.NotAfter, fmt.Sprintf("Clients that check certificates send no mail to %s.", m.Name))
+			p.acceptance = answerDegraded(c.NotAfter, fmt.Sprintf("Clients that check certificates send no mail to %s.", m.Name))
 		}
 		j.add(p)
 	}
@@ -134,6 +143,7 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 // judgePressure reports the resource that causes back pressure. A member whose disk, memory or queue fills up
 // first delays resubmissions (level medium), and then refuses new mail (level high).
 func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
+	// The level of the member is that of its scarcest resource.
 	level := m.Pressure.Level
 	i := slices.IndexFunc(m.Pressure.Resources, func(r api.Resource) bool { return r.Level == level })
 	if level == api.PressureNormal || i < 0 {
@@ -163,7 +173,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 		p.text += fmt.Sprintf(" is in use, %s begins at %s", level, r.Amount(limit))
 		p.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, amount, effect)
 		p.remedies = []remedy{advise("See which program needs the memory", "systemd-cgtop --order=memory").on(host)}
-	default:
+	default: // the length of the queue
 		p.text += fmt.Sprintf(", %s begins at %s", level, r.Amount(limit))
 		p.headline = fmt.Sprintf("The queue is too long: %s, and %s.", amount, effect)
 		p.remedies = []remedy{advise("See which destination the mail waits for", listQueues)}
@@ -171,8 +181,8 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	j.add(p)
 }
 
-// judgeFailedCheck reports files of content that a member cannot check. They are not known to be damaged, so the member
-// does not replace them.
+// judgeFailedCheck reports files of content that a member cannot read for its check. The files are not known to be damaged, so
+// the member does not replace them. But they are not known to be intact either, so another disk may have the only good copy.
 func (j *judgement) judgeFailedCheck(m *api.MemberStatus, host string) {
 	if m.Scrub.Unchecked == 0 {
 		return
@@ -180,10 +190,11 @@ func (j *judgement) judgeFailedCheck(m *api.MemberStatus, host string) {
 
 	key := m.Name + ": it cannot check some of its messages for damage"
 	j.add(problem{
-		key:       key,
-		text:      key + ": " + m.Scrub.Error,
-		headline:  m.Name + " cannot read some of its stored messages.",
-		protected: yesBut("", 0, m.Name+" cannot read some messages. Do not erase the disk of another member until it can."),
+		key:      key,
+		text:     key + ": " + m.Scrub.Error,
+		headline: m.Name + " cannot read some of its stored messages.",
+		protection: answerDegraded(unknownSince,
+			m.Name+" cannot read some messages. Do not erase the disk of another member until it can."),
 		remedies: []remedy{
 			advise("See which files it cannot read, and remove the cause", "journalctl -u mailraft -g damage").
 				on(host).withEffect("The check is repeated by itself."),
@@ -201,7 +212,7 @@ func (j *judgement) judgeUrgentCheck(m *api.MemberStatus, host string) {
 	j.add(problem{
 		text:     m.Name + ": it checks all its messages, because it has found damage; erase no other disk until that ends",
 		headline: m.Name + " has found damage on its disk, and is checking all its messages.",
-		protected: yesBut("", m.Scrub.LastDamageTime,
+		protection: answerDegraded(m.Scrub.LastDamageTime,
 			"More messages may be damaged on "+m.Name+". Do not erase the disk of another member until the check ends."),
 		remedies: []remedy{findDiskErrors.on(host)},
 	})
@@ -211,28 +222,28 @@ var findDiskErrors = advise("Look for errors of the disk", "journalctl --dmesg -
 
 // judgeDamage reports that the disk of a member has damaged stored content. The member replaces the
 // content from other members, but the disk may damage more. So the warning stays for damageTime.
-// Scrub is the member's regular check of its stored content, and Refill is the fetching of replacements.
 func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
-	left := m.Refill.Damaged - m.Refill.Repaired
+	unrepaired := m.Refill.Damaged - m.Refill.Repaired
 	isRecent := m.Scrub.LastDamageTime != 0 && j.now.Sub(m.Scrub.LastDamageTime) <= damageTime
-	if left <= 0 && !isRecent {
+	if unrepaired <= 0 && !isRecent {
 		return
 	}
 
-	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
+	// The counts of damage begin anew when the member starts. Content that was damaged before then counts as missing.
+	unrepaired = max(unrepaired, m.Refill.Missing)
 	state := "Those found so far were replaced from other members."
-	var protected api.StatusAnswer
-	if left > 0 {
-		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
-		protected = yesBut("", m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
+	var protection api.StatusAnswer
+	if unrepaired > 0 {
+		state = countMessages(int(unrepaired), "still has", "still have") + " to be replaced from other members."
+		protection = answerDegraded(m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
 	}
 
 	key := m.Name + ": its disk has damaged stored content"
 	j.add(problem{
-		key:       key,
-		text:      key + ": " + m.Scrub.LastDamage,
-		headline:  fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
-		protected: protected,
+		key:        key,
+		text:       key + ": " + m.Scrub.LastDamage,
+		headline:   fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
+		protection: protection,
 		remedies: []remedy{
 			findDiskErrors.on(host),
 			replaceMember("If there are any, replace the disk and the member", m.Name),

@@ -14,9 +14,14 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file finds the problems of the members as a group: too few voters for a quorum, members that are down or
-// refuse mail, and clocks that disagree. Each problem says what it means for mail, and which commands help.
-// The problems become part of the status, see judge.go.
+// This file finds the problems of the members as a group. The members that vote in Raft are the voters. Mail flows only while
+// they have a quorum, which is a majority that has elected a leader.
+//
+// "This member" is the one that makes the status. It has asked all other members for their reports. A member that does not
+// reply may have failed, or may only be cut off from this member. So the status must not claim more than the reports prove.
+//
+// Each problem has a line for the list of reasons, a headline, and commands that help. It can also make the answers of the status
+// worse: whether mail is accepted, is delivered, and is protected against the loss of a disk (see problem in judge.go).
 
 // Commands of several remedies.
 const (
@@ -34,12 +39,14 @@ func replaceMember(label, member string) remedy {
 	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a token with which the new host joins.")
 }
 
-// replaceHost returns the remedy for a lost member. If that was one of two servers, the survivor also replaces its Dovecot.
+// replaceHost returns the remedy for a lost member. If the member ran on one of two mailbox servers, its Dovecot is lost
+// too. Then one command on the surviving server replaces both.
 func (j *judgement) replaceHost(label string, m *api.MemberInfo) remedy {
 	for _, s := range j.sites {
-		lost := slices.IndexFunc(s.servers, func(x *server) bool { return x.Name == m.Name })
+		lost := slices.IndexFunc(s.servers, func(srv *server) bool { return srv.Name == m.Name })
 		if lost >= 0 && len(s.servers) == 2 {
-			return advise(label, "mailraft host replace NEW-ADDRESS").on(s.servers[1-lost].host).
+			survivor := s.servers[1-lost]
+			return advise(label, "mailraft host replace NEW-ADDRESS").on(survivor.host).
 				withEffect("Prints a token with which the new server joins.")
 		}
 	}
@@ -68,13 +75,13 @@ func (j *judgement) judgeSetup() api.Answers {
 	}
 
 	j.add(problem{
-		key:       "SMTP is not open yet",
-		text:      fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.MinVoters),
-		headline:  "This boundary is being set up: " + joined + ".",
-		accepted:  a.Accepted,
-		delivered: a.Delivered,
-		protected: a.Protected,
-		remedies:  []remedy{addMember("Add the next member")},
+		key:        "SMTP is not open yet",
+		text:       fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.MinVoters),
+		headline:   "This boundary is being set up: " + joined + ".",
+		acceptance: a.Accepted,
+		delivery:   a.Delivered,
+		protection: a.Protected,
+		remedies:   []remedy{addMember("Add the next member")},
 	})
 	return a
 }
@@ -82,48 +89,72 @@ func (j *judgement) judgeSetup() api.Answers {
 // judgeQuorum reports that voters are down or missing.
 func (j *judgement) judgeQuorum() {
 	b := &j.Boundary
-	addAnother := addMember("Add another member")
-	if len(j.awaited) > 0 {
-		addAnother = replaceMember("Let "+j.awaited[0]+" join again, with its old content if its disk exists", j.awaited[0])
-	}
-
 	majority := b.Voters/2 + 1
 	lacksQuorum := b.VotersUp < majority || j.Member.Leader == 0
+
+	// The state may be old, so a voter that counts as down but has just replied is running.
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
-	setBack := countSetBack(j.Members, j.reports) // they vote only after a leader was elected without them
 	reached := b.Voters - len(unreached)
-	cannotElect := lacksQuorum && len(unreached) > 0 && reached-setBack < majority
+
+	// A voter with outdated data may not vote until it has caught up, and for that it needs a leader. So an election needs a
+	// majority without these voters.
+	outdated := countOutdatedVoters(j.Members, j.reports)
+	tooFewMayVote := reached-outdated < majority
+	electionNeedsUnreached := lacksQuorum && tooFewMayVote && len(unreached) > 0
 
 	switch {
 	case lacksQuorum && j.othersHaveQuorum():
-		j.reportLeftOut()
-	case reached < majority || cannotElect:
-		j.reportMajorityLost(unreached, majority+setBack)
+		// Only this member is cut off.
+		j.reportCutOff()
+	case reached < majority || electionNeedsUnreached:
+		// Mail has stopped until voters return.
+		j.reportMajorityLost(unreached, majority+outdated)
 	case lacksQuorum:
+		// The voters are there, so an election is probably in progress.
 		j.reportNoLeader()
 	case b.VotersUp < b.Voters:
+		// The quorum holds, with fewer voters to spare.
 		j.reportVotersDown()
 	case b.Voters == 2:
+		// All voters are up, but the majority of two is two.
 		j.add(problem{
 			key:      "the failure of one voter stops the boundary",
 			text:     "with 2 voters, the failure of one stops the boundary",
 			headline: "Mail flows, but it stops if one of the 2 members fails.",
-			remedies: []remedy{addAnother},
+			remedies: []remedy{j.adviseAnotherVoter()},
 		})
 	}
 
+	j.judgeMinVoters()
+}
+
+// judgeMinVoters reports that the boundary has fewer voters than the administrator has asked for.
+func (j *judgement) judgeMinVoters() {
+	b := &j.Boundary
+	addAnother := j.adviseAnotherVoter()
 	switch {
 	case b.Voters < j.MinVoters && b.Voters == 1:
 		j.add(problem{
-			critical:  true,
-			text:      fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.MinVoters),
-			headline:  singleDisk,
-			protected: no(unknownSince, singleDisk),
-			remedies:  []remedy{addAnother},
+			critical:   true,
+			text:       fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.MinVoters),
+			headline:   singleDisk,
+			protection: answerNo(unknownSince, singleDisk),
+			remedies:   []remedy{addAnother},
 		})
 	case b.Voters < j.MinVoters:
-		j.warnAs("fewer voters than min-voters", fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.MinVoters), addAnother)
+		text := fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.MinVoters)
+		j.warnWithKey("fewer voters than min-voters", text, addAnother)
 	}
+}
+
+// adviseAnotherVoter returns the remedy for too few voters. After a recovery from the loss of a majority, it prefers one of the
+// lost members to a new one, because the old disk may have mail that no other disk has.
+func (j *judgement) adviseAnotherVoter() remedy {
+	if len(j.awaitedMembers) > 0 {
+		name := j.awaitedMembers[0]
+		return replaceMember("Let "+name+" join again, with its old content if its disk exists", name)
+	}
+	return addMember("Add another member")
 }
 
 // findDown returns the voters that are down.
@@ -158,15 +189,18 @@ func (j *judgement) othersHaveQuorum() bool {
 // findWorking returns the names of the other members that report that they accept mail.
 func (j *judgement) findWorking() (names []string) {
 	for _, m := range j.Members {
-		if m.ID != j.Member.ID && !m.Witness && j.reports[m.ID].AcceptsMail() {
+		if m.ID == j.Member.ID || m.Witness {
+			continue
+		}
+		if j.reports[m.ID].AcceptsMail() {
 			names = append(names, m.Name)
 		}
 	}
 	return names
 }
 
-// limitToOwnView corrects the problems that deny all acceptance of mail, if a majority of the voters has not
-// replied. This member cannot tell whether these voters have failed, or work without it.
+// limitToOwnView keeps a member that is cut off from claiming that all mail has stopped. If a majority of the voters has not
+// replied, this member cannot tell whether they have failed, or work without it. So each "No" becomes "Not on" this member.
 func (j *judgement) limitToOwnView() {
 	var silent []string
 	for _, m := range j.Members {
@@ -181,24 +215,26 @@ func (j *judgement) limitToOwnView() {
 	self := j.Member.Name
 	for i := range j.problems {
 		p := &j.problems[i]
-		if p.accepted.Value != api.ValueNo {
+		if p.acceptance.Value != api.ValueNo {
 			continue
 		}
 		p.headline = fmt.Sprintf("%s accepts no mail, and cannot reach %s. Mail flows only if they work without it.",
 			self, english.WordSeries(silent, "or"))
-		p.accepted.Short = "Not on " + self
-		p.delivered.Short = "Not on " + self // counts only if the problem gives this answer a value
+		p.acceptance.Short = "Not on " + self
+		p.delivery.Short = "Not on " + self // counts only if the problem gives this answer a value
 	}
 }
 
-// majorityLostSince returns when one voter more had failed than the boundary can spare, or unknownSince.
-func (j *judgement) majorityLostSince(down []*api.MemberInfo, majority int) mail.Time {
+// majorityLostSince returns when the quorum was lost, or unknownSince. needed is the number of voters that must run.
+// If five voters can spare two, the quorum was lost with the third failure.
+func (j *judgement) majorityLostSince(down []*api.MemberInfo, needed int) mail.Time {
 	var times []mail.Time
 	for _, m := range down {
 		times = append(times, m.Since)
 	}
 	slices.Sort(times)
-	if spare := j.Boundary.Voters - majority; spare >= 0 && spare < len(times) {
+
+	if spare := j.Boundary.Voters - needed; spare >= 0 && spare < len(times) {
 		return times[spare]
 	}
 	return unknownSince
@@ -221,43 +257,46 @@ func (j *judgement) describeNoQuorum() string {
 	return text
 }
 
-// reportMajorityLost reports that mail has stopped, and how many of the voters that are down must return.
-func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
+// reportMajorityLost reports that mail has stopped, and how many of the voters that are down must return. needed is the
+// number of voters that must run for an election.
+func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 	b := &j.Boundary
 	names := namesOf(down)
-	since := j.majorityLostSince(down, majority)
+	since := j.majorityLostSince(down, needed)
 
-	missing := min(majority-(b.Voters-len(down)), len(down))
-	needed := fmt.Sprintf("%d of them", missing)
+	running := b.Voters - len(down)
+	missing := min(needed-running, len(down))
+	howMany := fmt.Sprintf("%d of them", missing)
 	switch {
 	case missing == len(down) && missing == 1:
-		needed = "it"
+		howMany = "it"
 	case missing == len(down):
-		needed = "all of them"
+		howMany = "all of them"
 	case missing == 1:
-		needed = "one of them"
+		howMany = "one of them"
 	}
 
 	anyDown := english.WordSeries(names, "or")
 	p := problem{
-		key:       "no quorum",
-		critical:  true,
-		text:      j.describeNoQuorum(),
-		headline:  fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.Member.Name, anyDown, needed),
-		accepted:  no(since, sendersRetry),
-		delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
-		protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
+		key:        "no quorum",
+		critical:   true,
+		text:       j.describeNoQuorum(),
+		headline:   fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.Member.Name, anyDown, howMany),
+		acceptance: answerNo(since, sendersRetry),
+		delivery:   answerNo(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
+		protection: answerDegraded(since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
 			b.Holders, b.Voters, anyDown)),
 		lastResort: []remedy{advise("Only if the disks of "+english.WordSeries(names, "and")+" are destroyed",
 			"mailraft boundary recover --help").
 			on(hostOf(&j.self)).withEffect("Explains how to continue without them.")},
 	}
 
+	// Suggest as many restarts as are needed, and further ones as alternatives.
 	const restartsShown = 3
 	for i, m := range down[:min(len(down), restartsShown)] {
 		a := j.restartMember(m)
 		switch {
-		case j.isHeard(m): // it needs no restart
+		case j.isHeard(m): // it is running, so its remedy is about the network
 		case i < missing:
 			a.Label += ", or connect it again"
 			a.Effect = "Mail flows again in about a minute, or in seconds if all members are up."
@@ -270,8 +309,9 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	j.add(p)
 }
 
-// countSetBack counts the voters that were restored from an old image, and do not vote until they have caught up.
-func countSetBack(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
+// countOutdatedVoters counts the voters whose data is outdated, for example because they were restored from an old disk image.
+// They do not vote until they have caught up.
+func countOutdatedVoters(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
 	return tables.Count(members, func(m api.MemberInfo) bool { return m.Role != api.RoleNonVoter && reports[m.ID].SetBack })
 }
 
@@ -284,32 +324,33 @@ func (j *judgement) reportNoLeader() {
 		text:     j.describeNoQuorum(),
 		headline: "Mail has stopped, because the members have no leader. " +
 			"An election takes seconds, or a minute if one of them was down for long.",
-		accepted:  no(unknownSince, sendersRetry),
-		delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
-		remedies:  []remedy{advise("If it lasts longer, look for the reason", recentWarnings).on(hostOf(&j.self))},
+		acceptance: answerNo(unknownSince, sendersRetry),
+		delivery:   answerNo(unknownSince, "Accepted mail waits on disk until there is a leader."),
+		remedies:   []remedy{advise("If it lasts longer, look for the reason", recentWarnings).on(hostOf(&j.self))},
 	})
 }
 
-// reportLeftOut reports that this member has no quorum, while the other members have one.
+// reportCutOff reports that this member has no quorum, while the other members have one.
 // It says that mail flows only if a member has reported that it accepts mail.
-func (j *judgement) reportLeftOut() {
+func (j *judgement) reportCutOff() {
 	self := j.Member.Name
+
 	others := "The other members have a leader, and work without " + self + "."
-	elsewhere := no(unknownSince, others)
+	elsewhere := answerNo(unknownSince, others)
 	elsewhere.Short = "Not on " + self
 	advice := "The other members have one. Ask them whether mail flows."
 	if working := j.findWorking(); len(working) > 0 {
-		elsewhere = yesBut("not on "+self, unknownSince, others)
+		elsewhere = answerPartly("not on "+self, unknownSince, others)
 		advice = "Mail flows on " + english.WordSeries(working, "and") + "."
 	}
 
 	j.add(problem{
-		critical:  true,
-		text:      self + ": it has no contact to the leader",
-		headline:  self + " accepts no mail, because it has no contact to the leader. " + advice,
-		accepted:  elsewhere,
-		delivered: elsewhere,
-		remedies:  []remedy{advise("Check its firewall", "nft list ruleset").on(hostOf(&j.self))},
+		critical:   true,
+		text:       self + ": it has no contact to the leader",
+		headline:   self + " accepts no mail, because it has no contact to the leader. " + advice,
+		acceptance: elsewhere,
+		delivery:   elsewhere,
+		remedies:   []remedy{advise("Check its firewall", "nft list ruleset").on(hostOf(&j.self))},
 	})
 }
 
@@ -326,38 +367,46 @@ func (j *judgement) reportVotersDown() {
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-
-	spare := "but no other member may fail"
-	risk := "If another one fails, mail stops until one of them is back."
-	if len(j.shards) > 1 {
-		risk = "If another one fails, some or all mail may have to wait."
-	}
-	if b.Tolerance > 0 {
-		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
-		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
-	}
-
 	silent := slices.DeleteFunc(slices.Clone(down), j.isHeard)
 	state := " down."
 	if len(silent) == 0 {
 		state = " running, but out of service."
 	}
 
+	// Say what another failure would do.
+	spare := "but no other member may fail"
+	var risk string
+	switch {
+	case b.Tolerance > 0:
+		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
+		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
+	case len(j.shards) > 1: // each group of members stores only a part of the mail
+		risk = "If another one fails, some or all mail may have to wait."
+	default:
+		risk = "If another one fails, mail stops until one of them is back."
+	}
+
+	// Say where mail is stored meanwhile. With mailbox servers that report, the headline may also have to say where the
+	// users are, so the details go into the answer instead.
+	headline := subject + state + " Mail still flows, " + spare + "."
 	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
-	standIns := j.describeStandIns()
-	if len(j.sites) > 0 { // the headline of a site must leave room for its users
-		protection, standIns = protection+standIns, ""
+	if len(j.sites) > 0 {
+		protection += j.describeStandIns()
+	} else {
+		headline += j.describeStandIns()
 	}
 
 	p := problem{
-		key:       "voters are down",
-		text:      fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
-		headline:  subject + state + " Mail still flows, " + spare + "." + standIns,
-		protected: yesBut("", down[0].Since, protection),
+		key:        "voters are down",
+		text:       fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
+		headline:   headline,
+		protection: answerDegraded(down[0].Since, protection),
 	}
 	for _, m := range down {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
+
+	// A replacement gives up the old disk. If some mail is only on members that are down, that must be the last resort.
 	for _, m := range silent {
 		if j.hasStrandedMail() {
 			p.lastResort = append(p.lastResort, j.replaceHost("Only if the disk of "+m.Name+" is destroyed, replace it", m).
@@ -388,40 +437,52 @@ func (j *judgement) restartMember(m *api.MemberInfo) remedy {
 	return advise("Restart "+m.Name, restartCommand).on(hostOf(m)).withEffect("It catches up by itself.")
 }
 
-// judgeMembers reports members that do not reply, and members whose resources are used up. It suggests
-// removing a dead voter if enough other voters are up, because the dead voter still counts for the quorum.
+// judgeMembers reports members that do not reply, and passes on the warnings that members have worded themselves.
 func (j *judgement) judgeMembers() {
 	for i := range j.Members {
 		m := &j.Members[i]
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
-			j.warnOf(m.Name, text)
+			j.warnForMember(m.Name, text)
 		}
 
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
-		isNeeded := j.Boundary.VotersUp < j.MinVoters || !j.isSurplus(m) || j.hasStrandedMail()
-		if isDeadVoter && !isNeeded {
+		if isDeadVoter && j.canDoWithout(m) {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				advise("If "+m.Name+" will not return, remove it", "mailraft boundary remove", m.Name))
 		}
 
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
-			j.warnAs(m.Name+": no answer",
+			j.warnWithKey(m.Name+": no answer",
 				m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
 		}
 	}
 }
 
-// isSurplus reports whether the shape of the boundary needs no replacement for a member.
-func (j *judgement) isSurplus(m *api.MemberInfo) bool {
-	hasTwoOthers := func(s api.Shard) bool { return s.Number == m.Shard && len(s.Running) >= 2 }
-	return j.IsUniform() || slices.ContainsFunc(j.shards, hasTwoOthers)
+// canDoWithout reports whether the status may suggest the removal of a dead voter. The removal lowers the majority that the
+// other voters need. But it must not cost mail, or leave too few members.
+func (j *judgement) canDoWithout(dead *api.MemberInfo) bool {
+	switch {
+	case j.Boundary.VotersUp < j.MinVoters:
+		// The member must be replaced instead.
+		return false
+	case j.hasStrandedMail():
+		// Its disk may have the only copy of some mail.
+		return false
+	case j.IsUniform():
+		// All members store all mail, so none of them is special.
+		return true
+	default:
+		// Only the members of its shard store the same mail, so two of them must remain. A witness is in no shard, and stays.
+		hasTwoOthers := func(s api.Shard) bool { return s.Number == dead.Shard && len(s.Running) >= 2 }
+		return slices.ContainsFunc(j.shards, hasTwoOthers)
+	}
 }
 
 // contactMax is how long two running members may be without contact. It is longer than they need to reconnect.
 const contactMax = 30 * time.Second
 
-// judgeContacts reports running members that cannot reach each other. Such a fault takes away a holder of new mail,
-// or hides the results of a member from this status.
+// judgeContacts reports running members that cannot reach each other. Then one of them cannot store its new mail on the
+// other, or cannot show the other's report in its status.
 func (j *judgement) judgeContacts() {
 	for _, to := range j.Members {
 		if to.State != api.MemberUp {
@@ -438,108 +499,4 @@ func (j *judgement) judgeContacts() {
 			}
 		}
 	}
-}
-
-// refusals has the reasons in full sentences for the checks that may fail.
-var refusals = map[api.CheckName]string{
-	api.CheckQuorum:    "it has no contact to a majority of the members",
-	api.CheckMember:    "the other members have marked it as down",
-	api.CheckDisk:      "its disk is full",
-	api.CheckPressure:  "its disk, its memory or its queue is nearly full",
-	api.CheckInService: "it is being drained or shut down",
-	api.CheckVoter:     "it has no vote yet",
-	api.CheckShadow:    "no other member can store its messages",
-	api.CheckHolders:   "no other member has room for its messages",
-}
-
-// judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
-func (j *judgement) judgeAcceptance() {
-	accepting, refusing := j.findAccepting()
-	if j.Member.Leader == 0 {
-		return // judgeQuorum has the reason
-	}
-
-	if j.RequiresShadow() && countStoring(j.Members) < min(j.Boundary.Holders, j.Boundary.VotersUp) {
-		accepting = nil // a member with room passes its own checks, but finds no other holder
-	}
-
-	for _, c := range j.Checks { // this member reports its own checks, even while it is drained
-		if !c.OK {
-			j.reportRefusal(&j.self, j.Member.Name, c, accepting)
-		}
-	}
-	for _, m := range refusing {
-		if m.ID != j.Member.ID || !slices.ContainsFunc(j.Checks, isFailed) {
-			j.reportRefusal(m, m.Name, *m.Refusal, accepting)
-		}
-	}
-
-	// Drained members report only their own refusal, so a witness would otherwise not notice that no member is left.
-	if len(accepting)+len(refusing) == 0 && j.self.Witness {
-		j.add(problem{
-			critical: true,
-			text:     "no member accepts mail",
-			accepted: no(unknownSince, sendersRetry),
-			remedies: j.endDrains(),
-		})
-	}
-}
-
-// endDrains returns the commands that put running members back into service. A drained member accepts and delivers
-// nothing, even if it is the last one that could.
-func (j *judgement) endDrains() (remedies []remedy) {
-	for _, m := range j.Members {
-		if !m.Witness && (m.State == api.MemberDraining || m.State == api.MemberDrained) {
-			remedies = append(remedies, advise("End the drain of "+m.Name, "mailraft boundary undrain", m.Name).
-				withEffect("It accepts and delivers mail again."))
-		}
-	}
-	return remedies
-}
-
-// countStoring counts the running voters whose disks have room for new mail.
-func countStoring(members []api.MemberInfo) int {
-	return tables.Count(members, api.MemberInfo.CanStore)
-}
-
-// reportRefusal reports that a member accepts no mail because of a failed check. member is its name, which
-// m lacks if the state does not have the member yet.
-func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check, accepting []string) {
-	p := problem{
-		key:  member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason)),
-		text: member + ": " + c.Describe(),
-	}
-
-	why := cmp.Or(refusals[c.Name], c.Describe())
-	others := english.WordSeries(accepting, "and")
-	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.",
-		member, why, others, english.PluralWord(len(accepting), "does", "do"))
-	p.accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
-		others, english.PluralWord(len(accepting), "accepts", "accept"), member))
-
-	cause := fmt.Sprintf("%s does not, because %s.", member, why)
-	if m.Witness {
-		cause = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
-		p.headline = cause
-		p.accepted = api.StatusAnswer{}
-	}
-
-	if len(accepting) == 0 {
-		p.critical = true
-		p.headline = "No member accepts mail. " + cause
-		p.accepted = no(unknownSince, sendersRetry)
-		p.remedies = j.endDrains()
-	}
-
-	switch {
-	case c.Name == api.CheckDisk && m.Witness:
-		p.remedies = append(p.remedies, j.freeWitness(m)...)
-	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
-		p.remedies = append(p.remedies, j.freeDisk(hostOf(m))...)
-	case c.Name == api.CheckHolders && !p.critical && countStoring(j.Members) < j.Boundary.VotersUp:
-		return // the member that is full has the remedy
-	default:
-		p.remedies = append(p.remedies, advise("See more", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
-	}
-	j.add(p)
 }

@@ -59,7 +59,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writePressure(w, &st.Member.Pressure)
 
 	if st.Member.Leader == 0 {
-		return // the rest is from the state, which is old
+		return // the rest comes from the replicated state, which may be old without a leader
 	}
 	writeDatabases(w, st.Databases)
 	writeServers(w, &st)
@@ -73,6 +73,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 // answerNumbers has the value of the metric "answer" for each answer. api.ValueNone has no metric.
 var answerNumbers = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
 
+// writeMembers writes the metrics about all members of the boundary.
 func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	// A state without members is written as 0, so that its time series has no gaps.
 	states := map[api.MemberState]int{api.MemberUp: 0, api.MemberDown: 0, api.MemberDraining: 0, api.MemberDrained: 0, api.MemberRetired: 0}
@@ -91,6 +92,7 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	}
 }
 
+// writeMember writes the metrics about the member that replies.
 func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("build_info", "Always 1. The labels have the versions.",
 		1, "version", m.Version, "go_version", runtime.Version())
@@ -118,6 +120,7 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("state_bytes", "Size of the state tables.", float64(m.StateBytes))
 }
 
+// writePressure writes how close each resource of the member is to the limits at which the member slows mail down.
 func writePressure(w metric.Writer, p *api.Pressure) {
 	for _, r := range p.Resources {
 		if r.Unknown {
@@ -140,6 +143,7 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 	}
 }
 
+// writeDatabases writes the metrics of the mailbox databases, and of their copies, the mailbox servers that store them.
 func writeDatabases(w metric.Writer, list []api.Database) {
 	states := map[api.DatabaseState]int{}
 	for _, d := range list {
@@ -179,6 +183,7 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 	}
 }
 
+// writeRequests writes the metrics of resubmit requests, the jobs that send delivered mail again.
 func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 	for s := tables.RequestRunning; s <= tables.RequestFailed; s++ {
 		w.Gauge("resubmit_requests",
@@ -203,6 +208,7 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 	}
 }
 
+// writeQueue writes the totals of the active messages, which are those with pending recipients.
 func writeQueue(w metric.Writer, q *queueScan) {
 	for labels, sum := range q.sums {
 		w.Gauge("messages",
@@ -233,7 +239,8 @@ func writeDestinations(w metric.Writer, st *api.Status) {
 	}
 }
 
-// writeDeliveries writes nothing until the deliveries are counted, which takes a moment after the start.
+// writeDeliveries writes how much delivered mail the Safety Net keeps for each database. It writes nothing until the
+// deliveries are counted, which takes a moment after the start.
 func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 	if !sums.Complete() {
 		return
@@ -250,6 +257,7 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 	}
 }
 
+// writeSafetyNet writes the reasons why the Safety Net may keep mail for longer than usual.
 func writeSafetyNet(w metric.Writer, n *api.SafetyNetInfo) {
 	w.Gauge("safetynet_expiry_paused", "1 if nothing in the Safety Net expires, because there was no quorum for a long time.",
 		metric.Bool(n.ExpiryPause != nil))

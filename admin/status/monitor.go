@@ -24,9 +24,10 @@ var monitorTexts = []string{
 
 // ForMonitor returns what the role monitor may see of a status.
 func ForMonitor(full api.Status) (st api.Status) {
-	copyNumbers(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
+	copyAnonymous(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
 	explainFindings(st.Servers) // without their details, which were not copied
 
+	// The headline and the reasons were not copied either, so word new ones that quote nothing.
 	st.Headline.Text = describeHealthy(&st)
 	st.Reasons = []string{}
 	if len(full.Reasons) == 0 {
@@ -37,7 +38,8 @@ func ForMonitor(full api.Status) (st api.Status) {
 	st.Actions = []api.Action{{Label: "See the details on a member", Command: "sudo mailraft status"}}
 	st.Reasons = append(st.Reasons, listServerFaults(&st)...)
 
-	// Beside the fault of a server, a row of good answers would hide it.
+	// The short answers ("accepted: Yes") serve as reasons, too. If a server has a fault, list only the bad answers, because
+	// a row of good ones would distract from the fault.
 	hasServerFault := len(st.Reasons) > 0
 	for _, a := range st.Answers.List() {
 		if !hasServerFault || a.Value != api.ValueOK {
@@ -66,25 +68,27 @@ func listServerFaults(st *api.Status) (reasons []string) {
 	return reasons
 }
 
-// copyNumbers copies a value without its maps, and without the strings that monitorTexts does not list.
-func copyNumbers(to, from reflect.Value) {
+// copyAnonymous copies the parts of a value that cannot name a person: numbers, booleans, and the fields in monitorTexts.
+// It leaves out all other strings and all maps, so a field that is added later stays hidden until it is listed.
+func copyAnonymous(to, from reflect.Value) {
+	isNumber := from.CanInt() || from.CanUint() || from.CanFloat()
 	switch kind := from.Kind(); {
-	case kind == reflect.Bool || from.CanInt() || from.CanUint() || from.CanFloat():
+	case isNumber, kind == reflect.Bool:
 		to.Set(from)
 	case kind == reflect.Pointer && !from.IsNil():
 		to.Set(reflect.New(from.Type().Elem()))
-		copyNumbers(to.Elem(), from.Elem())
+		copyAnonymous(to.Elem(), from.Elem())
 	case kind == reflect.Slice && from.Type().Elem().Kind() == reflect.Struct:
 		to.Set(reflect.MakeSlice(from.Type(), from.Len(), from.Len()))
 		for i := range from.Len() {
-			copyNumbers(to.Index(i), from.Index(i))
+			copyAnonymous(to.Index(i), from.Index(i))
 		}
 	case kind == reflect.Struct:
 		for field, value := range from.Fields() {
 			if slices.Contains(monitorTexts, from.Type().Name()+"."+field.Name) {
 				to.FieldByIndex(field.Index).Set(value)
 			} else if field.IsExported() {
-				copyNumbers(to.FieldByIndex(field.Index), value)
+				copyAnonymous(to.FieldByIndex(field.Index), value)
 			}
 		}
 	}

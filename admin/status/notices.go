@@ -10,28 +10,32 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// All bounces and other notices go to the parameter notice-next-hop, if it is set. No user misses a notice, so only the
-// status can show that none leaves. The members' own records of their destinations are not enough for that. A Postfix
-// that denies relaying still accepts notices to its own users, and each of these makes the destination look healthy again.
+// A notice is a message that mailraft writes to a sender, such as a bounce. If the parameter notice-next-hop names a server,
+// all notices leave through that server. No user waits for a notice, so only the status can show that none leaves.
+//
+// The usual check for a destination that accepts no mail misses this. A Postfix that denies relaying still accepts the notices
+// for its own users, and each of these deliveries makes the destination look healthy again.
 //
 // So this file looks at the notices that wait in the replicated queue. Each member finds the same problem there, and the
 // problem ends when these notices have left.
 
-// stuckNotices sums up the notices that notice-next-hop has not accepted for unusableMax.
+// stuckNotices sums up the notices that notice-next-hop has not accepted, and that are older than unusableMax.
 type stuckNotices struct {
 	count  int
 	oldest mail.Time
 	reply  mail.Reply // to the last attempt for the oldest notice
 }
 
-// addToNotices counts a message if it is a stuck notice. A reply about the recipient's address says nothing against the next hop.
+// addToNotices counts a message if it is a stuck notice.
 func (q *queueScan) addToNotices(m *tables.Message) {
+	// Two kinds of messages have another message as their origin: notices, and mail that a resubmit request sends again.
 	isNotice := !m.Origin.IsZero() && m.Request == 0
 	isLate := m.Suspension == nil && q.now.Sub(m.Accepted) >= unusableMax
 	if !isNotice || !isLate {
 		return
 	}
 
+	// A reply about the recipient, such as a full mailbox, says nothing against the next hop.
 	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
 		waitsForHop := r.State == tables.Pending && r.Destination() == mail.QueueRelay.Key(q.noticeHop)
 		isRefused := r.Reply != nil && !isAboutRecipient(r.Reply)
@@ -53,8 +57,8 @@ var recipientCodes = []string{"4.1.0", "4.1.1", "4.1.2", "4.1.3", "4.1.4", "4.1.
 
 func isAboutRecipient(r *mail.Reply) bool { return slices.Contains(recipientCodes, r.Enhanced) }
 
-// explainsNotices reports whether judgeNotices has a problem about a destination.
-func (j *judgement) explainsNotices(queue mail.QueueKey) bool {
+// isStuckNoticeHop reports whether a destination is notice-next-hop, and judgeNotices reports it already.
+func (j *judgement) isStuckNoticeHop(queue mail.QueueKey) bool {
 	return j.notices.count > 0 && queue == mail.QueueRelay.Key(j.NoticeNextHop)
 }
 

@@ -7,68 +7,90 @@ import (
 	"mailraft/admin/api"
 )
 
-// judgeReplication reports a passive copy of a database that has stopped following the active copy, as a whole
-// (it is stale) or for some mailboxes. The mailbox servers replicate the copies, and mailraft only learns how far
-// they are. The further a copy is behind, the more mail must be sent again after a failover to it.
+// A mailbox database has one active copy, which is the server that gets its mail, and passive copies. The mailbox servers
+// replicate the active copy to the passive ones, and mailraft only learns how far they are. After a failover, mailraft sends the
+// new copy the mail that it lacks. But mailraft keeps delivered mail only for a limited time, so a copy that is too far behind
+// would lose mail. This file warns before that happens.
 //
-// A live copy is one that an administrator has declared complete whenever it is healthy.
-// For any other copy, the replication reports the time up to which it is complete (DataThrough; 0 if it never has).
-// The remedy for a stale copy depends on this:
+// mailraft has two ways to know how complete a copy is:
 //
-//   - A live copy falls behind if a failover has activated a copy that is not live. Activate the live copy again.
-//   - A copy with reports needs a repair of its replication.
-//   - A copy without reports may need that too, or it was only never declared live.
+//   - The replication reports the time up to which the copy is complete. That is DataThrough, which is 0 without any report.
+//   - An administrator has declared the copy live, for example because its storage is shared. A live copy counts as
+//     complete whenever it is healthy.
+
+// replicationLog is the command that shows the log of the service that synchronizes two Dovecot servers.
+const replicationLog = "journalctl -u mailraft-dovecot"
+
+var repairReplication = advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there", replicationLog)
+
+// judgeReplication reports a passive copy that does not follow the active copy, as a whole or for some mailboxes.
 func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	if r == nil {
+	if r == nil { // the active copy has none
 		return
 	}
 
-	show := advise("See how complete copy "+c.Name+" is", "mailraft database show", d.Name)
-	repair := advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
-		"journalctl -u mailraft-dovecot")
-
-	isExplained := j.explainsReplication(d)
+	// If a known fault of a server stops the replication, the status names that fault instead of its consequences.
+	isExplained := j.serverFaultStopsReplication(d)
 	if r.Failures > 0 && !isExplained {
 		j.add(problem{
 			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
 			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(j.now)),
 			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
-			remedies: []remedy{repair},
+			remedies: []remedy{repairReplication},
 		})
 	}
 
+	// Mailboxes always wait while a new copy is filled for the first time, so that does not count as slow.
 	if r.Unfilled {
-		key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name)
-		j.add(problem{
-			key:      key,
-			text:     fmt.Sprintf("%s; mailboxes left: %d", key, r.Waiting+r.Failures),
-			headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not filled it yet.", d.Name, c.Name),
-			remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", repair.Command)},
-		})
+		j.reportUnfilledCopy(d, c)
+	} else if !isExplained {
+		j.judgeReplicationSpeed(d, c)
 	}
 
-	isBehind := r.Behind.Std() > time.Minute
-	isSlow := r.Waiting > 0 && (isBehind || r.NeedsRepair())
-	if isSlow && !r.Unfilled && !isExplained {
-		key := fmt.Sprintf("database %s: the replication to copy %s is slow", d.Name, c.Name)
-		text := key
-		if isBehind {
-			text += ": " + r.Describe(j.now)
-		}
-		j.add(problem{
-			key:      key,
-			text:     fmt.Sprintf("%s; mailboxes that wait: %d%s", text, r.Waiting, r.DescribeLoss(j.now)),
-			headline: fmt.Sprintf("The replication of %s to copy %s does not keep up.", d.Name, c.Name),
-			remedies: []remedy{advise("If this lasts, check the load of both mailbox servers", show.Command)},
-		})
+	if r.Stale {
+		j.reportStaleCopy(d, c)
 	}
+}
 
-	if !r.Stale {
+// reportUnfilledCopy reports a new or emptied copy that has not got all mailboxes yet.
+func (j *judgement) reportUnfilledCopy(d *api.Database, c api.DatabaseCopy) {
+	r := c.Replication
+	key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name)
+	j.add(problem{
+		key:      key,
+		text:     fmt.Sprintf("%s; mailboxes left: %d", key, r.Waiting+r.Failures),
+		headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not filled it yet.", d.Name, c.Name),
+		remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", replicationLog)},
+	})
+}
+
+// judgeReplicationSpeed reports that mailboxes wait to be copied, if the whole copy or single mailboxes have fallen behind.
+func (j *judgement) judgeReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
+	r := c.Replication
+	isCopyBehind := r.Behind.Std() > time.Minute
+	isAnythingBehind := isCopyBehind || r.NeedsRepair() // NeedsRepair is about single mailboxes
+	isSlow := r.Waiting > 0 && isAnythingBehind
+	if !isSlow {
 		return
 	}
 
-	state := r.Describe(j.now)
+	key := fmt.Sprintf("database %s: the replication to copy %s is slow", d.Name, c.Name)
+	text := key
+	if isCopyBehind {
+		text += ": " + r.Describe(j.now)
+	}
+	j.add(problem{
+		key:      key,
+		text:     fmt.Sprintf("%s; mailboxes that wait: %d%s", text, r.Waiting, r.DescribeLoss(j.now)),
+		headline: fmt.Sprintf("The replication of %s to copy %s does not keep up.", d.Name, c.Name),
+		remedies: []remedy{advise("If this lasts, check the load of both mailbox servers", "mailraft database show", d.Name)},
+	})
+}
+
+// reportStaleCopy reports a copy that is so far behind that an administrator must act.
+func (j *judgement) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
+	state := c.Replication.Describe(j.now)
 	key := fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name)
 	p := problem{
 		key:      key,
@@ -76,24 +98,31 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state),
 	}
 
-	failedOverToNonLive := d.Request != "" && !d.ActiveCopy().Live // each activation creates a resubmit request
+	show := advise("See how complete copy "+c.Name+" is", "mailraft database show", d.Name)
+	hasFailedOver := d.Request != "" // each activation creates a request that sends the missing mail
+	failedOverToNonLive := hasFailedOver && !d.ActiveCopy().Live
 	switch {
 	case c.Live && failedOverToNonLive:
+		// New mail goes to a server that does not share the storage of this copy.
 		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)
 		activate := advise("Activate copy "+c.Name+", and send it the mail that it lacks",
 			"mailraft database activate", d.Name, "--copy", c.Name)
-		p.remedies = append([]remedy{activate}, adviseLive(d, d.ActiveCopy())...)
-	case !c.Live && c.DataThrough != 0: // declaring it live would hide the mail that it is known to lack
-		p.remedies = []remedy{repair, show}
-	case !c.Live:
-		p.remedies = append([]remedy{repair, show}, adviseLive(d, c)...)
+		p.remedies = append([]remedy{activate}, adviseDeclaringLive(d, d.ActiveCopy())...)
+	case c.Live:
+		// A live copy has no replication that could be repaired.
+	case c.DataThrough != 0:
+		// The replication has reported before. Declaring the copy live would hide the mail that it is known to lack.
+		p.remedies = []remedy{repairReplication, show}
+	default:
+		// The replication has never reported. It may be broken, or the administrator has forgotten to declare the copy live.
+		p.remedies = append([]remedy{repairReplication, show}, adviseDeclaringLive(d, c)...)
 	}
 	j.add(p)
 }
 
-// judgeDoubts reports mail that has vanished from a mailbox server, and that the replication keeps aside. Only an administrator
-// can know whether it was lost or deleted.
-func (j *judgement) judgeDoubts(d *api.Database) {
+// judgeMailKeptAside reports mail that has vanished from one mailbox server. Only an administrator can know whether it was lost
+// or deleted on purpose. Until then the mail is in doubt, and the replication keeps it aside.
+func (j *judgement) judgeMailKeptAside(d *api.Database) {
 	if d.Doubts == nil {
 		return
 	}
@@ -114,8 +143,9 @@ func (j *judgement) judgeDoubts(d *api.Database) {
 	})
 }
 
-// adviseLive returns the advice to declare a copy live, or nothing if that could hide missing mail.
-func adviseLive(d *api.Database, c api.DatabaseCopy) []remedy {
+// adviseDeclaringLive returns the advice to declare a copy live. A failover sends a live copy almost no mail, so this advice
+// would lose mail if the copy can lag, for example because a tool replicates it. Then the function returns nothing.
+func adviseDeclaringLive(d *api.Database, c api.DatabaseCopy) []remedy {
 	if !d.MayBeLive() {
 		return nil
 	}

@@ -16,8 +16,8 @@ import (
 // them by reading every active message, which takes microseconds per message. Programs request the totals again
 // and again, so this file limits and reuses the scans. Otherwise monitoring would slow down a long queue further.
 //
-// A message is active while it has pending recipients. It is overdue if it has been due for a mailbox database for
-// overdueMax, and that database has got no mail in this time. This shows a delivery that is stuck without an error.
+// A message is active while it has pending recipients. It is overdue if its delivery to a mailbox database should have been
+// attempted overdueMax ago, and that database has got no mail since. This reveals a delivery that is stuck without an error.
 
 // Numbers of messages.
 const (
@@ -25,16 +25,16 @@ const (
 	longQueue    = 10_000 // from here on, even a status for administrators may reuse a scan
 )
 
-// pace says how long a scan is reused: for factor times the time that it took, but within least and most.
+// reusePolicy says how long the result of a scan is reused. With a factor of 200, a scan that took 0.1 s is reused for 20 s.
 // The upper limit is needed because a scan may have been slow only because the host was busy.
-type pace struct {
-	factor      time.Duration
-	least, most time.Duration
+type reusePolicy struct {
+	factor      time.Duration // multiplies the time that the scan took
+	least, most time.Duration // limits of the result
 }
 
 var (
-	monitorPace = pace{factor: 200, least: 10 * time.Second, most: time.Minute}
-	watchPace   = pace{factor: 10, most: 10 * time.Second} // for administrators, who may ask every second
+	monitorReuse = reusePolicy{factor: 200, least: 10 * time.Second, most: time.Minute}
+	watchReuse   = reusePolicy{factor: 10, most: 10 * time.Second} // for administrators, who may ask every second
 )
 
 // scans has the latest scan of the queue.
@@ -43,30 +43,30 @@ type scans struct {
 	scanning sync.Mutex                // held during a scan
 }
 
-// recentQueue returns a scan of the queue that may be as old as monitorPace allows.
+// recentQueue returns a scan of the queue that may be as old as monitorReuse allows.
 func (s *scans) recentQueue(v *tables.View) *queueScan {
-	return s.get(monitorPace, func() *queueScan { return scanQueue(v, queueScanMax) })
+	return s.get(monitorReuse, func() *queueScan { return scanQueue(v, queueScanMax) })
 }
 
-// currentQueue returns a new scan of the queue. If the queue is long, the scan may be as old as watchPace allows.
+// currentQueue returns a new scan of the queue. If the queue is long, the scan may be as old as watchReuse allows.
 func (s *scans) currentQueue(v *tables.View) *queueScan {
-	var p pace // no reuse
+	var p reusePolicy // no reuse
 	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueue {
-		p = watchPace
+		p = watchReuse
 	}
 	return s.get(p, func() *queueScan { return scanQueue(v, queueScanMax) })
 }
 
 // get returns the result of the last scan, or calls scan if the result is too old. While one caller scans, other
 // callers get the last result, because a scan of a long queue can take seconds on a busy host.
-func (s *scans) get(p pace, scan func() *queueScan) *queueScan {
+func (s *scans) get(p reusePolicy, scan func() *queueScan) *queueScan {
 	result := s.latest.Load()
 	switch {
 	case result.isFresh(p):
 		return result
 	case result == nil: // there is nothing to return yet, so wait for the first scan
 		s.scanning.Lock()
-	case !s.scanning.TryLock():
+	case !s.scanning.TryLock(): // another caller is scanning
 		return result
 	}
 	defer s.scanning.Unlock()
@@ -84,27 +84,30 @@ func (s *scans) get(p pace, scan func() *queueScan) *queueScan {
 }
 
 // isFresh reports whether there is a scan, and p allows reusing it.
-func (q *queueScan) isFresh(p pace) bool {
+func (q *queueScan) isFresh(p reusePolicy) bool {
 	return q != nil && time.Since(q.end) < max(p.least, min(p.factor*q.took, p.most))
 }
 
 // queueScan has the totals of the active messages. Except in total, a message with pending recipients in
 // several databases or destinations counts once for each of them.
 type queueScan struct {
-	end  time.Time     // of the scan
-	took time.Duration // the scan took this long
+	// These fields decide how long the scan is reused.
+	end  time.Time
+	took time.Duration
 
+	// The scan reads these values from the state before it begins.
 	now         mail.Time
 	quorumSince mail.Time // when the quorum returned after the last outage; zero if that was long ago
-	noticeHop   string    // the parameter notice-next-hop
+	noticeHop   string    // the parameter notice-next-hop, the server that gets all bounces
 
+	// The results.
 	total      api.QueueTotals
 	lost       int                       // messages whose content no member has
 	sums       map[queueLabels]*queueSum // for the metrics
-	byDatabase map[string]int            // it counts the messages of each database
+	byDatabase map[string]int            // messages by database
 	overdue    map[string]int            // messages whose delivery should have been attempted long ago, by database
 	waiting    map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
-	notices    stuckNotices
+	notices    stuckNotices              // bounces that cannot be sent
 }
 
 // queueLabels are the labels of the metrics that are made from a queueSum.
@@ -145,6 +148,7 @@ func scanQueue(v *tables.View, messagesMax int) *queueScan {
 	return q
 }
 
+// addMessages counts the active messages. Each one is listed under the member that must deliver it.
 func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
 	for member := range v.Members() {
 		for m := range v.Active(member.ID) {
@@ -173,8 +177,7 @@ func (q *queueScan) addDestinations(v *tables.View) {
 	}
 }
 
-// countLostMessages counts messages whose content no member has. It looks at a limited number
-// of messages.
+// countLostMessages counts the messages whose content no member has. It looks at no more than messagesMax candidates.
 func countLostMessages(v *tables.View, messagesMax int) (n int) {
 	looked := 0
 	for m := range v.Lost(mail.ID{}) {
@@ -191,12 +194,14 @@ func countLostMessages(v *tables.View, messagesMax int) (n int) {
 
 // hasDeliveries reports whether mail was delivered to a database since a time.
 func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
-	for range v.SafetyNet(database, since, 0) { // the index of recent deliveries; 0: without an end
+	const noEnd = 0
+	for range v.SafetyNet(database, since, noEnd) { // the Safety Net lists the recent deliveries
 		return true
 	}
 	return false
 }
 
+// addToTotal counts a message for the totals of the whole queue.
 func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
@@ -237,7 +242,7 @@ func (q *queueScan) findOverdue(m *tables.Message) string {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		waitsForDatabase := r.State == tables.Pending && r.Database != ""
-		dueSince := max(r.Next, m.Accepted, q.quorumSince)
+		dueSince := max(r.Next, m.Accepted, q.quorumSince) // nothing can be delivered without a quorum
 		if waitsForDatabase && q.now.Sub(dueSince) >= overdueMax {
 			return r.Database
 		}
@@ -245,6 +250,7 @@ func (q *queueScan) findOverdue(m *tables.Message) string {
 	return ""
 }
 
+// addToSums counts a message once for each database in which it has pending recipients.
 func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 	counted := map[string]bool{}
 	for i := range m.Recipients {
@@ -268,12 +274,15 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 	}
 }
 
+// addToDestinations counts a message once for each destination at which it has pending recipients.
 func (q *queueScan) addToDestinations(m *tables.Message) {
 	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		name, ok := view.FlowQueue(r.Destination())
-		if ok && r.State == tables.Pending && !counted[name] {
+		if r.State != tables.Pending {
+			continue
+		}
+		if name, ok := view.FlowQueue(r.Destination()); ok && !counted[name] {
 			counted[name] = true
 			q.waiting[name]++
 		}

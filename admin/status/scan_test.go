@@ -21,20 +21,20 @@ func TestScanIsBounded(t *testing.T) {
 func TestScansUseLittleProcessorTime(t *testing.T) {
 	for _, c := range []struct {
 		takes time.Duration
-		pace  pace
+		reuse reusePolicy
 		scans int // in an hour with a request every second
 	}{
-		{time.Millisecond, monitorPace, 360},
-		{time.Second, monitorPace, 60},
-		{20 * time.Second, monitorPace, 45},
-		{time.Second, watchPace, 328},
-		{time.Millisecond, pace{}, 3597},
+		{time.Millisecond, monitorReuse, 360},
+		{time.Second, monitorReuse, 60},
+		{20 * time.Second, monitorReuse, 45},
+		{time.Second, watchReuse, 328},
+		{time.Millisecond, reusePolicy{}, 3597},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var s scans
 			scans := 0
 			for end := time.Now().Add(time.Hour); time.Now().Before(end); time.Sleep(time.Second) {
-				s.get(c.pace, func() *queueScan {
+				s.get(c.reuse, func() *queueScan {
 					time.Sleep(c.takes)
 					scans++
 					return new(queueScan)

@@ -11,9 +11,13 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file turns the findings of a site's servers into problems with remedies. One cause shows in many places: a stopped
-// Dovecot fails the members' probes, both HAProxies, the lookup of users and the replication. So a finding is left out while
-// another one explains it. It appears when that one is repaired, if it has a cause of its own.
+// A site has two servers, each with Postfix, HAProxy, Dovecot and a member of the boundary. The Dovecot of the active server has
+// the users, and both HAProxies lead mail programs to it. The service mailraft-host on each server tests these programs, and
+// reports each fault as a finding. This file turns the findings into problems of the status, with remedies (see judge.go).
+//
+// One fault shows in many places. A stopped Dovecot fails the members' probes, both HAProxies, the lookup of users and the
+// replication. The administrator should see only the cause, so a finding is left out while another finding explains it.
+// If it has a cause of its own, it appears when the other fault is repaired.
 
 // part is one of the parts of a server that the status shows side by side.
 type part int
@@ -28,9 +32,9 @@ const (
 
 // fault says what a kind of finding means.
 type fault struct {
-	text      string // follows the name of the server
-	part      part
-	condition api.Condition // of that part
+	text      string        // follows the name of the server
+	part      part          // that has the fault
+	condition api.Condition // the status shows it for that part
 	remedies  []remedy      // to be run on that server
 }
 
@@ -39,7 +43,7 @@ func doubtful(short string) api.Condition { return api.Condition{Value: api.Valu
 
 var unknownCondition = api.Condition{Value: api.ValueNone, Short: "unknown"}
 
-// These kinds stand for facts that are no findings of a report, so that they share the table of faults.
+// No server reports these two kinds. listCauses derives them from other facts, so that they can share the table of faults.
 const (
 	findingDovecotDown api.FindingKind = "dovecot-down"
 	findingUsersFail   api.FindingKind = "users-fail"
@@ -63,6 +67,7 @@ var (
 	}
 )
 
+// faults has the meaning of each kind of finding.
 var faults = map[api.FindingKind]fault{
 	api.FindingPostfixDown: {
 		text: "Postfix does not greet", part: postfixPart, condition: failing("does not greet"),
@@ -161,10 +166,10 @@ func faultOfKind(kind api.FindingKind) fault {
 // names their cause.
 func (j *judgement) judgeSites() {
 	for _, s := range j.sites {
-		for _, x := range s.servers {
-			j.judgeSilence(x)
-			for _, f := range x.causes {
-				j.reportFinding(s, x, f)
+		for _, srv := range s.servers {
+			j.judgeSilence(srv)
+			for _, f := range srv.causes {
+				j.reportFinding(s, srv, f)
 			}
 		}
 		j.judgeSyncSilence(s)
@@ -172,138 +177,170 @@ func (j *judgement) judgeSites() {
 	}
 }
 
-// judgeSilence reports a server that sends no reports, unless its member is down, which is a problem of its own.
-func (j *judgement) judgeSilence(x *server) {
-	key := x.Name + ": the service mailraft-host does not report"
+// judgeSilence reports a server that sends no reports.
+func (j *judgement) judgeSilence(srv *server) {
+	key := srv.Name + ": the service mailraft-host does not report"
 	switch {
-	case !x.Silent || x.isAway:
-	case x.Reported == 0:
-		j.warnAs(key, x.Name+": the service mailraft-host has never reported, so its Postfix, HAProxy and Dovecot are not watched",
-			advise("Connect this server", connectHost).on(x.host))
+	case !srv.Silent:
+		// The server reports.
+	case srv.isMemberAway:
+		// The service reports through the member on its host, and that member is down, which is a problem of its own.
+	case srv.Reported == 0:
+		j.warnWithKey(key, srv.Name+": the service mailraft-host has never reported, so its Postfix, HAProxy and Dovecot are not watched",
+			advise("Connect this server", connectHost).on(srv.host))
 	default:
 		text := fmt.Sprintf("%s: the service mailraft-host has not reported for %s, so its Postfix, HAProxy and Dovecot are not watched",
-			x.Name, j.formatAge(x.Reported))
-		j.warnAs(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(x.host))
+			srv.Name, j.formatAge(srv.Reported))
+		j.warnWithKey(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(srv.host))
 	}
 }
 
-// judgeSyncSilence reports that the mailboxes are no longer copied. The passive copy would count as stale only after hours.
+// judgeSyncSilence reports that the service that copies the mailboxes has stopped reporting. Without this check, the status
+// would notice only after hours, when the passive server is far behind.
 func (j *judgement) judgeSyncSilence(s *site) {
-	if !s.isSyncSilent || j.explainsReplication(s.Database) {
+	if !s.isSyncSilent || j.serverFaultStopsReplication(s.Database) {
 		return
 	}
 
 	key := "database " + s.Name + ": the service mailraft-dovecot does not report"
-	j.warnAs(key, fmt.Sprintf("%s; the mailboxes were last copied %s ago", key, j.formatAge(s.Reported)),
+	j.warnWithKey(key, fmt.Sprintf("%s; the mailboxes were last copied %s ago", key, j.formatAge(s.Reported)),
 		advise("Restart the service, on the server that was set up with --peer", "systemctl restart mailraft-dovecot"),
 		advise("If that does not help, read its log", "journalctl -u mailraft-dovecot"))
 }
 
 // listCauses returns the findings about a server that no other finding explains.
-func (s *site) listCauses(x *server) []api.Finding {
-	all := slices.Clone(x.Findings)
+func (s *site) listCauses(srv *server) []api.Finding {
+	all := slices.Clone(srv.Findings)
 	switch {
-	case x.copy.IsDead() && !storesNothing(x.copy):
-		all = append(all, api.Finding{Kind: findingDovecotDown, Detail: x.copy.Health.Error})
-	case x.Users == api.UsersFailed:
-		all = append(all, api.Finding{Kind: findingUsersFail, Detail: x.UsersError})
+	case doesNotAnswer(srv.copy):
+		all = append(all, api.Finding{Kind: findingDovecotDown, Detail: srv.copy.Health.Error})
+	case srv.Users == api.UsersFailed:
+		all = append(all, api.Finding{Kind: findingUsersFail, Detail: srv.UsersError})
 	}
-	return slices.DeleteFunc(all, func(f api.Finding) bool { return s.isExplained(x, f.Kind) })
+
+	return slices.DeleteFunc(all, func(f api.Finding) bool { return s.isExplained(srv, f.Kind) })
 }
 
 // isExplained reports whether a finding about a server is the usual consequence of another fault.
-func (s *site) isExplained(x *server, kind api.FindingKind) bool {
-	lacksSettings := x.Has(api.FindingDovecotSettings)
-	lacksDatabase := x.Users == api.UsersFailed || x.Has(api.FindingUserList) // Postfix usually needs the same one as Dovecot
+func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
+	lacksSettings := srv.Has(api.FindingDovecotSettings)
+	// Postfix usually looks up its users in the same database as Dovecot.
+	lacksUserDatabase := srv.Users == api.UsersFailed || srv.Has(api.FindingUserList)
 
 	switch kind {
-	case findingDovecotDown: // without our settings, Dovecot finds HAProxy on its ports, and does not start
-		return x.isAway || lacksSettings
+	case findingDovecotDown:
+		// Either the whole host is down, or Dovecot lacks our settings. It then finds HAProxy on its ports, and does not start.
+		return srv.isMemberAway || lacksSettings
+
 	case findingUsersFail:
-		return lacksSettings || x.Has(api.FindingDiskUnusable)
+		return lacksSettings || srv.Has(api.FindingDiskUnusable)
+
 	case api.FindingDovecotPort, api.FindingUserList:
-		return lacksSettings || x.servesNobody()
+		return lacksSettings || srv.servesNoUser()
+
 	case api.FindingRehearsal:
-		return x.stopsReplication()
+		// The rehearsal tries Dovecot's settings with a temporary mailbox, so it needs a working Dovecot, as the replication does.
+		return srv.stopsReplication()
+
 	case api.FindingProxyDown, api.FindingProxyMisleads:
+		// HAProxy is tested by connecting through it to the active Dovecot.
 		active := s.find((*server).isActive)
-		return active != nil && (active.servesNobody() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings))
+		if active == nil {
+			return false
+		}
+		return active.servesNoUser() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
+
 	case api.FindingPostfixDefers:
-		return lacksDatabase || x.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
+		return lacksUserDatabase || srv.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
+
 	case api.FindingPostfixBacklog:
-		return lacksDatabase || x.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
+		return lacksUserDatabase || srv.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
+
 	case api.FindingSpoolUncopied:
-		return s.find(func(y *server) bool { return y.Silent }) != nil
-	case api.FindingUncompared: // if both servers report it, the first one stands for both
-		isUnable := func(y *server) bool { return y.Silent || y.stopsReplication() }
-		return s.find(isUnable) != nil || s.find(func(y *server) bool { return y.Has(kind) }) != x
+		// The copies of Postfix's queue go to the other server, which may be down.
+		return s.find(func(other *server) bool { return other.Silent }) != nil
+
+	case api.FindingUncompared:
+		// A comparison needs both servers. If both report that it fails, only the finding of the first server is shown.
+		cannotCompare := func(other *server) bool { return other.Silent || other.stopsReplication() }
+		first := s.find(func(other *server) bool { return other.Has(kind) })
+		return s.find(cannotCompare) != nil || first != srv
 	}
 	return false
 }
 
 // stopsReplication reports whether a known fault of the server keeps its mailboxes from being copied.
-func (s *server) stopsReplication() bool {
-	return s.servesNobody() || s.Has(api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable)
+func (srv *server) stopsReplication() bool {
+	return srv.servesNoUser() || srv.Has(api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable)
 }
 
-// explainsReplication reports whether a fault of a server is the reason why a database is not replicated.
-func (j *judgement) explainsReplication(d *api.Database) bool {
+// serverFaultStopsReplication reports whether a fault of a server is the reason why a database is not replicated.
+func (j *judgement) serverFaultStopsReplication(d *api.Database) bool {
 	return slices.ContainsFunc(d.Copies, func(c api.DatabaseCopy) bool {
-		x := j.findServer(d, c.Name)
-		return x != nil && x.stopsReplication()
+		srv := j.findServer(d, c.Name)
+		return srv != nil && srv.stopsReplication()
 	})
 }
 
-// explainsDelivery reports whether a fault of the active server is the reason why a database stores no mail.
-func (j *judgement) explainsDelivery(d *api.Database) bool {
-	x := j.findServer(d, d.Active)
-	return x != nil && (x.servesNobody() || x.Has(api.FindingDiskUnusable))
+// serverFaultStopsDelivery reports whether a fault of the active server is the reason why a database stores no mail.
+func (j *judgement) serverFaultStopsDelivery(d *api.Database) bool {
+	srv := j.findServer(d, d.Active)
+	if srv == nil {
+		return false
+	}
+	return srv.servesNoUser() || srv.Has(api.FindingDiskUnusable)
 }
 
-// reportFinding adds the problem for a finding about the server x.
-func (j *judgement) reportFinding(s *site, x *server, f api.Finding) {
+// reportFinding adds the problem for a finding about the server srv.
+func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 	meaning := faultOfKind(f.Kind)
-	key := x.Name + ": " + meaning.text
+	key := srv.Name + ": " + meaning.text
 	p := problem{key: key, text: key + mail.Prefix(": ", f.Detail), headline: sentence(key)}
 	for _, r := range meaning.remedies {
-		p.remedies = append(p.remedies, r.on(x.host))
+		p.remedies = append(p.remedies, r.on(srv.host))
 	}
 
+	// Add the effect on the answers of the status. A fault of the passive Dovecot has none, because it has no users.
 	switch f.Kind {
 	case api.FindingPostfixDown, api.FindingPostfixDefers:
-		p.accepted = no(unknownSince, "Postfix accepts mail on no server. "+sendersRetry)
 		if others := s.listNames((*server).mayAcceptMail); len(others) > 0 {
-			p.accepted = yesBut("not on "+x.Name, unknownSince, "Senders must try "+english.WordSeries(others, "or")+".")
+			p.acceptance = answerPartly("not on "+srv.Name, unknownSince, "Senders must try "+english.WordSeries(others, "or")+".")
+		} else {
+			p.critical = true
+			p.acceptance = answerNo(unknownSince, "Postfix accepts mail on no server. "+sendersRetry)
 		}
-		p.critical = p.accepted.Value == api.ValueNo
 
 	case api.FindingPostfixBypass:
 		p.critical = true
-		p.protected = no(unknownSince, "The mail that "+x.Name+" receives is stored on one disk, and a failover would not send it again.")
-		if !x.Active {
-			p.delivered = yesBut("not from "+x.Name, unknownSince, "The mail that "+x.Name+" receives is stored where no user looks.")
+		p.protection = answerNo(unknownSince,
+			"The mail that "+srv.Name+" receives is stored on one disk, and a failover would not send it again.")
+		if !srv.Active {
+			p.delivery = answerPartly("not from "+srv.Name, unknownSince,
+				"The mail that "+srv.Name+" receives is stored where no user looks.")
 		}
 
 	case api.FindingPostfixBacklog:
-		p.delivered = yesBut("", unknownSince, "Mail waits in Postfix on "+x.Name+".")
+		p.delivery = answerDegraded(unknownSince, "Mail waits in Postfix on "+srv.Name+".")
 
 	case api.FindingSpoolUncopied:
-		p.protected = yesBut("not in Postfix", unknownSince, "Mail that waits in Postfix on "+x.Name+" can be lost with its disk.")
+		p.protection = answerPartly("not in Postfix", unknownSince, "Mail that waits in Postfix on "+srv.Name+" can be lost with its disk.")
 
 	case api.FindingSpoolStranded:
-		p.delivered = yesBut("", unknownSince, "The mail that has waited in the other Postfix is kept on "+x.Name+", and is not sent yet.")
+		p.delivery = answerDegraded(unknownSince,
+			"The mail that has waited in the other Postfix is kept on "+srv.Name+", and is not sent yet.")
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
-		p.readable = j.answerReadable(s)
-		p.critical = p.readable.Value == api.ValueNo
+		p.mailAccess = j.answerReadable(s)
+		p.critical = p.mailAccess.Value == api.ValueNo
 
 	case api.FindingDovecotPort, api.FindingUserList, api.FindingCertificateExpired:
-		if x.Active {
-			p.readable, p.critical = j.answerReadable(s), true
+		if srv.Active {
+			p.critical = true
+			p.mailAccess = j.answerReadable(s)
 		}
 
 	case findingDovecotDown, findingUsersFail, api.FindingDovecotSettings, api.FindingDiskUnusable:
-		if x.Active {
+		if srv.Active {
 			j.addEffectOnUsers(&p, s)
 		}
 	}
@@ -312,23 +349,33 @@ func (j *judgement) reportFinding(s *site, x *server, f api.Finding) {
 
 // addEffectOnUsers completes a problem of the active Dovecot, which stops the mail of all users or endangers it.
 func (j *judgement) addEffectOnUsers(p *problem, s *site) {
-	p.readable, p.critical = j.answerReadable(s), true
-	if j.explainsDelivery(s.Database) {
-		p.stopped, p.since = []string{s.Name}, p.readable.Since
+	p.critical = true
+	p.mailAccess = j.answerReadable(s)
+	if !j.serverFaultStopsDelivery(s.Database) {
+		return // Dovecot still stores mail
 	}
 
-	canServe := func(x *server) bool { return x.isPassive() && x.Behind != nil && !x.Silent && !x.stopsReplication() }
-	if other := s.find(canServe); other != nil && len(p.stopped) > 0 {
+	p.stoppedDatabases = []string{s.Name}
+	p.stoppedSince = p.mailAccess.Since
+
+	// Suggest the other server only if it has the mailboxes, and is known to work.
+	canServe := func(srv *server) bool {
+		hasMailboxes := srv.Behind != nil // nil until the server is filled for the first time
+		works := !srv.Silent && !srv.stopsReplication()
+		return srv.isPassive() && hasMailboxes && works
+	}
+	if other := s.find(canServe); other != nil {
 		label := "If no failover follows, move the users to " + other.Name
 		activate := advise(label, "mailraft database activate", s.Name, "--copy", other.Copy, "--force")
 		p.remedies = append(p.remedies, activate.withEffect("Mail that this server lacks is sent again."))
 	}
 }
 
-// judgeDifferences reports that the servers are not equal. A server that has lost our settings differs for that reason.
+// judgeDifferences reports that the servers have different settings or users, so that a failover would change what users get.
+// It reports nothing while a server lacks our settings, because that explains the difference.
 func (j *judgement) judgeDifferences(s *site) {
 	c := s.findComparison()
-	lacksSettings := func(x *server) bool { return x.Has(api.FindingPostfixBypass, api.FindingDovecotSettings) }
+	lacksSettings := func(srv *server) bool { return srv.Has(api.FindingPostfixBypass, api.FindingDovecotSettings) }
 	if c.Count == 0 || s.find(lacksSettings) != nil {
 		return
 	}
@@ -337,7 +384,9 @@ func (j *judgement) judgeDifferences(s *site) {
 	if more := c.Count - len(c.First); more > 0 {
 		first += fmt.Sprintf(", and %d more", more)
 	}
-	key := "the servers " + english.WordSeries(s.listNames(func(*server) bool { return true }), "and") + " differ"
+
+	all := func(*server) bool { return true }
+	key := "the servers " + english.WordSeries(s.listNames(all), "and") + " differ"
 	j.add(problem{
 		key:      key,
 		text:     key + ": " + first,
@@ -347,10 +396,14 @@ func (j *judgement) judgeDifferences(s *site) {
 	})
 }
 
-// judgeReadiness makes sure that a site is not healthy while a failover would not work, even if nothing is broken.
-func (j *judgement) judgeReadiness(failover api.StatusAnswer) {
-	if failover.Value == "" || failover.Value == api.ValueOK || len(j.problems) > 0 {
+// judgeFailoverReadiness makes sure that a site is not healthy while a failover would not work, even if nothing is broken.
+func (j *judgement) judgeFailoverReadiness(failover api.StatusAnswer) {
+	hasSite := failover.Value != ""
+	if !hasSite || failover.Value == api.ValueOK {
 		return
+	}
+	if len(j.problems) > 0 {
+		return // the boundary is not called healthy anyway
 	}
 
 	fault := "a failover may not work"
@@ -369,27 +422,29 @@ func (j *judgement) judgeReadiness(failover api.StatusAnswer) {
 }
 
 // setConditions judges the parts of a server by its findings.
-func (s *server) setConditions() {
+func (srv *server) setConditions() {
+	// Begin with the condition that each part has without a finding.
 	usual := api.Condition{Value: api.ValueOK, Short: "works"}
 	switch {
-	case s.isLost():
+	case srv.isLost():
 		usual = failing("is down")
-	case s.Silent:
+	case srv.Silent:
 		usual = unknownCondition
 	}
-	s.Postfix, s.Proxy, s.Dovecot, s.Disk = usual, usual, usual, usual
+	srv.Postfix, srv.Proxy, srv.Dovecot, srv.Disk = usual, usual, usual, usual
 
-	if !s.Silent && !s.HasPostfix {
-		s.Postfix = api.Condition{Value: api.ValueNone, Short: "not used"}
+	if !srv.Silent && !srv.HasPostfix {
+		srv.Postfix = api.Condition{Value: api.ValueNone, Short: "not used"}
 	}
-	if s.DiskTotal == 0 {
-		s.Disk = unknownCondition
+	if srv.DiskTotal == 0 {
+		srv.Disk = unknownCondition
 	} else {
-		s.Disk.Short = "has room"
+		srv.Disk.Short = "has room"
 	}
 
-	conditions := map[part]*api.Condition{postfixPart: &s.Postfix, proxyPart: &s.Proxy, dovecotPart: &s.Dovecot, diskPart: &s.Disk}
-	for _, f := range s.causes {
+	// Each cause marks its part. A part that fails keeps the first reason.
+	conditions := map[part]*api.Condition{postfixPart: &srv.Postfix, proxyPart: &srv.Proxy, dovecotPart: &srv.Dovecot, diskPart: &srv.Disk}
+	for _, f := range srv.causes {
 		meaning := faultOfKind(f.Kind)
 		if c := conditions[meaning.part]; c != nil && c.Value != api.ValueNo {
 			*c = meaning.condition
@@ -397,12 +452,12 @@ func (s *server) setConditions() {
 	}
 
 	// A part that suffers from another fault is not known to work.
-	for _, f := range s.Findings {
+	for _, f := range srv.Findings {
 		if c := conditions[faultOfKind(f.Kind).part]; c != nil && c.Value == api.ValueOK {
 			*c = unknownCondition
 		}
 	}
-	if s.servesNobody() && s.Dovecot.Value == api.ValueOK {
-		s.Dovecot = failing("stores nothing") // the other reasons are findings
+	if srv.servesNoUser() && srv.Dovecot.Value == api.ValueOK {
+		srv.Dovecot = failing("stores nothing") // the other reasons are findings
 	}
 }

@@ -6,56 +6,74 @@ import (
 	"strings"
 )
 
-// judgeSettings reports settings that differ between the members. The settings are in a file on each host,
-// so a change is easily forgotten on one host. Members without a report are ignored, and a witness needs no settings.
-// A setting is a single value, which must be equal everywhere, or a list, whose items each member must have.
+// Each member has its own configuration file, so an administrator easily forgets a change on one host. The members therefore
+// report the settings that should be the same everywhere, and this file compares them. A setting is either a single value, which
+// must be equal on all members, or a list, whose items every member must have.
+
+const settingsDiffer = "the members have different settings: "
+
+// membersByValue has, for each value of one setting, the names of the members that have this value.
+type membersByValue map[string][]string
+
+// judgeSettings reports settings that differ between the members.
 func (j *judgement) judgeSettings() {
-	const differ = "the members have different settings: "
-	values := map[string]map[string][]string{} // names of members, by setting and value
-	lists := map[string]map[string][]string{}  // names of members, by setting and item
-	var names []string
+	values := map[string]membersByValue{} // by the name of the setting
+	lists := map[string]membersByValue{}  // by the name of the setting; each item of a list counts as a value
+	var compared []string
 
 	for _, m := range j.Members { // in the order of their names
 		settings := j.reports[m.ID].Settings
 		if settings.Values == nil || m.Witness {
-			continue
+			continue // the member has not replied, or it only votes and needs no settings
 		}
-		names = append(names, m.Name)
-		for key, value := range settings.Values {
-			addName(values, key, value, m.Name)
+
+		compared = append(compared, m.Name)
+		for setting, value := range settings.Values {
+			recordValue(values, setting, value, m.Name)
 		}
-		for key, items := range settings.Lists {
+		for setting, items := range settings.Lists {
 			for _, item := range items {
-				addName(lists, key, item, m.Name)
+				recordValue(lists, setting, item, m.Name)
 			}
 		}
 	}
 
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		if len(values[key]) < 2 {
-			continue
-		}
-		var parts []string
-		for _, value := range slices.Sorted(maps.Keys(values[key])) {
-			parts = append(parts, value+" on "+strings.Join(values[key][value], ", "))
-		}
-		j.warn(differ + key + " is " + strings.Join(parts, ", and "))
+	for _, setting := range slices.Sorted(maps.Keys(values)) {
+		j.judgeValue(setting, values[setting])
 	}
-
-	for _, key := range slices.Sorted(maps.Keys(lists)) {
-		for _, item := range slices.Sorted(maps.Keys(lists[key])) {
-			missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(lists[key][item], name) })
-			if len(missing) > 0 {
-				j.warn(differ + key + " lacks " + item + " on " + strings.Join(missing, ", "))
-			}
-		}
+	for _, setting := range slices.Sorted(maps.Keys(lists)) {
+		j.judgeList(setting, lists[setting], compared)
 	}
 }
 
-// addName records that the member with a name has a value for the setting key.
-func addName(members map[string]map[string][]string, key, value, name string) {
-	if members[key] == nil {
-		members[key] = map[string][]string{}
+// recordValue records that a member has a value for a setting.
+func recordValue(settings map[string]membersByValue, setting, value, member string) {
+	if settings[setting] == nil {
+		settings[setting] = membersByValue{}
 	}
-	members[key][value] = append(members[key][value], name)
+	settings[setting][value] = append(settings[setting][value], member)
+}
+
+// judgeValue reports a setting that has more than one value, and says which members have which.
+func (j *judgement) judgeValue(setting string, members membersByValue) {
+	if len(members) < 2 {
+		return
+	}
+
+	var parts []string
+	for _, value := range slices.Sorted(maps.Keys(members)) {
+		parts = append(parts, value+" on "+strings.Join(members[value], ", "))
+	}
+	j.warn(settingsDiffer + setting + " is " + strings.Join(parts, ", and "))
+}
+
+// judgeList reports each item of a list that some of the compared members lack.
+func (j *judgement) judgeList(setting string, members membersByValue, compared []string) {
+	for _, item := range slices.Sorted(maps.Keys(members)) {
+		hasItem := func(name string) bool { return slices.Contains(members[item], name) }
+		lacking := slices.DeleteFunc(slices.Clone(compared), hasItem)
+		if len(lacking) > 0 {
+			j.warn(settingsDiffer + setting + " lacks " + item + " on " + strings.Join(lacking, ", "))
+		}
+	}
 }

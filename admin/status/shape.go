@@ -13,18 +13,27 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A quorum alone does not tell whether mail flows, because only the members of one shard store a message. If too few
-// of them run, another member stands in, for example the witness. This file says what the shape of the boundary means
-// for mail: its shards, its witness and its sites.
+// This file says what the shape of the boundary means for mail. A quorum alone does not tell whether mail flows, because not
+// every member stores every message:
+//
+//   - A shard is a group of members that store the same messages. A large boundary divides its mail among several shards.
+//   - A witness is a member that votes, but belongs to no shard.
+//   - A stand-in stores new mail for a shard while too few members of that shard run. It is the witness, or a member of another shard.
+//   - Mail is stranded if the running members of its shard lack it and cannot fetch it. Only a member that is down can have it.
+//
+// A problem can make two answers of the status worse: whether mail is delivered, and whether it is protected against the loss of
+// a disk (see problem in judge.go).
 
 // judgeShards reports shards whose mail is out of reach, or is on a single disk.
 func (j *judgement) judgeShards() {
-	if j.IsUniform() { // judgeQuorum has said everything
+	if j.IsUniform() { // all members store all mail, so judgeQuorum has said everything
 		return
 	}
 
 	for _, s := range j.shards {
-		filled := slices.DeleteFunc(slices.Clone(s.Members), func(m *api.MemberInfo) bool { return j.filling[m.ID] })
+		// A new member fetches the older mail of its shard after it has joined. Until then it does not protect that mail.
+		filled := slices.DeleteFunc(slices.Clone(s.Members), func(m *api.MemberInfo) bool { return j.isFilling[m.ID] })
+
 		var p problem
 		switch {
 		case len(s.Running) == 0:
@@ -39,22 +48,24 @@ func (j *judgement) judgeShards() {
 			continue
 		}
 
-		p.protected = yesBut("", unknownSince, sentence(p.text))
+		p.protection = answerDegraded(unknownSince, sentence(p.text))
 		j.add(p)
 	}
 }
 
-// reportShardDown reports that the mail of a shard is out of reach. That is not critical if no mail waits, and the
-// members have not started yet or were drained.
+// reportShardDown reports that no member of a shard is running. That is critical only if the shard may have undelivered mail.
 func (j *judgement) reportShardDown(s api.Shard) {
 	p := problem{text: fmt.Sprintf("no member of shard %d is running", s.Number)}
-	hadMail := func(m *api.MemberInfo) bool { return m.Role != api.RoleNonVoter && m.Drained == 0 }
-	if j.Queue.Waiting > 0 || slices.ContainsFunc(s.Members, hadMail) {
+
+	// A member without a vote has not begun to accept mail, and a drained member has handed its mail over.
+	mayHaveMail := func(m *api.MemberInfo) bool { return m.Role != api.RoleNonVoter && m.Drained == 0 }
+	mailWaitsForContent := j.Queue.Waiting > 0
+	if mailWaitsForContent || slices.ContainsFunc(s.Members, mayHaveMail) {
 		effect := "Its mail waits for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "its content") + "."
 		p.critical = true
 		p.headline = sentence(p.text) + " " + effect
-		p.delivered = yesBut(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
-		p.protected = yesBut("", unknownSince, fmt.Sprintf("Do not erase the disks of shard %d, which have its mail.", s.Number))
+		p.delivery = answerPartly(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
+		p.protection = answerDegraded(unknownSince, fmt.Sprintf("Do not erase the disks of shard %d, which have its mail.", s.Number))
 	}
 
 	for _, m := range s.Members {
@@ -66,14 +77,15 @@ func (j *judgement) reportShardDown(s api.Shard) {
 	j.add(p)
 }
 
+// addToShard returns the remedy for a shard with too few members.
 func addToShard(label string, number int) remedy {
 	a := addMember(label)
 	a.Command += fmt.Sprint(" --shard ", number)
 	return a
 }
 
-// findStranded returns the running member of a shard that has failed to fetch the most content, unless another
-// running member has all mail of the shard. Such content is called stranded, because only a member that is down can still have it.
+// findStranded reports whether a shard has stranded mail. If so, it also returns the report of the running member that has failed
+// to fetch the most messages. Nothing is stranded if any running member of the shard has all its mail.
 func (j *judgement) findStranded(s api.Shard) (lacking api.MemberReport, isStranded bool) {
 	for _, m := range s.Running {
 		report := j.reports[m.ID]
@@ -121,21 +133,22 @@ func (j *judgement) judgeStranded() {
 		messages := english.Plural(int(lacking.Refill.Unavailable), "message", "")
 		cause := fmt.Sprintf("%s lacks %s, and has found no copy on a running member.", lacking.Name, messages)
 		p := problem{
-			critical:  true,
-			key:       "mail may be only on a member that is down",
-			text:      fmt.Sprintf("%s may be only on %s; do not erase that disk", messages, anyDown),
-			headline:  warning + ", which is down. " + cause,
-			protected: yesBut("", unknownSince, warning+". It may have the only copy of "+messages+"."),
-			remedies:  restarts,
+			critical:   true,
+			key:        "mail may be only on a member that is down",
+			text:       fmt.Sprintf("%s may be only on %s; do not erase that disk", messages, anyDown),
+			headline:   warning + ", which is down. " + cause,
+			protection: answerDegraded(unknownSince, warning+". It may have the only copy of "+messages+"."),
+			remedies:   restarts,
 		}
 		if queued := min(int(lacking.Refill.Undelivered), j.Queue.Messages); queued > 0 {
-			p.delivered = yesBut("", unknownSince, countMessages(queued, "waits", "wait")+" for content from "+anyDown+".")
+			p.delivery = answerDegraded(unknownSince, countMessages(queued, "waits", "wait")+" for content from "+anyDown+".")
 		}
 		j.add(p)
 	}
 }
 
-// describeStandIns returns sentences about the shards of which a single member is running, each after a space.
+// describeStandIns says where the mail of each shard is stored that has only one running member left. Each sentence begins with
+// a space, so that the caller can append the text. It leaves out shards with stranded mail, which judgeStranded reports.
 func (j *judgement) describeStandIns() (text string) {
 	standIn := "a member of another shard"
 	if len(j.shards) == 1 {
@@ -143,7 +156,8 @@ func (j *judgement) describeStandIns() (text string) {
 	}
 	for _, s := range j.shards {
 		_, isStranded := j.findStranded(s)
-		if len(s.Running) == 1 && len(s.Members) > 1 && !isStranded {
+		needsStandIn := len(s.Running) == 1 && len(s.Members) > 1
+		if needsStandIn && !isStranded {
 			text += fmt.Sprintf(" Some older mail is only on %s. New mail is also stored on %s.", s.Running[0].Name, standIn)
 		}
 	}
@@ -151,43 +165,66 @@ func (j *judgement) describeStandIns() (text string) {
 }
 
 // findWarnings returns the weaknesses of the shape. They are no faults, so they do not change the health.
-func (j *judgement) findWarnings() (warnings []string) {
-	voters := map[string]int{} // by site
+func (j *judgement) findWarnings() []string {
+	return append(j.findSmallWitnesses(), j.findCriticalLocations()...)
+}
+
+// findSmallWitnesses warns of a witness whose disk would fill up during a long outage of a member. As a stand-in, it keeps each
+// message until the hold time for delivered mail is over.
+func (j *judgement) findSmallWitnesses() (warnings []string) {
+	if len(j.shards) != 1 {
+		return nil // the members of other shards stand in before the witness does
+	}
+
 	for _, m := range j.Members {
-		if m.Role != api.RoleNonVoter && m.Site != "" {
-			voters[m.Site]++
+		if !m.Witness {
+			continue
 		}
-		standsInFirst := m.Witness && len(j.shards) == 1
-		if hours, isKnown := j.estimateRoom(m.ID); standsInFirst && isKnown && hours < j.SafetyNetHoldTime.Hours() {
+		if hours, isKnown := j.estimateRoom(m.ID); isKnown && hours < j.SafetyNetHoldTime.Hours() {
 			warnings = append(warnings, fmt.Sprintf(
 				"The witness %s has room for only %s of mail. If %s is down for longer, new mail is refused.",
 				m.Name, english.Plural(int(hours), "hour", ""), english.WordSeries(namesOf(j.shards[0].Members), "or")))
 		}
 	}
+	return warnings
+}
 
-	for _, site := range slices.Sorted(maps.Keys(voters)) {
-		if len(voters) > 1 && 2*voters[site] >= j.Boundary.Voters {
+// findCriticalLocations warns of a location, such as a data center, whose failure would take the quorum with it. Each member
+// names its location in the setting "site". A boundary at a single location gets no warning, because that risk is obvious.
+func (j *judgement) findCriticalLocations() (warnings []string) {
+	voters := map[string]int{} // by location
+	for _, m := range j.Members {
+		if m.Role != api.RoleNonVoter && m.Site != "" {
+			voters[m.Site]++
+		}
+	}
+
+	for _, location := range slices.Sorted(maps.Keys(voters)) {
+		hasHalfOrMore := 2*voters[location] >= j.Boundary.Voters
+		if len(voters) > 1 && hasHalfOrMore {
 			warnings = append(warnings, fmt.Sprintf(
-				"If site %s fails, mail stops. Each site needs fewer than half of the voters; a witness at a third site counts.", site))
+				"If site %s fails, mail stops. Each site needs fewer than half of the voters; a witness at a third site counts.", location))
 		}
 	}
 	return warnings
 }
 
-// estimateRoom returns for how many hours a member can store all new mail. It assumes that mail arrives as it has in
-// the time whose mail the members keep. It returns false if the free space of the member is unknown.
+// estimateRoom returns for how many hours a member can store all new mail. For example, if the mail of the last 48 hours takes
+// 10 GB, then 5 GB of free space last for 24 hours. It returns false if the free space of the member is unknown.
 func (j *judgement) estimateRoom(id mail.MemberID) (hours float64, isKnown bool) {
 	report := j.reports[id]
 	space := spaceOf(&report.MemberStatus)
-	stored := int64(1)
+	usable := max(space.Free-space.Min, 0) // the member refuses mail below Min
+
+	// The fullest member shows how much mail has arrived.
+	stored := int64(1) // never 0, because it is a divisor
 	for _, r := range j.reports {
 		stored = max(stored, r.ContentBytes)
 	}
 
-	// The first minutes of a new boundary say little about a whole day.
-	kept := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.SafetyNetHoldTime))
-	ratio := float64(max(space.Free-space.Min, 0)) / float64(stored)
-	return ratio * kept.Hours(), space.Free != api.DiskUnknown
+	// That mail has arrived since HeldSince. But the first minutes of a new boundary say little, so assume a day at least.
+	period := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.SafetyNetHoldTime))
+	return float64(usable) / float64(stored) * period.Hours(), space.Free != api.DiskUnknown
 }
 
 // describeStorage returns a sentence about where mail is stored, or "" if all members store all mail.

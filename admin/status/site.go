@@ -11,14 +11,18 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A site is a database whose copies are on servers that report about their own programs: Postfix, HAProxy and Dovecot.
-// There the members alone cannot tell whether users get their mail. This file joins these reports with what the members know,
-// and answers two more questions: can users read their mail, and would a failover work? servers.go lists the problems.
+// A site is a mailbox database whose servers report about their own programs. It usually has two servers, each with Postfix,
+// HAProxy, Dovecot and a member of the boundary. Each Dovecot is one copy of the database. The active server has the users, and
+// both HAProxies lead mail programs to it. The passive server gets a replica of the mailboxes, and takes over in a failover.
+//
+// The members alone cannot tell whether users get their mail. So a service on each server tests the programs, and reports each
+// fault as a finding. This file joins these reports with what the members know, and answers two more questions of the status:
+// can users read their mail, and would a failover work? servers.go turns the findings into problems.
 
 const (
 	// silenceMax is how long a server may send no report. It sends one every ten seconds.
 	silenceMax = 90 * time.Second
-	// syncSilenceMax is the same for the service that copies the mailboxes. Its first round after a boot can take minutes.
+	// syncSilenceMax is how long the service that copies the mailboxes may send no report. Its first round can take minutes.
 	syncSilenceMax = 10 * time.Minute
 )
 
@@ -32,10 +36,12 @@ type site struct {
 
 // server is one server of a site, with what the members know about it.
 type server struct {
-	*api.Server // gets the conditions
-	copy        api.DatabaseCopy
-	host        string // on which its remedies are run
-	isAway      bool   // its member does not answer, so the server cannot report
+	*api.Server // its last report, and what the status shows about it
+
+	copy         api.DatabaseCopy // its Dovecot, as the members see it
+	host         string           // on which its remedies are run
+	isMemberAway bool             // the member on this host does not answer, so the server cannot report
+
 	// causes are the findings that no other finding explains. They replace the reported ones in the status.
 	causes []api.Finding
 }
@@ -51,13 +57,14 @@ func findSiteRecords(v *tables.View) map[string]siteRecords {
 	found := map[string]siteRecords{}
 	for d := range v.Databases() {
 		if servers := v.Servers(d.Name); len(servers) > 0 {
+			// Since is the time of the last activation, and Failovers has the times of the automatic ones.
 			found[d.Name] = siteRecords{servers: servers, isFailedOver: slices.Contains(d.Failovers, d.Since)}
 		}
 	}
 	return found
 }
 
-// describeSites returns the sites of the boundary. A copy without a report counts as a server if it is one of two.
+// describeSites returns the sites of the boundary.
 func (j *judgement) describeSites() (sites []*site) {
 	for i := range j.Databases {
 		d := &j.Databases[i]
@@ -67,52 +74,60 @@ func (j *judgement) describeSites() (sites []*site) {
 		}
 
 		s := &site{Database: d, isFailedOver: records.isFailedOver}
-		s.isSyncSilent = len(d.Copies) > 1 && d.Reported != 0 && j.now.Sub(d.Reported) > syncSilenceMax
+		hasSync := len(d.Copies) > 1 && d.Reported != 0
+		s.isSyncSilent = hasSync && j.now.Sub(d.Reported) > syncSilenceMax
+
 		for _, c := range d.Copies {
 			k := slices.IndexFunc(records.servers, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
-			if k >= 0 {
+			switch {
+			case k >= 0:
 				s.servers = append(s.servers, j.describeServer(d, c, records.servers[k]))
-			} else if len(d.Copies) == 2 {
+			case len(d.Copies) == 2:
+				// The second server of a pair should report too, so show it even if it never has.
 				s.servers = append(s.servers, j.describeServer(d, c, tables.ServerRecord{}))
 			}
 		}
 
-		for _, x := range s.servers {
-			x.causes = s.listCauses(x)
+		// A fault of one server can explain a finding of the other, so this needs all servers.
+		for _, srv := range s.servers {
+			srv.causes = s.listCauses(srv)
 		}
 		sites = append(sites, s)
 	}
 	return sites
 }
 
-// describeServer returns the server of a copy. It leaves out a report that is too old to prove anything.
+// describeServer returns the server of a copy. r has its last report, and is empty if the server has never reported.
 func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
-	s := &server{copy: c, host: serverOf(c)}
-	s.Server = &api.Server{Name: serverOf(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.Reported}
+	srv := &server{copy: c, host: serverOf(c)}
+	srv.Server = &api.Server{Name: serverOf(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.Reported}
 	if i := slices.IndexFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
 		m := &j.Members[i]
-		s.Name, s.host = m.Name, hostOf(m)
-		s.isAway = m.State == api.MemberDown || m.UnreachableFor != 0
+		srv.Name, srv.host = m.Name, hostOf(m)
+		srv.isMemberAway = m.State == api.MemberDown || m.UnreachableFor != 0
 	}
 
-	s.Silent = s.isAway || j.Member.Leader == 0 || j.now.Sub(r.Reported) > silenceMax
-	if s.Silent {
-		s.HasPostfix = r.Report.HasPostfix
+	// An old report proves nothing, so keep only whether the server has a Postfix. A new report needs the member and a leader.
+	canReport := !srv.isMemberAway && j.Member.Leader != 0
+	srv.Silent = !canReport || j.now.Sub(r.Reported) > silenceMax
+	if srv.Silent {
+		srv.HasPostfix = r.Report.HasPostfix
 	} else {
-		s.ServerReport = r.Report
+		srv.ServerReport = r.Report
 	}
 
-	if r := c.Replication; r != nil && !r.Unfilled {
-		s.Behind = &r.Behind
+	// Behind stays nil for the active server, and for a passive server that has not got all mailboxes yet.
+	if replication := c.Replication; replication != nil && !replication.Unfilled {
+		srv.Behind = &replication.Behind
 	}
-	return s
+	return srv
 }
 
 // findServer returns the server of a copy, or nil if the copy does not belong to a site.
 func (j *judgement) findServer(d *api.Database, copy string) *server {
 	for _, s := range j.sites {
 		if s.Name == d.Name {
-			return s.find(func(x *server) bool { return x.Copy == copy })
+			return s.find(func(srv *server) bool { return srv.Copy == copy })
 		}
 	}
 	return nil
@@ -128,39 +143,41 @@ func (s *site) find(matches func(*server) bool) *server {
 
 // listNames returns the names of the servers that match.
 func (s *site) listNames(matches func(*server) bool) (names []string) {
-	for _, x := range s.servers {
-		if matches(x) {
-			names = append(names, x.Name)
+	for _, srv := range s.servers {
+		if matches(srv) {
+			names = append(names, srv.Name)
 		}
 	}
 	return names
 }
 
-func (s *server) isActive() bool  { return s.Active }
-func (s *server) isPassive() bool { return !s.Active }
+func (srv *server) isActive() bool  { return srv.Active }
+func (srv *server) isPassive() bool { return !srv.Active }
 
-// isLost reports whether the whole host seems to be down.
-func (s *server) isLost() bool { return s.isAway && s.copy.IsDead() }
+// isLost reports whether the whole host seems to be down, because both its member and its Dovecot have failed.
+func (srv *server) isLost() bool { return srv.isMemberAway && srv.copy.IsDead() }
 
-// servesNobody reports whether the server's Dovecot is of no use to any user.
-func (s *server) servesNobody() bool { return s.copy.IsDead() || s.Users == api.UsersFailed }
+// servesNoUser reports whether the server's Dovecot is of no use to any user.
+func (srv *server) servesNoUser() bool { return srv.copy.IsDead() || srv.Users == api.UsersFailed }
 
-// mayAcceptMail reports whether nothing is known against the server's Postfix.
-func (s *server) mayAcceptMail() bool { return !s.isLost() && !s.refusesMail() }
+// mayAcceptMail reports whether the server's Postfix accepts mail, as far as is known.
+func (srv *server) mayAcceptMail() bool { return !srv.isLost() && !srv.refusesMail() }
 
-func (s *server) refusesMail() bool { return s.Has(api.FindingPostfixDown, api.FindingPostfixDefers) }
+func (srv *server) refusesMail() bool {
+	return srv.Has(api.FindingPostfixDown, api.FindingPostfixDefers)
+}
 
-// mayLeadUsers reports whether nothing is known against the server's HAProxy.
-func (s *server) mayLeadUsers() bool {
+// proxyMayWork reports whether mail programs can use the server's HAProxy, as far as is known.
+func (srv *server) proxyMayWork() bool {
 	isOfProxy := func(f api.Finding) bool { return faultOfKind(f.Kind).part == proxyPart }
-	return !s.isLost() && !slices.ContainsFunc(s.causes, isOfProxy)
+	return !srv.isLost() && !slices.ContainsFunc(srv.causes, isOfProxy)
 }
 
 // answerForSites sets the two answers that only sites have. With several sites, the worst answer counts.
 func (j *judgement) answerForSites(a *api.Answers) {
 	for _, s := range j.sites {
-		worsen(&a.Readable, j.answerReadable(s))
-		worsen(&a.Failover, j.answerFailover(s))
+		replaceIfWorse(&a.Readable, j.answerReadable(s))
+		replaceIfWorse(&a.Failover, j.answerFailover(s))
 	}
 }
 
@@ -168,31 +185,34 @@ func (j *judgement) answerForSites(a *api.Answers) {
 func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
-		return unknown(fmt.Sprintf("Copy %s is active, and its server does not report.", s.Active))
+		return answerUnknown(fmt.Sprintf("Copy %s is active, and its server does not report.", s.Active))
 	}
-	on := "on " + active.Name
-	ways := s.listNames((*server).mayLeadUsers)
-	through := english.WordSeries(ways, "and")
 
+	on := "on " + active.Name
+	proxies := s.listNames((*server).proxyMayWork) // the servers through which mail programs reach the active Dovecot
+	through := english.WordSeries(proxies, "and")
+
+	// The first case that applies gives the answer.
 	switch {
 	case j.Member.Leader == 0:
-		return unknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
-	case active.copy.IsDead() && !storesNothing(active.copy):
-		return no(active.copy.Health.Since, "Dovecot "+on+" does not answer.")
+		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
+	case doesNotAnswer(active.copy):
+		return answerNo(active.copy.Health.Since, "Dovecot "+on+" does not answer.")
 	case active.Users == api.UsersFailed:
-		return no(unknownSince, "Dovecot "+on+" can serve no user.")
+		return answerNo(unknownSince, "Dovecot "+on+" can serve no user.")
 	case active.Has(api.FindingDovecotPort):
-		return yesBut("not on all ports", unknownSince, "Dovecot "+on+" does not answer on some or all of its ports.")
-	case len(ways) == 0:
-		return no(unknownSince, "No server leads mail programs to Dovecot "+on+".")
+		return answerPartly("not on all ports", unknownSince, "Dovecot "+on+" does not answer on some or all of its ports.")
+	case len(proxies) == 0:
+		return answerNo(unknownSince, "No server leads mail programs to Dovecot "+on+".")
 	case active.Silent:
-		return unknown("Users are " + on + ", which does not report.")
+		return answerUnknown("Users are " + on + ", which does not report.")
 	case active.Has(api.FindingUserList):
-		return yesBut("perhaps not all", unknownSince, "Dovecot "+on+" cannot list its users, and may serve only those in its cache.")
-	case len(ways) < len(s.servers):
-		return yesBut("only through "+through, unknownSince, "Users are "+on+". Mail programs that connect to the other server fail.")
+		return answerPartly("perhaps not all", unknownSince, "Dovecot "+on+" cannot list its users, and may serve only those in its cache.")
+	case len(proxies) < len(s.servers):
+		return answerPartly("only through "+through, unknownSince, "Users are "+on+". Mail programs that connect to the other server fail.")
 	case active.Has(api.FindingCertificateExpired):
-		return yesBut("with a warning", unknownSince, "Users are "+on+", where a certificate is not valid. Mail programs may refuse it.")
+		return answerPartly("with a warning", unknownSince,
+			"Users are "+on+", where a certificate is not valid. Mail programs may refuse it.")
 	}
 
 	text := "Mail programs reach this Dovecot through " + through + "."
@@ -203,16 +223,16 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 func (j *judgement) answerFailover(s *site) api.StatusAnswer {
 	passive := s.find((*server).isPassive)
 	if passive == nil {
-		return no(unknownSince, s.Name+" has no second server.")
+		return answerNo(unknownSince, s.Name+" has no second server.")
 	}
 	if obstacle := j.findFailoverObstacle(s, passive); obstacle != "" {
-		return no(unknownSince, obstacle)
+		return answerNo(unknownSince, obstacle)
 	}
 	if passive.Silent {
-		return unknown(passive.Name + " does not report.")
+		return answerUnknown(passive.Name + " does not report.")
 	}
 	if weakness := findFailoverWeakness(s, passive); weakness != "" {
-		return yesBut("", unknownSince, weakness)
+		return answerDegraded(unknownSince, weakness)
 	}
 
 	text := fmt.Sprintf("%s would take over. Its mailboxes are %s behind, and the mail of that time would be sent again.",
@@ -238,7 +258,7 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return "The mailboxes" + on + " are not filled yet."
 	case s.Suspended != nil || passive.copy.Suspended != nil:
 		return "Automatic activation is suspended."
-	case j.Boundary.Tolerance == 0:
+	case j.Boundary.Tolerance == 0: // the active server would take its member with it
 		return "Mail would stop if a whole server failed, because no further member may fail."
 	case passive.Has(api.FindingDovecotPort):
 		return "Dovecot" + on + " does not answer on all its ports."
@@ -248,7 +268,7 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return "A certificate" + on + " is not valid."
 	case passive.Has(api.FindingDiskUnusable):
 		return "The disk with the mailboxes" + on + " stores nothing."
-	case !passive.mayLeadUsers():
+	case !passive.proxyMayWork():
 		return "Mail programs would not get through HAProxy" + on + "."
 	case passive.refusesMail():
 		return "Postfix" + on + " would accept no mail."
@@ -259,11 +279,14 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 // findFailoverWeakness returns a sentence about what some users may lack after a failover, or "".
 func findFailoverWeakness(s *site, passive *server) string {
 	r := passive.copy.Replication
-	isUncompared := func(x *server) bool { return x.Has(api.FindingUncompared) }
+	isCopyBehind := s.isSyncSilent || r.Stale
+	hasMailboxesBehind := r.Failures > 0 || r.NeedsRepair()
+	isUncompared := func(srv *server) bool { return srv.Has(api.FindingUncompared) }
+
 	switch {
-	case s.isSyncSilent, r.Stale, r.Failures > 0, r.NeedsRepair():
+	case isCopyBehind || hasMailboxesBehind:
 		return "Some or all mailboxes on " + passive.Name + " are not being copied, so users would lack their latest changes."
-	case passive.Has(api.FindingRehearsal):
+	case passive.Has(api.FindingRehearsal): // a trial with a temporary mailbox, which shows whether Dovecot discards duplicates
 		return "The rehearsal on " + passive.Name + " has failed, so users may get mail twice."
 	case passive.Has(api.FindingPostfixBypass):
 		return "Postfix on " + passive.Name + " passes mailraft by."
@@ -277,19 +300,15 @@ func findFailoverWeakness(s *site, passive *server) string {
 	return ""
 }
 
-// findComparison returns the newest comparison of the servers, or an empty one. Both servers compare, at different times.
+// findComparison returns the newest comparison of the servers' settings and users, or an empty one. Each server compares on its
+// own schedule.
 func (s *site) findComparison() (newest api.Comparison) {
-	for _, x := range s.servers {
-		if x.Comparison != nil && x.Comparison.At > newest.At {
-			newest = *x.Comparison
+	for _, srv := range s.servers {
+		if srv.Comparison != nil && srv.Comparison.At > newest.At {
+			newest = *srv.Comparison
 		}
 	}
 	return newest
-}
-
-// unknown returns the answer to a question that the boundary cannot answer now.
-func unknown(text string) api.StatusAnswer {
-	return api.StatusAnswer{Value: api.ValueNone, Short: "Unknown", Text: text}
 }
 
 // failoverNews is how long the headline of a healthy boundary still mentions a failover.
@@ -299,8 +318,13 @@ const failoverNews = 24 * time.Hour
 func (j *judgement) describeFailovers() (text string) {
 	for _, s := range j.sites {
 		active := s.find((*server).isActive)
-		isNews := j.now.Sub(s.Since) < failoverNews || len(j.problems) > 0
-		if s.isFailedOver && isNews && active != nil && j.Member.Leader != 0 {
+		isActiveKnown := active != nil && j.Member.Leader != 0 // without a leader, the state may be old
+		if !s.isFailedOver || !isActiveKnown {
+			continue
+		}
+
+		isRecent := j.now.Sub(s.Since) < failoverNews
+		if isRecent || len(j.problems) > 0 {
 			text += "Users are on " + active.Name + " after a failover. "
 		}
 	}
@@ -310,10 +334,10 @@ func (j *judgement) describeFailovers() (text string) {
 // listServers returns the servers of all sites for the status, with the conditions of their parts.
 func (j *judgement) listServers() (all []api.Server) {
 	for _, s := range j.sites {
-		for _, x := range s.servers {
-			x.setConditions()
-			described := *x.Server
-			described.Findings = x.causes
+		for _, srv := range s.servers {
+			srv.setConditions()
+			described := *srv.Server
+			described.Findings = srv.causes
 			all = append(all, described)
 		}
 	}

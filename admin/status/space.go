@@ -12,7 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// When a disk fills up, an administrator must learn whose mail occupies it, and who has to wait (mail.Space).
+// When the disk of a member fills up, the member does not refuse all mail at once. It first defers the SMTP clients whose stored
+// mail takes the most space, so that one flood cannot stop the mail of everyone else (see mail.Space). This file tells the
+// administrator whose mail is deferred, and how to make room.
 
 // spaceOf returns the disk space that a member has reported.
 func spaceOf(m *api.MemberStatus) mail.Space {
@@ -24,7 +26,8 @@ func spaceOf(m *api.MemberStatus) mail.Space {
 	return mail.Space{Free: api.DiskUnknown}
 }
 
-// findLargestClients returns the clients, the largest first. There may be many, so it returns nil unless space is short.
+// findLargestClients returns the SMTP clients with the size of their stored mail, the largest first. The list may be long, so the
+// function returns nil unless a member is short of space.
 func findLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 	for _, report := range reports.ByMember {
 		if spaceOf(&report.MemberStatus).IsShort() {
@@ -38,13 +41,15 @@ func findLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
 	space := spaceOf(m)
 	isAccepted := func(s tables.Stored) bool { return !space.Defers(s.Client, s.Bytes) }
-	deferred := slices.DeleteFunc(slices.Clone(j.largest), isAccepted)
+	deferred := slices.DeleteFunc(slices.Clone(j.largestClients), isAccepted)
 	if len(deferred) == 0 || m.Pressure.Level == api.PressureHigh {
 		return
 	}
 
+	// If space is even shorter, the member also defers an unknown client that has stored nothing yet.
+	const nothingStored = 0
 	who := "the largest senders"
-	defersNewStrangers := space.Defers(mail.Client{Kind: mail.StrangerClient}, 0)
+	defersNewStrangers := space.Defers(mail.Client{Kind: mail.StrangerClient}, nothingStored)
 	if defersNewStrangers {
 		who = "all senders except your users and listed networks"
 	}
@@ -52,11 +57,11 @@ func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
 	key := m.Name + ": disk space is short, so mail from " + who + " is deferred"
 	headline := fmt.Sprintf("Disk space on %s is short, so mail from %s is deferred.", m.Name, who)
 	j.add(problem{
-		key:      key,
-		text:     key + ": " + describeClients(deferred),
-		headline: headline,
-		accepted: yesBut("", unknownSince, headline),
-		remedies: j.freeDisk(host),
+		key:        key,
+		text:       key + ": " + describeClients(deferred),
+		headline:   headline,
+		acceptance: answerDegraded(unknownSince, headline),
+		remedies:   j.freeDisk(host),
 	})
 }
 
@@ -70,16 +75,21 @@ func describeClients(clients []tables.Stored) string {
 	return strings.Join(names, ", ")
 }
 
-// freeWitness returns the remedies for a full witness. It keeps the mail of an outage for the hold time, also after the
-// other members have fetched it. To shorten that time would cost their Safety Net too, so it is not suggested.
+// freeWitness returns the remedies for a witness whose disk is full. A witness stores mail only while another member is down, but
+// then keeps that mail for the whole hold time. A shorter hold time would make room. It is not suggested, because all other
+// members would delete their delivered mail too, which a failover may need.
 func (j *judgement) freeWitness(witness *api.MemberInfo) []remedy {
 	remedies := []remedy{advise("Enlarge the disk of the witness, or delete other files", showDisks).on(hostOf(witness))}
+
+	// The witness may have the only copy of some mail. So suggest erasing its disk only if all other members lack nothing.
 	mayLackMail := func(m api.MemberInfo) bool { return m.ID != witness.ID && !j.reports[m.ID].HasAllMail() }
 	if !slices.ContainsFunc(j.Members, mayLackMail) {
 		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", witness.Name))
 	}
 
-	if j.RequiresShadow() && countStoring(j.Members) < j.Boundary.Holders {
+	// If too few disks have room, all new mail is refused. The administrator may prefer the risk of a single disk.
+	tooFewDisks := countStoring(j.Members) < j.Boundary.Holders
+	if j.RequiresShadow() && tooFewDisks {
 		remedies = append(remedies,
 			advise("Or accept mail on a single disk, until all members are back",
 				"mailraft config set reject-message-on-shadow-failure=false").
@@ -88,18 +98,21 @@ func (j *judgement) freeWitness(witness *api.MemberInfo) []remedy {
 	return remedies
 }
 
-// showDisks also shows the inodes, because a disk without any counts as full.
+// showDisks also shows the inodes, because a disk without free inodes counts as full.
 const showDisks = "df -h --output=target,size,avail,iavail"
 
 // freeDisk returns the remedies for a full disk.
 func (j *judgement) freeDisk(host string) []remedy {
 	remedies := []remedy{advise("See how full the disk is, and delete what does not belong there", showDisks).
 		on(host).withEffect("Mail is accepted again within seconds.")}
-	if len(j.largest) > 0 {
+
+	if len(j.largestClients) > 0 {
+		largest := j.largestClients[0].Client.Name
 		remedies = append(remedies,
-			advise("Or purge the delivered mail of the largest sender", "mailraft safetynet purge --client", j.largest[0].Client.Name).
-				withEffect("Shows how much it frees, and asks for consent. The largest senders are "+describeClients(j.largest)+"."))
+			advise("Or purge the delivered mail of the largest sender", "mailraft safetynet purge --client", largest).
+				withEffect("Shows how much it frees, and asks for consent. The largest senders are "+describeClients(j.largestClients)+"."))
 	}
+
 	return append(remedies, advise("Or keep all delivered mail for a shorter time",
 		"mailraft config set safety-net-hold-time=1d").
 		withEffect("Deletes older mail, usually within a minute. It cannot be sent again then."))

@@ -10,9 +10,11 @@ import (
 	"mailraft/admin/api"
 )
 
-// Members with different states treat the same mail differently, for example by accepting a recipient that another
-// member refuses. Each member reports the hashes of its state at the latest marks in the log (see member/statehash).
-// Only hashes at the same mark are compared, so a member that is slow or behind causes no alarm.
+// All members apply the same log, so they should have the same state. If a bug or a bad disk makes the states differ, the members
+// treat the same mail differently. For example, one member accepts a recipient that another member refuses.
+//
+// To detect this, each member hashes its state at certain log entries, which are called marks (see member/statehash), and reports
+// its latest hashes. Only hashes at the same mark are compared, so a member that is slow or behind causes no alarm.
 
 const statesDiffer = "the members have different states"
 
@@ -35,7 +37,8 @@ func (j *judgement) judgeStates() {
 		headline: "The members have different states, so they may treat the same mail differently.",
 	}
 
-	// Without a majority, the members that are still missing decide which state is kept.
+	// The largest group keeps its state. But if that group is no majority, the members that were not compared could still make
+	// another group the largest. Then do not advise erasing any member.
 	kept, differing := groups[0], slices.Concat(groups[1:]...)
 	hasMajority := len(kept) > len(j.Members)/2
 	if !hasMajority && compared < len(j.Members) {
@@ -60,6 +63,7 @@ func (j *judgement) judgeStates() {
 // groupByState returns the mark at which most members have a hash, and these members in groups with equal hashes, the
 // largest group first. It prefers the newest mark, so a difference ends when all members agree again.
 func (j *judgement) groupByState() (chosen api.Mark, groups [][]*api.MemberInfo) {
+	// Choose the mark.
 	counts := map[api.Mark]int{}
 	for _, m := range j.Members {
 		for _, h := range j.reports[m.ID].Hashes {
@@ -67,11 +71,14 @@ func (j *judgement) groupByState() (chosen api.Mark, groups [][]*api.MemberInfo)
 		}
 	}
 	for mark, count := range counts {
-		if cmp.Or(cmp.Compare(count, counts[chosen]), cmp.Compare(mark.Index, chosen.Index)) > 0 {
+		hasMoreMembers := count > counts[chosen]
+		winsTie := count == counts[chosen] && mark.Index > chosen.Index
+		if hasMoreMembers || winsTie {
 			chosen = mark
 		}
 	}
 
+	// Group the members by their hash at that mark.
 	byHash := map[string][]*api.MemberInfo{}
 	for i, m := range j.Members {
 		hashes := j.reports[m.ID].Hashes

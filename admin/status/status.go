@@ -32,16 +32,19 @@ type Reporter struct {
 		Coverage() *coverage.Sums
 	}
 	Host Host
-	CA   interface {
+	// CA tells when the certificate authority of the boundary expires.
+	CA interface {
 		CAEnd(der []byte) (pin string, end mail.Time)
 	}
 	// CatchUp returns when State includes everything that was committed before the call. It may be nil.
 	CatchUp func(ctx context.Context) error
 	Metrics []prometheus.Collector // metrics of other packages, for /metrics
 	Names   []string               // host names under which the health listener serves /metrics, see checkName
-	scans   scans
-	memory  memory
-	day     dayCounter
+
+	// The Reporter keeps these between requests.
+	scans   scans         // the last totals of the queue
+	history answerHistory // the last answers, to tell since when they hold
+	day     dayCounter    // the mail of the last 24 hours
 }
 
 // Status returns the status of the boundary as of v. If the queue is long, its numbers may be some seconds old.
@@ -82,49 +85,65 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
-	voting := st.Boundary.VotersUp - countSetBack(st.Members, reports.ByMember)
-	st.Boundary.Tolerance = min(st.Boundary.Tolerance, max(voting-(st.Boundary.Voters/2+1), 0))
+
+	// A voter whose data is outdated runs, but could not help to elect a leader. So fewer members may fail.
+	voting := st.Boundary.VotersUp - countOutdatedVoters(st.Members, reports.ByMember)
+	majority := st.Boundary.Voters/2 + 1
+	st.Boundary.Tolerance = min(st.Boundary.Tolerance, max(voting-majority, 0))
+
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
 
-	filling := map[mail.MemberID]bool{}
-	for m := range v.Members() {
-		filling[m.ID] = v.IsFilling(&m, m.Joined)
-	}
-
-	var awaited []string
-	for f := range v.Formers() {
-		if f.IsAwaited() {
-			awaited = append(awaited, f.Name)
-		}
-	}
-
 	judge(&st, facts{
-		peers:       slices.Collect(v.Peers()),
-		awaited:     awaited,
-		reports:     reports.ByMember,
-		Params:      v.Params(),
-		filling:     filling,
-		suspensions: suspensions,
-		waiting:     q.byDatabase,
-		notices:     q.notices,
-		day:         r.day.countDay(v),
-		siteRecords: findSiteRecords(v),
-		largest:     findLargestClients(v, reports),
+		Params:            v.Params(),
+		reports:           reports.ByMember,
+		isFilling:         findFillingMembers(v),
+		awaitedMembers:    findAwaitedMembers(v),
+		day:               r.day.countDay(v),
+		suspensions:       suspensions,
+		waitingByDatabase: q.byDatabase,
+		notices:           q.notices,
+		largestClients:    findLargestClients(v, reports),
+		peers:             slices.Collect(v.Peers()),
+		siteRecords:       findSiteRecords(v),
 	})
-	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values
+	r.history.fillSince(&st.Answers, st.Now())
 	return st
 }
 
-// describeDatabases describes all databases, with the holders to which a failover would send all mail again.
+// findFillingMembers returns for each member whether it is still fetching the mail from before it joined.
+func findFillingMembers(v *tables.View) map[mail.MemberID]bool {
+	isFilling := map[mail.MemberID]bool{}
+	for m := range v.Members() {
+		isFilling[m.ID] = v.IsFilling(&m, m.Joined)
+	}
+	return isFilling
+}
+
+// findAwaitedMembers returns the names of the members that were left behind when the boundary was recovered from the loss of a
+// majority, and that may still join again.
+func findAwaitedMembers(v *tables.View) (names []string) {
+	for f := range v.Formers() {
+		if f.IsAwaited() {
+			names = append(names, f.Name)
+		}
+	}
+	return names
+}
+
+// describeDatabases describes all mailbox databases, and their copies, the servers that store them.
 func (r *Reporter) describeDatabases(v *tables.View) []api.Database {
 	list := []api.Database{}
 	for d := range v.Databases() {
 		doc := view.Database(v, d)
+
+		// If it is not known which mail a copy has, a failover sends it all recent mail again. Say how much that would be.
 		for i := range doc.Copies {
-			if c := &doc.Copies[i]; view.ResendsAll(v, d, c.Copy) {
-				if resends := r.CountDeliveries(v, d.Name); resends.Counting || resends.Deliveries > 0 {
-					c.Resends = &resends
-				}
+			c := &doc.Copies[i]
+			if !view.ResendsAll(v, d, c.Copy) {
+				continue
+			}
+			if resends := r.CountDeliveries(v, d.Name); resends.Counting || resends.Deliveries > 0 {
+				c.Resends = &resends
 			}
 		}
 		list = append(list, doc)
@@ -138,9 +157,13 @@ func (r *Reporter) CountDeliveries(v *tables.View, database string) api.Resends 
 	if sums := r.State.Coverage(); sums.Complete() {
 		return api.Resends{Deliveries: sums.Total(database).Deliveries}
 	}
-	return api.Resends{Counting: hasDeliveries(v, database, 0)}
+
+	// The member has just started and is still counting, so it can only tell whether there is any delivery.
+	const sinceEver = 0
+	return api.Resends{Counting: hasDeliveries(v, database, sinceEver)}
 }
 
+// describeBoundary describes the boundary as a whole. lost is the number of messages whose content no member has.
 func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lost int) api.BoundaryInfo {
 	b, _ := v.Boundary()
 	info := api.BoundaryInfo{
@@ -155,37 +178,18 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		Recovery:     b.Recovery,
 		Restored:     b.Restored,
 		Rollback:     b.Rollback,
-		Holders:      len(b.Voters), // until a shard needs fewer
 		FollowJumpAt: b.FollowJumpAt,
 		NextFormatAt: b.NextFormatAt,
 	}
 
-	runningVoters := map[int]int{} // by the number of the shard
-	inService := map[int]int{}     // those of runningVoters that are not drained
-	delivering := 0
-	for _, m := range members {
-		if !m.IsRunning() || m.Role == api.RoleNonVoter {
-			continue
-		}
-		info.VotersUp++
-		runningVoters[m.Shard]++
-		if m.State == api.MemberUp && !m.Witness {
-			delivering++
-			inService[m.Shard]++
-		}
-	}
+	info.VotersUp = tables.Count(members, isRunningVoter)
+	info.Tolerance = countTolerance(v.Settings(), members, info.Voters)
 
-	// The boundary needs a majority of the voters, and a member that accepts and delivers mail. Each message needs one
-	// of the members that have stored it, and new mail needs enough disks with room. A drained member does not take over
-	// from the other members of its shard. If all of them are drained, the shard gets no new mail to deliver.
-	info.Tolerance = min(info.VotersUp-(info.Voters/2+1), delivering-1)
+	// The status names the number of disks that every message is on, so the shard that needs the fewest counts.
+	info.Holders = info.Voters
 	for _, shard := range v.Settings().Shards() {
-		holders := v.Settings().HoldersNeeded(shard)
-		info.Holders = min(info.Holders, holders)
-		keepers := cmp.Or(inService[shard.Number()], runningVoters[shard.Number()])
-		info.Tolerance = min(info.Tolerance, holders-1, keepers-1, countStoring(members)-holders)
+		info.Holders = min(info.Holders, v.Settings().HoldersNeeded(shard))
 	}
-	info.Tolerance = max(info.Tolerance, 0)
 
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
 	if v.Tables.Applied().Time < b.GraceUntil {
@@ -200,10 +204,47 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	return info
 }
 
+func isRunningVoter(m api.MemberInfo) bool { return m.IsRunning() && m.Role != api.RoleNonVoter }
+
+// countTolerance returns how many more members may fail, whichever they are, without stopping any mail.
+func countTolerance(settings *tables.Settings, members []api.MemberInfo, voters int) int {
+	// Count the running voters. A shard is a group of members that store the same messages.
+	running, delivering := 0, 0
+	runningByShard := map[int]int{}
+	deliveringByShard := map[int]int{}
+	for _, m := range members {
+		if !isRunningVoter(m) {
+			continue
+		}
+		running++
+		runningByShard[m.Shard]++
+		if m.State == api.MemberUp && !m.Witness { // a witness and a drained member vote, but deliver nothing
+			delivering++
+			deliveringByShard[m.Shard]++
+		}
+	}
+
+	// The boundary needs a majority of the voters, and one member that accepts and delivers mail.
+	majority := voters/2 + 1
+	tolerance := min(running-majority, delivering-1)
+
+	for _, shard := range settings.Shards() {
+		// A message is stored on this many disks. One of them must survive, and new mail needs as many disks with room.
+		holders := settings.HoldersNeeded(shard)
+		tolerance = min(tolerance, holders-1, countStoring(members)-holders)
+
+		// One member of the shard must remain to deliver its mail. If all are drained, the shard gets no new mail to
+		// deliver, and it is enough that one of them runs.
+		remaining := cmp.Or(deliveringByShard[shard.Number()], runningByShard[shard.Number()])
+		tolerance = min(tolerance, remaining-1)
+	}
+	return max(tolerance, 0)
+}
+
 // requestsShown limits the number of resubmit requests in a status.
 const requestsShown = 50
 
-// summarizeRequests counts the resubmit requests by state, and lists the first open requests.
+// summarizeRequests counts the resubmit requests, the jobs that send delivered mail again, and lists the first open ones.
 func summarizeRequests(v *tables.View, names view.Names, now mail.Time) api.RequestsInfo {
 	info := api.RequestsInfo{States: map[string]int{}, Items: []api.Request{}}
 	for r := range v.Requests(0) {
@@ -219,15 +260,17 @@ func summarizeRequests(v *tables.View, names view.Names, now mail.Time) api.Requ
 	return info
 }
 
-// describeSafetyNet explains why the Safety Net keeps mail longer than its hold time: either expiry is
-// stopped after an outage (ExpiryPause), or the search of a request has not passed this mail yet (Pins).
+// describeSafetyNet says how far back the Safety Net reaches, and why it may keep mail for longer than its hold time.
 func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) api.SafetyNetInfo {
 	b, _ := v.Boundary()
 	info := api.SafetyNetInfo{HeldSince: max(safetynet.HeldSince(v.Tables, now), b.Created)}
+
+	// After a long outage, nothing expires until the active copies are known to be healthy.
 	if h, ok := safetynet.FindPause(v.Tables, now); ok {
 		info.ExpiryPause = &api.ExpiryPause{From: h.From, Until: h.Since, Ends: h.Until, Databases: h.Databases}
 	}
 
+	// A request searches the Safety Net from old to new. It pins the mail that its search has not reached yet.
 	expired := now.Add(-v.Params().SafetyNetHoldTime)
 	for _, r := range requests {
 		isSearching := !r.Scanned && r.Position != 0

@@ -26,7 +26,7 @@ var (
 
 	// Impatient is a mailraft whose status reports a destination that accepts no mail after seconds.
 	Impatient = []Edit{
-		{"admin/status/mail.go", "unusableMax    = 15 * time.Minute", "unusableMax    = 3 * time.Second"},
+		{"admin/status/mail.go", "unusableMax = 15 * time.Minute", "unusableMax = 3 * time.Second"},
 	}
 
 	// Disk is a mailraft whose disk can be slow or fail. The environment variable

@@ -150,7 +150,7 @@ var outageControls = []control{
 		[]string{"TestStopwatchShowsOnlyLastingDelays"}, "a slow disk is not named"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "&& !leavesAPair", New: "&& (true || leavesAPair)"},
 		[]string{"TestScripts/drain-pair"}, "the removal of one of two members never ends under steady mail"},
-	{build.Edit{File: "admin/status/mail.go", Old: "Add(clientLife)", New: "Add(2 * clientLife)"},
+	{build.Edit{File: "admin/status/boundary.go", Old: "Add(clientLife)", New: "Add(2 * clientLife)"},
 		[]string{"TestExpiringPeersAreReported"}, "check is OK although a mailbox server has an expired certificate"},
 	{build.Edit{File: "member/peering/vote.go", Old: "isHealing && applied >= g.healing.Index", New: "isHealing && applied >= 0"},
 		[]string{"TestHealedMemberVotesOnlyWithItsEntries"}, "a member votes although it has lost committed entries"},
