@@ -104,7 +104,9 @@ func planClientRemoval(p *plan, order api.PeerOrder) error {
 	switch {
 	case !ok && !order.Stolen:
 		return api.NotFoundf("there is no client %q", name)
-	case !ok: // a thief must not escape by changing names faster than the operator types them
+	case !ok:
+		// With the stolen certificate, a thief can enroll a client under a new name and remove the old one. So a theft is
+		// recorded even for an unknown name. That deletes all tokens, and all clients that can create tokens.
 		f.Name = name
 		p.warnf("there is no client %q; if the name is mistyped, the stolen certificate is still valid", f.Name)
 		p.warnf(theftWarning)

@@ -75,8 +75,11 @@ func listHours(v *tables.View, known []coverage.Hour, now mail.Time) (hours []ap
 // way as a dry run of the activation, so that both agree. It leaves out the older mail for exceptions.
 func findMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
 	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: no administrator says how complete the copy is
-	// The start moves back if the request of an earlier activation has not sent all its mail yet.
+
+	// Build the resubmit request that the activation would create, without storing it. It starts earlier if the request of an
+	// earlier activation has not sent all its mail yet.
 	start = safetynet.RequestOfActivation(v.Tables, d, start, nil, now).Start
+
 	sum := sums.Since(v.Tables, d.Name, start)
 	seconds := float64(sum.Deliveries) / float64(max(v.Params().ResubmitRate, 1))
 	duration := mail.Duration(seconds * 1000) // in milliseconds

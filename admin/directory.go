@@ -74,16 +74,18 @@ func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
 	}, nil
 }
 
-// resolveAddress calls yield for each recipient of an address. It returns false if yield did. The recipients are
-// those for a client that may relay (send to any domain). RCPT adds the reply for a client that may not.
+// resolveAddress calls yield for each recipient to whom the mail for an address would go. It returns false if yield did.
 func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
-	const mayRelay = false
-	rcpt, _ := directory.Verify(c.v.Tables, a, mayRelay).(*mail.Reply) // the refusal that a stranger would get at RCPT
-	seen := map[string]bool{}
-	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, true, membersPerStep)
 
-	// Large groups are expanded in steps, so that their members need not be in memory at once.
+	// The result depends on whether the client may relay, which means to send mail to any domain. The recipients are shown as
+	// for a client that may. The field RCPT adds the refusal that any other client would get.
+	const withRelay, withoutRelay = true, false
+	rcpt, _ := directory.Verify(c.v.Tables, a, withoutRelay).(*mail.Reply)
+	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, withRelay, membersPerStep)
+
+	// Large groups are expanded in steps. A recipient that an earlier step has returned is not returned again.
+	seen := map[string]bool{}
 	for {
 		for _, x := range resolved {
 			seen[x.Key()] = true

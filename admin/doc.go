@@ -24,7 +24,7 @@ type State interface {
 	View() *tables.View
 	// Changed returns a channel that is closed when the next log entry is applied.
 	Changed() <-chan struct{}
-	// Coverage returns the sums of the deliveries in the Safety Net.
+	// Coverage returns running totals of the delivered mail that the Safety Net keeps: the number and size by database and hour.
 	Coverage() *coverage.Sums
 }
 

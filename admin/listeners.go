@@ -60,7 +60,8 @@ func (ls *Listeners) AddHealth(addr string, h http.Handler) {
 	ls.Add("the HTTP listener", server, func() (net.Listener, error) { return net.Listen("tcp", addr) })
 }
 
-// AddMonitor adds the socket for monitoring, to which api.MonitorGroup can also connect.
+// AddMonitor adds the socket for monitoring, to which api.MonitorGroup can also connect. Those users are not
+// administrators, so the server has the same limits against slow and idle clients as one that strangers can reach.
 func (ls *Listeners) AddMonitor(path string, h http.Handler) {
 	server := PublicServer(h, ls.Logger.Named("monitor"))
 	ls.Add("the socket for monitoring", server, func() (net.Listener, error) { return listenForMonitors(path) })

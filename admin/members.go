@@ -139,20 +139,25 @@ func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err err
 func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
 	p.warnTooFewMembers(m)
 
+	// A thief has the member's key, so its removal cannot wait for a drain.
 	if order.Stolen {
 		order.Now = true
 		p.warnf(theftWarning)
 	}
 
-	// With "dead" the member must be down, which planContentLoss checks. With "now" it is removed without checks.
-	isDead := !order.Now
-	if m.Up {
-		isDead = order.Dead
-	}
-	if isDead {
-		err = planContentLoss(p, m, order)
-	} else if !order.Now {
+	// Make sure that no mail leaves together with the member.
+	switch {
+	case m.Up && order.Dead:
+		err = api.Conflictf("%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
+			"try again when shadow-resubmit-time-span is over", m.Name)
+	case order.Now:
+		// The administrator has waived these checks.
+	case m.Up:
+		// It will be drained first, so other members must be able to take its mail.
 		err = p.checkShadowServers(m)
+	default:
+		// It is down, and may be the only member that has some messages.
+		err = planContentLoss(p, m, order)
 	}
 
 	if err == nil {
@@ -162,7 +167,8 @@ func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
 		return err
 	}
 
-	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
+	skipsDrain := order.Now || !m.Up // a member that is down cannot be drained
+	remove := command.MemberRemove{Member: m.ID, Now: skipsDrain, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
 }
@@ -174,11 +180,6 @@ const lostPerEntry = 1000
 // Otherwise the remaining members would wait for that content forever. They would never count as complete, and
 // so no other member could be removed.
 func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
-	if dead.Up {
-		return api.Conflictf("%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
-			"try again when shadow-resubmit-time-span is over", dead.Name)
-	}
-
 	list, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,

@@ -71,13 +71,6 @@ func NewClient(path string) *Client {
 	return &Client{http: http.Client{Transport: &http.Transport{DialContext: dial}}, path: path, local: true}
 }
 
-// MonitorSocket is where the users in MonitorGroup can ask for the status of the member. The group of the
-// service is not used for this, because that group reads keys and passwords.
-const (
-	MonitorSocket = "/run/mailraft/status.sock"
-	MonitorGroup  = "mailraft-status"
-)
-
 // NewRemoteClient returns a client of the first member in addrs that answers. dial opens a TLS
 // connection with a client certificate.
 func NewRemoteClient(addrs []string, dial func(ctx context.Context, addr string) (net.Conn, error)) *Client {
@@ -205,6 +198,7 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	if err != nil {
 		return nil, fmt.Errorf("make request: %w", err)
 	}
+
 	u := url.URL{Scheme: "http", Host: "member", Path: plainPath, RawPath: path, RawQuery: q.Encode()}
 	r, err := http.NewRequestWithContext(ctx, method, u.String(), body)
 	if err != nil {
@@ -254,9 +248,3 @@ func isCertificateRefused(err error) bool {
 	alert, ok := errors.AsType[*net.OpError](err)
 	return ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate")
 }
-
-// PathRenew is where a client renews its certificate.
-const PathRenew = "/v1/certificate"
-
-// TypeBackup is the media type of a backup.
-const TypeBackup = "application/vnd.mailraft.backup"

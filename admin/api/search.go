@@ -78,8 +78,11 @@ func ParseSearch(text string, now time.Time) url.Values {
 // IsAddress reports whether a word of a search is a complete address, @DOMAIN, a pattern for addresses, or a
 // Message-ID. Any other word is only a part of an address or of the subject.
 func IsAddress(word string) bool {
-	_, domain, hasDomain := strings.Cut(word, "@")
-	return strings.ContainsAny(domain, ".*>") || hasDomain && strings.Contains(word, "*") || strings.HasPrefix(word, "<")
+	_, domain, hasAt := strings.Cut(word, "@")
+	hasFullDomain := strings.Contains(domain, ".")                               // anna@example.org, or @example.org
+	isPattern := hasAt && strings.Contains(word, "*")                            // anna@*
+	isMessageID := strings.HasPrefix(word, "<") || strings.Contains(domain, ">") // <1234@host>
+	return hasFullDomain || isPattern || isMessageID
 }
 
 // Edge says which end of an interval a time is. When summer time ends, local times occur twice. The interval then gets

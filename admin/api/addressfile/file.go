@@ -228,17 +228,21 @@ func (r *reader) addMailbox(address, database string, aliases []string) {
 	}
 }
 
-// addTargets adds an address whose mail goes to the targets, as a group. If the address is one of its own targets,
-// it is a mailbox.
+// addTargets adds an address whose mail goes to the targets. If the address is one of its own targets, it is a mailbox. If it
+// has other targets, it is a group. An address that keeps its mail and also forwards it is both.
 func (r *reader) addTargets(address string, targets []string) {
-	isMailbox := containsFold(targets, address) && !strings.HasPrefix(address, directory.Wildcard+"@")
-	if isMailbox {
-		r.addMailbox(address, "", nil)
-	}
+	leadsToItself := containsFold(targets, address)
 	hasOthers := slices.ContainsFunc(targets, func(t string) bool { return !strings.EqualFold(t, address) })
-	if len(targets) > 0 && !isMailbox && !hasOthers {
+	isCatchAll := strings.HasPrefix(address, directory.Wildcard+"@")
+
+	switch {
+	case leadsToItself && !isCatchAll:
+		r.addMailbox(address, "", nil)
+	case leadsToItself && !hasOthers:
+		// *@DOMAIN stands for all addresses of a domain, so it cannot be a mailbox.
 		r.warn("%s leads only to itself, and is left out", address)
 	}
+
 	if hasOthers && r.isNew(ops.Group, address, targets) {
 		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: targets})
 	}
