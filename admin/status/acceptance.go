@@ -33,7 +33,7 @@ var refusals = map[api.CheckName]string{
 // judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
 func (j *judgement) judgeAcceptance() {
 	accepting, refusing := j.findAccepting()
-	if j.Member.Leader == 0 {
+	if !j.hasLeader() {
 		return // judgeQuorum has the reason
 	}
 

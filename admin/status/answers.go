@@ -95,7 +95,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 		unansweredFor := j.reports[j.Member.ID].Unanswered[m.ID].Std()
 
 		switch {
-		case m.Role == api.RoleNonVoter:
+		case !isVoter(m.Role):
 			// A new member accepts mail only after it has got its vote.
 		case m.State != api.MemberUp:
 			// The member is down, drained or removed, so it is not expected to accept mail.

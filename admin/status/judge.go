@@ -95,7 +95,8 @@ type facts struct {
 	siteRecords map[string]siteRecords // reports of mailbox servers, by database; it lacks those whose servers do not report
 }
 
-// judgement collects the problems of a boundary.
+// judgement collects the problems of a boundary. In the embedded status, Member is the member that makes the status ("this
+// member"), and Members lists all members.
 type judgement struct {
 	facts
 	*api.Status                // the status has the other facts, and gets the verdict
@@ -137,7 +138,7 @@ func judge(st *api.Status, f facts) {
 	j.judgeStates()
 
 	// The rest comes from the replicated state. Without a leader that state may be old, and no remedy could change it.
-	if st.Member.Leader != 0 {
+	if j.hasLeader() {
 		j.judgeContacts()
 		j.judgeClocks()
 		j.judgeBoundary()
@@ -151,6 +152,9 @@ func judge(st *api.Status, f facts) {
 	j.judgeFailoverReadiness(base.Failover)
 	j.writeVerdict(base)
 }
+
+// hasLeader reports whether this member knows a Raft leader. Without one, its replicated state may be old.
+func (j *judgement) hasLeader() bool { return j.Member.Leader != 0 }
 
 // add adds a problem, unless it is known already.
 func (j *judgement) add(p problem) {

@@ -330,7 +330,7 @@ func (j *judgement) judgeSuspensions() {
 	}
 
 	oldest := slices.MinFunc(j.suspensions, func(a, b tables.Suspension) int { return cmp.Compare(a.At, b.At) })
-	queues := j.Suspensions // their names
+	queues := j.Status.Suspensions // the names of the suspended queues
 	var databases []string
 	for _, s := range j.suspensions {
 		if s.Key.Kind() == mail.QueueDatabase {

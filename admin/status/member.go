@@ -62,7 +62,7 @@ func (j *judgement) judgeReports() {
 	}
 }
 
-// judgeMember reports the problems in the report of one member. The remedies are to be run on its host.
+// judgeMember reports the problems in m, the report of one member. info is what the replicated state says about that member.
 func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 

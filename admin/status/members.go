@@ -90,7 +90,7 @@ func (j *judgement) judgeSetup() api.Answers {
 func (j *judgement) judgeQuorum() {
 	b := &j.Boundary
 	majority := b.Voters/2 + 1
-	lacksQuorum := b.VotersUp < majority || j.Member.Leader == 0
+	lacksQuorum := b.VotersUp < majority || !j.hasLeader()
 
 	// The state may be old, so a voter that counts as down but has just replied is running.
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
@@ -157,10 +157,13 @@ func (j *judgement) adviseAnotherVoter() remedy {
 	return addMember("Add another member")
 }
 
+// isVoter reports whether a member with this role votes. The leader does, too.
+func isVoter(role api.MemberRole) bool { return role != api.RoleNonVoter }
+
 // findDown returns the voters that are down.
 func (j *judgement) findDown() (down []*api.MemberInfo) {
 	for i := range j.Members {
-		if m := &j.Members[i]; m.Role != api.RoleNonVoter && m.State == api.MemberDown {
+		if m := &j.Members[i]; isVoter(m.Role) && m.State == api.MemberDown {
 			down = append(down, m)
 		}
 	}
@@ -204,7 +207,7 @@ func (j *judgement) findWorking() (names []string) {
 func (j *judgement) limitToOwnView() {
 	var silent []string
 	for _, m := range j.Members {
-		if m.Role != api.RoleNonVoter && !j.hasReplied(&m) {
+		if isVoter(m.Role) && !j.hasReplied(&m) {
 			silent = append(silent, m.Name)
 		}
 	}
@@ -247,7 +250,7 @@ const sendersRetry = "Senders keep their mail and try again later, so none is lo
 // an old state of everything else.
 func (j *judgement) describeNoQuorum() string {
 	b := &j.Boundary
-	if j.Member.Leader != 0 {
+	if j.hasLeader() {
 		return fmt.Sprintf("no quorum: %d of %d voters are up", b.VotersUp, b.Voters)
 	}
 	text := "no quorum: there is no leader"
@@ -312,7 +315,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 // countOutdatedVoters counts the voters whose data is outdated, for example because they were restored from an old disk image.
 // They do not vote until they have caught up.
 func countOutdatedVoters(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
-	return tables.Count(members, func(m api.MemberInfo) bool { return m.Role != api.RoleNonVoter && reports[m.ID].SetBack })
+	return tables.Count(members, func(m api.MemberInfo) bool { return isVoter(m.Role) && reports[m.ID].SetBack })
 }
 
 // reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within

@@ -58,7 +58,7 @@ func (j *judgement) reportShardDown(s api.Shard) {
 	p := problem{text: fmt.Sprintf("no member of shard %d is running", s.Number)}
 
 	// A member without a vote has not begun to accept mail, and a drained member has handed its mail over.
-	mayHaveMail := func(m *api.MemberInfo) bool { return m.Role != api.RoleNonVoter && m.Drained == 0 }
+	mayHaveMail := func(m *api.MemberInfo) bool { return isVoter(m.Role) && m.Drained == 0 }
 	mailWaitsForContent := j.Queue.Waiting > 0
 	if mailWaitsForContent || slices.ContainsFunc(s.Members, mayHaveMail) {
 		effect := "Its mail waits for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "its content") + "."
@@ -194,7 +194,7 @@ func (j *judgement) findSmallWitnesses() (warnings []string) {
 func (j *judgement) findCriticalLocations() (warnings []string) {
 	voters := map[string]int{} // by location
 	for _, m := range j.Members {
-		if m.Role != api.RoleNonVoter && m.Site != "" {
+		if isVoter(m.Role) && m.Site != "" {
 			voters[m.Site]++
 		}
 	}

@@ -108,7 +108,7 @@ func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables
 	}
 
 	// An old report proves nothing, so keep only whether the server has a Postfix. A new report needs the member and a leader.
-	canReport := !srv.isMemberAway && j.Member.Leader != 0
+	canReport := !srv.isMemberAway && j.hasLeader()
 	srv.Silent = !canReport || j.now.Sub(r.Reported) > silenceMax
 	if srv.Silent {
 		srv.HasPostfix = r.Report.HasPostfix
@@ -194,7 +194,7 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 
 	// The first case that applies gives the answer.
 	switch {
-	case j.Member.Leader == 0:
+	case !j.hasLeader():
 		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
 	case doesNotAnswer(active.copy):
 		return answerNo(active.copy.Health.Since, "Dovecot "+on+" does not answer.")
@@ -244,7 +244,7 @@ func (j *judgement) answerFailover(s *site) api.StatusAnswer {
 func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 	on := " on " + passive.Name
 	switch {
-	case j.Member.Leader == 0:
+	case !j.hasLeader():
 		return "A failover needs a quorum."
 	case passive.isLost():
 		return passive.Name + " is down."
@@ -318,7 +318,7 @@ const failoverNews = 24 * time.Hour
 func (j *judgement) describeFailovers() (text string) {
 	for _, s := range j.sites {
 		active := s.find((*server).isActive)
-		isActiveKnown := active != nil && j.Member.Leader != 0 // without a leader, the state may be old
+		isActiveKnown := active != nil && j.hasLeader() // without a leader, the state may be old
 		if !s.isFailedOver || !isActiveKnown {
 			continue
 		}

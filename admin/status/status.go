@@ -204,7 +204,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	return info
 }
 
-func isRunningVoter(m api.MemberInfo) bool { return m.IsRunning() && m.Role != api.RoleNonVoter }
+func isRunningVoter(m api.MemberInfo) bool { return m.IsRunning() && isVoter(m.Role) }
 
 // countTolerance returns how many more members may fail, whichever they are, without stopping any mail.
 func countTolerance(settings *tables.Settings, members []api.MemberInfo, voters int) int {
