@@ -124,7 +124,7 @@ func (o ServiceOptions) askQuorum(ctx context.Context, addr string, since time.T
 		isOtherDisk := m.State == api.MemberRetired || m.Joined.Std().After(since)
 		switch {
 		case at != addr || isOtherDisk:
-			// This is not the member whose spool has the copies.
+			// The copies did not come from the disk of this member.
 		case m.Reach == api.ReachHeard:
 			return spool.MemberUp
 		case m.Reach == api.ReachUnheard:

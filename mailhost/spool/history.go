@@ -10,7 +10,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// This file tells a spool from its snapshots, backups and clones.
+// This file distinguishes a spool from its snapshots, backups and clones.
 //
 // The danger: such a spool has the id of the original, but lacks the newer mail. Its sender would take that mail for delivered,
 // and drop the last copies. A counter cannot prevent this, because a clone can count past the original.

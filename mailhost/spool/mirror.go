@@ -6,7 +6,7 @@
 //   - A spool is the queue directory of one Postfix. It has a random id, so that a new disk is another spool.
 //   - A copy is one queue file with its logs, stored on the other server. A set has all copies of one spool.
 //   - A session begins when the sender greets the other server. In it, the sender updates the set in a round each second.
-//   - In a takeover, a server gives the copies of a set to its own Postfix. Each copy is then replaced by a note, which tells
+//   - In a takeover, a server gives the copies of a set to its own Postfix. Each copy is then replaced by a note, which orders
 //     the first server to move its file aside if it returns.
 //   - A set is current if its server has failed soon after the last round. Otherwise it may be stale, because that server may
 //     have sent or deleted the mail since. A set that waits for a takeover is stranded.

@@ -19,7 +19,7 @@ import (
 //
 // Postfix often passes a recipient on to a new file, behind a content filter or as a bounce. We call the new file an heir.
 // The danger: the old file loses its copy while its heir is too young to have a copy, and then the disk is lost. We parse no
-// file, so we cannot tell which file is an heir. Therefore, before a copy loses a recipient or is dropped, all files that
+// file, so we do not know which file is an heir. Therefore, before a copy loses a recipient or is dropped, all files that
 // existed then get a copy, however young they are.
 
 const (
