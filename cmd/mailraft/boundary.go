@@ -64,7 +64,8 @@ func boundaryTokenCommand() *cli.Command {
 		presetFlag("role", "member", "`ROLE` of the new host: member, client (command line), "+
 			"reader (command line without changes), helpdesk (search, retry, send a user's mail again), "+
 			"monitor (only status, check and metrics) or mailbox (only database report)"),
-		&cli.IntFlag{Name: "shard", DefaultText: "1", Usage: "shard `N` of the new member; required if there are several, which is experimental"},
+		&cli.IntFlag{Name: "shard", DefaultText: "1",
+			Usage: "shard `N` of the new member; required if there are several, which is experimental"},
 		boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),
 		&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
 		presetFlag("life", "1h", "`TIME` until the token expires"))
