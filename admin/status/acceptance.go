@@ -37,8 +37,8 @@ func (j *judgement) judgeAcceptance() {
 		return // judgeQuorum has the reason
 	}
 
-	// Each message must be stored on several disks. If too few disks have room, even a member that passes its own checks
-	// accepts nothing.
+	// Each message must be stored on Holders disks, unless the parameters allow fewer (RequiresShadow is false). If too few disks
+	// have room, even a member that passes its own checks accepts nothing.
 	disksNeeded := min(j.Boundary.Holders, j.Boundary.VotersUp)
 	if j.RequiresShadow() && countStoring(j.Members) < disksNeeded {
 		accepting = nil

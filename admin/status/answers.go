@@ -86,6 +86,8 @@ func (j *judgement) describeAccepted() string {
 // findAccepting returns the names of the members that accept mail, and the members that should accept mail but refuse it.
 // Members that are out of service, or that have probably failed, are in neither list.
 func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
+	// j.Member is the member that makes the status, and j.Checks are its own checks. The other members report only one failed
+	// check, as their Refusal.
 	isQuorumInDoubt := j.anyMemberLacksQuorum()
 	ownCheckFails := slices.ContainsFunc(j.Checks, isFailed)
 
@@ -100,7 +102,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 		case m.State != api.MemberUp:
 			// The member is down, drained or removed, so it is not expected to accept mail.
 		case unansweredFor >= contactMax:
-			// A member that misses one report may only be slow. This member has been silent for too long.
+			// m has not answered our requests for its report for too long. After a single miss, it may only be slow.
 		case isQuorumInDoubt && !j.hasReplied(m):
 			// A missing report together with a missing quorum means that the member has probably failed.
 		case m.Refusal != nil, isSelf && ownCheckFails:

@@ -128,6 +128,7 @@ func (j *judgement) judgeClientCertificate(p tables.Peer) {
 		renew = advise("See why its service does not report", "journalctl -u mailraft-dovecot")
 	}
 
+	// The client got its present certificate when it joined, or when it last renewed it.
 	end := max(p.Joined, p.Renewed).Add(clientLife)
 	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
 	if j.now > end {

@@ -171,6 +171,7 @@ func (j *judgement) judgeCopies(d *api.Database) {
 // for some days, in the Safety Net. A failover sends from there whatever the new copy may lack. If it is not known which mail
 // the copy has, the failover must send everything, and users may get days of mail twice.
 func (j *judgement) judgeFailoverCost(d *api.Database, c api.DatabaseCopy) {
+	// Resends is set only if it is not known which mail the copy has, and the Safety Net has mail for the database.
 	wouldGetAllMail := c.Resends != nil
 	awaitsFirstFill := c.Replication != nil && c.Replication.Unfilled // it really lacks the mail, which judgeReplication reports
 	if !wouldGetAllMail || awaitsFirstFill {

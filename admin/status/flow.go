@@ -78,7 +78,8 @@ func addOutflows(sum, member api.Outflow) api.Outflow {
 	return sum
 }
 
-// judgeOutflow returns the state of a destination, and a note with the reason or a remark. The note may be empty.
+// judgeOutflow returns the state of a destination, and a note with the reason or a remark. The note may be empty. f has the sum of
+// the members' reports, whose State is set only if a member has found the destination down or slow.
 func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
 	d := st.FindDatabase(f.Queue.Database()) // nil if the destination is no mailbox database
 

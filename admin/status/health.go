@@ -17,8 +17,8 @@ import (
 	"mailraft/internal/metric"
 )
 
-// Health returns the handler of the health listener. Load balancers and monitoring use it
-// without authentication, so it shows no mail and changes nothing.
+// Health returns the handler of the health listener. Load balancers and monitoring use it without authentication, so it shows no
+// mail and changes nothing. A copy is a mailbox server that stores a database, and only the active copy gets its mail.
 //
 //	/livez                   200 if the process replies
 //	/readyz                  200 if the member accepts mail, else 503 and the reasons; ?verbose lists all checks

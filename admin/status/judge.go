@@ -274,7 +274,8 @@ var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo
 // severityOf returns the index of an answer in severities. It is negative for an empty answer.
 func severityOf(a api.StatusAnswer) int { return slices.Index(severities, a.Value) }
 
-// severity returns the index in severities of the worst answer of the problem, or 0 if the problem changes no answer.
+// severity returns the index in severities of the worst answer of the problem, or 0 if the problem changes no answer. Problems are
+// ranked by their health first, so the severity only orders problems that are equally critical.
 func (p *problem) severity() int {
 	return max(0, severityOf(p.acceptance), severityOf(p.delivery), severityOf(p.protection), severityOf(p.mailAccess))
 }

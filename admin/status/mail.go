@@ -155,8 +155,9 @@ func (j *judgement) getsMail(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(j.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
 }
 
-// judgeWaiting reports each member that cannot deliver to a destination, for example because a firewall blocks only this
-// member. Every member delivers its own messages, so those messages wait even while other members deliver theirs.
+// judgeWaiting reports each member that cannot deliver to a destination, for example because a firewall blocks only this member.
+// Every member delivers its own messages, so those messages wait even while other members deliver theirs. It skips the
+// destinations that an earlier problem has reported, such as one of judgeDestinations.
 func (j *judgement) judgeWaiting() {
 	for _, m := range j.Members {
 		for _, u := range j.reports[m.ID].Unusable {
@@ -260,6 +261,7 @@ func (j *judgement) judgeQueue() {
 			countMessages(q.Poison, "is", "are")+" set aside as poison", listMessages(api.StatePoison))
 	}
 
+	// Waiting counts only the messages that wait for their content, and not those that wait for another attempt.
 	if q.Waiting > 0 {
 		text := english.Plural(q.Waiting, "message", "") + " cannot be delivered: no running member has the content"
 		j.add(problem{

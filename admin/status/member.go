@@ -45,6 +45,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 // judgeReports reports the problems that members find in themselves, beginning with
 // the member that replies.
 func (j *judgement) judgeReports() {
+	// j.Member is the report of the member that makes the status, and j.self is its entry in the list of all members.
 	self := &j.Member
 	j.judgeMember(self, &j.self)
 

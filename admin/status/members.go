@@ -20,6 +20,12 @@ import (
 // "This member" is the one that makes the status. It has asked all other members for their reports. A member that does not
 // reply may have failed, or may only be cut off from this member. So the status must not claim more than the reports prove.
 //
+// Three facts about another member are kept apart:
+//
+//   - It is down if its connection has been lost for some seconds, or if the replicated state says so. It may still be running.
+//   - It has replied if its report has arrived for this status (hasReplied).
+//   - It is heard if it has replied, or if a member that has replied is connected to it (isHeard). Then it is running.
+//
 // Each problem has a line for the list of reasons, a headline, and commands that help. It can also make the answers of the status
 // worse: whether mail is accepted, is delivered, and is protected against the loss of a disk (see problem in judge.go).
 
@@ -92,7 +98,8 @@ func (j *judgement) judgeQuorum() {
 	majority := b.Voters/2 + 1
 	lacksQuorum := b.VotersUp < majority || !j.hasLeader()
 
-	// The state may be old, so a voter that counts as down but has just replied is running.
+	// The unreached voters are those that are down and have not replied. All other voters count as reached, because a voter that
+	// is down but has just replied is running.
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
 	reached := b.Voters - len(unreached)
 
@@ -205,7 +212,7 @@ func (j *judgement) findWorking() (names []string) {
 // limitToOwnView keeps a member that is cut off from claiming that all mail has stopped. If a majority of the voters has not
 // replied, this member cannot tell whether they have failed, or work without it. So each "No" becomes "Not on" this member.
 func (j *judgement) limitToOwnView() {
-	var silent []string
+	var silent []string // voters that have not replied, whether or not they count as down
 	for _, m := range j.Members {
 		if isVoter(m.Role) && !j.hasReplied(&m) {
 			silent = append(silent, m.Name)
@@ -366,6 +373,7 @@ func (j *judgement) reportVotersDown() {
 		return
 	}
 
+	// Name the voters that are down. silent has those that are not even heard, and so may really have failed.
 	subject := "Member " + names[0] + " is"
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
@@ -493,6 +501,7 @@ func (j *judgement) judgeContacts() {
 		}
 		for _, from := range j.Members {
 			r := j.reports[from.ID]
+			// Unreachable is how long the connection has been lost, and Unanswered is how long requests for a report have failed.
 			away := max(r.Unreachable[to.ID], r.Unanswered[to.ID])
 			if target, replied := j.reports[to.ID]; replied {
 				away = min(away, target.Uptime) // it was not reachable before its start

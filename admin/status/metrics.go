@@ -185,6 +185,7 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 
 // writeRequests writes the metrics of resubmit requests, the jobs that send delivered mail again.
 func writeRequests(w metric.Writer, r *api.RequestsInfo) {
+	// The loop covers all states, so that a state without requests is written as 0.
 	for s := tables.RequestRunning; s <= tables.RequestFailed; s++ {
 		w.Gauge("resubmit_requests",
 			"Resubmit requests, by state. Requests that ended are counted until request-retention is over.",

@@ -32,7 +32,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 
 	// If a known fault of a server stops the replication, the status names that fault instead of its consequences.
 	isExplained := j.serverFaultStopsReplication(d)
-	if r.Failures > 0 && !isExplained {
+	if r.Failures > 0 && !isExplained { // Failures counts the mailboxes that could not be replicated
 		j.add(problem{
 			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
 			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(j.now)),
@@ -68,8 +68,8 @@ func (j *judgement) reportUnfilledCopy(d *api.Database, c api.DatabaseCopy) {
 // judgeReplicationSpeed reports that mailboxes wait to be copied, if the whole copy or single mailboxes have fallen behind.
 func (j *judgement) judgeReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	isCopyBehind := r.Behind.Std() > time.Minute
-	isAnythingBehind := isCopyBehind || r.NeedsRepair() // NeedsRepair is about single mailboxes
+	isCopyBehind := r.Behind.Std() > time.Minute        // the time since the copy was last known to be complete
+	isAnythingBehind := isCopyBehind || r.NeedsRepair() // a single mailbox is behind the others
 	isSlow := r.Waiting > 0 && isAnythingBehind
 	if !isSlow {
 		return

@@ -177,7 +177,9 @@ func (q *queueScan) addDestinations(v *tables.View) {
 	}
 }
 
-// countLostMessages counts the messages whose content no member has. It looks at no more than messagesMax candidates.
+// countLostMessages counts the messages whose content no member has. The candidates are the messages whose content was marked as
+// lost (v.Lost), but a member may have found that content since (m.Lost is false). It looks at no more than messagesMax
+// candidates.
 func countLostMessages(v *tables.View, messagesMax int) (n int) {
 	looked := 0
 	for m := range v.Lost(mail.ID{}) {

@@ -421,7 +421,8 @@ func (j *judgement) judgeFailoverReadiness(failover api.StatusAnswer) {
 	})
 }
 
-// setConditions judges the parts of a server by its findings.
+// setConditions judges the parts of a server by its findings. srv.Findings has all that the server has reported, and srv.causes is
+// the result of listCauses. A server is Silent if it has no current report.
 func (srv *server) setConditions() {
 	// Begin with the condition that each part has without a finding.
 	usual := api.Condition{Value: api.ValueOK, Short: "works"}

@@ -140,6 +140,7 @@ func (j *judgement) judgeStranded() {
 			protection: answerDegraded(unknownSince, warning+". It may have the only copy of "+messages+"."),
 			remedies:   restarts,
 		}
+		// Undelivered counts the missing contents that may belong to queued messages, so it can exceed the queue.
 		if queued := min(int(lacking.Refill.Undelivered), j.Queue.Messages); queued > 0 {
 			p.delivery = answerDegraded(unknownSince, countMessages(queued, "waits", "wait")+" for content from "+anyDown+".")
 		}

@@ -74,6 +74,7 @@ func (j *judgement) describeSites() (sites []*site) {
 		}
 
 		s := &site{Database: d, isFailedOver: records.isFailedOver}
+		// The database's Reported is the last report of the replication, which is separate from the reports of the servers.
 		hasSync := len(d.Copies) > 1 && d.Reported != 0
 		s.isSyncSilent = hasSync && j.now.Sub(d.Reported) > syncSilenceMax
 
@@ -276,7 +277,8 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 	return ""
 }
 
-// findFailoverWeakness returns a sentence about what some users may lack after a failover, or "".
+// findFailoverWeakness returns a sentence about what some users may lack after a failover, or "". The caller has found no
+// obstacle, so the passive server is filled, and its Replication is not nil.
 func findFailoverWeakness(s *site, passive *server) string {
 	r := passive.copy.Replication
 	isCopyBehind := s.isSyncSilent || r.Stale

@@ -16,7 +16,8 @@ import (
 // mail takes the most space, so that one flood cannot stop the mail of everyone else (see mail.Space). This file tells the
 // administrator whose mail is deferred, and how to make room.
 
-// spaceOf returns the disk space that a member has reported.
+// spaceOf returns the disk space that a member has reported. The limits of back pressure are amounts of free space, so High is the
+// smaller one: below Medium space is short, and below High the member accepts no mail.
 func spaceOf(m *api.MemberStatus) mail.Space {
 	for _, r := range m.Pressure.Resources {
 		if r.Name == api.ResourceDisk && !r.Unknown {

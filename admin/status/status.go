@@ -186,6 +186,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	info.Tolerance = countTolerance(v.Settings(), members, info.Voters)
 
 	// The status names the number of disks that every message is on, so the shard that needs the fewest counts.
+	// A shard is a group of members that store the same messages.
 	info.Holders = info.Voters
 	for _, shard := range v.Settings().Shards() {
 		info.Holders = min(info.Holders, v.Settings().HoldersNeeded(shard))
@@ -208,7 +209,7 @@ func isRunningVoter(m api.MemberInfo) bool { return m.IsRunning() && isVoter(m.R
 
 // countTolerance returns how many more members may fail, whichever they are, without stopping any mail.
 func countTolerance(settings *tables.Settings, members []api.MemberInfo, voters int) int {
-	// Count the running voters. A shard is a group of members that store the same messages.
+	// Count the running voters, in all and for each shard.
 	running, delivering := 0, 0
 	runningByShard := map[int]int{}
 	deliveringByShard := map[int]int{}

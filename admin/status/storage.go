@@ -16,7 +16,7 @@ import (
 // mailboxes may be at fault. So the leader sends a test message, if the database has a test mailbox. Only if the server refuses
 // that message too does the copy count as dead, and another copy can take over.
 
-// suspicionMin is for how long a copy must have stored nothing before refusals alone are reported.
+// suspicionMin is for how long a copy must have stored nothing before it is reported without a refused test message.
 const suspicionMin = 30 * time.Second
 
 const faultStoresNothing = "answers, but stores nothing"

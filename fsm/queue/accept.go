@@ -146,7 +146,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 
 	e.NoteBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
 	NoteShadow(t, e.Message)
-	ReopenDrain(t, a.shadow)
+	ReopenDrain(t, a.shadow) // a drained member that becomes the shadow server is no longer drained
 	addFilterResults(t, e.Message, s)
 
 	// Look up where the mail for each envelope recipient goes.
@@ -163,6 +163,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 		BeginExpansion(t, e.Message, rest)
 	}
 
+	// The size counts against the SMTP client, because the largest clients are deferred first when disk space is short.
 	t.Charge(e.Trace.Client, e.ChargedBytes())
 	t.Save(e)
 	return e.ID

@@ -58,6 +58,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 // BeginDrain starts to drain a member, unless it is being drained already. If the member is Leaving, which means that it
 // is to be removed, the drain moves all mail. Otherwise it is a drain for maintenance. The caller saves the member.
 func BeginDrain(t *tables.Tx, m *tables.Member) {
+	// A drain for maintenance begins again if the member is now to be removed, because its finished messages must move too.
 	becomesRemoval := m.Leaving && isForMaintenance(m)
 	if !m.Draining || becomesRemoval {
 		m.Draining = true
@@ -248,12 +249,13 @@ func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) b
 	return !slices.ContainsFunc(s.Members, keepsItInShard)
 }
 
-// endPass ends a pass. If no message names the member any more, the drain
-// or the removal is finished. Otherwise another pass begins.
+// endPass ends a pass. RemainingInPass has counted the messages that still need the member. If there are none, the drain or the
+// removal is finished. Otherwise another pass begins.
 func endPass(t *tables.Tx, m *tables.Member) {
 	m.Remaining, m.RemainingInPass, m.DrainCursor = m.RemainingInPass, 0, nil
 
-	// A drain for maintenance also waits until a partner has all content from before the drain began.
+	// A drain for maintenance also waits until a partner has all content from before the drain began. For other drains
+	// MaintenanceIndex is zero, so no partner is behind.
 	partnerComplete, _ := findPartners(t, m)
 	isPartnerBehind := partnerComplete < m.MaintenanceIndex
 	if m.Remaining > 0 || isPartnerBehind {

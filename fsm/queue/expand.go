@@ -29,8 +29,8 @@ func BeginExpansion(t *tables.Tx, m *tables.Message, rest []directory.GroupRef) 
 	}
 }
 
-// Expand applies the command Expand: the next piece is created, or some pieces are
-// queued.
+// Expand applies the command Expand: the next piece is created, or some pieces are queued. The pieces of a suspended message are
+// created but not queued (see Message.Expands), so that an operator can still delete or bounce them.
 func Expand(t *tables.Tx, c command.Expand) command.Answer {
 	e := t.Open(c.ID)
 	if e == nil || !e.Expands() {
@@ -120,6 +120,7 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 
 // markReached records that a recipient has the message, for the rest of its expansion.
 func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
+	// The mark must be the key under which directory.Expand asks for the address, so it is built from a Resolved.
 	k := directory.Resolved{Address: r.Address, Kind: directory.ToMailbox}
 	if r.NextHop != "" {
 		k.Kind = directory.ToRelay

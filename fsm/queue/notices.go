@@ -72,9 +72,9 @@ func addDelayNotices(m *tables.Message, acceptedBy mail.Time) (added bool) {
 	return added
 }
 
-// applyNotices accepts the notice in a report, and removes the events in r.Notified from the pending
-// ones. If one of them is not pending, or the notice cannot be accepted, nothing changes. If the
-// sender cannot be notified, the report has no notice, but still removes the events.
+// applyNotices accepts the notice in a report (r.Notice), and removes the marks of the events that it covers (r.Notified). If one
+// of these events is not pending, or the notice cannot be accepted, nothing changes. If the sender cannot be notified, the report
+// has no notice, but still removes the marks.
 func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.Reply {
 	for _, x := range r.Notified {
 		if !isNoticePending(m, x) {

@@ -38,8 +38,8 @@ func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 	return command.Changed
 }
 
-// markResumed records that a boundary that was restored from a backup delivers mail again.
-// Until then all its destinations are suspended.
+// markResumed records that a boundary that was restored from a backup delivers mail again. Until then all its destinations are
+// suspended. It does nothing in a boundary that was never restored.
 func markResumed(t *tables.Tx) {
 	b, _ := t.Boundary()
 	if b.Restored.Suspended() {

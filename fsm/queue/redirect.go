@@ -48,9 +48,10 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 	return found, nil
 }
 
-// Redirectable reports whether a recipient is pending and can be redirected. Only mailboxes can be redirected to a
-// database. A recipient that already leads to the new destination cannot be redirected there, unless it is
-// Unrouted: it waits because the directory has no destination for it any more.
+// Redirectable reports whether a recipient is pending and can be redirected. A recipient that an operator has bounced cannot,
+// although it stays pending until its failure is reported. Only mailboxes can be redirected to a database. A recipient that
+// already leads to the new destination cannot be redirected there, unless it is Unrouted: it waits because the directory has no
+// destination for it any more.
 func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	switch {
 	case r.State != tables.Pending || r.BouncedByOperator:

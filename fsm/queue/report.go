@@ -63,7 +63,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		recordFault(t, e.Message, r.Fault, by)
 	}
 	if owner {
-		followDirectory(t, e.Message, r.Outcomes)
+		followDirectory(t, e.Message, r.Outcomes) // reroutes first, so that a failure at an old destination does not count
 	}
 
 	// Decide about the failures before any outcome is applied, because they are recorded together with their DSN or not at all.
@@ -180,6 +180,7 @@ func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) 
 // isOutdated reports whether an outcome is from a database copy that is no longer the active one.
 func isOutdated(t *tables.Tx, database string, o mail.Outcome) bool {
 	d, ok := t.SharedDatabase(database)
+	// An unrouted recipient still names its last database, but its attempt has not gone to any copy.
 	hasTriedCopy := database != "" && o.Queue != mail.UnroutedQueue
 	return ok && hasTriedCopy && o.Activation < d.Activation
 }

@@ -61,6 +61,8 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	to = m.Recipients[i]
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
+	// An Unrouted recipient keeps its last Database or NextHop, so hasRoute is true for it too. hasRoute is false only for an
+	// address that never had a destination, and waits to fail.
 	hasRoute := to.Database != "" || to.NextHop != ""
 	mayMove := isQueued && isPending && hasRoute
 	if !mayMove {

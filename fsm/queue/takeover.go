@@ -90,6 +90,7 @@ func Takeover(t *tables.Tx, c command.MemberChange) (a command.Answer) {
 // the member delivers get another primary server. In PhaseShadows, the messages for which it stands by get
 // another shadow server.
 func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
+	// TabOwner lists the active messages by their primary server, and TabShadow by their shadow server.
 	table := byte(tables.TabOwner)
 	if m.Phase == tables.PhaseShadows {
 		table = tables.TabShadow
@@ -153,7 +154,7 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 	m.Risks.NoOwner = false
 	m.NoteBy(next, t.Now(), tables.EventTakeover, "from "+m.Primary.String())
 	m.Primary = next
-	if m.Shadow == next || m.Shadow == 0 {
+	if m.Shadow == next || m.Shadow == 0 { // no other member stands by now
 		m.Shadow = 0
 		replaceShadow(t, m)
 	}

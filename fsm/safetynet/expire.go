@@ -98,8 +98,8 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
 	p := t.Params()
 	cut := t.Ago(p.SafetyNetHoldTime)
 	for i := range e.Recipients {
-		// Each delivery has its own hold time. But if only the shadow server still keeps the message, the
-		// deliveries stay until the message is removed.
+		// Each delivery that is still in the Safety Net (Held) has its own hold time, which begins at Done. But if only
+		// the shadow server still keeps the message, the deliveries stay until the message is removed.
 		r := &e.Recipients[i]
 		hasExpired := r.Held() && r.Done < cut
 		if hasExpired && e.Status != tables.StatusShadowOnly {
@@ -109,7 +109,8 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
 
 	switch {
 	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
-		// The message stays, because it has pending recipients, or its own hold time is not over.
+		// The message stays, because it has pending recipients, or its own hold time is not over. That time begins at
+		// Finished, and once more at ShadowHoldStart, which is zero until the next case sets it.
 	case e.Shadow != 0 && e.Status == tables.StatusFinished:
 		// The message expires on the member that delivered it. The shadow server has not confirmed the delivery,
 		// so it counts the message as queued until message-expiration-timeout is over. Only then does the

@@ -29,7 +29,7 @@ func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 	if r, ok := t.PausedByRestore(now); ok {
 		now = min(now, r.BackupTime)
 	}
-	// HeldFrom matters after the hold time was made longer, which does not bring expired mail back.
+	// A longer hold time does not bring expired mail back, so HeldFrom has how far the Safety Net reached before the change.
 	return max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
 }
 

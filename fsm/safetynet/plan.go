@@ -88,7 +88,8 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 // planRows is how many deliveries are looked at between two calls of stop.
 const planRows = 500
 
-// add counts a choice, the decision about the deliveries of one message, as Advance would when it carries it out.
+// add counts a choice, the decision about the deliveries of one message, as Advance would when it carries it out. It also notes
+// the recipients in d.planned, so that a later choice does not count them again.
 func (p *Plan) add(d *decider, c choice) {
 	r := d.request
 	switch {

@@ -36,7 +36,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 
 	open := len(slices.Collect(t.OpenIDs()))
 	limit := requestsOpenMax
-	if r.OwnMail { // the request comes from a helpdesk
+	if r.OwnMail { // the request comes from a helpdesk, which may only restore the mail of one mailbox
 		limit = ownMailOpenMax
 	}
 	if open >= limit {
@@ -260,7 +260,7 @@ type lostPart struct {
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
 	held := HeldSince(t, now)
 	for f := range t.Formers() {
-		start, end := max(r.Start, f.Joined), min(r.End, f.At)
+		start, end := max(r.Start, f.Joined), min(r.End, f.At) // f.At is when the member left
 		isStillHeld := start < end && end > held
 		if f.SafetyNetLost && isStillHeld {
 			parts = append(parts, lostPart{member: f.ID, start: start, end: end})

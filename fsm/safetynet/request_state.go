@@ -92,6 +92,8 @@ func endRequest(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reas
 // this mail either. recordMissing must be called before the request ends.
 func recordMissing(t *tables.Tx, r *tables.RequestEdit) {
 	d, ok := t.Database(r.Database)
+	// A request that an activation has made has the number of that activation. It differs from the number of the database if
+	// another copy was activated since.
 	isForActiveCopy := ok && r.Parent == 0 && r.Activation == d.Activation
 	if !isForActiveCopy {
 		return

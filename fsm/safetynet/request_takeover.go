@@ -33,7 +33,8 @@ func RequestOfActivation(t tables.Tables, d tables.Database, start mail.Time, sp
 	for _, old := range unsentRequests(t, d.Name) {
 		extend(t, &r, &old.Request, old.from, now)
 
-		// No mailbox is spared the unsent mail, because the copy may lack it in any mailbox.
+		// No mailbox is spared the unsent mail, because the copy may lack it in any mailbox. Only deliveries before
+		// Spared.Before are skipped, so that time is lowered, in a copy of the caller's value.
 		if r.Spared != nil {
 			r.Spared = new(*r.Spared)
 			r.Spared.Before = min(r.Spared.Before, old.from)
@@ -141,7 +142,8 @@ func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
 // findUnsent returns the earliest delivery time that a request has not sent, or could not send. It returns false if the
 // request has sent everything.
 func findUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
-	// The numbers are those of the three cases at the top of this file.
+	// The numbers are those of the three cases at the top of this file. Position is the delivery time that the scan has reached.
+	// Pins is true while an open request scans or has waiting deliveries, so it sets ok for case 2 as well.
 	first, ok = r.Position(), Pins(r) // 1. the scan has not reached the delivery
 
 	// 2. The delivery waits. The keys of a wait are sorted by time, so its first key is enough.

@@ -138,8 +138,8 @@ func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (i
 	return ids, nil
 }
 
-// resumeWaiting resubmits deliveries that had to wait for a member, up to rows of
-// them.
+// resumeWaiting takes up to rows deliveries out of the wait w, which is over, and decides about them anew. They may be sent, wait
+// again, or become a gap.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
 		// The original envelopes are looked up in the directory again, and each may lead to many recipients.
@@ -154,8 +154,8 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	}
 	r.ReduceWaiting(w, len(keys))
 
-	// A running member has until the deadline to fetch content that it lacks. After
-	// that, deliveries whose content is still missing become a gap.
+	// A running member has until the deadline to fetch content that it lacks. While awaitFetch is true, deliveries whose content
+	// is still missing wait again. After that they can become a gap.
 	s := t.Settings()
 	m := s.Member(w.Member)
 	isRunning := m != nil && m.Up

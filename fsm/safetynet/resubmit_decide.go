@@ -214,9 +214,9 @@ func (d *decider) shadowSource(m *tables.Message) source {
 	return d.missingContent(m, onBehalf)
 }
 
-// findServer returns a running member that has the content of a message, or zero.
-// Preferred members come first, in their order. A member that is being drained, is silent, or
-// that the request calls unresponsive, is only chosen if there is no other.
+// findServer returns a running member that has the content of a message, or zero. Preferred members come first, in their order. A
+// member that is being drained, does not answer the leader (d.silent), or that the operator has named as unresponsive, is only
+// chosen if there is no other.
 func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail.MemberID {
 	s := d.Settings()
 	unresponsive := func(mb *tables.Member) bool {
@@ -258,7 +258,8 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 	return source{state: contentLost, onBehalf: cmp.Or(onBehalf, m.Primary)}
 }
 
-// findContentBringer returns the member that is most likely to bring the missing content of a message, or zero.
+// findContentBringer returns the member that is most likely to bring the missing content of a message, or zero. Keeps means that a
+// member should store the content, and Has that it is known to do so.
 func (d *decider) findContentBringer(m *tables.Message) mail.MemberID {
 	s := d.Settings()
 	var downWithContent, down, up mail.MemberID // the first member of each kind

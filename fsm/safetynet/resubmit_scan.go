@@ -46,6 +46,7 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 		start = tables.KeyAfter(r.Cursor)
 	}
 
+	// database is not a name, but the prefix that all index keys of one database share.
 	database := nextDatabase(t, r, start)
 	for database != nil && limit > 0 {
 		from, to := tables.DeliveredBetween(database, r.Start, r.End)

@@ -37,7 +37,7 @@ type sendState uint8
 
 const (
 	sentPending sendState = 1 // by another request, which has no outcome yet and may still fail
-	sentDone    sendState = 2 // by this request
+	sentDone    sendState = 2 // by this request, whatever the outcome is or will be
 )
 
 // add notes a recipient. Of several resubmissions to it, the most certain counts.

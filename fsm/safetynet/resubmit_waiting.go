@@ -68,7 +68,9 @@ func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait,
 	switch {
 	case slices.ContainsFunc(s.Members, canSend): // the content is back
 		return true
-	case isFormer || m == nil: // the member has left, but it may join again with its old disk
+	case isFormer || m == nil: // the member has left
+		// MayHave is true only for a member that a recovery has shut out, and that may join again with its old disk. If the
+		// member is unknown (isFormer is false), former is the zero value, so MayHave is false and the wait is over.
 		return !former.MayHave(first)
 	case !m.Up: // it may be the last member that has the content
 		return false

@@ -144,7 +144,8 @@ func (a *Addresses) recorded(id mail.MemberID) string {
 	return ""
 }
 
-// others returns the addresses to try if a member does not answer at addr.
+// others returns the addresses to try if a member does not answer at addr. a.id is this member, and id is the one that it looks
+// for. If this member has moved, the state may still have its former address, while a.id.Addr is the present one.
 func (a *Addresses) others(id mail.MemberID, addr string) (list []string) {
 	ownFormer := a.recorded(a.id.ID) // the two members may have swapped their addresses
 	a.mu.Lock()

@@ -27,6 +27,7 @@ import (
 //   - A member is set back if its disk was restored from an old image. Otherwise it is intact.
 //   - A clone is a second process that runs on a copy of a member's disk.
 //   - A member is serving while it has a lease from the leader, which shows that it belongs to a working majority.
+//     It has served if it is serving, or was within the last two minutes.
 //   - A recovery lets one survivor continue after the majority was lost. It begins a new generation of the boundary.
 //   - A peer denies this member if it answers that this member does not belong to its boundary.
 //   - A rival is a serving peer of a boundary that was recovered without this member, and has several voters again.
@@ -119,7 +120,8 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 	}
 
 	// Has this member forgotten entries? Its vote could then elect a leader that lacks them, so one peer is enough to stop
-	// its votes. But a member that has served has forgotten nothing, because a lease requires all entries of the leader.
+	// its votes: a peer that knowsMore remembers a longer log of this member. But a member that has served has forgotten
+	// nothing, because a lease requires all entries of the leader.
 	var informants []string
 	for _, p := range peers {
 		if p.knowsMore && !self.served {
@@ -288,7 +290,8 @@ func (g *Greeter) hasServed() bool {
 	return at > 0 && time.Since(g.started)-at < 2*time.Minute
 }
 
-// needsAnswers reports whether this member must greet the voters although it knows a leader.
+// needsAnswers reports whether this member must greet the voters although it knows a leader. g.greeted is false until this process
+// has asked enough voters to begin to vote (see hasAsked).
 func (g *Greeter) needsAnswers() bool {
 	b := &g.State.Settings().Boundary
 	isAlone := b.Recovery != nil && len(b.Voters) == 1 // the recovery may have been a mistake, which the former voters can show

@@ -293,7 +293,8 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	row, _ := v.Member(who.Member)
 	mine.Commit = row.Commit // lets the other member find out whether it was set back
 
-	// The fork is the first log index at which the two histories differ, or zero.
+	// The fork is the first log index at which the two histories differ, or zero. known is false if the other member is ahead,
+	// so that only that member can compare the histories.
 	fork, known := v.FindFork(theirs.History)
 
 	// The unapplied entries of the other member may be of another history, too. That is harmless for earlier terms, because
@@ -394,6 +395,7 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 		return fmt.Errorf("%s is not a member of this boundary, or not yet", who.Name)
 	}
 
+	// back.Commit is the highest index that this member has reported as committed, as the peer remembers it.
 	own := g.newGreeting()
 	p.knowsMore = p.agrees() && back.Commit > own.Last
 	if p.refused == "" {

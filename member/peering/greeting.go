@@ -26,7 +26,7 @@ type greeting struct {
 	Time       mail.Time       `cbor:"6,keyasint"` // its last applied entry has this time
 
 	// The Raft log of the sender.
-	Term     uint64 `cbor:"7,keyasint"` // highest term in which it may have voted
+	Term     uint64 `cbor:"7,keyasint"` // its current Raft term, the highest in which it may have voted
 	LastTerm uint64 `cbor:"8,keyasint"` // term of its last log entry
 	Last     uint64 `cbor:"9,keyasint"` // index of its last log entry
 

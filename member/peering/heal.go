@@ -53,7 +53,7 @@ var errNoQuorum = errors.New("the other members have no quorum without it; start
 const stepDownTime = 3 * time.Second
 
 // awaitQuorum returns the term and the end of the log of a leader that has a quorum without this member. It returns
-// errNoQuorum if there is no such leader.
+// errNoQuorum if there is no such leader. candidacyMax is a time after which every candidate has given up its election.
 func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.Healing, error) {
 	for began := time.Now(); time.Since(began) < 2*candidacyMax; time.Sleep(surveyInterval) {
 		silentFor := time.Since(began) // this member has answered no other member for at least so long

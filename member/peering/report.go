@@ -59,6 +59,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	if text := describe(g.condition.kind, g.condition.reason); text != "" {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
+
+	// g.greeted is false while too few voters have answered since the start of this process.
 	isFirstSurveyOver := time.Since(g.started) > 2*surveyTime // the first attempt to greet all voters has ended
 	if !g.greeted && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,

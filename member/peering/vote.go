@@ -43,7 +43,8 @@ type voteRule struct {
 // before the start of this process counts.
 const candidacyMax = 10 * time.Second
 
-// MayVote returns an error if this member must not give a vote. It implements cluster.Config.MayVote.
+// MayVote returns an error if this member must not give a vote. It implements cluster.Config.MayVote. g.healing has the term and
+// the end of the leader's log at the time when this member gave up a damaged log, and is zero if it never did.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -105,6 +106,7 @@ func (g *Greeter) reviewVotes(voters []mail.MemberID, began time.Time, own greet
 	}
 
 	// Committed entries may be on no disk any more, unless there are enough intact voters, or a leader, which has them all.
+	// markRollback notes that mail may be missing from the given time on, so that the operator is warned.
 	hasLeader := slices.ContainsFunc(answers, func(a greeting) bool { return a.Leads })
 	if !hasEnoughIntact && !hasLeader {
 		g.markRollback(slices.MaxFunc(answers, compareLogs).Time)
