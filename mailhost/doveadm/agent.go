@@ -167,6 +167,7 @@ func (p *Peer) TakeFingerprints(ctx context.Context, locations []Location) (foun
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
 
+	// The agent remembers the locations of the last call, and uses them again if it gets nil.
 	changed := locations
 	if slices.Equal(locations, p.locations) {
 		changed = nil

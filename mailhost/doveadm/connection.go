@@ -112,6 +112,7 @@ func (p *pool) takeIdle() *connection {
 	for {
 		select {
 		case c := <-p.idle:
+			// Stop fails if the timer has fired, which closes the connection.
 			if c.expiry.Stop() {
 				return c
 			}
@@ -122,6 +123,7 @@ func (p *pool) takeIdle() *connection {
 }
 
 func (p *pool) keep(c *connection) {
+	// If the pool is full, the connection is dropped, and this timer still closes it.
 	c.expiry = time.AfterFunc(connectionLife-time.Since(c.openedAt), func() { c.Close() })
 	select {
 	case p.idle <- c:

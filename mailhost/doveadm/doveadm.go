@@ -98,6 +98,8 @@ func (s Server) execute(ctx context.Context, c Command) *Outcome {
 		return s.startProgram(ctx, c)
 	}
 
+	// A connection is cheaper than a program, but writes errors to Dovecot's log. So it is used only if the last such command had no
+	// error. The pool returns nil if it cannot connect.
 	var o *Outcome
 	if s.pool.isQuiet(c) {
 		o = s.pool.execute(ctx, c)

@@ -39,6 +39,8 @@ func ServeLink(ctx context.Context, log hclog.Logger, read func(context.Context)
 	stop := func() {}
 
 	for {
+		// open has the settings with which the port is open now. It is zero after a failure to listen, so that the next pass
+		// retries.
 		wanted, err := read(ctx)
 		if err == nil && wanted != open {
 			stop()

@@ -77,6 +77,7 @@ func openTunnel(conn net.Conn, key ssh.Signer) (tunnel, <-chan ssh.NewChannel, e
 
 // serve connects each channel to the doveadm port of this host. It returns when the tunnel has ended.
 func (t tunnel) serve(channels <-chan ssh.NewChannel, own Port) {
+	// If the port has no address of its own, connect to the address at which the tunnel ends on this host.
 	ownHost, _, _ := net.SplitHostPort(t.LocalAddr().String())
 	for request := range channels {
 		conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(own.Listen, ownHost), strconv.Itoa(own.Number)), peerTimeout)

@@ -42,10 +42,12 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
+	// s.Moved has the ports as they were when HAProxy took them over.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the ports for mail programs have changed")
 	}
 
+	// Plan the setup again, without asking the user database. The plan lists only the files that would change.
 	s.skipsUsers = true
 	plan, err := s.Plan(ctx)
 	if err != nil {

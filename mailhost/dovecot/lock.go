@@ -64,6 +64,7 @@ type lockedNamespace struct {
 // addLock adds the lock. If the site's settings prevent that, it refuses a pair, whose rules rely on the lock. A single
 // server only gets a note.
 func (a *additions) addLock(ctx context.Context) error {
+	// a.Readers has the protocols that delete mail. If all of them keep it in a folder of the site's choice, ours needs no lock.
 	usesExpunged := slices.ContainsFunc(a.Readers, func(r reader) bool { return r.Folder == a.Expunged })
 	if !usesExpunged {
 		return nil
@@ -204,6 +205,7 @@ func (a *additions) lockBySettings() error {
 		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl")}
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
+		// a.views has each namespace through which a user's folders can be reached: the personal ones, and the shared ones.
 		for _, n := range a.views {
 			hasACL := !l.LoadPlugin && cmp.Or(a.own.get(protocol, n.section+"/acl_driver"), a.own.get(protocol, "acl_driver")) != ""
 			switch {
@@ -241,6 +243,7 @@ func (a *additions) lockByFiles() error {
 		siteRules, err := site.readRules()
 		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl"), HasOwnACL: site.isOn}
 
+		// Without ACLs of the site, the plugin needs the template "acl-open" too, which keeps all other folders open.
 		switch {
 		case !site.isOn:
 			l.ACL, texts[openPath] = "vfile:"+openPath, a.render("acl-open")+rules

@@ -49,6 +49,8 @@ func (a *additions) addLogin(ctx context.Context, service string) (obstacles err
 		obstacles = a.continueWithOwnScripts(ctx, &l, socket)
 	}
 
+	// A process that began as root cannot reach our script in a second session, so it must end after the first. Dovecot 2.3 calls
+	// the number of sessions for a process service_count, and 2.4 calls it restart_request_count.
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
 	if l.EndsAfterSession && get("client_limit") != "1" {
@@ -100,6 +102,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		groups = append(groups, expandSettings(group.name, read))
 	}
 
+	// With -d, script-login runs the scripts as the owner of the mailbox. Ours runs so too, and the site's can simply follow it.
 	if runsAsMailUser := words[1] == "-d"; runsAsMailUser {
 		l.Command, l.ExtraGroups = l.Command+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
 		return nil

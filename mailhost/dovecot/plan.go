@@ -58,6 +58,7 @@ func (p *Plan) CheckExpungedUnused(ctx context.Context) error {
 	}
 
 	out, err := p.setup.Server().Doveadm(ctx, "-f", "flow", "fetch", "-A", "uid", "mailbox", p.folder)
+	// With -A, doveadm looks at all users, and begins each line with the name of the user.
 	if user, _, found := strings.Cut(string(out), " "); found {
 		return fmt.Errorf("%s has mail in a folder %s, which Dovecot would delete after %d days", user, p.folder, p.setup.KeepDeletedDays)
 	}

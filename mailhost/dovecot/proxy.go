@@ -124,6 +124,9 @@ func (a *additions) addProxy() {
 		return
 	}
 	a.ProxyNetworks = strings.Join(a.Proxies, " ")
+
+	// The moved ports listen in the address family in which the two servers reach each other. Proxies begins with the loopback
+	// addresses of both families, and ends with the servers' own addresses, so its last entry shows that family.
 	a.ProxyListen = "*"
 	if strings.Contains(a.Proxies[len(a.Proxies)-1], ":") {
 		a.ProxyListen = "::"

@@ -97,6 +97,7 @@ func (a *additions) checkPrefixes() error {
 			a.inbox, a.Prefix)
 	}
 
+	// a.namespaces lacks the namespace with INBOX, so each of these is a further one.
 	for _, n := range a.namespaces {
 		isUndeclaredAlias := n.showsOwnFolders() && !n.isAlias
 		switch {
@@ -154,6 +155,7 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		}
 	}
 
+	// Dovecot must know each delimiter of Postfix, such as the "+" in anna+lists@example.org. Trim leaves something if it does not.
 	if strings.Trim(delimiters, s.Naming.Delimiters) != "" {
 		found.add("mail to an address with a detail would bounce; give Dovecot the value of Postfix: recipient_delimiter = %s", delimiters)
 	}

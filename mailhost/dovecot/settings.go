@@ -96,6 +96,7 @@ func unquote(text string) string {
 // find returns the settings that match a pattern such as "service lmtp/inet_listener */port".
 func (all settings) find(pattern string) (found settings) {
 	for _, s := range all {
+		// parseSettings leaves a space after a section without a name, such as "plugin ", which patterns do not have.
 		full := strings.ReplaceAll(strings.Join(append(slices.Clone(s.sections), s.name), "/"), " /", "/")
 		if matches, _ := path.Match(pattern, full); matches {
 			found = append(found, s)

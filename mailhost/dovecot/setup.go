@@ -232,6 +232,9 @@ type quotaRule struct{ ForExpunged, ForRemoved string }
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: RemovedPrefix}
+
+	// All steps run even after an error, so that the administrator sees all obstacles at once. Their order matters, because addLock
+	// uses the Readers that addExpunged has chosen.
 	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx),
 		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve())
 	if err != nil {
@@ -461,6 +464,8 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 		return nil
 	}
 	obstacles := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx))
+
+	// The service runs on only one server. Only the other one needs an agent, which runs commands for the service.
 	if a.RunsService {
 		return obstacles
 	}

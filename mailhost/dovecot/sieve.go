@@ -52,7 +52,8 @@ func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
 	a.ProgramDir, a.PipeDir = a.findProgramDir(executeDir), a.findPipeDir()
 
-	// A server that is busy after a failover can need more than Dovecot's default, and would then store the message twice.
+	// Our check for duplicates is a program. On a server that is busy after a failover, it can need more than Dovecot's default of
+	// 10 seconds, and the message would then be stored twice. a.own has the site's settings, without ours.
 	a.ProgramTime = a.own.getOfPlugin("lmtp", "sieve_execute_exec_timeout")
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
 		a.ProgramTime = "2min" // both programs end well within longestDelivery
@@ -109,6 +110,7 @@ func (a *additions) checkSieve() error {
 		}
 	}
 
+	// A setting with two sections is in "plugin" inside a filter. Only a filter for one protocol, such as "protocol lmtp", is safe.
 	for _, s := range a.own {
 		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
 			continue

@@ -127,6 +127,8 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 
 		switch {
 		case storageName.MatchString(name) && value != "":
+			// Reduce each way to name a home to "~", and each field of the user to a fixed path. Then move absolute paths below
+			// root.
 			value = homeVariable.ReplaceAllString(value, "${1}~")
 			value = namedHome.ReplaceAllString(value, "${1}~")
 			value = fieldVariable.ReplaceAllString(value, "/field")

@@ -40,6 +40,7 @@ func (a *additions) checkUserList(ctx context.Context) error {
 		return a.explainUserList(cause)
 	}
 
+	// CheckSetup skips the users, because a user database that is down is no fault of the settings.
 	if a.skipsUsers {
 		return nil
 	}
@@ -90,6 +91,7 @@ func (a *additions) checkSystemAccounts(users []string) error {
 
 // checkSomeUsers looks up a sample of the listed users, because the user database can override our settings.
 func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
+	// These fields would displace our Sieve script, its extensions, or the prefix from which we derive the names of folders.
 	prefix := regexp.QuoteMeta("namespace/" + a.nameInbox() + "/prefix")
 	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
 

@@ -31,7 +31,8 @@ var bothSides = []side{local, peer}
 
 func (s side) other() side { return local + peer - s }
 
-// account is the mail of one user on both servers. Only one goroutine uses it at a time.
+// account is the mail of one user on both servers. Only one goroutine uses it at a time. The embedded record has the state that is
+// saved between jobs, such as Folders, the status at the last push. The embedded round names the active and the passive side.
 type account struct {
 	record
 	round      // in which the present work has begun
@@ -275,6 +276,7 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 		if err != nil {
 			return nil, err
 		}
+		// A stamp is Repeated if the members have sent mail that the mailbox may have had already, as after a failover.
 		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
 			return a.fetchRecent(ctx, bothSides, lookBack)
 		}

@@ -30,6 +30,7 @@ const doubtsMin, doubtsMax = 10, 100
 // isMassLoss reports whether too many messages are missing for a small doubt. The earlier doubts count too, because a
 // failing disk or a slow "rm -r" spreads its damage over many rounds.
 func (a *account) isMassLoss(lost int) bool {
+	// a.Folders is the status at the last push, which no longer includes the a.Doubts messages that are aside already.
 	had := int(a.Folders[a.active].countShown()) + a.Doubts
 	missing := a.Doubts + lost
 	isMost := missing > doubtsMin && missing > had/2
@@ -90,6 +91,7 @@ func (a *account) nameOrigin(m message, now folders) string {
 		}
 	}
 
+	// a.Former remembers the names of folders that neither server has any more.
 	if i := slices.IndexFunc(a.Former, func(f folder) bool { return f.GUID == origin }); i >= 0 {
 		return a.Former[i].Name
 	}
@@ -205,6 +207,8 @@ func (a *account) isShared(ctx context.Context, name string) bool {
 	if !a.pair.HasShared {
 		return false
 	}
+
+	// doveadm fills the column Global for the rules of the global ACL file. A folder with any other rule counts as shared.
 	type right struct{ Global string }
 	rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
 	return slices.Contains(rights, right{Global: ""})

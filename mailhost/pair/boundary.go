@@ -84,7 +84,8 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	return b.ask(ctx, "report", report, new(api.Change))
 }
 
-// describeDoubts returns the doubts for a report, or nil if there are none.
+// describeDoubts lists, for a report, the mailboxes with vanished mail that is kept aside until an administrator decides. It returns
+// nil if there are none.
 func describeDoubts(all []Doubt) *api.Doubts {
 	described := &api.Doubts{Count: len(all)}
 	for _, d := range all {
@@ -93,7 +94,8 @@ func describeDoubts(all []Doubt) *api.Doubts {
 	return described.Shorten()
 }
 
-// addExceptions adds the exceptions of a result to its report, and the mailboxes that a failover can spare.
+// addExceptions adds the exceptions of a result to its report: the mailboxes that are not complete up to r.Through. It also adds the
+// healthy mailboxes, so that a failover need not send them the older mail that the exceptions lack.
 func addExceptions(report *api.CopyReport, r Result) {
 	if len(r.Exceptions) == 0 {
 		return

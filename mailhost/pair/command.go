@@ -70,8 +70,8 @@ func (c Control) Recover(ctx context.Context, user string) (int, error) {
 	return result.Count, err
 }
 
-// Accept declares that the active server is right, and ends a stop. The messages that Recover would return expire after 30 days.
-// It returns their number.
+// Accept declares that the active server is right, and ends a stop. The messages that Recover would give to the user stay hidden,
+// and expire after 30 days. Accept returns their number.
 func (c Control) Accept(ctx context.Context, user string) (int, error) {
 	result, err := c.ask(ctx, user, acceptLoss)
 	return result.Count, err
@@ -132,5 +132,5 @@ func (c Control) removeRequest(user, id string) {
 // CleanedFolders returns the folders in which a message that vanishes counts as deleted.
 func (c Control) CleanedFolders() []string { return load[[]string](c.records, cleanedFile) }
 
-// SetCleanedFolders replaces these folders, for all users.
+// SetCleanedFolders replaces the list of folders in which a message that vanishes counts as deleted. It applies to all users.
 func (c Control) SetCleanedFolders(names []string) error { return store(c.records, cleanedFile, names) }

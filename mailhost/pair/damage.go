@@ -85,7 +85,8 @@ func (e *evidence) isShownOnActive(m message) bool { return e.isShown[e.active][
 // hasNewCopyOnOther reports whether a copy of the message has come into any folder of the other server since the last run.
 func (e *evidence) hasNewCopyOnOther(m message) bool {
 	// Suppose that the user has moved the message on the passive server, and an unfinished merge has copied the trace of that move
-	// in Expunged, but not the message. That trace must not pass for a deletion on the active server.
+	// in Expunged, but not the message. That trace must not pass for a deletion on the active server. A real deletion would show in
+	// isJustDeleted, because it leaves a further copy in Expunged that only one server has.
 	isNewInFolder := m.isInFolder() && !e.isOld(m)
 	awaitsMerge := e.NeedsMerge && m.side == e.passive && isNewInFolder
 	isTraceCopied := e.isExpungedOnBoth[m.GUID] && !e.isJustDeleted[m.GUID]
@@ -126,8 +127,8 @@ func (e *evidence) hasSlipped(m message) bool {
 		// The run has only repeated a move or a deletion of the user.
 		return false
 	case e.hasTraceOnActive[m.GUID] && e.isAccountedFor:
-		// The user has deleted the message earlier. "doveadm backup" also leaves copies there, of mail that was deleted since its
-		// last run.
+		// The user has deleted the message earlier: the active server has a deleted copy of it, and its counters show no loss.
+		// "doveadm backup" also leaves copies in RemovedFolder, of mail that was deleted since its last run.
 		return false
 	}
 	return true
@@ -161,6 +162,7 @@ func (e *evidence) countSlippedAsLost(f *findings) {
 		return // without a record, all mail that doveadm has ever removed looks new
 	}
 
+	// RemovedFolder does not record where a message was. But if only one passive folder has lost messages, it came from there.
 	origin := e.findOnlyShrunk()
 	for _, m := range f.slipped {
 		m.origin = origin

@@ -87,7 +87,8 @@ func (e *evidence) keepsAllCopies(s side) bool {
 		return false // the counters of another folder say nothing
 	}
 
-	// A twin that was put away has left two copies, and the one in Expunged is counted already.
+	// countUnexplained is the number of messages that have left without a copy in Expunged. New copies in RemovedFolder must make up
+	// for them. A twin that was put away has left a copy in both folders, and must not count twice.
 	onServer := e.all.with(func(m message) bool { return m.side == s })
 	removed := onServer.with(func(m message) bool { return m.isRemoved && !e.isOld(m) })
 	removed = removed.without(func(m message) bool { return m.hasFlag(mail.TwinKeyword) })
@@ -125,6 +126,7 @@ func (r *record) findOld(all copies) func(message) bool {
 	}
 
 	return func(m message) bool {
+		// The record has a separate status for each server's Expunged (Deleted) and RemovedFolder (Removed).
 		switch {
 		case m.isExpunged:
 			return m.isBefore(r.Deleted[m.side])

@@ -86,6 +86,8 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 		}
 	}
 
+	// a.seen has the fingerprints of this round, and a.Fingerprints those with which the mailboxes were last known to be equal. If
+	// they match, the job is a mere check. synchronize clears a.Fingerprints, so a failed check must put them back.
 	isCheck := a.seen.isKnown() && a.seen == a.Fingerprints
 	err := a.markUnused(ctx, a.synchronize(ctx))
 
@@ -94,6 +96,8 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	if hasCheckFailed && isIntact {
 		a.Fingerprints = a.seen
 	}
+
+	// A denial counts as the hourly check, so that a disabled account is not due again in the next round.
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		a.checkedAt = a.began
 	}
@@ -209,6 +213,7 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		j, through := p.jobs[user], times[user]
 		hasFailed := j.err != nil && !j.isUnchanged()
+		// A mailbox may lag behind the most recent one by patience, plus the pause that it must keep between its jobs.
 		isBehind := through.IsZero() || latest.Sub(through) > patience+j.pause
 		isException := hasFailed || isBehind || j.mayHaveMoved()
 		hasMoved := j.last.MovedAt.After(earliest) // its earlier mail may be in an exception, so it is not spared

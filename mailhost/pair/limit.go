@@ -69,6 +69,7 @@ func (a *account) findEvidence(ctx context.Context) (map[string]number, error) {
 // limitRemovedMail limits RemovedFolder on each server where it has grown, after a push was recorded.
 func (a *account) limitRemovedMail(ctx context.Context) error {
 	for _, s := range bothSides {
+		// a.Removed has the recorded status of RemovedFolder, and a.Limited its UIDNext when it was last limited.
 		if a.Removed[s].UIDNext == a.Limited[s] {
 			continue
 		}
@@ -97,6 +98,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 		return nil
 	}
 
+	// Each refill has moved a damaged mailbox to another directory. The script's "prune" deletes these old directories.
 	isAsideExpired := a.Refills > 0 && time.Since(a.RefilledAt) > keepTime
 	for _, s := range bothSides {
 		var err error

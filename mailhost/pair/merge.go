@@ -95,13 +95,15 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 
 // findSlipped returns the GUIDs of the messages that should have stayed in a folder during a synchronization, and have not.
 func (a *account) findSlipped(before, after copies) map[string]bool {
+	// A copy is old if it was in its folder at the last push. servers counts how many servers have a copy under the same UID.
 	isOld := a.findOld(before)
 	servers, isDeletedOnPassive := map[place]int{}, map[string]bool{}
 	for _, m := range before {
 		servers[m.place()]++
 	}
 
-	// Find the mail that was deleted on the passive server. The merge is right to remove it from the active one.
+	// Find the mail that was deleted on the passive server. The merge is right to remove it from the active one. Copies in
+	// RemovedFolder from before a.RemovedWhileActive count too, because the site has removed that mail while the server was active.
 	byDoveadm := after.with(func(m message) bool { return m.isRemoved && m.isBefore(a.RemovedWhileActive) })
 	for _, m := range slices.Concat(before, byDoveadm) {
 		isOnlyOnPassive := m.side == a.passive && servers[m.place()] < 2
@@ -167,6 +169,7 @@ func (a *account) checkCopied(before, after copies) error {
 // leaveDeletedFolders moves new mail to INBOX if the user has deleted its folder on the other server. The merge would
 // delete it with the folder, although the user has not seen it there.
 func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies) error {
+	// a.Folders is the status at the last push, when both servers had the same folders. Mail is old if it was in its folder then.
 	isOld := a.findOld(all)
 	synced := a.Folders[local].byGUID()
 	present := [2]map[string]folder{f[local].byGUID(), f[peer].byGUID()}

@@ -189,7 +189,8 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	}
 
 	for user, j := range p.jobs {
-		// A name that returns may have a new owner with another home, while the old files look unchanged.
+		// A name that returns may have a new owner with another home, while the old files look unchanged. Setting doubtedAt makes a
+		// job ask Dovecot again where the mailbox is.
 		hasReturned := j.isUnlisted && isListed[user]
 		if hasReturned && j.isDisabled() {
 			j.doubtedAt = time.Now()
@@ -255,6 +256,8 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 
 	var disabled []*job
 	for _, j := range all {
+		// A mailbox is watched if its fingerprints show each change. startJob raises the pause with each failure, so a pause below
+		// the length of a round means that the failures have only just begun.
 		isWatched := j.err == nil && j.seen.isKnown()
 		isFirstFailure := j.err != nil && j.pause < current.length
 		isFirstRetry := isFirstFailure && !j.last.NeedsRefill
@@ -424,6 +427,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			r.Waiting++
 		}
 
+		// A single emptied mailbox makes the server only SetBack. Whether the whole server is Emptied is decided after the loop.
 		damage := j.findDamage(passive)
 		r.Damage = max(r.Damage, min(damage, SetBack))
 		switch {

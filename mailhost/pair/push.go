@@ -51,7 +51,8 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return err
 	}
 
-	// The active server may die while the push removes mail from the passive one. undoUnfinishedPush then needs this note.
+	// countGone changes when a message leaves a folder, and the push will then remove that message from the passive server too. Save
+	// a note first, so that undoUnfinishedPush can return the mail if the active server dies in the middle of the push.
 	if before[active].countGone() != a.Folders[active].countGone() {
 		a.RemovingAt, a.RemovingOn = time.Now(), passive
 		if err := a.save(); err != nil {
@@ -59,7 +60,8 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		}
 	}
 
-	// Copy the changes, and check the result.
+	// Copy the changes, and check the result. doveadm returns a state, from which the next push can continue without comparing
+	// everything. An empty state makes the next push compare everything.
 	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
 	state, err := a.copyChanges(ctx, before, len(recent), isThorough)
 	if err != nil {
@@ -78,7 +80,8 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		state = ""
 	}
 
-	// Count the copies that the push has left on the passive server, because they decide when it is tidied.
+	// Find the present status of the passive server's RemovedFolder. a.Removed has its recorded status, which we read anew only for
+	// a thorough push, or if messages may have left the passive folders.
 	hasDeletions := after[passive].findExpunged() != before[passive].findExpunged() // a deleted folder lowers countGone
 	hasRemoved := hasDeletions || after[passive].countGone() != before[passive].countGone()
 	removed := a.Removed[passive]
@@ -89,10 +92,14 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		}
 		removed = hidden[dovecot.RemovedFolder]
 	}
+
+	// a.Untidied counts the copies that may be needless on the passive server. tidy looks for them once there are enough. A move
+	// leaves a copy in both RemovedFolder and Expunged, so only the larger gain is added.
 	traces := after[passive].findExpunged().countGainedSince(a.Folders[passive].findExpunged())
 	a.Untidied += max(removed.countGainedSince(a.Removed[passive]), traces, 0)
 
-	// The record gets the active server's status from before the push, because its later changes may not have been copied.
+	// Record the push. The user may have changed the active mailbox meanwhile, and doveadm may have missed that. So the record gets
+	// the active server's status from before the push, and the next job sees those changes as new.
 	isActiveChanged := !maps.Equal(before[active], a.Folders[active])
 	after[active] = before[active]
 	a.recordPush(after, removed, state)
@@ -100,8 +107,11 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return err
 	}
 
-	// If the active server has used the mailbox in this activation, it must have raised the UIDs (marker.go).
+	// After a failover, the first login or delivery must claim the mailbox, that is, raise its UIDs above those of the other server
+	// (marker.go). a.Claimed is the last activation in which we have seen that. Until then, look for the claim after each change.
 	if a.Claimed != a.Activation && isActiveChanged {
+		// A delivery in this activation proves that the claim is due. That does not hold for a.FirstActivation, in which the service
+		// has met the mailbox, because mail may have arrived before the server could raise UIDs.
 		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
 		return a.readClaim(ctx, recent.has(isDelivered))
 	}
@@ -159,6 +169,8 @@ func (a *account) checkNothingVanished(ctx context.Context, before status, after
 	if after[a.active].isBehind(before) {
 		return errVanished
 	}
+
+	// countUnexplained is positive if more messages have left the user's folders than Expunged has gained.
 	if after[a.active].countUnexplained(before) <= 0 {
 		return nil
 	}

@@ -96,6 +96,7 @@ const formerMax = 100
 
 // rememberFormer updates Former from the present folders, before these replace Folders.
 func (r *record) rememberFormer(now folders) {
+	// Add all recorded folders first. Those that still exist are dropped again below.
 	present := now.mapUIDNext()
 	known := [2]map[string]folder{r.Folders[local].byGUID(), r.Folders[peer].byGUID()}
 	for guid, next := range r.Folders.mapUIDNext() {

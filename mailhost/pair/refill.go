@@ -77,6 +77,8 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 // returns. But if A returns damaged, its mailbox is put aside, and the user would never see the message again.
 func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	active := a.active
+
+	// A push sets RemovingAt and RemovingOn before it removes mail from a server, and clears RemovingAt when it has succeeded.
 	if a.RemovingAt.IsZero() || a.RemovingOn != active {
 		return nil
 	}
@@ -151,6 +153,7 @@ func (a *account) findMissing(ctx context.Context) (missing copies, f folders, e
 		}
 	}
 
+	// The active server lacks two kinds of mail: new mail that only the passive one has got (own), and mail that it has lost.
 	return leaveOutCarried(append(found.own, found.lost[a.active]...), a.pair.Prefix+carrierName), f, err
 }
 

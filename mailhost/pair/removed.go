@@ -110,6 +110,7 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 
 	var intact, missing int
 	for _, j := range all {
+		// j.last is the record of a mailbox. j.seen has its present fingerprints, which are zero where its files are missing.
 		hadMail := j.last.Folders[active].countMessages() > 0 && !j.last.Through.IsZero()
 		isOldLoss := !j.last.LostAt.IsZero() && time.Since(j.last.LostAt) > massLossTime
 		switch {
@@ -126,6 +127,8 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 // checkRemoval follows each job, and gets its error. It puts the passive mailbox aside if the user was removed.
 func (a *account) checkRemoval(ctx context.Context, jobErr error) error {
 	isDenied := errors.Is(jobErr, errDenied)
+
+	// IsRemoved means that the mailbox was put aside earlier. That state ends as soon as a job is no longer denied by both servers.
 	if a.IsRemoved && !isDenied {
 		a.IsRemoved = false
 		return a.save()

@@ -36,7 +36,8 @@ func (a *account) renewOvertaking(ctx context.Context, f folders) error {
 		}
 	}
 
-	// A passive mailbox that was used has given out these UIDs itself, and needs a merge.
+	// A passive mailbox that was used has given out these UIDs itself, and needs a merge. A login or a delivery leaves a marker
+	// file, and NeedsMerge remembers such a use after the service has removed the marker.
 	if len(overtaking) == 0 || a.NeedsMerge {
 		return nil
 	}
@@ -71,7 +72,8 @@ func (a *account) renewFolder(ctx context.Context, f folder) error {
 		return err
 	}
 
-	// The counters of the new folder can be lower than the recorded ones, which must not pass for damage.
+	// The counters of the new folder can be lower than the recorded ones, which must not pass for damage. So drop the folder from
+	// a.Folders, the recorded status. Without a.State, the next push compares everything.
 	a.Folders[a.passive] = maps.Clone(a.Folders[a.passive]) // the round reads the last record meanwhile
 	maps.DeleteFunc(a.Folders[a.passive], func(_ string, recorded folder) bool { return recorded.GUID == f.GUID })
 	a.State = ""

@@ -232,10 +232,12 @@ func (a *account) confirmRoles(ctx context.Context) error {
 
 // synchronize runs a round, and reports it. A damaged mailbox is filled again in a later round. So the boundary knows of the
 // damage before a mailbox is put aside, and learns of an empty server before its long filling.
-// See round for the meaning of length.
+// After length, the round starts no more jobs. With a length of zero, it waits for all of them.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
 	roundErr := p.runRound(ctx, roles, length)
 	r = p.recordFilling(roles, p.summarize(roles, roundErr))
+
+	// Repeating the deadline shows the boundary that this round has run with the users locked out.
 	if !r.needsRefill() { // otherwise the next round answers
 		r.Switchover = roles.Switchover
 	}
@@ -244,7 +246,8 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 		return r, p.storeDamage()
 	}
 
-	// A refill ends the evidence of a damage, so it must wait for the file as well as for the report.
+	// A refill ends the evidence of a damage, and may start once reportedAt has advanced. So reportedAt advances only if the damage
+	// is both on the disk and reported.
 	storeErr := p.storeDamage()
 	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
 		p.reportedAt = r.madeAt

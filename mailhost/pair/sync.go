@@ -51,7 +51,8 @@ func (e stoppedError) Error() string {
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
 
-	// Bring the record up to date with the roles. Known damage concerns only the server that was passive then.
+	// Bring the record up to date with the roles. a.Passive is the server that was passive at the last job, and the known damage
+	// concerns only that server. noteRemoved must run once in each activation, and records that activation in NotedIn.
 	if a.Passive != a.round.passive {
 		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
 	}
@@ -85,7 +86,8 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		return err
 	}
 
-	// A mailbox whose UIDs were not raised gets no fingerprints, so that it is checked again.
+	// IsUnclaimed means that the active server has used the mailbox without raising its UIDs (marker.go). While that lasts, the
+	// mailbox gets no fingerprints, so that later rounds do not skip it as unchanged.
 	if a.IsUnclaimed {
 		err = a.checkClaim(ctx)
 	}
@@ -259,7 +261,8 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		a.markDamage(SetBack)
 	}
 
-	// Any other damage means that more is wrong than a few files, and so does a stop that has not ended.
+	// A few lost messages of the active server are only a small doubt, and the copying can go on. Any other damage means that more
+	// is wrong than a few files, and so does a stop that has not ended.
 	lost := found.lost[active]
 	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.IsStopped
 	isSmallDoubt := isOnlyDamage && !a.isMassLoss(len(lost))

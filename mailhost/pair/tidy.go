@@ -92,7 +92,8 @@ func (a *account) dropExpired(ctx context.Context, f folders) error {
 		isOnActive[m.place()] = isOnActive[m.place()] || m.side == a.active
 	}
 
-	// Before a merge, the passive server also has deletions that the active one has never had.
+	// Before a merge, the passive server also has deletions that the active one has never had. These must stay, so a copy can count
+	// as expired only if it is older than a.Folders, the status at the last push.
 	wasCopied := func(m message) bool { return !a.NeedsMerge || m.isBefore(a.Folders[a.passive].findExpunged()) }
 	expired := both.with(func(m message) bool { return !isOnActive[m.place()] && wasCopied(m) })
 	return a.destroyTraces(ctx, a.passive, f[a.passive], expired)
@@ -123,6 +124,8 @@ func (a *account) tidy(ctx context.Context, isThorough bool) error {
 	return nil
 }
 
+// isTidyingDue reports whether the copies that the passive server has gathered since its last tidying (a.Untidied) are worth a
+// listing of all its messages.
 func (a *account) isTidyingDue() bool {
 	return a.Untidied*tidyCost > a.Folders[a.passive].countMessages()
 }
@@ -137,8 +140,8 @@ func (a *account) dropOldCopies(ctx context.Context) error {
 		return err
 	}
 
-	// A trace must be surplus on both servers, because the user goes on working. A late one may belong to a deletion that was
-	// under way during the push.
+	// A trace must be surplus on both servers, because the user goes on working. It must also be older than a.Deleted, the recorded
+	// status of Expunged, because a later one may belong to a deletion that was under way during the push.
 	surplus := [2]copies{}
 	surplus[a.active], surplus[a.passive] = findSurplus(onActive), findSurplus(onPassive)
 	servers := map[place]int{}

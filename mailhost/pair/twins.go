@@ -142,6 +142,7 @@ func chooseWhileApart(older, newer copies) step {
 // findDeletedToo returns a visible copy of a delivery whose twin the user has deleted, or none. A deletion
 // stands for only one copy, so that further copies which the user has made stay.
 func findDeletedToo(delivery, twin copies) copies {
+	// Each copy that we have put away has used up one deletion of the twin.
 	if len(delivery.with(message.isPutAway)) >= len(twin.with(message.isDeleted)) {
 		return nil
 	}
@@ -215,7 +216,7 @@ func (m message) isMoved() bool {
 // isClaimed reports whether the user has shown that the message is wanted where it is.
 func (m message) isClaimed() bool { return m.isMoved() || m.hasFlag(`\Flagged`) }
 
-// copies are stored messages with the same queue id.
+// copies is a list of stored messages. In the rules for twins, they all have the same queue id.
 type copies []message
 
 func (c copies) has(f func(message) bool) bool       { return slices.ContainsFunc(c, f) }

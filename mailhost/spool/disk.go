@@ -34,7 +34,7 @@ const (
 	stepSync
 )
 
-// run announces a step to a test, and then takes it.
+// run calls take, which accesses the disk. Only tests set beforeStep, so that they can simulate a crash before any access.
 func (d disk) run(kind stepKind, name, to string, take func() error) error {
 	if d.beforeStep != nil {
 		if err := d.beforeStep(step{kind: kind, name: path.Join(d.Name(), name), to: path.Join(d.Name(), to)}); err != nil {

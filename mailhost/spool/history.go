@@ -49,6 +49,7 @@ func (h History) includes(mark Mark) bool {
 // cutAfter returns the sessions up to that of a set's mark, with room for one more. It omits the later sessions, which have
 // stored nothing, so that a long series of failed calls cannot push the mark out.
 func (h History) cutAfter(mark Mark) History {
+	// end is 0 if no session has the mark. Clip makes the caller's append copy the list.
 	end := 1 + slices.IndexFunc(h, func(last Mark) bool { return last.Session == mark.Session })
 	return slices.Clip(h[max(0, end-sessionsMax+1):end])
 }

@@ -150,7 +150,7 @@ func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Durat
 		}
 		hasFailed = err != nil
 
-		// A flood must leave time for the other programs.
+		// A flood must leave time for the other programs. So a long run is followed by a pause of half its time, up to one interval.
 		took := time.Since(began)
 		pause := max(interval-took, min(took/2, interval))
 		if hasFailed {

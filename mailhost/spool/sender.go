@@ -284,6 +284,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
+			// Continue the spool's history of calls from the last call that the other server has stored (history.go).
 			s.mark, s.earlier = welcome.Mark, greeting.History.cutAfter(welcome.Mark)
 			s.adopt(welcome)
 			if welcome.IsOff && welcome.Origin.Spool != "" {
@@ -504,6 +505,7 @@ func (s *sender) recordNextMark(sp *spool) error {
 		return err
 	}
 
+	// The first call of a session still finds the mark of an earlier one, and begins to count anew.
 	if s.mark.Session != s.token {
 		s.mark = Mark{Session: s.token}
 	}

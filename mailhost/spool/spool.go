@@ -287,8 +287,9 @@ func (sp *spool) readMessage(name string, w *waiting) (message, error) {
 	return msg, nil
 }
 
-// stage writes a message durably into the spool, where Postfix does not see it yet. It returns a new queue id. Like those of
-// Postfix, the id has the number of the inode, so that no other file can have it.
+// stage writes a message that was taken over from the other server durably into the spool, under a name that Postfix does not see.
+// It returns the queue id that release will give it. Like those of Postfix, the id has the number of the inode, so that no other
+// file can have it.
 func (sp *spool) stage(staged string, msg message) (string, error) {
 	staged = path.Join(stageDir, staged)
 	mode := fs.FileMode(modeReady)

@@ -130,6 +130,8 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	}
 
 	return r.mirror.useStore(func(st store) (err error) {
+		// End the old session. If the sender has lost a spool, takeReplaced takes over the copies from that spool, unless they are
+		// stale.
 		st.session, st.peerSpool = "", g.Spool
 		if err := st.takeReplaced(g); err != nil {
 			return err
@@ -216,6 +218,8 @@ func (r *receiver) Put(d Delivery, _ *struct{}) error {
 		if err := st.checkRoom(dir, d.Copies); err != nil {
 			return err
 		}
+
+		// The sender has recorded this mark in its spool. A spool that later greets without it was restored from an older state.
 		if err := st.writeMark(dir, d.Mark); err != nil {
 			return err
 		}
@@ -295,6 +299,8 @@ func (m *Mirror) forgetPeer(peer Origin) error {
 
 	return m.useStore(func(st store) error {
 		st.session, st.peerSpool = "", peer.Spool
+
+		// A spool that was restored from an older state may lack some of the mail. Its set gets another name first, and so stays.
 		if err := st.detachIfSetBack(peer); err != nil {
 			return err
 		}

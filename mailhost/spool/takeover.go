@@ -126,7 +126,8 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return false, nil
 	}
 
-	// The server has greeted with another spool. takeReplaced has left this set, because it may be stale.
+	// The server has greeted with another spool, or with an older state of this one, for which detachIfSetBack has added a dot and a
+	// suffix to the name of the set. takeReplaced has left this set, because it may be stale.
 	wasSetBack := strings.Contains(s.name, ".")
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
 	if wasSetBack || isReplaced {
@@ -258,6 +259,7 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 		return err
 	}
 
+	// Only a note has a NewID. Without one, the file is still the copy, and the message must be staged.
 	if msg.NewID == "" {
 		id, err := sp.stage(staged, msg)
 		if err != nil {

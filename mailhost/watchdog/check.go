@@ -143,6 +143,7 @@ func (w *Watchdog) confirm(c *check, found []api.Finding, began time.Time) (conf
 		}
 		firstSeen[f.Kind] = first
 
+		// A finding counts once it has lasted longer than a restart of a program would.
 		if c.isUrgent || began.Sub(first) >= w.retryPause() {
 			confirmed = append(confirmed, f)
 		}

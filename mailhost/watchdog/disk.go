@@ -106,8 +106,9 @@ func (d disk) judge() []api.Finding {
 	return nil
 }
 
-// readDisk describes the disk on which a directory is, or would be created. Each caller has its own name, so that it does
-// not take the other's call for one that hangs.
+// readDisk describes the disk on which a directory is, or would be created. A broken disk can block a system call for ever, so await
+// runs statDisk in a goroutine, and returns an error after diskTimeout. It also fails at once while w.guard shows that a call with
+// the same key still runs. The key includes the caller, so that two callers that overlap by chance do not fail each other.
 func (w *Watchdog) readDisk(ctx context.Context, caller, dir string) (disk, error) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()

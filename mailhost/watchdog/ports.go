@@ -49,6 +49,7 @@ func (c *portCheck) tryProxy(ctx context.Context, t turn) []api.Finding {
 	all := c.settings.listPorts(ctx)
 	var ports []dovecot.UserPort
 	for _, service := range []string{"imap-login", "pop3-login", "managesieve-login"} {
+		// takeTurns usually picks only every other port of a service, because Dovecot logs each probe.
 		ofService := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
 		ports = append(ports, takeTurns(ofService, t)...)
 	}
@@ -111,6 +112,8 @@ func (c *portCheck) tryThroughProxy(ctx context.Context, site Site, port dovecot
 // leaveToActive removes the faults of the other server's Dovecot, because that server reports them. If it does not, the fault
 // is on the way between the servers, such as a firewall.
 func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFault) {
+	// Measure how long the refusal has lasted. The clock starts again while the active server reports a fault itself, and stops if
+	// this run has no such refusal.
 	since := c.refusedSince
 	c.refusedSince = time.Time{}
 	if since.IsZero() || site.IsActiveFaulty {

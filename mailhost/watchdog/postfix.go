@@ -49,7 +49,8 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 		faults = append(faults, portFault{kind: api.FindingPostfixDown, port: smtpPort, text: text})
 	}
 
-	// A probe of postscreen takes long to fail, so it cannot also wait for its turn.
+	// Each run tries only every other listener, because Postfix logs each probe. A listener with a Delay is a postscreen, which
+	// holds back its greeting. Its probe takes long to fail, so it is tried in each run.
 	ofTurn := takeTurns(listeners, t)
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.Delay == 0 && !slices.Contains(ofTurn, l) })
 
@@ -87,6 +88,7 @@ func tryListener(ctx context.Context, l postfix.Listener, recipient string) outc
 
 // findBypass checks the settings, and the entries of some users. It takes other users each time, unless it has found a fault.
 func (c *postfixCheck) findBypass(ctx context.Context, t turn) []api.Finding {
+	// t.isSuspect means that the last run has found a fault, which counts only if it is seen again.
 	if !t.isSuspect {
 		c.sampleNumber++
 	}

@@ -253,7 +253,8 @@ func runAll[T, R any](items []T, try func(T) R) []R {
 	return results
 }
 
-// takeTurns returns every other port of a protocol, because the server logs each probe.
+// takeTurns returns every other port of a protocol, and the remaining ones in the next run, because the server logs each probe. It
+// returns all ports in the first run, after a reload, and after a run that has found a fault.
 func takeTurns[T any](ports []T, t turn) (chosen []T) {
 	for i, port := range ports {
 		hasTurn := len(ports) == 1 || i%2 == t.number%2

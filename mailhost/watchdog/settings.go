@@ -36,7 +36,8 @@ type settingsCheck struct {
 }
 
 func (c *settingsCheck) run(ctx context.Context, t turn) []api.Finding {
-	// A failure may have had a passing cause, such as an upgrade of Dovecot or a full disk.
+	// A failure may have had a passing cause, such as an upgrade of Dovecot or a full disk. findLoss keeps its result as long as the
+	// configuration has the same digest, so clearing the digest makes it check again.
 	c.checking.Lock()
 	if c.loss != nil && c.isDue(t, c.checked, retryIntervals, c.loss) {
 		c.digest = ""
@@ -180,7 +181,8 @@ func (c *comparisonCheck) run(ctx context.Context, t turn) []api.Finding {
 	return nil
 }
 
-// isDue reports whether an expensive check must run, which has last run at some time with some result.
+// isDue reports whether an expensive check must run again, given the time and the error of its last run. It must after a reload of
+// the service, after some intervals, and after a failure that does not count yet because it was seen only once.
 func (w *Watchdog) isDue(t turn, last time.Time, intervals int, failure error) bool {
 	needsConfirmation := failure != nil && !t.isConfirmed
 	return t.isForced || needsConfirmation || time.Since(last) >= time.Duration(intervals)*w.Every

@@ -95,6 +95,7 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 	return service, err
 }
 
+// tryKnownThenOthers tries the users that have worked before, and searches all listed users only if each of those fails.
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
 	var failure error // of a known user who still exists
 	p.denied = nil
@@ -254,6 +255,8 @@ func (p *userProbe) listUsers(ctx context.Context) ([]string, error) {
 	return doveadm.ParseUsers(p.askDovecot(ctx, doveadm.UserList.Args...))
 }
 
+// askDovecot runs doveadm. await returns errNoAnswer when ctx ends, even if the program hangs, and at once while an earlier call
+// with the same arguments has not returned.
 func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, error) {
 	out, err := await(ctx, &p.guard, strings.Join(args, " "), func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
 	isInterrupted := err != nil && ctx.Err() != nil

@@ -266,6 +266,7 @@ func (w *Watchdog) save(ctx context.Context, name string, value any) {
 
 	text, _ := json.Marshal(value) // strings and times cannot fail
 	path := filepath.Join(w.StateDir, name)
+	// await gives up at the timeout even if the write blocks, and starts no second write to this path until that one returns.
 	_, err := await(ctx, &w.guard, path, func() (struct{}, error) { return struct{}{}, files.WriteFile(path, text) })
 	if err != nil {
 		w.Logger.Warn("cannot save the state of the checks", "file", path, "error", err)
