@@ -214,6 +214,23 @@ func TestRelayNetworks(t *testing.T) {
 	}
 }
 
+// Postfix accepts senders that RFC 5321 forbids, and could never pass their mail on.
+func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
+	q := &queue{}
+	_, addrs := serve(t, testConfig(q), Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+
+	for _, sender := range []string{"m\u00fcller@b.example", "m\xfcller@b.example", strings.Repeat("a", 300) + "@b.example"} {
+		p := dial(t, addrs[0])
+		p.send(hello + "XFORWARD IDENT=4C1B\r\nMAIL FROM:<" + sender + ">\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
+		p.want("250", "250", "250", "250", "354")
+		p.cmd("x\r\n.", "250")
+
+		if got := q.take()[0].Envelope.ReversePath; got != "" {
+			t.Errorf("%q has become %q, want the null sender", sender, got)
+		}
+	}
+}
+
 // Only a relay network can name the client and the queue ID that it has seen, and only for one message.
 func TestXForward(t *testing.T) {
 	q := &queue{}

@@ -85,7 +85,7 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	tx.charged = s.client.findCharged(tx.env.Relay)
 	readMailDSN(&tx.env, opts)
 	var err error
-	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn.Command(), from, opts.UTF8)
+	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn, from, opts.UTF8)
 	return tx, err
 }
 
@@ -123,7 +123,7 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 
 // parseSender returns the reverse-path of a MAIL command. It returns an error if the
 // address is invalid, or if the user may not use it.
-func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (string, error) {
+func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool) (string, error) {
 	if utf8 && s.cfg.ASCII {
 		return "", reply.MailParameterUnknown.Reply()
 	}
@@ -131,8 +131,13 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 		return "", nil
 	}
 
-	addr, ok := parseAddress(command, from)
+	addr, ok := parseAddress(conn.Command(), from)
+	isUsable := ok && (utf8 || !addr.UTF8())
 	switch {
+	case !isUsable && conn.Forwarded != mail.Forwarded{}:
+		// The server in front has accepted this message already, so a refusal would lose it. Dovecot, which got such mail
+		// before, also takes a broken sender for the null sender.
+		return "", nil
 	case !ok:
 		return "", reply.SenderSyntax.Reply()
 	case addr.UTF8() && !utf8:

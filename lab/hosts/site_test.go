@@ -29,6 +29,7 @@ alias in a new domain: 250 1
 forward: 250 1
 unknown user: 550
 relaying for a stranger: True
+invalid sender: 250 1
 large message: 250 1
 rules: OK OK OK OK
 two redirects and a folder: 250 1

@@ -54,8 +54,9 @@ def send(probe, to, sender=OUTSIDER, user=None, body="hello"):
         if user:
             client.starttls(context=TLS)
             client.login(user, "secret")
+        client.command_encoding = "utf-8"  # without SMTPUTF8, as careless senders do
         try:
-            client.sendmail(sender, [to], f"From: {sender}\r\nTo: {to}\r\nSubject: {TAG}-{probe}.\r\n\r\n{body}\r\n")
+            client.sendmail(sender, [to], f"From: {sender}\r\nTo: {to}\r\nSubject: {TAG}-{probe}.\r\n\r\n{body}\r\n".encode())
             return 250
         except smtplib.SMTPRecipientsRefused as e:
             return e.recipients[to][0]
@@ -139,6 +140,7 @@ report("alias in a new domain", send("new", f"new@{TAG}.example"), len(receive("
 report("forward", send("forward", "left@example.org"), count_relayed("forward", "left@example.net"))
 report("unknown user", send("unknown", "nobody@example.org"))
 report("relaying for a stranger", send("relay", "cy@example.net") >= 400)
+report("invalid sender", send("invalid", DORA, "m\u00fcller@example.net"), len(receive("invalid", DORA)))
 report("large message", send("large", DORA, body=("x" * 76 + "\r\n") * 100_000), len(receive("large", DORA)))
 
 report("rules", set_rules("moved@example.org", f'redirect "{BERT}";'), set_rules(BERT, f'redirect "{CARL}";'),
