@@ -35,9 +35,9 @@ var transports = []string{"virtual_transport", "mailbox_transport", "local_trans
 // dovecotProgram matches a command that stores mail in Dovecot.
 var dovecotProgram = regexp.MustCompile(`dovecot-lda|dovecot/deliver`)
 
-// verifyParameter names the way on which reject_unverified_recipient asks for a user. It must go on leading to Dovecot,
-// because the members accept each address.
-const verifyParameter = "address_verify_virtual_transport"
+// verifyPrefix and the name of a transport or of its tables name the way on which reject_unverified_recipient asks for a user.
+// That way must go on leading to Dovecot, because the members accept each address, and its mail would bounce.
+const verifyPrefix = "address_verify_"
 
 // Settings has parameters of main.cf by their names. An empty value means that the file does not set the parameter.
 type Settings map[string]string
@@ -150,9 +150,16 @@ func (s *search) addParameter(name string, a agent) {
 		s.refuse("%s names the filter at %s too; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
 	case a == lmtpAgent && leadsHere(s.all[name], s.lmtpPorts):
 		s.Settings[name] = s.own[name]
-		if isVirtual && s.own[verifyParameter] == "" {
-			s.Settings[verifyParameter] = ""
-		}
+		s.keepVerification(name)
+	}
+}
+
+// keepVerification records that probes must keep the present value of a parameter, unless the site has given them their own.
+// Postfix has no such parameter for the ways of its local agent.
+func (s *search) keepVerification(name string) {
+	_, exists := s.all[verifyPrefix+name]
+	if exists && s.own[verifyPrefix+name] == "" {
+		s.Settings[verifyPrefix+name] = ""
 	}
 }
 
@@ -242,11 +249,14 @@ func Transport(servers []string) string {
 func (w Ways) Plan(old Settings, transport string) Settings {
 	plan := Settings{}
 	for name := range old {
+		verified, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
 		case name == translationsList:
 			maps.Copy(plan, w.planTranslations())
-		case name == verifyParameter:
-			plan[name] = old["virtual_transport"]
+		case isForProbes && slices.Contains(tableLists, verified):
+			plan[name] = removeTranslators(w.own[verified])
+		case isForProbes:
+			plan[name] = old[verified]
 		case name == "virtual_transport" && w.Filter != "":
 			plan[name] = Transport([]string{w.Filter})
 		default:

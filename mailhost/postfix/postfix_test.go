@@ -39,6 +39,7 @@ func useConfig(t *testing.T, text string) {
 }
 
 func TestEachWayToDovecotIsFound(t *testing.T) {
+	const verifyParameter = "address_verify_virtual_transport"
 	for text, want := range map[string]Settings{
 		"": {},
 		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp", verifyParameter: ""},
@@ -112,6 +113,20 @@ func TestTablesLeadToTheMembersAndKeepTheirPrecedence(t *testing.T) {
 		got, err := program.Run(t.Context(), "", append([]string{"postmap", "-q", key}, splitTables(all["transport_maps"])...)...)
 		if got != want+"\n" {
 			t.Errorf("%s: got %q, want %q: %v", key, got, want, err)
+		}
+	}
+}
+
+func TestProbesForRecipientsStillLeadToDovecot(t *testing.T) {
+	const lmtp = "lmtp:unix:private/x"
+	for name, value := range map[string]string{"relay_transport": lmtp, "transport_maps": "inline:{example.org=" + lmtp + "}"} {
+		useConfig(t, name+" = "+value+"\n")
+		old := Settings{}
+		connect(t, old, members)
+		connect(t, old, members)
+
+		if all, _ := readSettings(t.Context(), "-x"); all[verifyPrefix+name] != value {
+			t.Errorf("the probes use %q for %s, want %q", all[verifyPrefix+name], name, value)
 		}
 	}
 }

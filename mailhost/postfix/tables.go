@@ -107,6 +107,8 @@ func (s *search) addRow(ctx context.Context, list, description, transport string
 		return
 	case a == directAgent:
 		s.addSamples(list == "transport_maps")
+	case a == lmtpAgent:
+		s.keepVerification(list)
 	}
 
 	s.rows[list] = append(s.rows[list], transport)
