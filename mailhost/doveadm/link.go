@@ -190,5 +190,11 @@ func (c *LinkConn) Call(ctx context.Context, method string, request, reply any) 
 	return err
 }
 
-// Close ends the connection and its calls.
-func (c *LinkConn) Close() error { return c.conn.Close() }
+// Close ends the connection and its calls. It discards a request that has not left this host yet. The kernel would otherwise
+// deliver it when a cut link heals, after the requests of a newer connection.
+func (c *LinkConn) Close() error {
+	if tcp, isTCP := c.conn.(*net.TCPConn); isTCP {
+		_ = tcp.SetLinger(0) // fails only if the connection is closed already
+	}
+	return c.conn.Close()
+}
