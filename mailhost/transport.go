@@ -115,7 +115,7 @@ func (h *host) connectPostfix() error {
 	}
 
 	if !h.IsDryRun {
-		if err := postfix.Connect(h.ctx, plan); err != nil {
+		if err := ways.Connect(h.ctx, plan); err != nil {
 			return err
 		}
 	}

@@ -22,12 +22,16 @@ import (
 // soft_bounce, Postfix keeps mail that a member refuses. It uses no TLS on loopback, where a filter could not read along.
 // The last two options keep it from taking a member for itself.
 const service = "mailraft unix - - n - - smtp -o syslog_name=postfix/mailraft -o soft_bounce=yes " +
-	"-o smtp_connect_timeout=5s -o smtp_helo_timeout=10s -o smtp_send_xforward_command=yes " +
+	"-o smtp_connect_timeout=5s -o smtp_send_xforward_command=yes " +
 	"-o smtp_tls_security_level=may -o smtp_tls_wrappermode=no -o smtp_tls_policy_maps= -o smtp_sasl_auth_enable=no " +
 	"-o smtp_bind_address= -o smtp_bind_address6= -o smtp_fallback_relay= -o smtp_generic_maps= -o smtp_body_checks= " +
 	"-o smtp_header_checks= -o smtp_mime_header_checks= -o smtp_nested_header_checks= " +
 	"-o smtp_discard_ehlo_keyword_address_maps=inline:{{127.0.0.1=starttls,silent-discard}} " +
 	"-o inet_interfaces=localhost -o myhostname=postfix.localhost"
+
+// impatience lets Postfix soon try the other member if one hangs. A filter must not get this option. It greets only when one of
+// its few processes is free, so each burst of mail would be deferred for minutes.
+const impatience = " -o smtp_helo_timeout=10s"
 
 // transports are the parameters that can name the way to the mailboxes.
 var transports = []string{"virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "fallback_transport"}
@@ -267,8 +271,13 @@ func (w Ways) Plan(old Settings, transport string) Settings {
 }
 
 // Connect adds our services to master.cf, and sets the parameters of a plan. The caller must restart Postfix.
-func Connect(ctx context.Context, plan Settings) error {
-	for _, entry := range []string{"mailraft/unix=" + service, NoticeService + "=" + noticeAddress + noticeListener} {
+func (w Ways) Connect(ctx context.Context, plan Settings) error {
+	transport := service
+	if w.Filter == "" {
+		transport += impatience
+	}
+
+	for _, entry := range []string{"mailraft/unix=" + transport, NoticeService + "=" + noticeAddress + noticeListener} {
 		if err := configure(ctx, "-M", entry); err != nil {
 			return err
 		}

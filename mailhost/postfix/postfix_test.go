@@ -69,7 +69,7 @@ func connect(t *testing.T, old Settings, transport string) {
 	t.Helper()
 	ways, err := FindWays(t.Context(), testUsers, nil)
 	maps.Copy(old, ways.Settings)
-	if err := errors.Join(err, Connect(t.Context(), ways.Plan(old, transport))); err != nil {
+	if err := errors.Join(err, ways.Connect(t.Context(), ways.Plan(old, transport))); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"main.cf", "master.cf"} {
@@ -127,6 +127,19 @@ func TestProbesForRecipientsStillLeadToDovecot(t *testing.T) {
 
 		if all, _ := readSettings(t.Context(), "-x"); all[verifyPrefix+name] != value {
 			t.Errorf("the probes use %q for %s, want %q", all[verifyPrefix+name], name, value)
+		}
+	}
+}
+
+func TestOnlyABusyFilterMayTakeLongToGreet(t *testing.T) {
+	for transport, isImpatient := range map[string]bool{"lmtp:unix:private/x": true, "lmtp:[127.0.0.1]:10025": false} {
+		useConfig(t, "virtual_transport = "+transport+"\n")
+		old := Settings{}
+		connect(t, old, members)
+		connect(t, old, members)
+
+		if entry, _ := program.Run(t.Context(), "", "postconf", "-M", "mailraft/unix"); strings.Contains(entry, impatience) != isImpatient {
+			t.Errorf("with %s, the service is %s", transport, entry)
 		}
 	}
 }
