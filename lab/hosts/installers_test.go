@@ -181,9 +181,12 @@ func (s *installedSite) install() {
 func (s *installedSite) loseFirstServer() {
 	s.awaitComplete("b")
 	s.receive("host1", "last")
+	s.expectNoErrors()
+
 	debianHosts(s.t, "", "kill", "host1")
 	s.awaitActive("b")
 	s.awaitLogin("host2")
+	s.typeCommand("host2", "truncate -s 0 "+errorLog) // the cut may have interrupted a synchronization
 	s.awaitDelivery()
 	s.use("host2", "cut")
 
@@ -227,9 +230,10 @@ func (s *installedSite) updatePanel(active string) {
 	s.mail = append(s.mail, "INBOX update-of-"+host)
 	s.typeCommand(host, "mailraft host connect")
 
-	s.typeCommand(host, "postqueue -f && truncate -s 0 "+errorLog) // Dovecot has logged that it could not start
+	s.typeCommand(host, "postqueue -f")
 	s.expectMail(host)
 	s.awaitHealthy()
+	s.typeOnServers("truncate -s 0 " + errorLog) // one Dovecot could not start, and the other one has missed it
 }
 
 func (s *installedSite) checkLoginScript(host string) {
@@ -381,7 +385,8 @@ func (s *installedSite) expectMail(host string) {
 
 			slices.Sort(found)
 			if slices.Sort(s.mail); !slices.Equal(found, s.mail) {
-				return errors.Join(err, fmt.Errorf("Anna has %q on %s, want %q", found, host, s.mail))
+				queue, _ := tryDebianHosts("", "run", host, "--", "postqueue", "-p")
+				return errors.Join(err, fmt.Errorf("Anna has %q on %s, want %q\n%s", found, host, s.mail, queue))
 			}
 			return err
 		})

@@ -4,6 +4,7 @@ package hosts
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -39,7 +40,12 @@ func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	if err := errors.Join(err, built); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command("./debian-hosts", "run", "client", "--", os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.count=1")
+
+	pattern := "^" + t.Name() + "$"
+	if _, subtests, isChosen := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); isChosen {
+		pattern += "/" + subtests
+	}
+	cmd := exec.Command("./debian-hosts", "run", "client", "--", os.Args[0], "-test.run="+pattern, "-test.v", "-test.count=1")
 	cmd.Env = append(os.Environ(), mark+"="+dir)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
