@@ -282,20 +282,22 @@ func (r *recipes) stopPrograms() {
 	}
 }
 
-// separateServers lets both servers reach the users and the witness, but not each other.
+// separateServers lets both servers reach the users and the witness, but not each other. The passive server leads, so it
+// becomes the active one, while the other Dovecot still runs and does not know that.
 func (r *recipes) separateServers() {
-	r.moveAddressTo("host2")
+	r.typeCommand("host1", "systemctl restart mailraft") // it hands the leadership over
+	r.awaitHealthy()
+	r.moveAddressTo("host1")
+
 	r.typeCommand("host2", "nft 'table ip apart { chain in { type filter hook input priority 0; ip saddr 192.0.2.11 drop; }; "+
 		"chain out { type filter hook output priority 0; ip daddr 192.0.2.11 drop; }; }'")
-	time.Sleep(45 * time.Second) // mailraft may fail over meanwhile
-	r.awaitHolder(r.findServer(true))
+	r.awaitActive("b")
+	r.awaitHolder("host2")
 	r.awaitReadingAndSending()
 
 	r.typeCommand("host2", "nft delete table ip apart")
-	if r.findServer(true) != "host1" {
-		r.awaitHealthy()
-		r.play("host1", r.Section("Test a failover")[1])
-	}
+	r.awaitHealthy()
+	r.play("host1", r.Section("Test a failover")[1])
 }
 
 // loseActiveServer cuts the power of the server that has the users and the address, and later that of the survivor too.
