@@ -15,7 +15,8 @@ const (
 	deferredMessages = 5000
 	idleShareMax     = 0.1  // of a processor
 	rateLossMax      = 0.05 // of Postfix's rate for ordinary mail
-	ratePairs        = 20
+	rateErrorMax     = 0.02 // a larger standard error could hide that loss
+	ratePairs        = 30
 	rateMessages     = 1000
 )
 
@@ -79,13 +80,19 @@ func (s *spoolSite) compareRates() {
 		ratio := seconds["STOP"] / seconds["CONT"]
 		s.t.Logf("%.0f messages per second with the service, %.0f without: %.3f",
 			rateMessages/seconds["CONT"], rateMessages/seconds["STOP"], ratio)
-		sum, squares = sum+ratio, squares+ratio*ratio
+
+		// The plain mean of noisy ratios is too high, because a ratio can rise further than it can fall.
+		logarithm := math.Log(ratio)
+		sum, squares = sum+logarithm, squares+logarithm*logarithm
 	}
 
 	mean := sum / ratePairs
 	standardError := math.Sqrt((squares/ratePairs - mean*mean) / (ratePairs - 1))
-	s.t.Logf("the ratio of the rates is %.3f, with a standard error of %.3f", mean, standardError)
-	if mean+2*standardError < 1-rateLossMax {
+	s.t.Logf("the ratio of the rates is %.3f, with a standard error of %.3f", math.Exp(mean), standardError)
+	switch {
+	case standardError > rateErrorMax:
+		s.t.Error("this proves nothing; repeat it on a calm machine")
+	case math.Exp(mean) < 1-rateLossMax:
 		s.t.Errorf("want at least %.2f", 1-rateLossMax)
 	}
 }
