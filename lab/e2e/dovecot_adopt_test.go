@@ -159,6 +159,11 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 		}
 		return nil
 	})
+
+	// The first runs of the two replicators can meet, and leave work undone. A running site has that behind it.
+	a.await("the replicator has finished", func() error {
+		return a.command("doveadm", "-c", a.config(), "sync", "-u", "ann", "-f", "-d", "-l", "30").Run()
+	})
 	before := b.listFiles()
 
 	if out, err := a.setUp(); err == nil || !strings.Contains(out, "mail_replica, replication in mail_plugins, service replicator") {
@@ -173,7 +178,10 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 
 	steps := page.Read(t, "dovecot").Replace("# on mbx1", "", "mbx2.example.org:12345", b.shippedDovecot.doveadm,
 		"doveadm ", "doveadm -c "+a.config()+" ")
-	a.run("sh", "-ec", steps.Section("Move from the replicator")[0])
+	catchUp := steps.Section("Move from the replicator")[0]
+	if a.command("sh", "-ec", catchUp).Run() != nil { // the page says to repeat it after a warning
+		a.run("sh", "-ec", catchUp)
+	}
 	a.imap("SELECT INBOX", `UID STORE 6 +FLAGS \Deleted`, "CLOSE")
 	a.save("INBOX", 7, "", "\ntext\n")
 
