@@ -37,17 +37,7 @@ const comparingMessages, comparingCounters = true, false
 func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
 	active, passive := a.active, a.passive
 	recent = recent.with(func(m message) bool { return m.side == active })
-
-	// First remove the twins, the expired mail and the traces of moves, which are not worth copying.
-	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
-		if _, err := a.putTwinsAway(ctx, []side{active}, lookBack); err != nil {
-			return err
-		}
-	}
-	if err := a.dropExpired(ctx, before); err != nil {
-		return err
-	}
-	if err := a.dropNewTraces(ctx, before[active]); err != nil {
+	if err := a.clearNeedless(ctx, before, recent); err != nil {
 		return err
 	}
 
@@ -80,23 +70,11 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		state = ""
 	}
 
-	// Find the present status of the passive server's RemovedFolder. a.Removed has its recorded status, which we read anew only for
-	// a thorough push, or if messages may have left the passive folders.
-	hasDeletions := after[passive].findExpunged() != before[passive].findExpunged() // a deleted folder lowers countGone
-	hasRemoved := hasDeletions || after[passive].countGone() != before[passive].countGone()
-	removed := a.Removed[passive]
-	if isThorough || hasRemoved {
-		hidden, err := a.readStatus(ctx, passive, removedPattern)
-		if err != nil {
-			return err
-		}
-		removed = hidden[dovecot.RemovedFolder]
+	removed, err := a.findRemovedStatus(ctx, before[passive], after[passive], isThorough)
+	if err != nil {
+		return err
 	}
-
-	// a.Untidied counts the copies that may be needless on the passive server. tidy looks for them once there are enough. A move
-	// leaves a copy in both RemovedFolder and Expunged, so only the larger gain is added.
-	traces := after[passive].findExpunged().countGainedSince(a.Folders[passive].findExpunged())
-	a.Untidied += max(removed.countGainedSince(a.Removed[passive]), traces, 0)
+	a.countUntidied(after[passive], removed)
 
 	// Record the push. The user may have changed the active mailbox meanwhile, and doveadm may have missed that. So the record gets
 	// the active server's status from before the push, and the next job sees those changes as new.
@@ -107,15 +85,57 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return err
 	}
 
-	// After a failover, the first login or delivery must claim the mailbox, that is, raise its UIDs above those of the other server
-	// (marker.go). a.Claimed is the last activation in which we have seen that. Until then, look for the claim after each change.
-	if a.Claimed != a.Activation && isActiveChanged {
-		// A delivery in this activation proves that the claim is due. That does not hold for a.FirstActivation, in which the service
-		// has met the mailbox, because mail may have arrived before the server could raise UIDs.
-		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
-		return a.readClaim(ctx, recent.has(isDelivered))
+	if !isActiveChanged {
+		return nil
 	}
-	return nil
+	return a.lookForClaim(ctx, recent)
+}
+
+// clearNeedless removes the mail that is not worth copying: twins, expired mail, and the traces of moves.
+func (a *account) clearNeedless(ctx context.Context, before folders, recent copies) error {
+	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
+		if _, err := a.putTwinsAway(ctx, []side{a.active}, lookBack); err != nil {
+			return err
+		}
+	}
+	if err := a.dropExpired(ctx, before); err != nil {
+		return err
+	}
+	return a.dropNewTraces(ctx, before[a.active])
+}
+
+// findRemovedStatus returns the status of the passive server's RemovedFolder, given its other folders before and after a push.
+// It asks Dovecot only for a thorough push, or if messages may have left those folders. Otherwise the record is still right.
+func (a *account) findRemovedStatus(ctx context.Context, before, after status, isThorough bool) (folder, error) {
+	hasDeletions := after.findExpunged() != before.findExpunged() // a deleted folder lowers countGone
+	hasRemoved := hasDeletions || after.countGone() != before.countGone()
+	if !isThorough && !hasRemoved {
+		return a.Removed[a.passive], nil
+	}
+
+	hidden, err := a.readStatus(ctx, a.passive, removedPattern)
+	return hidden[dovecot.RemovedFolder], err
+}
+
+// countUntidied counts the messages that a push has put into the passive server's Expunged and RemovedFolder. Some of them are
+// needless, and tidy looks for those once there are enough. A move leaves a message in both folders, so only the larger gain counts.
+func (a *account) countUntidied(after status, removed folder) {
+	expungedGain := after.findExpunged().countGainedSince(a.Folders[a.passive].findExpunged())
+	removedGain := removed.countGainedSince(a.Removed[a.passive])
+	a.Untidied += max(expungedGain, removedGain, 0)
+}
+
+// lookForClaim checks that the active server has claimed a changed mailbox. After a failover, the first login or delivery must
+// raise the UIDs above those of the other server (marker.go). a.Claimed is the last activation in which we have seen that.
+func (a *account) lookForClaim(ctx context.Context, recent copies) error {
+	if a.Claimed == a.Activation {
+		return nil
+	}
+
+	// A delivery in this activation proves that the claim is due. That does not hold for a.FirstActivation, in which the service
+	// has met the mailbox, because mail may have arrived before the server could raise UIDs.
+	isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
+	return a.readClaim(ctx, recent.has(isDelivered))
 }
 
 // copyChanges runs doveadm for a push, and returns its state. recentCount is at least the number of new messages.
