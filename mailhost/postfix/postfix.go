@@ -260,7 +260,7 @@ func (w Ways) Plan(old Settings, transport string) Settings {
 		case isForProbes && slices.Contains(tableLists, verified):
 			plan[name] = removeTranslators(w.own[verified])
 		case isForProbes:
-			plan[name] = old[verified]
+			plan[name] = old.resolve(verified)
 		case name == "virtual_transport" && w.Filter != "":
 			plan[name] = Transport([]string{w.Filter})
 		default:
@@ -268,6 +268,16 @@ func (w Ways) Plan(old Settings, transport string) Settings {
 		}
 	}
 	return plan
+}
+
+// resolve returns the value of a parameter. If that value only refers to another of these parameters, as in
+// "relay_transport = $virtual_transport", it returns the value of the other one.
+func (s Settings) resolve(name string) string {
+	reference, isReference := strings.CutPrefix(s[name], "$")
+	if value := s[strings.Trim(reference, "{}()")]; isReference && value != "" {
+		return value
+	}
+	return s[name]
 }
 
 // Connect adds our services to master.cf, and sets the parameters of a plan. The caller must restart Postfix.

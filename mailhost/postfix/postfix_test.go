@@ -131,6 +131,16 @@ func TestProbesForRecipientsStillLeadToDovecot(t *testing.T) {
 	}
 }
 
+func TestProbesDoNotFollowAReferenceToTheMembers(t *testing.T) {
+	const lmtp = "lmtp:unix:private/x"
+	useConfig(t, "virtual_transport = "+lmtp+"\nrelay_transport = $virtual_transport\n")
+	connect(t, Settings{}, members)
+
+	if all, _ := readSettings(t.Context(), "-x"); all["address_verify_relay_transport"] != lmtp {
+		t.Errorf("the probes use %q, want %q", all["address_verify_relay_transport"], lmtp)
+	}
+}
+
 func TestOnlyABusyFilterMayTakeLongToGreet(t *testing.T) {
 	for transport, isImpatient := range map[string]bool{"lmtp:unix:private/x": true, "lmtp:[127.0.0.1]:10025": false} {
 		useConfig(t, "virtual_transport = "+transport+"\n")
