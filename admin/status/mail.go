@@ -188,13 +188,16 @@ func (j *judgement) judgeWaiting() {
 // same answer. One problem alone would say "Yes, but not to DB1", although together they may stop every database.
 func (j *judgement) answerForStopped() {
 	var databases []string
-	var since mail.Time
+	var since mail.Time = unknownSince // becomes the earliest time that a problem knows
 	for _, p := range j.problems {
-		if len(p.stoppedDatabases) > 0 {
-			databases = append(databases, p.stoppedDatabases...)
-			if since == 0 || p.stoppedSince < since {
-				since = p.stoppedSince
-			}
+		if len(p.stoppedDatabases) == 0 {
+			continue
+		}
+
+		databases = append(databases, p.stoppedDatabases...)
+		isEarlier := p.stoppedSince != unknownSince && p.stoppedSince < since
+		if since == unknownSince || isEarlier {
+			since = p.stoppedSince
 		}
 	}
 
