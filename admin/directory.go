@@ -74,7 +74,7 @@ func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
 	}, nil
 }
 
-// resolveAddress calls yield for each recipient to whom the mail for an address would go. It returns false if yield did.
+// resolveAddress calls yield for each recipient that would get the mail for an address. It returns false if yield did.
 func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
 

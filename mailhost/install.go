@@ -197,7 +197,7 @@ func Join(ctx context.Context, o Options) error {
 
 func (h *host) joinAsWitness(invited invitation, own string, obstacles error) error {
 	if own == invited.Servers[0].Addr {
-		return fmt.Errorf(`this token is for the witness, but "mailraft host init" was told that %s is the second server; `+
+		return fmt.Errorf(`this token is for the witness, but "mailraft host init" has named %s as the second server; `+
 			"paste the other token, or repeat that command with the right address", own)
 	}
 	if err := listObstacles(obstacles); err != nil {
@@ -371,7 +371,7 @@ func (h *host) createToken(order api.TokenOrder) (token api.Token, err error) {
 	return token, nil
 }
 
-// revokeTokens revokes the unused tokens for members. An earlier run may have printed one that nobody guards any more,
+// revokeTokens revokes the unused tokens for members. An earlier run may have printed one that was then left unguarded,
 // and a new member gets the key of the CA.
 func (h *host) revokeTokens() error {
 	var tokens api.List[api.TokenInfo]

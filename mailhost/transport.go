@@ -139,7 +139,7 @@ func (h *host) findFilterUsers() []int {
 	}
 
 	// A hacked webmail can take the port of a stopped filter, and would then be admitted to the member. So the administrator
-	// sees whom the first run admits, and must consent to each later change.
+	// sees which user the first run admits, and must consent to each later change.
 	found := h.findListeningUsers(port)
 	names, consent := nameUsers(found), "filter-"+nameUsers(found)
 	switch {

@@ -17,7 +17,7 @@ import (
 // status worse: acceptance answers "Is mail accepted?", and protection "May a disk fail without loss of mail?" (see judge.go).
 //
 // The last part is about content, the stored bytes of messages. A member reads all its content regularly to find damage
-// (Scrub), and fetches what is damaged or missing from other members (Refill).
+// (Scrub), and fetches damaged or missing content from other members (Refill).
 
 // Problems of a member that are reported only after some time, or some time in advance.
 const (

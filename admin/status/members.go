@@ -212,13 +212,13 @@ func (j *judgement) findWorking() (names []string) {
 // limitToOwnView keeps a member that is cut off from claiming that all mail has stopped. If a majority of the voters has not
 // replied, this member cannot tell whether they have failed, or work without it. So each "No" becomes "Not on" this member.
 func (j *judgement) limitToOwnView() {
-	var silent []string // voters that have not replied, whether or not they count as down
+	var unanswered []string // voters that have not replied, whether or not they count as down
 	for _, m := range j.Members {
 		if isVoter(m.Role) && !j.hasReplied(&m) {
-			silent = append(silent, m.Name)
+			unanswered = append(unanswered, m.Name)
 		}
 	}
-	if len(silent) <= j.Boundary.Voters/2 {
+	if len(unanswered) <= j.Boundary.Voters/2 {
 		return
 	}
 
@@ -229,7 +229,7 @@ func (j *judgement) limitToOwnView() {
 			continue
 		}
 		p.headline = fmt.Sprintf("%s accepts no mail, and cannot reach %s. Mail flows only if they work without it.",
-			self, english.WordSeries(silent, "or"))
+			self, english.WordSeries(unanswered, "or"))
 		p.acceptance.Short = "Not on " + self
 		p.delivery.Short = "Not on " + self // counts only if the problem gives this answer a value
 	}
@@ -373,18 +373,18 @@ func (j *judgement) reportVotersDown() {
 		return
 	}
 
-	// Name the voters that are down. silent has those that are not even heard, and so may really have failed.
+	// Name the voters that are down. Only those that are not even heard may really have failed.
 	subject := "Member " + names[0] + " is"
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-	silent := slices.DeleteFunc(slices.Clone(down), j.isHeard)
+	unheard := slices.DeleteFunc(slices.Clone(down), j.isHeard)
 	state := " down."
-	if len(silent) == 0 {
+	if len(unheard) == 0 {
 		state = " running, but out of service."
 	}
 
-	// Say what another failure would do.
+	// Describe the effect of another failure.
 	spare := "but no other member may fail"
 	var risk string
 	switch {
@@ -418,7 +418,7 @@ func (j *judgement) reportVotersDown() {
 	}
 
 	// A replacement gives up the old disk. If some mail is only on members that are down, that must be the last resort.
-	for _, m := range silent {
+	for _, m := range unheard {
 		if j.hasStrandedMail() {
 			p.lastResort = append(p.lastResort, j.replaceHost("Only if the disk of "+m.Name+" is destroyed, replace it", m).
 				withEffect("Asks for consent, because mail that only this disk has is then lost."))

@@ -33,7 +33,7 @@ func (s *site) attackAsWebmail() {
 	s.t.Logf("the attacks took %.0f seconds", time.Since(began).Seconds())
 }
 
-// runScript runs a script of bash on a host, and returns what it prints.
+// runScript runs a script of bash on a host, and returns its output.
 func (s *site) runScript(host, script string) string {
 	s.t.Helper()
 	return strings.TrimSpace(debianHosts(s.t, "", "run", host, "--", "bash", "-c", script))

@@ -58,7 +58,7 @@ type record struct {
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool // nothing is copied until an administrator decides
 
-	// These fields concern a user whom the administrator removes (removed.go).
+	// These fields concern a removed user (removed.go).
 	Storage   [2]storage
 	LostAt    time.Time // when its job failed while the active server lacked most mailboxes; missing files prove no removal then
 	Removal   *removal  // the user was removed, and the passive mailbox is not put aside yet
