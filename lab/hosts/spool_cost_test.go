@@ -16,7 +16,7 @@ const (
 	idleShareMax     = 0.1  // of a processor
 	rateLossMax      = 0.05 // of Postfix's rate for ordinary mail
 	rateErrorMax     = 0.02 // a larger standard error could hide that loss
-	ratePairs        = 30
+	ratePairs        = 60
 	rateMessages     = 1000
 )
 

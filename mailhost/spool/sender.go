@@ -51,6 +51,7 @@ type sender struct {
 	incoming fs.FileInfo // a spool that was copied to another disk keeps its id, but has other files
 	files    map[string]*waiting
 	unread   int // files that the last listing has not opened
+	quiet    quietDirs
 
 	conn      Conn // nil while there is none
 	token     string
@@ -70,6 +71,7 @@ type waiting struct {
 	isSettled bool // each further change gives it another ctime
 	isListed  bool // since the last round began
 	queue     string
+	dir       string // the queue, or a hashed directory in it
 
 	read   Version // of the message since the last change of state; zero if it must be read
 	copied Version // of its copy; zero if it has none
@@ -92,7 +94,9 @@ type orphan struct {
 	roundsLeft int // until it is dropped
 }
 
-func newSender(m *Mirror) *sender { return &sender{Mirror: m, files: map[string]*waiting{}} }
+func newSender(m *Mirror) *sender {
+	return &sender{Mirror: m, files: map[string]*waiting{}, quiet: quietDirs{}}
+}
 
 // reset forgets the spool.
 func (s *sender) reset() {
@@ -101,6 +105,7 @@ func (s *sender) reset() {
 		w.file.Close()
 	}
 	clear(s.files)
+	clear(s.quiet)
 }
 
 // disconnect also forgets the copies, because the other server may be lost.
@@ -181,7 +186,12 @@ func (s *sender) scan(sp *spool) error {
 	}
 
 	// A file that is in no queue has ended. Its copy becomes an orphan, which this round drops.
+	s.quiet.beginRound(sp)
 	for name, w := range s.files {
+		dir := w.dir
+		if s.quiet.skipsFiles(dir) {
+			continue
+		}
 		if err := w.refresh(sp, name); err != nil {
 			return err
 		}
@@ -192,6 +202,7 @@ func (s *sender) scan(sp *spool) error {
 
 		w.file.Close()
 		delete(s.files, name)
+		s.quiet.forget(dir) // another file may have its name, as after a restore
 		if w.hasCopy() {
 			s.orphans[name] = orphan{copied: w.copied}
 		}
@@ -217,46 +228,60 @@ func (w *waiting) refresh(sp *spool, name string) error {
 		// The last listing has missed the file. Its directory may have left the queue, which changes no ctime of a file.
 	}
 
-	w.queue, err = sp.findQueueOf(w.file, name)
+	w.queue, w.dir, err = sp.locateFile(w.file, name)
 	return err
 }
 
 // openNew opens the complete files that are not open yet.
 func (s *sender) openNew(sp *spool) error {
 	s.unread = 0
-	return sp.walk(queues, func(file string) error {
-		name := path.Base(file)
-		if w := s.files[name]; w != nil {
-			w.isListed = true
-			return nil
+	err := sp.walk(queues, s.quiet, func(file string) error {
+		err := s.openListed(sp, file)
+		dir, w := path.Dir(file), s.files[path.Base(file)]
+		if isOpen := w != nil && w.dir == dir; !isOpen {
+			s.quiet.forget(dir) // the next listing must try the file again
 		}
-
-		// A file with a copy is opened even beyond the limit, because its copy would otherwise be dropped.
-		old, hasCopy := s.orphans[name]
-		if len(s.files) >= filesMax && !hasCopy {
-			s.unread++
-			return nil
-		}
-
-		f, state, err := sp.openFile(file)
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
-			return nil
-		case err != nil:
-			s.unread++
-			if hasCopy { // keep the copy, because the file may be damaged
-				s.orphans[name] = orphan{copied: old.copied, roundsLeft: listingsMax}
-			}
-			return nil
-		case !state.isReady():
-			return f.Close()
-		}
-
-		w := &waiting{file: f, found: time.Now(), isListed: true, copied: old.copied}
-		s.files[name] = w
-		delete(s.orphans, name)
-		return w.refresh(sp, name)
+		return err
 	})
+	if err != nil {
+		clear(s.quiet) // a directory was listed only in part
+	}
+	return err
+}
+
+// openListed opens a file that a listing has found, unless it is open already, incomplete, or beyond the limit.
+func (s *sender) openListed(sp *spool, file string) error {
+	name := path.Base(file)
+	if w := s.files[name]; w != nil {
+		w.isListed = true
+		return nil
+	}
+
+	// A file with a copy is opened even beyond the limit, because its copy would otherwise be dropped.
+	old, hasCopy := s.orphans[name]
+	if len(s.files) >= filesMax && !hasCopy {
+		s.unread++
+		return nil
+	}
+
+	f, state, err := sp.openFile(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		s.unread++
+		if hasCopy { // keep the copy, because the file may be damaged
+			s.orphans[name] = orphan{copied: old.copied, roundsLeft: listingsMax}
+		}
+		return nil
+	case !state.isReady():
+		return f.Close()
+	}
+
+	w := &waiting{file: f, found: time.Now(), isListed: true, copied: old.copied}
+	s.files[name] = w
+	delete(s.orphans, name)
+	return w.refresh(sp, name)
 }
 
 // connect greets the other server, and moves aside the mail that it has taken over.

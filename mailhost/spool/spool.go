@@ -31,6 +31,7 @@ const (
 	asideDir    = ownDir + "/aside"
 
 	incoming = "incoming"
+	deferred = "deferred"
 	hold     = "hold"
 	// maildrop has files that Postfix has not checked yet, so they get no copy. "postsuper -r" moves a file back there.
 	maildrop = "maildrop"
@@ -45,7 +46,7 @@ const (
 
 var (
 	// queues are in the order in which new mail passes them, so that a listing follows a young file.
-	queues = []string{maildrop, incoming, "active", "deferred", hold}
+	queues = []string{maildrop, incoming, "active", deferred, hold}
 	// logs have the notices that Postfix still owes for recipients that it has marked as finished.
 	logs = []string{"bounce", "trace"}
 
@@ -135,7 +136,7 @@ func (m *Mirror) openSpool(ctx context.Context) (*spool, error) {
 	if err != nil {
 		return nil, err
 	}
-	if dir, err = filepath.EvalSymlinks(dir); err != nil { // findQueueOf compares paths
+	if dir, err = filepath.EvalSymlinks(dir); err != nil { // locateFile compares paths
 		return nil, err
 	}
 	root, err := os.OpenRoot(dir)
@@ -181,8 +182,9 @@ func (sp *spool) prepare() error {
 	return err
 }
 
-// walk calls visit with the path of each entry that has the name of a message. It follows no links.
-func (sp *spool) walk(dirs []string, visit func(file string) error) error {
+// walk calls visit with the path of each entry that has the name of a message. It follows no links, and skips the directories
+// that quiet knows to be unchanged. quiet may be nil.
+func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) error) error {
 	for _, dir := range dirs {
 		names, err := sp.list(dir)
 		if ignoreMissing(err) != nil { // "postsuper -s" removes empty subdirectories
@@ -193,7 +195,7 @@ func (sp *spool) walk(dirs []string, visit func(file string) error) error {
 			var err error
 			switch entry := dir + "/" + name; {
 			case len(name) == 1: // Postfix hashes by single characters
-				err = sp.walkHashed(entry, visit)
+				err = sp.walkHashed(entry, quiet, visit)
 			case isName(name):
 				err = visit(entry)
 			}
@@ -206,7 +208,7 @@ func (sp *spool) walk(dirs []string, visit func(file string) error) error {
 }
 
 // walkHashed walks an entry if it is a directory. A damaged one is an error, because its mail would count as delivered.
-func (sp *spool) walkHashed(entry string, visit func(file string) error) error {
+func (sp *spool) walkHashed(entry string, quiet quietDirs, visit func(file string) error) error {
 	var info fs.FileInfo
 	err := sp.run(stepList, entry, "", func() (err error) {
 		info, err = sp.Lstat(entry)
@@ -215,7 +217,13 @@ func (sp *spool) walkHashed(entry string, visit func(file string) error) error {
 	if err != nil || !info.IsDir() {
 		return ignoreMissing(err)
 	}
-	return sp.walk([]string{entry}, visit)
+
+	quiet.forget(path.Dir(entry)) // its ctime does not show a change in this subdirectory
+	if quiet.isUnchanged(entry, info) {
+		return nil
+	}
+	quiet.noteListing(entry, info)
+	return sp.walk([]string{entry}, quiet, visit)
 }
 
 // openFile opens a regular file. It returns fs.ErrNotExist for all else, such as a link or a pipe.
@@ -240,18 +248,20 @@ func (sp *spool) openFile(name string) (*os.File, fileState, error) {
 	return f, state, nil
 }
 
-// findQueueOf returns the queue that has an open file under this name now, or "" if the file was removed or renamed.
-func (sp *spool) findQueueOf(f *os.File, name string) (string, error) {
+// locateFile returns the queue and the directory that have an open file under this name now. Both are "" if the file was removed
+// or renamed.
+func (sp *spool) locateFile(f *os.File, name string) (queue, dir string, err error) {
 	target, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd())) // ends with " (deleted)" for a removed file
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
 
-	queue, _, _ := strings.Cut(strings.TrimPrefix(target, sp.Name()+"/"), "/")
+	target = strings.TrimPrefix(target, sp.Name()+"/")
+	queue, _, _ = strings.Cut(target, "/")
 	if path.Base(target) != name || !slices.Contains(queues, queue) {
-		return "", nil
+		return "", "", nil
 	}
-	return queue, nil
+	return queue, path.Dir(target), nil
 }
 
 // readContent returns the bytes of a file of Postfix. A hard link to a file of another user is refused.
@@ -374,13 +384,13 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 
 	// Postfix may be running, and one listing misses a file that it moves meanwhile.
 	for range listingsMax {
-		if err := sp.walk(queues, moveMessage); err != nil {
+		if err := sp.walk(queues, nil, moveMessage); err != nil {
 			return 0, err
 		}
 	}
 
 	// The logs follow their messages, because Postfix would keep them for ever.
-	err := sp.walk(append([]string{"defer"}, logs...), func(file string) error {
+	err := sp.walk(append([]string{"defer"}, logs...), nil, func(file string) error {
 		log, _, _ := strings.Cut(file, "/")
 		if name := path.Base(file); moved[name] {
 			return ignoreMissing(sp.rename(file, path.Join(aside, name+"."+log)))
