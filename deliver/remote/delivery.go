@@ -64,6 +64,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 	d.reused = d.transactions > 0
 	d.transactions++
 	d.encodeDomains()
+	d.dropUnsupportedSender()
 	if r := d.findUnsupported(); r != nil {
 		d.answerRemaining(*r, false)
 		return true, nil

@@ -69,6 +69,14 @@ func (d *delivery) encodeDomains() {
 	}
 }
 
+// dropUnsupportedSender gives a mailbox server the null sender if it cannot take the real one. The message ends there, so the
+// user gets it with an empty Return-Path, instead of not at all. A relay would still need the sender for its bounces.
+func (d *delivery) dropUnsupportedSender() {
+	if d.target.lmtp && d.checkCharacters(d.from) != nil {
+		d.from = ""
+	}
+}
+
 // findUnsupported returns the refusal of a message that the server does not support, or nil.
 //
 // A message with 8-bit text is sent unchanged even if the server does not offer 8BITMIME.

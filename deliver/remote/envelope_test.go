@@ -94,6 +94,14 @@ func TestInternationalDomainIsSentInASCIIWithoutSMTPUTF8(t *testing.T) {
 	wantAnswers(t, send(t, newTransport(t), a), "250")
 }
 
+// Dovecot 2.3 offers no SMTPUTF8, but dovecot-lda and the virtual agent of Postfix have stored such mail.
+func TestMailboxServerWithoutSMTPUTF8GetsMailFromAnInternationalSender(t *testing.T) {
+	f := &fakeServer{lmtp: true, extensions: "8BITMIME"}
+	a := newAttempt("lmtp://"+f.listen(t), "a@x.test")
+	a.ReversePath = "jörg@example.org"
+	wantAnswers(t, send(t, newTransport(t), a), "250")
+}
+
 func TestMessageThatServerDoesNotSupport(t *testing.T) {
 	eightBit := func(a *deliver.Attempt) { a.EightBit = true }
 	utf8 := func(a *deliver.Attempt) { a.UTF8 = true }
