@@ -219,9 +219,9 @@ func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
 	q := &queue{}
 	_, addrs := serve(t, testConfig(q), Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 
-	for _, sender := range []string{"m\u00fcller@b.example", "m\xfcller@b.example", strings.Repeat("a", 300) + "@b.example"} {
+	for _, sender := range []string{"m\u00fcller@b.example", "m\xfcller@b.example", strings.Repeat("a", 300) + "@b.example", "a@b..example", "a@"} {
 		p := dial(t, addrs[0])
-		p.send(hello + "XFORWARD IDENT=4C1B\r\nMAIL FROM:<" + sender + ">\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
+		p.send(hello + "XFORWARD SOURCE=LOCAL\r\nMAIL FROM:<" + sender + ">\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
 		p.want("250", "250", "250", "250", "354")
 		p.cmd("x\r\n.", "250")
 

@@ -27,18 +27,19 @@ type session struct {
 
 // transaction has the data of the MAIL and RCPT commands.
 type transaction struct {
-	env       mail.Envelope
-	charged   mail.Client // for the disk space and the questions that the transaction needs
-	forwarded mail.Forwarded
-	accepted  map[string]bool // recipients
-	details   map[string]int  // number of accepted details for each user, see countDetail
-	rcptCount int             // RCPT commands, including rejected ones
-	memory    int64           // bytes that its recipients add to Server.recipientBytes
+	env         mail.Envelope
+	charged     mail.Client // for the disk space and the questions that the transaction needs
+	isForwarded bool        // see wire.Conn
+	forwarded   mail.Forwarded
+	accepted    map[string]bool // recipients
+	details     map[string]int  // number of accepted details for each user, see countDetail
+	rcptCount   int             // RCPT commands, including rejected ones
+	memory      int64           // bytes that its recipients add to Server.recipientBytes
 }
 
 // isSubmitted reports whether the mail comes from one of our own clients, which are those that may relay, and not from a
 // server in front of us that passes on the mail of others.
-func (tx *transaction) isSubmitted() bool { return tx.env.Relay && tx.forwarded == mail.Forwarded{} }
+func (tx *transaction) isSubmitted() bool { return tx.env.Relay && !tx.isForwarded }
 
 // rcptFactorMax limits the RCPT commands of a transaction, as a multiple of the recipient
 // limit. Recipients above that limit are rejected one by one. A client that still does
@@ -78,7 +79,7 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	if err := s.srv.checkMaySend(s.client, opts.Size); err != nil {
 		return nil, err
 	}
-	tx := &transaction{accepted: map[string]bool{}, forwarded: s.conn.Forwarded}
+	tx := &transaction{accepted: map[string]bool{}, isForwarded: s.conn.IsForwarded, forwarded: s.conn.Forwarded}
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
@@ -134,7 +135,7 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 	addr, ok := parseAddress(conn.Command(), from)
 	isUsable := ok && (utf8 || !addr.UTF8())
 	switch {
-	case !isUsable && conn.Forwarded != mail.Forwarded{}:
+	case !isUsable && conn.IsForwarded:
 		// The server in front has accepted this message already, so a refusal would lose it. Dovecot, which got such mail
 		// before, also takes a broken sender for the null sender.
 		return "", nil
@@ -238,7 +239,7 @@ func (s *session) Reset() {
 		s.srv.recipientBytes.Add(-s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
-	s.conn.Forwarded = mail.Forwarded{}
+	s.conn.IsForwarded, s.conn.Forwarded = false, mail.Forwarded{}
 	s.filter.Abort()
 }
 

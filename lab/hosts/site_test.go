@@ -39,6 +39,7 @@ submission: 250 1
 as an alias of another user: 553
 bounce to an alias: 250 ['multipart/report']
 cron: 0 1
+script with an invalid sender: 0 1
 POP3: 1 1
 IMAP with and without STARTTLS: OK NO
 IMAP by IPv6: 1

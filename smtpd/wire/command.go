@@ -178,7 +178,7 @@ func (c *Conn) dispatch(text string) error {
 	case "BDAT":
 		return c.startChunk(arg)
 	case "MAIL", "RCPT":
-		c.text = c.standardize(text)
+		c.text = c.standardize(verb, text)
 	}
 	c.passToLibrary(c.text)
 	return nil
@@ -190,6 +190,7 @@ const forwardedIDMax = 64
 // readForwarded stores the attributes of an XFORWARD command (XFORWARD_README of Postfix). It ignores those that are
 // invalid or unknown, because they are only for searches.
 func (c *Conn) readForwarded(arg string) {
+	c.IsForwarded = true
 	for attribute := range strings.FieldsSeq(arg) {
 		name, value, _ := strings.Cut(attribute, "=")
 		addr, notIP := netip.ParseAddr(strings.TrimPrefix(strings.ToLower(value), "ipv6:"))

@@ -25,8 +25,10 @@ type Conn struct {
 	// Place is the right to be one of a limited number of open connections. Config.Admit sets
 	// it. It is nil if the number is not limited.
 	Place *limit.Place
-	// Forwarded has the attributes of XFORWARD. The owner clears it after each transaction.
-	Forwarded mail.Forwarded
+	// IsForwarded is set by XFORWARD: the client is a mail server, and has accepted the next message already. Forwarded has the
+	// attributes of that command, which may all be missing. The owner clears both after each transaction.
+	IsForwarded bool
+	Forwarded   mail.Forwarded
 
 	cfg      *Config
 	raw      net.Conn // the network

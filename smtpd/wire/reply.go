@@ -137,7 +137,8 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 		list = append(list, "AUTH "+strings.Join(c.cfg.Mechanisms, " "))
 	}
 	if c.cfg.MayForward(c.remote) {
-		list = append(list, "XFORWARD ADDR IDENT")
+		// Postfix skips the command if it has none of these attributes. Mail from its program sendmail has only SOURCE.
+		list = append(list, "XFORWARD ADDR IDENT SOURCE")
 	}
 	for _, k := range offered {
 		if n := c.cfg.SizeMax(); k == "SIZE" && n > 0 { // go-smtp knows no limit

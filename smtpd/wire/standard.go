@@ -19,22 +19,28 @@ import (
 //
 // An address without a domain gets Config.DefaultDomain: every server must accept
 // <postmaster> (RFC 5321 §4.5.1), and devices send as <root>. If the address is invalid,
-// the command is returned unchanged.
-func (c *Conn) standardize(command string) string {
+// the command is returned unchanged, unless it is the sender of forwarded mail.
+func (c *Conn) standardize(verb, command string) string {
 	path, parameters, ok := SplitCommand(command)
 	if !ok {
 		return command
 	}
+
 	if path != "" {
 		a, err := mail.ParseAddress(path)
 		if err != nil || a.Domain == "" {
 			a, err = mail.ParseAddress(path + "@" + c.cfg.DefaultDomain)
 		}
-		if err != nil {
+		switch {
+		case err == nil:
+			path = a.String()
+		case verb == "MAIL" && c.IsForwarded:
+			path = "" // go-smtp would refuse it, and the server in front could never pass the message on
+		default:
 			return command
 		}
-		path = a.String()
 	}
+
 	name, _, _ := strings.Cut(command, ":")
 	return strings.Join(append([]string{name + ":<" + path + ">"}, standardizeParameters(parameters)...), " ")
 }

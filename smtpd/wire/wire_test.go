@@ -56,11 +56,11 @@ func TestCommandsAreStandardized(t *testing.T) {
 		if tt.want == "" {
 			tt.want = tt.in
 		}
-		got := c.standardize(tt.in)
+		got := c.standardize(tt.in[:4], tt.in)
 		if got != tt.want {
 			t.Errorf("%s: got %s, want %s", tt.in, got, tt.want)
 		}
-		if again := c.standardize(got); again != got {
+		if again := c.standardize(got[:4], got); again != got {
 			t.Errorf("%s: %s became %s the second time", tt.in, got, again)
 		}
 	}

@@ -155,6 +155,8 @@ report("as an alias of another user", send("forged", "cy@example.net", "b.jones@
 code = send("bounce", "full@example.org", "a.smith@example.org", ANNA, body="x" * 900 + "\r\n" + "x" * 900)
 report("bounce to an alias", code, [m.get_content_type() for m in receive("bounce", ANNA)])
 report("cron", on_host(f"echo 'Subject: {TAG}-cron.' | sendmail root"), len(receive("cron", ANNA)))
+report("script with an invalid sender", on_host(f"echo 'Subject: {TAG}-script.' | sendmail -f shop@example..org {DORA}"),
+       len(receive("script", DORA)))
 
 with_starttls = poplib.POP3(HOST)
 with_starttls.stls(TLS)
