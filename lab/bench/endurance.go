@@ -19,6 +19,7 @@ import (
 
 // Chronicle is everything that an endurance run has observed. It is kept in a file, so that the page can be written again.
 type Chronicle struct {
+	Commit   string
 	Machine  string
 	Time     time.Duration
 	Users    int
@@ -89,7 +90,12 @@ const (
 
 // Save writes the chronicle below the root of the repository, where ReportEndurance finds it.
 func (c *Chronicle) Save(root string) error {
-	c.Machine = machine(root)
+	commit, err := findCommit(root)
+	if err != nil {
+		return err
+	}
+	c.Commit, c.Machine = commit, machine(root)
+
 	text, err := json.Marshal(c)
 	if err != nil {
 		return err
@@ -204,7 +210,7 @@ func (c *Chronicle) writePage() []byte {
 		early, late := median(c.valuesIn(1, 0, r)), median(c.valuesIn(quarters-1, 0, r))
 		page = fmt.Appendf(page, "| %s | %.3g | %.3g | %s |\n", r.title, early, late, r.limit)
 	}
-	page = fmt.Appendf(page, "\nMeasured on %s.\n", c.Machine)
+	page = fmt.Appendf(page, "\nMeasured at commit `%s`, on %s.\n", c.Commit, c.Machine)
 	return bytes.ReplaceAll(page, []byte("~"), []byte("`"))
 }
 

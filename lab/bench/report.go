@@ -36,18 +36,28 @@ const slowSyncTime = 2 * time.Millisecond
 
 // Report runs all benchmarks, and writes docs/benchmarks.md, its chart and the figures of README.md below root.
 func (p Plan) Report(ctx context.Context, root string) error {
-	commit, err := exec.Command("git", "-C", root, "describe", "--always", "--dirty", "--abbrev=8").Output()
+	commit, err := findCommit(root)
 	if err != nil {
-		return fmt.Errorf("find the commit: %w", err)
+		return err
 	}
+
 	r := report{rounds: p.Rounds}
 	r.conditions = fmt.Sprintf("Commit `%s` (%s) and Postfix %s, on %s, %s",
-		bytes.TrimSpace(commit), runtime.Version(), postfix.Version(), machine(p.Dir), time.Now().UTC().Format(time.DateOnly))
+		commit, runtime.Version(), postfix.Version(), machine(p.Dir), time.Now().UTC().Format(time.DateOnly))
 	if err := p.measureAll(ctx, &r); err != nil {
 		return err
 	}
 	p.Out.Write(r.page())
 	return r.save(root)
+}
+
+// findCommit returns the short id of the commit that is checked out in a directory. It ends with "-dirty" after a change.
+func findCommit(dir string) (string, error) {
+	out, err := exec.Command("git", "-C", dir, "describe", "--always", "--dirty", "--abbrev=8").Output()
+	if err != nil {
+		return "", fmt.Errorf("find the commit: %w", err)
+	}
+	return string(bytes.TrimSpace(out)), nil
 }
 
 // measureAll fills r with results.
