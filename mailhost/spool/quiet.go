@@ -29,8 +29,8 @@ type quietDir struct {
 func (q quietDirs) noteListing(dir string, info fs.FileInfo) {
 	q.forget(dir)
 
-	isSettled := time.Since(changeTimeOf(info)) > clockTick
-	if q != nil && isSettled && strings.HasPrefix(dir, deferred+"/") {
+	isDeferred := strings.HasPrefix(dir, deferred+"/")
+	if q != nil && isDeferred && isSettled(changeTimeOf(info), time.Now()) {
 		q[dir] = &quietDir{info: info}
 	}
 }

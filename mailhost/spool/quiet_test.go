@@ -146,3 +146,10 @@ func TestFileThatIsReplacedDuringARoundKeepsItsCopy(t *testing.T) {
 
 	a.expectCopied("anna")
 }
+
+func TestCtimeOfWholeSecondsSettlesOnlyInTheNextSecond(t *testing.T) {
+	changed := time.Unix(10, 0)
+	if isSettled(changed, changed.Add(900*time.Millisecond)) {
+		t.Error("it has settled, although another change in that second would get the same ctime")
+	}
+}

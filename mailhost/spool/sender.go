@@ -195,6 +195,9 @@ func (s *sender) scan(sp *spool) error {
 		if err := w.refresh(sp, name); err != nil {
 			return err
 		}
+		if w.dir != dir {
+			s.quiet.forget(dir) // another file may have its name there, as after a restore
+		}
 		w.isListed = false
 		if w.queue != "" {
 			continue
@@ -202,7 +205,6 @@ func (s *sender) scan(sp *spool) error {
 
 		w.file.Close()
 		delete(s.files, name)
-		s.quiet.forget(dir) // another file may have its name, as after a restore
 		if w.hasCopy() {
 			s.orphans[name] = orphan{copied: w.copied}
 		}
@@ -221,7 +223,7 @@ func (w *waiting) refresh(sp *spool, name string) error {
 		return err
 	case !isUnchanged:
 		w.state, w.read = state, Version{}
-		w.isSettled = now.Sub(time.Unix(state.changed.Sec, int64(state.changed.Nsec))) > clockTick
+		w.isSettled = isSettled(time.Unix(state.changed.Sec, int64(state.changed.Nsec)), now)
 	case w.isListed:
 		return nil
 	default:
@@ -230,6 +232,15 @@ func (w *waiting) refresh(sp *spool, name string) error {
 
 	w.queue, w.dir, err = sp.locateFile(w.file, name)
 	return err
+}
+
+// isSettled reports whether each change after now gives a file or a directory another ctime than this one.
+func isSettled(changed, now time.Time) bool {
+	tick := clockTick
+	if changed.Nanosecond() == 0 { // ext3 records only whole seconds
+		tick += time.Second
+	}
+	return now.Sub(changed) > tick
 }
 
 // openNew opens the complete files that are not open yet.
