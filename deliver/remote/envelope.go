@@ -69,10 +69,10 @@ func (d *delivery) encodeDomains() {
 	}
 }
 
-// dropUnsupportedSender gives a mailbox server the null sender if it cannot take the real one. The message ends there, so the
-// user gets it with an empty Return-Path, instead of not at all. A relay would still need the sender for its bounces.
+// dropUnsupportedSender gives one of our mailbox servers the null sender if it cannot take the real one. So the user gets the
+// message with an empty Return-Path, instead of not at all. Any other server passes it on, and needs the sender for its bounces.
 func (d *delivery) dropUnsupportedSender() {
-	if d.target.lmtp && d.checkCharacters(d.from) != nil {
+	if d.target.lmtp && d.isMailbox() && d.checkCharacters(d.from) != nil {
 		d.from = ""
 	}
 }

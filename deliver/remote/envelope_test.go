@@ -98,7 +98,7 @@ func TestInternationalDomainIsSentInASCIIWithoutSMTPUTF8(t *testing.T) {
 func TestMailboxServerWithoutSMTPUTF8GetsMailFromAnInternationalSender(t *testing.T) {
 	f := &fakeServer{lmtp: true, extensions: "8BITMIME"}
 	a := newAttempt("lmtp://"+f.listen(t), "a@x.test")
-	a.ReversePath = "jörg@example.org"
+	a.ReversePath, a.Destination.Database = "jörg@example.org", "DB1"
 	wantAnswers(t, send(t, newTransport(t), a), "250")
 }
 
