@@ -20,10 +20,12 @@ import (
 
 // connect leads mail and mail programs to the active Dovecot. It first checks all that it can.
 func (h *host) connect() error {
+	// findPair must be the first argument, because the checks read the database and the servers that it sets.
 	if err := listObstacles(h.findPair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
 		return err
 	}
 
+	// A Pairing is the work on Dovecot that "host init" or "host join" has left for connect. It is nil once that is done.
 	todo := h.saved.Pairing
 	if todo != nil && h.IsDryRun { // the later steps need a Dovecot that has our settings
 		return h.endDryRun()
@@ -44,12 +46,13 @@ func (h *host) changeServer() error {
 	steps := []func() error{h.protect}
 	if todo := h.saved.Pairing; todo != nil {
 		steps = append(steps, h.pairDovecot)
-		if todo.AddsDatabase {
+		if todo.AddsDatabase { // only on the first server of a new boundary
 			steps = append(steps, h.addDatabase)
 		}
 	}
 
-	// findTransports asks Dovecot. If that has lost the settings of an earlier run, it first needs them back.
+	// Both lists have the same steps. findTransports usually comes first, because connectMember reads the settings that it finds.
+	// But it needs Dovecot's LMTP port. If Dovecot has lost the settings of an earlier run, connectUsers must first restore them.
 	wasConnected := len(h.setup.Moved) > 0
 	if wasConnected && h.reachLMTP() != nil {
 		steps = append(steps, h.connectMember, h.connectUsers, h.findTransports, h.save)
@@ -68,14 +71,18 @@ func (h *host) endPairing() error {
 
 // findPair sets the database and its two servers. Once they are saved, it takes other addresses from the boundary only with
 // consent, because the witness can change the boundary, and must not be able to lead users to a host of its choice.
+// After a success, h.Servers has exactly two entries: this host, and then the other server.
 func (h *host) findPair() error {
-	h.findDatabase()
+	h.findDatabase() // sets h.Database, h.Servers and h.hasOwnCopy from the boundary
+
+	// isNamed means that the boundary names both servers: a database has a copy here, and one on another member's host.
 	isNamed, isSaved := h.hasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
 	case !isNamed && !isSaved:
 		return errors.New("no database has one copy on this host and one on that of another member; " +
 			`begin with "mailraft host init", or add it with the addresses that "mailraft boundary members" shows`)
 	case !isNamed || h.saved.Pairing != nil:
+		// During a pairing, the saved pair is the administrator's choice, and the boundary may not have its database yet.
 		h.findSavedPair()
 		return nil
 	}
@@ -119,6 +126,7 @@ func (h *host) checkOtherHosts() error {
 		return nil
 	}
 
+	// "host init" sets AddsDatabase, and saves both servers with it.
 	other := net.JoinHostPort(h.saved.Servers[1].Addr, strconv.Itoa(todo.DoveadmPort))
 	if err := doveadm.CheckSecret(h.ctx, other, todo.Secret); err != nil {
 		return fmt.Errorf(`cannot log in to the second server: %w; let "mailraft host join" succeed there, `+

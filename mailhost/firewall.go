@@ -25,6 +25,9 @@ import (
 // LMTP, the member's SMTP and Dovecot's moved ports trust their clients, and their clients trust whatever answers there. We call
 // them inner ports. This file keeps strangers away from them, and also local users, such as that of a hacked webmail.
 //
+// When HAProxy takes a port such as 993, Dovecot listens on the moved port 10993 for HAProxy, and (IMAP only) on the direct
+// port 20993 for the members.
+//
 // Each server judges its own users, also when they connect to the other server, which sees only an address.
 
 const (
@@ -90,6 +93,8 @@ func (h *host) protect() error {
 	if err := h.checkFirewall(); err != nil {
 		return err
 	}
+
+	// The addresses come from the three members, or from the two servers that an earlier command has saved. Either source is enough.
 	if len(h.status.Members) < 3 && len(h.saved.Servers) == 0 {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
@@ -141,9 +146,9 @@ func (h *host) findInnerPorts() error {
 	pair := doveadm.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
 	inner := []innerPort{
 		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
-		{Number: pair.Number},
-		{Number: pair.Number + 1},
-		{Number: pair.LinkNumber()},
+		{Number: pair.Number},       // Dovecot's doveadm server
+		{Number: pair.Number + 1},   // the agent, which runs commands for the other server
+		{Number: pair.LinkNumber()}, // the link between the host services of the two servers
 		{Number: proxyCheckPort, Clients: haproxy},
 	}
 	if h.isBehindPostfix() {
@@ -151,7 +156,7 @@ func (h *host) findInnerPorts() error {
 		senders := append([]int{users.postfix}, h.findFilterUsers()...)
 		inner = append(inner,
 			innerPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
-			innerPort{Number: postfix.NoticePort, Clients: member})
+			innerPort{Number: postfix.NoticePort, Clients: member}) // Postfix takes the member's bounces there
 	}
 	for _, p := range h.Ports {
 		inner = append(inner, innerPort{Number: p.Moved(), Clients: haproxy})
@@ -179,6 +184,8 @@ func (h *host) tryRules() error {
 		return err
 	}
 
+	// The rules drop a SYN-ACK that does not come from the port's owner. A SYN cookie belongs to no user, so tcp_syncookies=2
+	// (always send cookies) cuts every path.
 	working := slices.DeleteFunc(h.listMailPaths(), func(p mailPath) bool { return !p.works(h.ctx) })
 	err := h.runProgram("nft", "-f", firewallFile)
 	for _, p := range working {

@@ -80,13 +80,14 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	}
 
 	st.Databases = r.describeDatabases(v)
-	st.Requests = summarizeRequests(v, names, st.Time)
+	st.Requests = summarizeRequests(v, names, st.Time) // st.Time is the time of the last applied entry
 	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, st.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
 
-	// A voter whose data is outdated runs, but could not help to elect a leader. So fewer members may fail.
+	// countTolerance has counted all running voters. But the reports may show that a voter is outdated, for example restored from an
+	// old disk image. It does not vote until it has caught up, so fewer members may fail.
 	voting := st.Boundary.VotersUp - countOutdatedVoters(st.Members, reports.ByMember)
 	majority := st.Boundary.Voters/2 + 1
 	st.Boundary.Tolerance = min(st.Boundary.Tolerance, max(voting-majority, 0))
@@ -106,7 +107,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		peers:             slices.Collect(v.Peers()),
 		siteRecords:       findSiteRecords(v),
 	})
-	r.history.fillSince(&st.Answers, st.Now())
+	r.history.fillSince(&st.Answers, st.Now()) // unlike st.Time, st.Now() advances without a leader too
 	return st
 }
 
@@ -230,7 +231,8 @@ func countTolerance(settings *tables.Settings, members []api.MemberInfo, voters 
 	tolerance := min(running-majority, delivering-1)
 
 	for _, shard := range settings.Shards() {
-		// A message is stored on this many disks. One of them must survive, and new mail needs as many disks with room.
+		// A message is stored on this many disks. Two rules follow: one holder of old mail must survive, and as many disks with room
+		// must remain for new mail. Voters outside the shard count for the second rule, because they can stand in.
 		holders := settings.HoldersNeeded(shard)
 		tolerance = min(tolerance, holders-1, countStoring(members)-holders)
 
@@ -262,16 +264,19 @@ func summarizeRequests(v *tables.View, names view.Names, now mail.Time) api.Requ
 }
 
 // describeSafetyNet says how far back the Safety Net reaches, and why it may keep mail for longer than its hold time.
+// now is the time of the last applied entry, not that of this host's clock.
 func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) api.SafetyNetInfo {
 	b, _ := v.Boundary()
 	info := api.SafetyNetInfo{HeldSince: max(safetynet.HeldSince(v.Tables, now), b.Created)}
 
 	// After a long outage, nothing expires until the active copies are known to be healthy.
+	// The outage lasted from h.From to h.Since, and the pause ends at h.Until at the latest.
 	if h, ok := safetynet.FindPause(v.Tables, now); ok {
 		info.ExpiryPause = &api.ExpiryPause{From: h.From, Until: h.Since, Ends: h.Until, Databases: h.Databases}
 	}
 
 	// A request searches the Safety Net from old to new. It pins the mail that its search has not reached yet.
+	// Position is the delivery time that the search has reached.
 	expired := now.Add(-v.Params().SafetyNetHoldTime)
 	for _, r := range requests {
 		isSearching := !r.Scanned && r.Position != 0

@@ -21,8 +21,9 @@ import (
 // They are needed, because doveadm can leave out mail with no other sign than a logged error.
 //
 // The doveadm server also writes each error to Dovecot's log, whereas the program only prints it. Two errors are normal, and would
-// repeat for ever: one about a disabled account, and one about a deleted parent of folders. So a command gets a connection only
-// if it is quiet, which means that the last one of its kind has had no error.
+// repeat for ever: one about a disabled account, and one about a deleted parent of folders, which is still listed but is no
+// folder. A command with SkipsNonFolders skips such a name, and sets hasSkipped. To keep both errors out of the log,
+// Server.execute uses a connection only if the command is quiet (see isQuiet), and otherwise starts the program.
 
 // connectionLife is short, because a connection keeps a process of Dovecot alive, with the settings that it had at its start.
 const connectionLife = 10 * time.Second
@@ -40,7 +41,7 @@ type pool struct {
 // commandKind is equal for commands that would repeat each other's normal errors.
 type commandKind struct {
 	user string
-	args string // only of a command that skips names, because its patterns decide whether it meets such a name
+	args string // only with SkipsNonFolders, because the patterns decide whether the command meets a deleted parent
 }
 
 func (c Command) kind() commandKind {
@@ -50,6 +51,7 @@ func (c Command) kind() commandKind {
 	return commandKind{user: c.User}
 }
 
+// isQuiet reports whether the last command of this kind had no error and skipped no name. It is false for the first of a kind.
 func (p *pool) isQuiet(c Command) bool {
 	_, isQuiet := p.quiet.Load(c.kind())
 	return isQuiet
@@ -158,6 +160,7 @@ var (
 // run sends a command, and reads its reply: a line with values, and a line with the verdict. Both come in frames, between
 // those of the log.
 func (c *connection) run(command Command) (*Outcome, error) {
+	// The request begins with a tab, because its first field, the flags, is empty.
 	var request strings.Builder
 	for _, word := range append([]string{command.User, command.Name}, command.Args...) {
 		request.WriteString("\t" + tabEscaper.Replace(word))
@@ -171,6 +174,8 @@ func (c *connection) run(command Command) (*Outcome, error) {
 			Size    uint32
 		}
 		err = binary.Read(c.input, binary.BigEndian, &frame)
+
+		// Channel 'L' has the log. Any other frame is taken as part of the reply.
 		target := &reply
 		if frame.Channel == 'L' {
 			target = &log
@@ -210,9 +215,11 @@ func parseReply(command Command, reply, log string) *Outcome {
 		return o
 	case verdict == "-NOUSER":
 		o.ExitCode = ExitUnknownUser
-	case messages == nil: // the protocol has no name for this code
+	case messages == nil: // a failure without a logged error: an incomplete sync, for which the protocol has no name
 		o.ExitCode = ExitIncomplete
 	}
+
+	// After any other error, ExitCode stays zero, and only Failure shows that the command has failed.
 	o.Failure = fmt.Sprintf("doveadm %s failed (%s): %s", command.Name, verdict, strings.Join(messages, "; "))
 	return o
 }

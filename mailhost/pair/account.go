@@ -38,9 +38,9 @@ type account struct {
 	round      // in which the present work has begun
 	pair       *Pair
 	user       string
-	checkedAt  time.Time // when Dovecot was last asked for the locations
-	subscribed string    // the active server's subscriptions before the present attempt
-	hidden     folders   // the status of RemovedFolder and of the mail aside before the present attempt
+	checkedAt  time.Time // when both servers were last asked where they keep the mailbox; see locate
+	subscribed string    // the active server's subscriptions, read early in each call of attempt
+	hidden     folders   // the status of RemovedFolder and of the mail aside, read first in each call of attempt
 }
 
 // folders has the status of both sides.
@@ -200,8 +200,9 @@ func readTable[T any](ctx context.Context, a *account, s side, c doveadm.Command
 	return rows, nil
 }
 
-// readFolders returns the status of the user's folders. While another process writes to a Maildir, Dovecot can print too low
-// a HighestModSeq once. So a counter must have fallen in two readings.
+// readFolders returns the status of the user's folders. If a side is behind its status at the last push (UIDNext or HighestModSeq
+// has fallen, or folders are lost), readFolders reads that side again and believes the second reading. While another process
+// writes to a Maildir, Dovecot can print too low a HighestModSeq once.
 func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 	for _, s := range bothSides {
 		all[s], err = a.readStatus(ctx, s, a.pair.Patterns...)
@@ -215,8 +216,8 @@ func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 	return all, nil
 }
 
-// readAllFolders sets a.hidden, and returns the status of the user's folders, which is read later. One command cannot do both,
-// because doveadm ignores other patterns beside "*".
+// readAllFolders sets a.hidden, and then returns the status of the user's folders. In this order, a removal that a.hidden shows
+// is also in that status, which noteHidden relies on. One command cannot read both, because doveadm ignores other patterns beside "*".
 func (a *account) readAllFolders(ctx context.Context) (own folders, err error) {
 	for _, s := range bothSides {
 		if a.hidden[s], err = a.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
@@ -259,7 +260,10 @@ func (a *account) fetchRecent(ctx context.Context, sides []side, age time.Durati
 // fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
 // ones, and some before them. If mail was sent again, it returns all recent messages, because a twin may be anywhere.
 func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
+	// Old UIDs reveal a restored backup that has given them to new mail; see hasConflict. With a smaller number, the caller
+	// would miss more such conflicts, and push as if the active server had lost nothing.
 	const oldUIDs = 100
+
 	for _, name := range f[a.active].listNames() {
 		now, old := f[a.active][name], a.Folders[a.active][name]
 		if now == old {

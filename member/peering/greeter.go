@@ -90,8 +90,8 @@ type peer struct {
 	greeting
 	at      time.Time // the conversation took place at this time
 	name    string
-	denies  string // why the peer says that this member does not belong to its boundary, or empty
-	refused string // why this member does not accept the peer, or empty
+	denies  string // Denied of the peer's verdict: why it says that this member does not belong to its boundary, or empty
+	refused string // Denied of our verdict: why this member does not accept the peer, or empty
 	waits   string // why the peer waits for an operator, or empty
 	// knowsMore means that the peer has the same history, and knows that this member once had more
 	// log entries than it has now. So the disk of this member was set back.
@@ -191,6 +191,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 // newGreeting describes this member. It reads the end of the log before the state, because an
 // installed snapshot is in the state before the log is emptied.
 func (g *Greeter) newGreeting() greeting {
+	// Served means that this member has had a quorum in the last two minutes. Serving, set below, means that it has one now.
 	own := greeting{sender: g.Identity.ID, Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
 
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
@@ -251,6 +252,7 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 
 // readUnappliedTerms returns the terms that begin in the log after a position and up to the index last, as the state will
 // record them. It reads only a few entries of each term, because a greeting must be quick even if many are unapplied.
+// The list may be incomplete. judge cannot find a fork in an omitted term, but an omission never makes it deny a member.
 func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []tables.Term) {
 	const termsMax = 20 // so that the greeting is not too long
 	term, index := p.Last.Term, p.Applied
@@ -269,7 +271,8 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 			continue
 		}
 
-		// The first command of a term has the random number that identifies the term.
+		// The first command of a term has the random number that identifies the term. The term begins one index earlier, with
+		// Raft's own entry.
 		term = l.Term
 		var start command.TermStart
 		kind, _, body, _ := command.Header(l.Data) // an entry without a valid header has no body
@@ -283,6 +286,8 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 // judge returns this member's verdict about the member that has sent a greeting.
 func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	serving := g.isServing()
+
+	// Limits says why this member does not take part fully. Only a wait for an operator belongs in the verdict.
 	if reason, waits := g.Limits(); waits {
 		mine.Waiting = reason
 	}
@@ -293,14 +298,17 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	row, _ := v.Member(who.Member)
 	mine.Commit = row.Commit // lets the other member find out whether it was set back
 
-	// The fork is the first log index at which the two histories differ, or zero. known is false if the other member is ahead,
-	// so that only that member can compare the histories.
+	// The fork is the first log index at which the two histories differ, or zero. known says whether we could compare them. It is
+	// false if the other member is ahead, so that only that member can.
 	fork, known := v.FindFork(theirs.History)
 
-	// The unapplied entries of the other member may be of another history, too. That is harmless for earlier terms, because
-	// Raft replaces such entries. But those of later terms could win an election, and replace entries that we have applied.
+	// The unapplied entries of the other member may be of another history, too. That is harmless for terms before our last applied
+	// one, because Raft replaces such entries. But those of that term or a later one could win an election, and replace entries
+	// that we have applied.
 	for _, t := range theirs.Unapplied {
 		if fork == 0 && t.Term >= v.Applied().Term {
+			// Compare as if the other member had applied just the first entry of t. Last is then its last recorded term, and Term
+			// is the term of that entry.
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
 		}
 	}
@@ -380,9 +388,9 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	b, _ := v.Boundary()
 	v.Close()
 
-	// A thief of a member's disk has the key of the CA, and can make certificates for members that we do not know. The
-	// certificate is checked too, because when the CA is replaced, the state forgets the theft a moment before the port
-	// stops trusting the stolen CA.
+	// While a theft is recorded (b.Theft), the thief has the key of the CA, and can make certificates for members that we do not
+	// know. hasOtherCA covers the moment after the CA is replaced, when the state has forgotten the theft, but the listener for
+	// members (package port) still trusts the stolen CA.
 	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
 	mayBeInvented := !isListed && mayBeForged
 	p.isSuspect = isFormer || mayBeInvented
