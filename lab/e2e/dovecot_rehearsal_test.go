@@ -27,6 +27,9 @@ func startForRehearsal(t *testing.T, script, settings, fields string) syncPeer {
 	return d
 }
 
+// findRehearsal prints the directory of a rehearsal. The empty lock file stays, because a waiting rehearsal may have it open.
+const findRehearsal = "find run -name 'mailraft-r*' ! -name '*.lock'"
+
 func (d syncPeer) runScript(script string) string {
 	d.t.Helper()
 	return runCommand(d.t, "sh", "-ec", "cd "+d.dir+"; "+script)
@@ -64,7 +67,7 @@ func TestDovecotRehearsalRefusesScriptsThatFailInSilence(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := startForRehearsal(t, c.script, c.settings, "")
-			const listFiles = "cat dovecot.conf; find . -type f ! -path './run/*' ! -name '*.log' | sort; find run -name 'mailraft-r*'"
+			const listFiles = "cat dovecot.conf; find . -type f ! -path './run/*' ! -name '*.log' | sort; " + findRehearsal
 			before := d.runScript(listFiles)
 
 			out, err := d.setUp()
@@ -142,7 +145,7 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 			if out, err := d.command(command...).CombinedOutput(); err != nil || !strings.Contains(string(out), rehearsed) {
 				t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
 			}
-			if traces := d.runScript("find mail -mindepth 1; find run -name 'mailraft-r*'; grep -E 'rehearsal|Error' *.log || :"); traces != "" {
+			if traces := d.runScript("find mail -mindepth 1; " + findRehearsal + "; grep -E 'rehearsal|Error' *.log || :"); traces != "" {
 				t.Errorf("the rehearsal has left:\n%s", traces)
 			}
 		})
@@ -172,7 +175,7 @@ func TestDovecotRehearsalsWaitForEachOtherAndCleanUpAfterAKill(t *testing.T) {
 	d.runScript(`mkdir bin; printf '#!/bin/sh\n/bin/chown "$@"; kill -9 $PPID\n' >bin/chown; chmod 755 bin/chown`)
 	killed := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config())
 	killed.Env = append(os.Environ(), "PATH="+d.dir+"/bin:"+os.Getenv("PATH"))
-	if err := killed.Run(); err == nil || d.runScript("find run -name 'mailraft-r*'") == "" {
+	if err := killed.Run(); err == nil || d.runScript(findRehearsal) == "" {
 		t.Fatalf("the setup was not killed during its rehearsal: %v", err)
 	}
 
@@ -185,7 +188,7 @@ func TestDovecotRehearsalsWaitForEachOtherAndCleanUpAfterAKill(t *testing.T) {
 		})
 	}
 	setups.Wait()
-	if left := d.runScript("find run -name 'mailraft-r*'"); left != "" {
+	if left := d.runScript(findRehearsal); left != "" {
 		t.Errorf("the rehearsals have left %s", left)
 	}
 }
