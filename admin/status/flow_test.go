@@ -77,3 +77,15 @@ func TestFlowIsLimitedToImportantDestinations(t *testing.T) {
 		t.Errorf("%d destinations: %+v", len(got), got)
 	}
 }
+
+func TestStoppedMailHasTheEarliestKnownTime(t *testing.T) {
+	j := &judgement{Status: &api.Status{Databases: make([]api.Database, 1)}}
+	for _, since := range []mail.Time{9, 5, unknownSince, 7} {
+		j.problems = append(j.problems, problem{stoppedDatabases: []string{"DB1"}, stoppedSince: since})
+	}
+	j.answerForStopped()
+
+	if got := j.problems[0].delivery.Since; got != 5 {
+		t.Errorf("mail has stopped at %d, want 5", got)
+	}
+}
