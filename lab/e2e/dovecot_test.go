@@ -33,6 +33,26 @@ func TestDovecot(t *testing.T) {
 	b.auditIn(s.Ledger, d.mailDir())
 }
 
+// The LMTP of Dovecot 2.3 offers no SMTPUTF8.
+func TestDovecotGetsMailFromAnInternationalSender(t *testing.T) {
+	t.Parallel()
+	b := startBoundary(t, nil)
+	d := newDovecot(t)
+	d.start()
+	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
+	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
+
+	b.eventually("the member accepts the message", func() error {
+		return smtp.SendMail(b.Members[0].SMTP, nil, "jörg@example.test", []string{"ann@dovecot.test"}, []byte("Subject: hello\r\n\r\nbody\r\n"))
+	})
+	b.eventually("ann has the message", func() error {
+		if stored, _ := filepath.Glob(d.mailDir() + "/ann/Maildir/new/*"); len(stored) == 0 {
+			return errNotYet
+		}
+		return nil
+	})
+}
+
 // While Dovecot has lost its users, it refuses all of them. Their mail must wait. Mail for a recipient that does
 // not exist is returned as soon as Dovecot knows its users again.
 func TestDovecotLosesItsUsers(t *testing.T) {
