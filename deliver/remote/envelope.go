@@ -185,6 +185,8 @@ func (d *delivery) rcptParameters(i int) (text string) {
 
 // notifiesSender reports whether the server notifies the sender that the message was
 // delivered to a recipient, because the sender wants it and the server supports DSN.
+// A server that got the null sender has nobody to notify, see dropUnsupportedSender.
 func (d *delivery) notifiesSender(i int) bool {
-	return d.usesDSN() && !d.attempt.Quiet && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess)
+	isWanted := !d.attempt.Quiet && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess)
+	return isWanted && d.usesDSN() && d.from != ""
 }

@@ -102,6 +102,19 @@ func TestMailboxServerWithoutSMTPUTF8GetsMailFromAnInternationalSender(t *testin
 	wantAnswers(t, send(t, newTransport(t), a), "250")
 }
 
+func TestMailboxServerThatGotNoSenderDoesNotTakeOverTheNotice(t *testing.T) {
+	f := &fakeServer{lmtp: true, extensions: "DSN"}
+	a := newAttempt("lmtp://"+f.listen(t), "a@x.test")
+	a.ReversePath = "jörg@example.org"
+	a.Recipients[0].Asked.Notify = mail.NotifySuccess
+
+	answers := send(t, newTransport(t), a)
+	wantAnswers(t, answers, "250")
+	if answers[0].NotifiesSender {
+		t.Error("the notice of success is left to a server that does not know the sender")
+	}
+}
+
 func TestMessageThatServerDoesNotSupport(t *testing.T) {
 	eightBit := func(a *deliver.Attempt) { a.EightBit = true }
 	utf8 := func(a *deliver.Attempt) { a.UTF8 = true }
