@@ -219,7 +219,8 @@ func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
 	q := &queue{}
 	_, addrs := serve(t, testConfig(q), Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 
-	for _, sender := range []string{"m\u00fcller@b.example", "m\xfcller@b.example", strings.Repeat("a", 300) + "@b.example", "a@b..example", "a@"} {
+	senders := []string{"m\u00fcller@b.example", "m\xfcller@b.example", strings.Repeat("a", 300) + "@b.example", "a@b..example", "a@"}
+	for _, sender := range senders {
 		p := dial(t, addrs[0])
 		p.send(hello + "XFORWARD SOURCE=LOCAL\r\nMAIL FROM:<" + sender + ">\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
 		p.want("250", "250", "250", "250", "354")
@@ -228,6 +229,21 @@ func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
 		if got := q.take()[0].Envelope.ReversePath; got != "" {
 			t.Errorf("%q has become %q, want the null sender", sender, got)
 		}
+	}
+}
+
+// Postfix has already completed the header of mail from its program sendmail, and may have signed it.
+func TestForwardedMailFromSendmailKeepsItsHeader(t *testing.T) {
+	q := &queue{}
+	_, addrs := serve(t, testConfig(q), Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+
+	p := dial(t, addrs[0])
+	p.send(hello + "XFORWARD SOURCE=LOCAL\r\nMAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
+	p.want("250", "250", "250", "250", "354")
+	p.cmd("Bcc: d@example.org\r\n\r\nx\r\n.", "250")
+
+	if got := q.take()[0].Overlay; got != nil {
+		t.Errorf("the header was changed: %+v", got)
 	}
 }
 

@@ -52,6 +52,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 // our own, because they repeat text of the client or have a code that RFC 5321 does not allow.
 func (c *Conn) handleReplyLine(line []byte) {
 	code, text, final := parseReplyLine(line)
+
 	switch {
 	case c.dropReply:
 		c.dropReply = !final
