@@ -21,8 +21,7 @@ func TestDovecot(t *testing.T) {
 	b := startBoundary(t, nil)
 	d := newDovecot(t)
 	d.start()
-	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
-	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
+	b.deliverToDovecot(d)
 	s := b.newSender(60, 3, 0)
 	s.Recipient = func(n int) string { return fmt.Sprintf("user%d@dovecot.test", n%3) }
 	s.Run(b.ctx)
@@ -39,12 +38,9 @@ func TestDovecotGetsMailFromAnInternationalSender(t *testing.T) {
 	b := startBoundary(t, nil)
 	d := newDovecot(t)
 	d.start()
-	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
-	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
+	b.deliverToDovecot(d)
 
-	b.eventually("the member accepts the message", func() error {
-		return smtp.SendMail(b.Members[0].SMTP, nil, "jörg@example.test", []string{"ann@dovecot.test"}, []byte("Subject: hello\r\n\r\nbody\r\n"))
-	})
+	b.eventually("the member accepts the message", func() error { return b.sendHello("jörg@example.test", "ann@dovecot.test") })
 	b.eventually("ann has the message", func() error {
 		if stored, _ := filepath.Glob(d.mailDir() + "/ann/Maildir/new/*"); len(stored) == 0 {
 			return errNotYet
@@ -61,8 +57,7 @@ func TestDovecotLosesItsUsers(t *testing.T) {
 	d := newDovecot(t)
 	d.users = pageUsers
 	d.start()
-	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
-	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
+	b.deliverToDovecot(d)
 	s := b.newSender(10, 3, 0)
 	s.Recipient = func(n int) string { return pageUsers[n%len(pageUsers)] + "@dovecot.test" }
 	s.Run(b.ctx)
@@ -72,8 +67,7 @@ func TestDovecotLosesItsUsers(t *testing.T) {
 	d.users = []string{"other"}
 	d.start()
 	s.Run(b.ctx)
-	err := smtp.SendMail(b.Members[0].SMTP, nil, "sender@example.test", []string{"nobody@dovecot.test"}, []byte("Subject: hello\r\n\r\nbody\r\n"))
-	if err != nil {
+	if err := b.sendHello("sender@example.test", "nobody@dovecot.test"); err != nil {
 		t.Fatal(err)
 	}
 	b.eventually("all mail waits", func() error {
@@ -89,6 +83,17 @@ func TestDovecotLosesItsUsers(t *testing.T) {
 	if report := b.awaitMessage("sender"); !strings.Contains(report, "Final-Recipient: rfc822; nobody@dovecot.test") {
 		t.Errorf("the sender got:\n%s", report)
 	}
+}
+
+// deliverToDovecot makes a Dovecot the mailbox server of the domain dovecot.test.
+func (b *boundary) deliverToDovecot(d *dovecot) {
+	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
+	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
+}
+
+// sendHello gives a short message to the first member.
+func (b *boundary) sendHello(from, to string) error {
+	return smtp.SendMail(b.Members[0].SMTP, nil, from, []string{to}, []byte("Subject: hello\r\n\r\nbody\r\n"))
 }
 
 // pageUsers are the users of a Dovecot, unless a test names others.

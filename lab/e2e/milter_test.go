@@ -37,8 +37,7 @@ func TestMilters(t *testing.T) {
 	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return text + f.toml() }})
 	d := newDovecot(t)
 	d.start()
-	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
-	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
+	b.deliverToDovecot(d)
 
 	for _, c := range []struct{ from, to, text, want string }{
 		{"spammer@sender.example", "a@example.test", "x", "554 5.7.1 No mail from spammers, 100% sure"},
