@@ -38,7 +38,7 @@ const (
 	idleSessions  = 2000
 	kills         = 5
 	takeoverMails = 600
-	settleTime    = 15 * time.Second // after which a boundary has finished the work of its start
+	settleTime    = time.Minute // after which a boundary has finished the work of its start, and has compared its states
 	idleTime      = 30 * time.Second
 )
 
