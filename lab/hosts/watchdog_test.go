@@ -150,6 +150,7 @@ func (s *site) step(name string, run func()) {
 		for _, host := range s.mailboxHosts() {
 			whole.Logf("%s:\n%s", host, s.readLog(host, "mailraft-host"))
 		}
+		whole.Log(s.readLog("host1", "mailraft-dovecot"))
 		whole.FailNow()
 	}
 }

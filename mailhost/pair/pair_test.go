@@ -264,18 +264,20 @@ func TestOnlyUnrelatedFoldersOfOneNameAreMerged(t *testing.T) {
 	}
 }
 
-func TestOnlyAFirstFailureWithoutDamageIsNotReported(t *testing.T) {
+func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var p Pair
 	clean, failed := Result{}, Result{Err: errors.New("the agent has ended")}
 	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: SetBack}
 
 	var omitted []int
-	for round, r := range []Result{failed, clean, failed, failed, clean, damaged} {
+	began := time.Now()
+	for round, r := range []Result{failed, clean, failed, failed, failed, failed, clean, damaged} {
+		r.madeAt = began.Add(time.Duration(round) * passingTime / 3)
 		if p.notePassingFailure(r) {
 			omitted = append(omitted, round)
 		}
 	}
-	if !slices.Equal(omitted, []int{2}) {
-		t.Errorf("the rounds %v have no report; want only round 2", omitted)
+	if !slices.Equal(omitted, []int{2, 3, 4}) {
+		t.Errorf("the rounds %v have no report; want rounds 2 to 4", omitted)
 	}
 }

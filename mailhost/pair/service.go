@@ -54,6 +54,9 @@ const (
 	rolesInterval = time.Second
 	// warningInterval limits the log lines about rounds that fail as a whole.
 	warningInterval = time.Minute
+	// passingTime is how long rounds may fail without a report. A reload of Dovecot ends the agent and our connections within
+	// seconds, and a new certificate reloads both servers.
+	passingTime = 15 * time.Second
 	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
 	closedTime = 2 * time.Minute
 	// followTime is how long the old server stays closed after a switchover, until load balancers have followed.
@@ -255,14 +258,17 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	return r, reportErr
 }
 
-// notePassingFailure reports whether a round is the first one with a failure, which needs no report. A reload of the other
-// Dovecot ends its agent, and so lets one round fail. Without a report, the boundary only keeps an earlier time.
-// Damage cannot wait, because it makes that time wrong.
+// notePassingFailure reports whether a round has a failure that may pass by itself, and so needs no report yet. Without a
+// report, the boundary only keeps an earlier time. Damage cannot wait, because it makes that time wrong.
 func (p *Pair) notePassingFailure(r Result) bool {
 	hasFailed := r.Err != nil || len(r.Failed) > 0
-	isFirst := hasFailed && p.wasClean
+	if hasFailed && p.wasClean {
+		p.failingSince = r.madeAt
+	}
 	p.wasClean = !hasFailed
-	return isFirst && r.Damage == Undamaged
+
+	isRecent := r.madeAt.Sub(p.failingSince) < passingTime
+	return hasFailed && isRecent && r.Damage == Undamaged
 }
 
 func (r Result) needsRefill() bool {
