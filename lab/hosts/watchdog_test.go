@@ -87,7 +87,7 @@ var siteFaults = []siteFault{
 	{name: "an installer resets the transport", cause: "postconf virtual_transport=" + dovecotLMTP + " && postfix reload",
 		problem: "HOST: Postfix no longer passes"},
 	{name: "a table passes mailraft by", cause: "postconf transport_maps=inline:{example.org=" + dovecotLMTP + "} && postfix reload",
-		problem: "HOST: Postfix no longer passes.*example.org", repair: "postconf -X transport_maps"},
+		problem: "HOST: Postfix no longer passes.*transport_maps leads to Dovecot", repair: "postconf -X transport_maps"},
 	{name: "mail piles up in Postfix",
 		cause: `nft 'table inet own { chain out { type filter hook output priority 0; meta skuid postfix tcp dport 2525 reject; }; }'
 			for i in $(seq 20); do echo Subject: waits | sendmail anna@example.org; done`,
