@@ -1,10 +1,20 @@
 package mailhost
 
 import (
+	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"reflect"
+	"sync/atomic"
 	"testing"
+
+	"mailraft/admin/api"
+	"mailraft/member/config"
 )
 
 func TestEachObstacleIsListedOnce(t *testing.T) {
@@ -49,6 +59,37 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("the invitation is %#v, %v; want %#v", got, err, want)
 	}
+}
+
+func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
+	for known, isRefused := range map[string]bool{"ours": false, "another": true} {
+		t.Run(known, func(t *testing.T) {
+			t.Parallel()
+			h := &host{ctx: t.Context(), member: &config.Draft{}}
+			h.Screen, h.Member = io.Discard, serveBoundaryIDs(t, "", known)
+
+			if err := h.checkMember(invitation{Boundary: "ours"}, "10.0.0.1"); (err != nil) != isRefused {
+				t.Errorf("the obstacle is %v; want one: %t", err, isRefused)
+			}
+		})
+	}
+}
+
+// serveBoundaryIDs returns the client of a member whose status first has one boundary, and from then on another.
+func serveBoundaryIDs(t *testing.T, first, later string) *api.Client {
+	var hasAnswered atomic.Bool
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		id := first
+		if hasAnswered.Swap(true) {
+			id = later
+		}
+		_ = json.NewEncoder(w).Encode(api.Status{Boundary: api.BoundaryInfo{ID: id}}) // the client reports a failure
+	}))
+	t.Cleanup(member.Close)
+
+	return api.NewRemoteClient([]string{member.Listener.Addr().String()}, func(ctx context.Context, addr string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	})
 }
 
 func TestPartOfATokenIsRefused(t *testing.T) {

@@ -98,6 +98,15 @@ func (h *host) checkMember(invited invitation, own string) error {
 	isTaken := func(other string) bool { return strings.EqualFold(other, name) }
 	isMember, addr := h.readStatus() == nil, hostOf(h.member.Values.Cluster.Listen)
 
+	// A member that an interrupted command has just started learns its boundary only from the leader. Until then, it must not
+	// pass for one of another installation, because the remedy for that deletes its data.
+	knowsBoundary := func() bool { return h.status.Boundary.ID != "" }
+	if isMember && !knowsBoundary() {
+		if err := h.awaitStatus("the other members have reached this host", knowsBoundary); err != nil {
+			return err
+		}
+	}
+
 	switch {
 	case isMember && h.status.Boundary.ID != invited.Boundary:
 		return errors.New("this host belongs to another installation than the token; check both, or " + beginAgain)
