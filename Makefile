@@ -145,7 +145,7 @@ dovecot24: | $(DOVECOT24)
 # Damages, kills and fails over two Dovecots at random while users work. Each kind of fault happens once, with Maildir and
 # mdbox, and with Dovecot 2.3 and 2.4. Requires root.
 PAIRSEED ?= $(shell date +%s)
-PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m ./e2e
+PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 2h ./e2e -scenario-time 1h
 
 pair: | $(DOVECOT24)
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14
@@ -153,7 +153,7 @@ pair: | $(DOVECOT24)
 
 # Shares the kinds of faults between the two formats.
 pair-ci:
-	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED)
+	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m ./e2e -run TestPairUnder -pair-seed $(PAIRSEED)
 
 # Lets users and administrators do 5,000 things without a fault, a quarter with each format and version of Dovecot. Requires root.
 routine: | $(DOVECOT24)

@@ -8,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -24,6 +25,8 @@ import (
 var exe string
 
 func TestMain(m *testing.M) {
+	flag.DurationVar(&scenarioTime, "scenario-time", scenarioTime, "`time` after which a scenario fails")
+
 	dir, err := os.MkdirTemp("", "mailraft-e2e-")
 	if err != nil {
 		panic(err)
@@ -47,7 +50,7 @@ type boundary struct {
 }
 
 // scenarioTime limits how long a scenario may run. It is much longer than any scenario needs, so that
-// tests do not fail on a slow machine.
+// tests do not fail on a slow machine. A run with more faults or actions than usual raises it with -scenario-time.
 var scenarioTime = 12 * time.Minute
 
 // startBoundary runs three members. They stop when the test ends, at the latest after scenarioTime.
