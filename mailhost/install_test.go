@@ -65,8 +65,7 @@ func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
 	for known, isRefused := range map[string]bool{"ours": false, "another": true} {
 		t.Run(known, func(t *testing.T) {
 			t.Parallel()
-			h := &host{ctx: t.Context(), member: &config.Draft{}}
-			h.Screen, h.Member = io.Discard, serveBoundaryIDs(t, "", known)
+			h := newStartingHost(t, api.Status{}, api.Status{Boundary: api.BoundaryInfo{ID: known}})
 
 			if err := h.checkMember(invitation{Boundary: "ours"}, "10.0.0.1"); (err != nil) != isRefused {
 				t.Errorf("the obstacle is %v; want one: %t", err, isRefused)
@@ -75,21 +74,37 @@ func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
 	}
 }
 
-// serveBoundaryIDs returns the client of a member whose status first has one boundary, and from then on another.
-func serveBoundaryIDs(t *testing.T, first, later string) *api.Client {
+func TestRepeatedReplacementWaitsUntilItsMemberMissesTheLostOne(t *testing.T) {
+	statusWith := func(state api.MemberState) api.Status {
+		return api.Status{Members: []api.MemberInfo{{Name: "mbx1", State: state}}}
+	}
+	h := newStartingHost(t, statusWith(api.MemberUp), statusWith(api.MemberDown))
+	if err := h.readStatus(); err != nil {
+		t.Fatal(err)
+	}
+
+	if lost, err := h.observeOtherServer(); err != nil || lost.IsRunning() {
+		t.Errorf("the lost member is %s, %v; want it down", lost.State, err)
+	}
+}
+
+// newStartingHost returns a host whose member first answers with one status, and from then on with another.
+func newStartingHost(t *testing.T, first, later api.Status) *host {
 	var hasAnswered atomic.Bool
 	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		id := first
+		status := first
 		if hasAnswered.Swap(true) {
-			id = later
+			status = later
 		}
-		_ = json.NewEncoder(w).Encode(api.Status{Boundary: api.BoundaryInfo{ID: id}}) // the client reports a failure
+		_ = json.NewEncoder(w).Encode(status) // the client reports a failure
 	}))
 	t.Cleanup(member.Close)
 
-	return api.NewRemoteClient([]string{member.Listener.Addr().String()}, func(ctx context.Context, addr string) (net.Conn, error) {
+	dial := func(ctx context.Context, addr string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", addr)
-	})
+	}
+	client := api.NewRemoteClient([]string{member.Listener.Addr().String()}, dial)
+	return &host{Options: Options{Screen: io.Discard, Member: client}, ctx: t.Context(), member: &config.Draft{}}
 }
 
 func TestPartOfATokenIsRefused(t *testing.T) {

@@ -30,11 +30,11 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 
-	h.findSavedPair()
-	lost, err := h.findOtherServer()
+	lost, err := h.observeOtherServer()
 	if err != nil {
 		return err
 	}
+	h.findSavedPair()
 	if err := listObstacles(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
 		return err
 	}
@@ -72,6 +72,21 @@ On the new server, run "mailraft host join", and paste this token. Keep it secre
 %s
 `, addr, invited)
 	return nil
+}
+
+// observeOtherServer returns the member on the other server, once the status shows that it is down, or that it is heard.
+// An interrupted command may have restarted our member, which then takes a dead one for running during its first seconds.
+func (h *host) observeOtherServer() (api.MemberInfo, error) {
+	isKnown := func() bool {
+		other, err := h.findOtherServer()
+		return err != nil || !other.IsRunning() || other.Reach == api.ReachHeard
+	}
+	if !isKnown() {
+		if err := h.awaitStatus("the status shows whether the other server runs", isKnown); err != nil {
+			return api.MemberInfo{}, err
+		}
+	}
+	return h.findOtherServer()
 }
 
 // findOtherServer returns the member on the other server.
