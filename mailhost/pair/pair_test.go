@@ -281,3 +281,25 @@ func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 		t.Errorf("the rounds %v have no report; want rounds 2 to 4", omitted)
 	}
 }
+
+func TestFirstCopyOfANewUserRaisesNoAlarmAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(2)
+		newUser := jobs[1]
+		delete(p.jobs, newUser.account.user)
+		p.notePassingFailure(playRounds(t, p, jobs[:1], testRound, findEqual))
+
+		p.jobs[newUser.account.user] = newUser
+		copySlowly := func(a *account, ctx context.Context) error {
+			time.Sleep(2 * passingTime)
+			return findEqual(a, ctx)
+		}
+		if r := playRounds(t, p, jobs, testRound, copySlowly); !p.notePassingFailure(r) {
+			t.Errorf("the first round reports the exceptions %+v", r.Exceptions)
+		}
+		if r := playRounds(t, p, jobs, passingTime, copySlowly); p.notePassingFailure(r) {
+			t.Error("a mailbox that stays behind is not reported")
+		}
+		p.running.Wait()
+	})
+}

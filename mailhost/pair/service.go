@@ -261,7 +261,9 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 // notePassingFailure reports whether a round has a failure that may pass by itself, and so needs no report yet. Without a
 // report, the boundary only keeps an earlier time. Damage cannot wait, because it makes that time wrong.
 func (p *Pair) notePassingFailure(r Result) bool {
-	hasFailed := r.Err != nil || len(r.Failed) > 0
+	// An exception warns like a failure. The mailbox of a new user is one until its first job has ended.
+	needsRepair := slices.ContainsFunc(r.Exceptions, func(e Exception) bool { return !e.IsDisabled })
+	hasFailed := r.Err != nil || len(r.Failed) > 0 || needsRepair
 	if hasFailed && p.wasClean {
 		p.failingSince = r.madeAt
 	}
