@@ -126,6 +126,10 @@ func TestRepliesComeFromTheTable(t *testing.T) {
 // the state machine in testdata/fsm, or named in a test. Replies that a dialogue lets the
 // queue return do not count.
 func TestRepliesAreTested(t *testing.T) {
+	if testing.Short() {
+		t.Skip("reads the whole source")
+	}
+
 	tested := map[*reply.Entry]bool{}
 	findTestedReplies(t, tested)
 	named := map[string]bool{}

@@ -9,6 +9,10 @@ import (
 
 // Whatever happens to the queues, TakeScheduled names each new attempt of its member.
 func TestScheduledAttemptsAreAnnounced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	type attempt struct {
 		to mail.QueueKey
 		tables.Waiting

@@ -151,6 +151,10 @@ func (c *cutter) Write(p []byte) (int, error) {
 // A TLS connection ends after any byte of its records, even inside the close_notify
 // alert. This must not be taken for the end of a message.
 func TestCutInsideRecords(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	const text = "MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n"
 	for _, how := range []string{"tls", "starttls", "proxytls"} {
 		q := &queue{}

@@ -99,6 +99,10 @@ func TestRecipientLimit(t *testing.T) {
 // The memory of recipients is counted, and the count is close to the real use. If the
 // limit is exceeded, a message can still have a hundred recipients.
 func TestMemoryOfRecipients(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	const sessions, recipients = 10, 1000
 	s, addr := start(t, testConfig(&queue{}))
 	peers := make([]*peer, sessions)

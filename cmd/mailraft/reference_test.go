@@ -216,6 +216,10 @@ const stateHeader = "mailraft state 1" // first line of a snapshot, and not a co
 // Every command line in documents and in the messages of the program works as it is printed. A
 // document may also mention a command by its name only.
 func TestSuggestedCommandsExist(t *testing.T) {
+	if testing.Short() {
+		t.Skip("reads the whole source")
+	}
+
 	t.Chdir(t.TempDir())
 	t.Setenv("MAILRAFT_SOCKET", filepath.Join(t.TempDir(), "no.sock"))
 	found := 0

@@ -26,14 +26,14 @@ import (
 // what a fault has destroyed. audit_test.go has the promises that it checks.
 
 var (
-	historyCount = flag.Uint64("histories", 2000, "`number` of random histories; -short runs a twentieth")
+	historyCount = flag.Uint64("histories", 2000, "`number` of random histories; -short runs a fiftieth")
 	firstHistory = flag.Uint64("first-history", 1, "`seed` of the first history")
 )
 
 func TestRandomHistoriesKeepThePromises(t *testing.T) {
 	count := *historyCount
 	if testing.Short() {
-		count /= 20
+		count /= 50
 	}
 
 	const parts, failuresMax = 4, 3

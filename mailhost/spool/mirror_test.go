@@ -117,6 +117,10 @@ func TestUnchangedFileIsSentOnce(t *testing.T) {
 }
 
 func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	cases := map[string]struct {
 		fail    func(a *server)
 		isTaken bool
@@ -341,6 +345,10 @@ func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
 }
 
 func TestLogsCountForTheRoom(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	withPair(t, func(t *testing.T, a, b *server) {
 		const disk = 1_000_000
 		b.limitDisk(disk)

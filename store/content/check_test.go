@@ -39,6 +39,10 @@ func runCheck(t *testing.T, fs vfs.FS) (contents, bads int) {
 }
 
 func TestCheckFindsEachFlippedBit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	contents := map[int]int{1: 500, 2: 3000, 3: 300 << 10, 4: 0, 5: 70}
 	segment, index, seg, idx := newSegmentFile(t, true, contents, []int{1, 2, 3, 4, 5})
 	fs := newCheckDir(t, segment, seg, index, idx)

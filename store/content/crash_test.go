@@ -245,6 +245,10 @@ func TestCrashEverywhere(t *testing.T) {
 // Each file operation of the script fails once, with or without effect. Then the process
 // crashes.
 func TestFailEverywhere(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for _, stored := range []bool{false, true} {
 		t.Run(fmt.Sprintf("stored=%v", stored), func(t *testing.T) {
 			for k := int64(0); ; k++ {

@@ -213,6 +213,10 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 // A flipped bit at any place may cost one content. It must be reported, and no wrong bytes
 // may be returned.
 func TestFlippedBits(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	contents := map[int]int{1: 500, 2: 300 << 10, 3: 200, 4: 4000, 5: 0, 6: 77}
 	order := []int{1, 2, 3, 4, 5, 6}
 	for _, sealed := range []bool{false, true} {

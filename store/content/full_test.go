@@ -32,6 +32,10 @@ func TestCreateFailsBelowSpaceMin(t *testing.T) {
 // acknowledged may be missing. When there is space again, the store must accept new
 // contents.
 func TestFullDisk(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for room := int64(0); room < 1500<<10; room += 17011 {
 		mem := vfs.NewCrashableMem()
 		fs := newFaultyFS(mem)
