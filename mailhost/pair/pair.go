@@ -64,8 +64,8 @@ type Pair struct {
 	looksAtFiles         bool         // otherwise no mailbox has fingerprints
 	closedUntil          [2]time.Time // until when each server keeps users out
 	filled               filledServers
-	wasClean             bool      // the last round had no failure
-	failingSince         time.Time // the end of the last round that has failed after a clean one
+	wasClean             bool      // the last round had no failure, and no exception that needs repair
+	failingSince         time.Time // the end of the first round after the last clean one
 	running              sync.WaitGroup
 	pending              [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
 	ended                chan ending

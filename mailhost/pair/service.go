@@ -54,8 +54,8 @@ const (
 	rolesInterval = time.Second
 	// warningInterval limits the log lines about rounds that fail as a whole.
 	warningInterval = time.Minute
-	// passingTime is how long rounds may fail without a report. A reload of Dovecot ends the agent and our connections within
-	// seconds, and a new certificate reloads both servers.
+	// passingTime is how long rounds may fail, or have exceptions, without a report. A reload of Dovecot ends the agent and our
+	// connections within seconds, a new certificate reloads both servers, and the first copy of a new user takes a moment.
 	passingTime = 15 * time.Second
 	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
 	closedTime = 2 * time.Minute
