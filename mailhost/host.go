@@ -154,6 +154,9 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	if err != nil {
 		return err
 	}
+	if err := h.awaitRestart(); err != nil {
+		return err
+	}
 
 	err = h.readStatus()
 	if err != nil && h.member.Values.Name == "" {

@@ -187,6 +187,9 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+	if err := h.awaitRestart(); err != nil {
+		return err
+	}
 	obstacles := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
 
 	if boundary.IsWitnessToken(invited.Token) {
@@ -431,4 +434,17 @@ func (h *host) isConnected() bool {
 func (h *host) runsMember() bool {
 	pid, _ := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=MainPID", config.ServiceName)
 	return strings.TrimSpace(pid) != "0"
+}
+
+// awaitRestart waits while systemd starts or stops the member of this host. systemd goes on with that after a command was
+// interrupted, and the repeated command must not take the member for a stopped one.
+func (h *host) awaitRestart() error {
+	hasNoJob := func() (bool, error) {
+		job, err := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=Job", config.ServiceName)
+		return strings.TrimSpace(job) == "", err
+	}
+	if isDone, err := hasNoJob(); isDone || err != nil {
+		return err
+	}
+	return h.await("systemd has started or stopped "+config.ServiceName, hasNoJob)
 }
