@@ -137,7 +137,10 @@ func (d syncPeer) listState(user string) (lines []string) {
 		// A deleted parent of folders has no status, and the service may be changing the mailbox. Other errors leave a difference.
 		out, _ := d.command(slices.Concat([]string{"doveadm", "-c", d.config(), "-f", "tab"}, args)...).Output()
 		for line := range strings.Lines(strings.ReplaceAll(string(out), `\Recent`, "")) {
-			lines = append(lines, strings.Join(strings.Fields(line), " "))
+			// The last column can have the flags. Each server lists keywords in the order in which its folder first had them.
+			last := strings.LastIndexByte(line, '\t') + 1
+			words := append(strings.Fields(line[:last]), slices.Sorted(strings.FieldsSeq(line[last:]))...)
+			lines = append(lines, strings.Join(words, " "))
 		}
 	}
 	slices.Sort(lines)
