@@ -137,6 +137,23 @@ func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
 	a.expectVisible(append([]string{"1 Team"}, all...)...)
 }
 
+// If only the indexes are left, Dovecot 2.4 stores mail in the former folders, but does not list them.
+func TestDovecotSyncRecoversFoldersWhoseIndexesHaveSurvived(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox", hasOwnIndex: true})
+	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+
+	runCommand(t, "rm", "-r", a.home("ann"))
+	a.doveadm("", "force-resync", "-u", "ann", "INBOX")
+	a.save("INBOX", 2, firstDelivery, "\ntext\n")
+	a.expectStop(b)
+
+	a.decideWithService(b, "recover", "ann")
+	a.expectVisible("1 Work", "2 INBOX")
+	b.expectVisible("1 Work", "2 INBOX")
+}
+
 // More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.
 func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 	t.Parallel()

@@ -90,6 +90,11 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 		return a.scheduleRefill(SetBack)
 	}
 
+	// New mail arrives in the inbox, and must be seen even if no mail returns to it.
+	if endsStop {
+		a.reviveFolder(ctx, "INBOX")
+	}
+
 	result := answer{ID: pending.ID}
 	switch wanted {
 	case recoverMissing:
