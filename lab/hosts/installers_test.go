@@ -251,7 +251,8 @@ func (s *installedSite) takeFilterPort(host string) {
 		coproc `+asWebmail+`perl -MIO::Socket -e '$| = 1; $s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:10025", Listen => 5,
 			ReuseAddr => 1) or die; print "ready\n"; <STDIN>'
 		read ready <&${COPROC[0]} && mailraft host protect && `+asWebmail+knock("127.0.0.1")+`
-		echo >&${COPROC[1]}; wait; systemctl start spampd`)
+		echo >&${COPROC[1]}; wait; systemctl start spampd
+		timeout 120 sh -c 'until ss -ltnH sport = :10025 | grep -q .; do sleep 1; done'`) // Postfix would defer mail for minutes
 
 	if !strings.Contains(out, "--consent filter-www-data") {
 		s.t.Errorf("the command does not name the user that has the port of the filter:\n%s", out)
