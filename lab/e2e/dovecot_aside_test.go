@@ -137,21 +137,60 @@ func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
 	a.expectVisible(append([]string{"1 Team"}, all...)...)
 }
 
-// If only the indexes are left, Dovecot 2.4 stores mail in the former folders, but does not list them.
-func TestDovecotSyncRecoversFoldersWhoseIndexesHaveSurvived(t *testing.T) {
-	t.Parallel()
-	a, b := startSyncPair(t, dovecotSite{format: "mdbox", hasOwnIndex: true})
+// stopWithSurvivingIndexes returns a pair whose active server has lost the files of an mdbox, but not its indexes. Dovecot 2.4 then
+// stores mail in the former folders, but does not list them. The lost message is "1 Work", and "2 INBOX" has come since.
+func stopWithSurvivingIndexes(t *testing.T) (a, b syncPeer) {
+	t.Helper()
+	a, b = startSyncPair(t, dovecotSite{format: "mdbox", hasOwnIndex: true})
 	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.imap("CREATE Empty", "CREATE Deleted")
 	a.mustSync(b)
+	a.imap("DELETE Deleted")
 
-	runCommand(t, "rm", "-r", a.home("ann"))
+	runCommand(t, "mv", a.home("ann"), a.dir+"/lost") // rm would race with the end of the session
 	a.doveadm("", "force-resync", "-u", "ann", "INBOX")
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
 	a.expectStop(b)
+	return a, b
+}
+
+func TestDovecotSyncRecoversFoldersWhoseIndexesHaveSurvived(t *testing.T) {
+	t.Parallel()
+	a, b := stopWithSurvivingIndexes(t)
 
 	a.decideWithService(b, "recover", "ann")
 	a.expectVisible("1 Work", "2 INBOX")
 	b.expectVisible("1 Work", "2 INBOX")
+}
+
+func TestDovecotSyncRecoversAnAcceptedLossWhoseIndexesHaveSurvived(t *testing.T) {
+	t.Parallel()
+	a, b := stopWithSurvivingIndexes(t)
+
+	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	b.expectVisible("2 INBOX")
+
+	a.decideWithService(b, "recover", "--accepted", "ann")
+	a.expectVisible("1 Work", "2 INBOX")
+	b.expectVisible("1 Work", "2 INBOX")
+}
+
+func TestDovecotSyncShowsNewMailInFoldersWhoseIndexesHaveSurvived(t *testing.T) {
+	t.Parallel()
+	a, b := stopWithSurvivingIndexes(t)
+	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+
+	// File one message into each former folder as Sieve does: without creating it, and into the inbox if Dovecot refuses.
+	for i, folder := range []string{"Empty", "Deleted"} {
+		save := a.command("doveadm", "-c", a.config(), "save", "-u", "ann", "-m", folder)
+		save.Stdin = strings.NewReader(fmt.Sprintf("Subject: %d\n\ntext\n", 3+i))
+		if save.Run() != nil {
+			a.save("INBOX", 3+i, "", "\ntext\n")
+		}
+	}
+
+	a.mustSync(b)
+	b.expectVisible("2 INBOX", byVersion("3 INBOX", "3 Empty"), "4 INBOX")
 }
 
 // More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.

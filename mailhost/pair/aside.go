@@ -122,6 +122,11 @@ func (a *account) restoreAside(ctx context.Context, prefix string) (count int, e
 	if err != nil || len(kept) == 0 {
 		return 0, err
 	}
+
+	// An index can list a message whose file is lost. Its kept copy would then be destroyed without having returned.
+	if err := a.dropLostEntries(ctx); err != nil {
+		return 0, err
+	}
 	now, err := a.readFolders(ctx)
 	if err != nil {
 		return 0, err

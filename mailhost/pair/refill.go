@@ -127,23 +127,13 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 // copyMissing copies the mail that only the passive server has to the active one. It returns the number of messages, and
 // the status of the folders afterwards.
 func (a *account) copyMissing(ctx context.Context) (count int, f folders, err error) {
-	// A revived folder still lists its lost mail, and Dovecot would join these entries to our copies, so that the user had each
-	// message twice. It drops them when the next comparison opens the files. So the folders are revived before that.
-	missing, f, err := a.findMissing(ctx)
-	if err != nil {
-		return 0, f, err
-	}
-	nameTarget := func(m message) string { return a.nameOrigin(m, f) }
-	for target := range missing.sortInto(nameTarget) {
-		a.reviveFolder(ctx, target)
-	}
-
 	for range syncAttempts {
+		var missing copies
 		if missing, f, err = a.findMissing(ctx); err != nil || len(missing) == 0 {
 			return count, f, err
 		}
 
-		if err := a.returnMail(ctx, missing, nameTarget); err != nil {
+		if err := a.returnMail(ctx, missing, func(m message) string { return a.nameOrigin(m, f) }); err != nil {
 			return count, f, err
 		}
 		count += len(missing)
@@ -173,11 +163,18 @@ func (a *account) returnMail(ctx context.Context, messages copies, nameTarget fu
 	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
 	isOnActive := func(m message) bool { return m.side == a.active }
 
+	// A target can have an old index, whose entries would double our copies (revive.go).
+	for target := range messages.sortInto(nameTarget) {
+		a.reviveFolder(ctx, target)
+	}
+	if err := a.dropLostEntries(ctx); err != nil {
+		return err
+	}
+
 	for target, some := range messages.sortInto(nameTarget) {
 		if err := a.confirmRoles(ctx); err != nil {
 			return err
 		}
-		a.reviveFolder(ctx, target)
 
 		// The copies get new UIDs, which must be above all that the other server has used.
 		if _, err := a.runScript(ctx, a.active, "claim"); err != nil {
@@ -194,13 +191,6 @@ func (a *account) returnMail(ctx context.Context, messages copies, nameTarget fu
 		}
 	}
 	return nil
-}
-
-// reviveFolder makes sure that the active server lists a folder. If the disk with the mail is lost and the indexes are left,
-// Dovecot 2.4 still stores mail in a former folder of an mdbox, but neither the user nor we would see it. An attempt to create the
-// folder restores its directory, although Dovecot answers that it exists.
-func (a *account) reviveFolder(ctx context.Context, folder string) {
-	_ = a.run(ctx, a.active, "mailbox create", "--", folder) // that answer cannot be told from the usual one
 }
 
 // carrierName begins the name of each temporary folder of carryOver.

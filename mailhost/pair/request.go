@@ -90,9 +90,9 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 		return a.scheduleRefill(SetBack)
 	}
 
-	// New mail arrives in the inbox, and must be seen even if no mail returns to it.
+	// New mail must be seen in all folders, even if no mail returns to them.
 	if endsStop {
-		a.reviveFolder(ctx, "INBOX")
+		a.reviveUnlistedFolders(ctx)
 	}
 
 	result := answer{ID: pending.ID}

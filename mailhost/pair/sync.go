@@ -403,27 +403,28 @@ func (a *account) isReadingDue() bool {
 	return a.began.Sub(a.ReadAt) > 24*time.Hour-checkInterval
 }
 
-// openAllMessages makes Dovecot notice lost files. It then repairs its index, so that the counters show the loss.
+// openAllMessages makes both servers notice lost files. They then repair their indexes, so that the counters show the loss.
 func (a *account) openAllMessages(ctx context.Context) (err error) {
-	var commands []doveadm.Command
-	if a.pair.Format == "maildir" { // it is enough that Dovecot reads the directories
-		commands = append(commands, doveadm.Command{IsScript: true, Args: []string{"rescan", a.user}})
-	} else {
-		for _, pattern := range a.pair.Patterns {
-			args := []string{"hdr", "mailbox", pattern}
-			commands = append(commands, doveadm.Command{Name: "fetch", User: a.user, Args: args, DropsOutput: true})
-		}
-	}
-
 	for _, s := range bothSides {
-		for _, command := range commands {
-			_, failure := a.pair.servers.execute(ctx, s, command)
-			err = errors.Join(err, failure)
-		}
+		err = errors.Join(err, a.openMessages(ctx, s))
 	}
 
 	if err == nil {
 		a.ReadAt = a.began
+	}
+	return err
+}
+
+// openMessages makes one server look for the file of each message.
+func (a *account) openMessages(ctx context.Context, s side) (err error) {
+	if a.pair.Format == "maildir" { // it is enough that Dovecot reads the directories
+		_, err = a.runScript(ctx, s, "rescan")
+		return err
+	}
+
+	for _, pattern := range a.pair.Patterns {
+		_, failure := a.execute(ctx, s, doveadm.Command{Name: "fetch", Args: []string{"hdr", "mailbox", pattern}, DropsOutput: true})
+		err = errors.Join(err, failure)
 	}
 	return err
 }

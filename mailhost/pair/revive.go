@@ -1,0 +1,50 @@
+package pair
+
+import (
+	"context"
+	"maps"
+)
+
+// The indexes of an mdbox can be on another disk than its mail, and outlive it. That leaves two traps for a recovery:
+//
+//   - Dovecot no longer lists the former folders, but 2.4 still stores new mail in them. Neither the user nor we would see that mail.
+//   - Once such a folder is listed again, its index still has entries for the lost mail. We would believe that the user has this
+//     mail. And if we copied it, Dovecot would join the entries to the copies, so that the user had each message twice.
+
+// reviveUnlistedFolders makes the active server list each former folder in which it still stores mail. It creates no folder that the
+// user has deleted, because Dovecot does not know the name of such a folder.
+func (a *account) reviveUnlistedFolders(ctx context.Context) {
+	now, _ := a.readFolders(ctx) // Dovecot fails once if it must repair an index; then each recorded folder is tried
+
+	former := status{}
+	maps.Copy(former, a.Folders[a.active])
+	maps.Copy(former, now[a.passive])
+
+	for _, name := range former.listNames() {
+		if _, isListed := now[a.active][name]; isListed {
+			continue
+		}
+
+		// If the answer is an error, an empty folder too many does less harm than hidden mail.
+		byName, err := a.readStatus(ctx, a.active, name)
+		if len(byName) > 0 || err != nil {
+			a.reviveFolder(ctx, name)
+		}
+	}
+}
+
+// reviveFolder creates a folder on the active server, or restores the directory of an unlisted one. It ignores the result, because
+// Dovecot answers "already exists" even if it has restored the directory.
+func (a *account) reviveFolder(ctx context.Context, folder string) {
+	_ = a.run(ctx, a.active, "mailbox create", "--", folder)
+}
+
+// dropLostEntries makes the active server remove the entries from its indexes whose mail is lost.
+func (a *account) dropLostEntries(ctx context.Context) (err error) {
+	for range syncAttempts { // Dovecot fails once if it must repair an index
+		if err = a.openMessages(ctx, a.active); err == nil {
+			break
+		}
+	}
+	return err
+}
