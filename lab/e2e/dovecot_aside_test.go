@@ -193,6 +193,24 @@ func TestDovecotSyncShowsNewMailInFoldersWhoseIndexesHaveSurvived(t *testing.T) 
 	b.expectVisible("2 INBOX", byVersion("3 INBOX", "3 Empty"), "4 INBOX")
 }
 
+func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "sdbox"})
+	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	os.RemoveAll(a.home("ann"))
+	a.save("INBOX", 2, firstDelivery, "\ntext\n")
+	a.expectStop(b)
+	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+
+	a.listVisible() // puts the headers into the cache, where Dovecot finds them without the file
+	runCommand(t, "find", a.home("ann"), "-name", "u.*", "-exec", "chmod", "0", "{}", "+")
+	service := a.startService(a.syncCommand(b))
+	a.mustDecide("recover", "--accepted", "ann")
+	service.kill()
+	a.expectVisible("1 Work", "2 INBOX")
+}
+
 // More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.
 func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 	t.Parallel()

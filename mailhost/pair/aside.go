@@ -124,9 +124,8 @@ func (a *account) restoreAside(ctx context.Context, prefix string) (count int, e
 	}
 
 	// An index can list a message whose file is lost. Its kept copy would then be destroyed without having returned.
-	if err := a.dropLostEntries(ctx); err != nil {
-		return 0, err
-	}
+	a.dropLostEntries(ctx)
+
 	now, err := a.readFolders(ctx)
 	if err != nil {
 		return 0, err

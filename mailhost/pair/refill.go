@@ -167,9 +167,7 @@ func (a *account) returnMail(ctx context.Context, messages copies, nameTarget fu
 	for target := range messages.sortInto(nameTarget) {
 		a.reviveFolder(ctx, target)
 	}
-	if err := a.dropLostEntries(ctx); err != nil {
-		return err
-	}
+	a.dropLostEntries(ctx)
 
 	for target, some := range messages.sortInto(nameTarget) {
 		if err := a.confirmRoles(ctx); err != nil {

@@ -92,7 +92,9 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 
 	// New mail must be seen in all folders, even if no mail returns to them.
 	if endsStop {
-		a.reviveUnlistedFolders(ctx)
+		if err := a.reviveUnlistedFolders(ctx); err != nil {
+			return a.refuseRequest(ctx, err)
+		}
 	}
 
 	result := answer{ID: pending.ID}

@@ -13,8 +13,16 @@ import (
 
 // reviveUnlistedFolders makes the active server list each former folder in which it still stores mail. It creates no folder that the
 // user has deleted, because Dovecot does not know the name of such a folder.
-func (a *account) reviveUnlistedFolders(ctx context.Context) {
-	now, _ := a.readFolders(ctx) // Dovecot fails once if it must repair an index; then each recorded folder is tried
+func (a *account) reviveUnlistedFolders(ctx context.Context) (err error) {
+	var now folders
+	for range syncAttempts { // Dovecot fails once if it must repair an index
+		if now, err = a.readFolders(ctx); err == nil {
+			break
+		}
+	}
+	if err != nil {
+		return err
+	}
 
 	former := status{}
 	maps.Copy(former, a.Folders[a.active])
@@ -27,10 +35,11 @@ func (a *account) reviveUnlistedFolders(ctx context.Context) {
 
 		// If the answer is an error, an empty folder too many does less harm than hidden mail.
 		byName, err := a.readStatus(ctx, a.active, name)
-		if len(byName) > 0 || err != nil {
+		if _, isKnown := byName[name]; isKnown || err != nil {
 			a.reviveFolder(ctx, name)
 		}
 	}
+	return nil
 }
 
 // reviveFolder creates a folder on the active server, or restores the directory of an unlisted one. It ignores the result, because
@@ -39,12 +48,12 @@ func (a *account) reviveFolder(ctx context.Context, folder string) {
 	_ = a.run(ctx, a.active, "mailbox create", "--", folder)
 }
 
-// dropLostEntries makes the active server remove the entries from its indexes whose mail is lost.
-func (a *account) dropLostEntries(ctx context.Context) (err error) {
-	for range syncAttempts { // Dovecot fails once if it must repair an index
-		if err = a.openMessages(ctx, a.active); err == nil {
-			break
+// dropLostEntries makes the active server remove the entries from its indexes whose mail is lost. Dovecot fails once if it must
+// repair an index. It always fails if a file is unreadable, but opens the others, and one such file must not prevent a recovery.
+func (a *account) dropLostEntries(ctx context.Context) {
+	for range syncAttempts {
+		if a.openMessages(ctx, a.active) == nil {
+			return
 		}
 	}
-	return err
 }
