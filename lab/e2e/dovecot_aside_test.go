@@ -203,12 +203,19 @@ func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
 	a.expectStop(b)
 	a.decideWithService(b, "accept", "--consent", "ann", "ann")
 
+	// The Safety Net sends the lost message again, and that file is lost too. Dovecot 2.3 cannot notice it beside an unreadable one.
+	a.save("INBOX", 1, secondDelivery, "\ntext\n")
+	a.mustSync(b)
 	a.listVisible() // puts the headers into the cache, where Dovecot finds them without the file
-	runCommand(t, "find", a.home("ann"), "-name", "u.*", "-exec", "chmod", "0", "{}", "+")
+	const damage = `rm $(grep -rlx --include 'u.*' 'Subject: 1' "$0"); chmod 0 $(find "$0" -name 'u.*')`
+	runCommand(t, "sh", "-ec", damage, a.home("ann"))
+
 	service := a.startService(a.syncCommand(b))
 	a.mustDecide("recover", "--accepted", "ann")
 	service.kill()
-	a.expectVisible("1 Work", "2 INBOX")
+	if got := a.doveadm("", "search", "-u", "ann", "mailbox", "Work", "body", "text"); strings.Count(got, "\n") != 1 {
+		t.Errorf("Work has %q, want one message", got)
+	}
 }
 
 // More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.

@@ -123,14 +123,15 @@ func (a *account) restoreAside(ctx context.Context, prefix string) (count int, e
 		return 0, err
 	}
 
-	// An index can list a message whose file is lost. Its kept copy would then be destroyed without having returned.
-	a.dropLostEntries(ctx)
-
-	now, err := a.readFolders(ctx)
-	if err != nil {
-		return 0, err
+	// An index can list a message whose file is lost. Its kept copy would then be destroyed without having returned. So no message
+	// counts as present unless Dovecot could open all files, even if the user then gets one twice.
+	var present copies
+	if a.dropLostEntries(ctx) {
+		if present, err = a.fetchOwn(ctx, []side{a.active}, messageFields); err != nil {
+			return 0, err
+		}
 	}
-	present, err := a.fetchOwn(ctx, []side{a.active}, messageFields)
+	now, err := a.readFolders(ctx)
 	if err != nil {
 		return 0, err
 	}

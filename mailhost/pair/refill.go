@@ -167,7 +167,7 @@ func (a *account) returnMail(ctx context.Context, messages copies, nameTarget fu
 	for target := range messages.sortInto(nameTarget) {
 		a.reviveFolder(ctx, target)
 	}
-	a.dropLostEntries(ctx)
+	a.dropLostEntries(ctx) // if it fails, a second copy does less harm than none
 
 	for target, some := range messages.sortInto(nameTarget) {
 		if err := a.confirmRoles(ctx); err != nil {

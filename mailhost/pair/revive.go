@@ -48,12 +48,13 @@ func (a *account) reviveFolder(ctx context.Context, folder string) {
 	_ = a.run(ctx, a.active, "mailbox create", "--", folder)
 }
 
-// dropLostEntries makes the active server remove the entries from its indexes whose mail is lost. Dovecot fails once if it must
-// repair an index. It always fails if a file is unreadable, but opens the others, and one such file must not prevent a recovery.
-func (a *account) dropLostEntries(ctx context.Context) {
-	for range syncAttempts {
+// dropLostEntries makes the active server remove the entries from its indexes whose mail is lost, and reports whether that has
+// succeeded. It does not if a file is unreadable. That is no error, because one such file must not prevent a recovery.
+func (a *account) dropLostEntries(ctx context.Context) bool {
+	for range syncAttempts { // Dovecot fails once if it must repair an index
 		if a.openMessages(ctx, a.active) == nil {
-			return
+			return true
 		}
 	}
+	return false
 }
