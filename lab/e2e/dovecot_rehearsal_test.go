@@ -129,6 +129,8 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 		"own scripts":               {script: program, settings: ownScripts},
 		"plugins with databases":    {settings: databases},
 		"shared and public folders": {settings: shared},
+		"user as its own master":    {settings: sharing, fields: "userdb_master_user=ann"},
+		"user named for the ACLs":   {settings: sharing, fields: "userdb_acl_user=ann"},
 		"LMTP without root":         {settings: "service lmtp {\n user = nobody\n group = nogroup\n}\n"},
 		"single server with mbox": {isSingle: true, settings: byVersion("mail_location = mbox:~/mail:INBOX=DIR/mail/spool/%u\n",
 			"mail_driver = mbox\nmail_path = %{home}/mail\nmail_inbox_path = DIR/mail/spool/%{user}\n")},

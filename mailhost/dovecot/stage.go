@@ -121,6 +121,7 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 		script, _, _ = strings.Cut(script, "/")
 		isOurs := script == "mailraft" || value == filepath.Join(s.Server().OwnDir(), "mailraft.sieve")
 		namesScriptOf23 := scriptName.MatchString(name) && value != ""
+		isDictionary := name == "mail_attribute_dict" || name == "acl_shared_dict"
 		_, isUserField := user[name]
 		changesRoot := name == "chroot" || name == "chdir"
 		isHarmless := !changesRoot && !strings.HasPrefix(name, "mail_plugins")
@@ -142,10 +143,13 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 			fields[section+"/active_path"], fields[section+"/bin_path"] = "", ""
 		case namesScriptOf23 && !isOurs:
 			fields[name] = standIn
-		case name == "mail_attribute_dict" && value != "": // mail_crypt may keep the keys of a user there
-			fields[name] = "file:" + root + "/attributes"
-		case name == "mail_chroot" || name == "acl_shared_dict":
+		case isDictionary && value != "":
+			// An empty value would not do: mail_crypt may keep the keys of a user there, and acl would log an error.
+			fields[name] = "file:" + filepath.Join(root, name)
+		case name == "mail_chroot":
 			fields[name] = ""
+		case name == "master_user" || name == "acl_user":
+			// These say whose rights apply. With the name of the real user, the made-up one would have none in its own mailbox.
 		case isUserField && isHarmless:
 			fields[name] = value
 		}
