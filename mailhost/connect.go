@@ -31,7 +31,7 @@ func (h *host) connect() error {
 		return h.endDryRun()
 	}
 	if err := h.changeServer(); err != nil {
-		return err
+		return fmt.Errorf("%w\nThe steps before this one stay in effect, and are safe to repeat", err)
 	}
 	if h.IsDryRun {
 		return h.endDryRun()

@@ -112,9 +112,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		err = o.startSyncService(ctx)
 	}
 	if err != nil {
-		err = plan.Undo(err)
-		_, _ = setup.Reload(ctx) // closes the ports; if it fails, they were never open
-		return err
+		return plan.RollBack(ctx, err)
 	}
 
 	if o.Secret == "" { // otherwise the caller closes the ports, and passes the secret on
@@ -296,7 +294,7 @@ func (o SetupOptions) enrollSyncService(ctx context.Context) error {
 		err = boundary.Enroll(ctx, dir, name, o.Sync.Member, token)
 	}
 	if err != nil {
-		return fmt.Errorf("get a certificate: %w; nothing was changed; run \"mailraft boundary token --role mailbox\" on a member, "+
+		return fmt.Errorf("get a certificate: %w; Dovecot is unchanged; run \"mailraft boundary token --role mailbox\" on a member, "+
 			"and this command again; if this host was set up before, first run: mailraft boundary client remove %s", err, name)
 	}
 

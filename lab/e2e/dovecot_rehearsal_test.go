@@ -195,6 +195,45 @@ func TestDovecotRehearsalsWaitForEachOtherAndCleanUpAfterAKill(t *testing.T) {
 	}
 }
 
+// The new settings are in effect during the rehearsal, so mail that a user deletes then goes to Expunged.
+func TestDovecotSetupCanBeRepeatedAfterItsSettingsWereInUse(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "", "", "")
+	d.save("INBOX", 1, "", "\ntext\n")
+
+	// The rehearsal runs chown. This one waits for Ann, and then fails.
+	d.runScript(`mkdir bin; printf '#!/bin/sh\ncd %s; : >begun; until [ -e deleted ]; do sleep 0.1; done; exit 1\n' "$PWD" >bin/chown`)
+	d.runScript("chmod 755 bin/chown")
+	failing := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp))
+	failing.Env = append(os.Environ(), "PATH="+d.dir+"/bin:"+os.Getenv("PATH"))
+	output := make(chan []byte, 1)
+	go func() {
+		out, _ := failing.CombinedOutput()
+		output <- out
+	}()
+
+	d.await("the rehearsal has begun", func() error { return os.Remove(d.dir + "/begun") })
+	d.awaitPort(d.lmtp)
+	d.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "EXPUNGE")
+	d.runScript(": >deleted")
+	if out := string(<-output); !strings.Contains(out, "users may see a folder Expunged") {
+		t.Fatalf("the failed setup does not say what it has left:\n%s", out)
+	}
+	d.awaitClosedPort(d.lmtp)
+
+	// If the mail had come an hour after the failure, Ann would have filed it there herself.
+	d.runScript(`marker=$(find . -name rolled-back); cp -p $marker time; touch -d '1 hour ago' $marker`)
+	if out, err := d.setUp(); err == nil || !strings.Contains(out, "ann has mail in a folder Expunged") {
+		t.Fatalf("want a refusal for later mail, got %v:\n%s", err, out)
+	}
+	d.runScript(`touch -r time $(find . -name rolled-back)`)
+
+	d.mustSetUp()
+	if d.doveadm("", "search", "-u", "ann", "mailbox", "Expunged") == "" {
+		t.Error("the deleted message is no longer kept")
+	}
+}
+
 func TestDovecotSetupAsksOnceForConsentToPublicFolders(t *testing.T) {
 	t.Parallel()
 	d := startForRehearsal(t, "", publicNamespace(), "")

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"mailraft/mailhost/doveadm"
 )
@@ -57,7 +58,13 @@ func (p *Plan) CheckExpungedUnused(ctx context.Context) error {
 		return nil
 	}
 
-	out, err := p.setup.Server().Doveadm(ctx, "-f", "flow", "fetch", "-A", "uid", "mailbox", p.folder)
+	// Skip the mail that users have deleted during a failed setup. They may have filed other mail there since.
+	query := []string{"-f", "flow", "fetch", "-A", "uid", "mailbox", p.folder}
+	if marker, err := os.Stat(p.rollbackMarker()); err == nil {
+		query = append(query, "savedsince", fmt.Sprint(marker.ModTime().Add(reloadGrace).Unix()))
+	}
+
+	out, err := p.setup.Server().Doveadm(ctx, query...)
 	// With -A, doveadm looks at all users, and begins each line with the name of the user.
 	if user, _, found := strings.Cut(string(out), " "); found {
 		return fmt.Errorf("%s has mail in a folder %s, which Dovecot would delete after %d days", user, p.folder, p.setup.KeepDeletedDays)
@@ -95,8 +102,28 @@ func (p *Plan) Undo(err error) error {
 	if failed != nil {
 		return fmt.Errorf("%w; the old files could not be restored: %w", err, failed)
 	}
-	return fmt.Errorf("%w; nothing was changed", err)
+	return fmt.Errorf("%w; Dovecot's files were restored", err)
 }
+
+// RollBack is Undo for settings that Dovecot has already loaded. The mail that users have deleted meanwhile stays in its folder.
+func (p *Plan) RollBack(ctx context.Context, err error) error {
+	err = p.Undo(err)
+
+	// Close our ports even if the command was interrupted, because the next run would find them in use.
+	_, _ = p.setup.Reload(context.WithoutCancel(ctx)) // if it fails, they were never open
+	if !p.startsExpunging {
+		return err
+	}
+
+	err = fmt.Errorf("%w, but users may see a folder %s with the mail that they have deleted meanwhile", err, p.folder)
+	return errors.Join(err, File{Path: p.rollbackMarker(), Mode: 0o644}.write(""))
+}
+
+// rollbackMarker returns the file whose time says when a first setup was last rolled back.
+func (p *Plan) rollbackMarker() string { return filepath.Join(p.setup.StateDir, "rolled-back") }
+
+// reloadGrace is how long Dovecot lets a busy session go on with the old settings after a reload, with a margin.
+const reloadGrace = 40 * time.Second
 
 // restoreCompiledScript lets the compiled Sieve script match the restored one.
 func (p *Plan) restoreCompiledScript() error {
