@@ -74,6 +74,36 @@ func TestDovecotSetupRefusesAPairWithSettingsThatWouldDefeatIt(t *testing.T) {
 	}
 }
 
+func TestDovecotSetupRefusesAPairWhoseMailboxesShareAHome(t *testing.T) {
+	t.Parallel()
+	byUser := byVersion("mail_location = maildir:~/%n\n", "mail_path = ~/%{user | username}\n")
+
+	for name, c := range map[string]struct {
+		settings  string
+		domains   int // each has one home, and two users
+		isRefused bool
+	}{
+		"a home for each domain":    {settings: byUser, domains: 20, isRefused: true},
+		"two names for one mailbox": {domains: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startForRehearsal(t, "", c.settings, "")
+			var users string
+			for i := range 2 * c.domains {
+				domain := fmt.Sprintf("d%d.test", i/2)
+				users += fmt.Sprintf("u%d@%s::65534:65534::%s::\n", i, domain, d.home(domain))
+			}
+			d.editFile("users", "ann:", users+"ann:")
+
+			out, err := d.setUp()
+			if (err != nil) != c.isRefused || strings.Contains(out, "but the same home") != c.isRefused {
+				t.Errorf("want a refusal: %v; got %v:\n%s", c.isRefused, err, out)
+			}
+		})
+	}
+}
+
 // The list breaks after the setup. Each round is a new process, as after a restart of the service.
 func TestDovecotCopyIsEmptyUntilTheListedUsersAreCopied(t *testing.T) {
 	t.Parallel()

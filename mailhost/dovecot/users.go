@@ -7,9 +7,11 @@ import (
 	"maps"
 	"os"
 	"os/user"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"mailraft/mailhost/doveadm"
@@ -58,7 +60,7 @@ func (a *additions) checkUserList(ctx context.Context) error {
 	if err != nil {
 		return a.explainUserList(err)
 	}
-	return errors.Join(a.checkSystemAccounts(users), a.checkSomeUsers(ctx, users))
+	return errors.Join(a.checkSystemAccounts(users), a.checkSomeUsers(ctx, users), a.checkHomes(ctx, users))
 }
 
 // The range of the uids of people on Debian, and on most other systems.
@@ -115,6 +117,45 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 			"Unless they are disabled, let the list have the names with which users log in.", denied[0])
 	}
 	return found.join()
+}
+
+// checkHomes returns an error if two users of a sample have the same home, but different mailboxes. The home has the mail that
+// is kept aside, and the marker of raised UIDs. Two names for one mailbox may share it.
+func (a *additions) checkHomes(ctx context.Context, users []string) error {
+	ask := func(args ...string) string {
+		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home, and the service reports other failures
+		return strings.TrimSpace(string(out))
+	}
+	findInbox := func(name string) string { return ask("mailbox", "path", "-u", name, "INBOX") }
+
+	owners := map[string]string{} // by home
+	for _, name := range sampleColleagues(users) {
+		home := ask("user", "-f", "home", "--", name)
+		if home == "" {
+			continue
+		}
+
+		home = filepath.Clean(home)
+		if other, isShared := owners[home]; isShared && findInbox(other) != findInbox(name) {
+			return fmt.Errorf("%s and %s have different mailboxes, but the same home %s, in which a pair would mix their mail; "+
+				"give each user a home of its own, in the user database or with mail_home, and keep the path of the mail", other, name, home)
+		}
+		owners[home] = name
+	}
+	return nil
+}
+
+// sampleColleagues returns SampleUsers, and for each another user of its domain, because a site may have one home for each domain.
+func sampleColleagues(users []string) []string {
+	sample := SampleUsers(users)
+	for _, name := range sample {
+		_, domain, _ := strings.Cut(name, "@")
+		isColleague := func(other string) bool { return strings.HasSuffix(other, "@"+domain) && !slices.Contains(sample, other) }
+		if i := slices.IndexFunc(users, isColleague); i >= 0 {
+			sample = append(sample, users[i])
+		}
+	}
+	return sample
 }
 
 // findNewFields returns the names that a pattern captures in the output of "doveadm user", unless isNamed has them. It adds them there.
