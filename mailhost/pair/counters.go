@@ -65,7 +65,9 @@ func (now status) isBehind(was status) bool {
 	for _, old := range was {
 		f, exists := present[old.GUID]
 		isUsedInbox := old.Name == "INBOX" && old.UIDNext > 1
-		hasFallen := f.UIDNext < old.UIDNext || f.HighestModSeq < old.HighestModSeq
+		// After a deletion, Dovecot 2.4 can report too low a HighestModSeq for Expunged. No user changes flags there.
+		hasLostChanges := f.HighestModSeq < old.HighestModSeq && !f.IsExpunged
+		hasFallen := f.UIDNext < old.UIDNext || hasLostChanges
 		switch {
 		case !exists && isUsedInbox: // a user can delete any other folder
 			return true

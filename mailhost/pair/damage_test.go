@@ -218,6 +218,20 @@ func TestCountersShowAServerThatWasSetBack(t *testing.T) {
 	}
 }
 
+func TestOnlyUIDsShowThatExpungedWasSetBack(t *testing.T) {
+	expunged := func(next, modSeq number) status {
+		return status{"Expunged": {Name: "Expunged", GUID: "1", IsExpunged: true, UIDNext: next, HighestModSeq: modSeq}}
+	}
+	was := expunged(5, 5<<32)
+
+	if expunged(6, 3).isBehind(was) {
+		t.Error("what Dovecot 2.4 reports after a deletion counts as damage")
+	}
+	if !expunged(4, 3).isBehind(was) {
+		t.Error("an older state is not noticed")
+	}
+}
+
 func TestConflictIsOneUIDForTwoMessages(t *testing.T) {
 	onActive := parseMailbox(local, "INBOX/1=x INBOX/2=y")
 	if hasConflict(append(parseMailbox(peer, "INBOX/1=x"), onActive...)) {
