@@ -65,6 +65,22 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 	}
 }
 
+// Dovecot looks up each group of a user in the table of shares, and logs an error if an SQL table has no place for groups.
+func TestDovecotLocksWithoutGivingUsersAGroup(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "", "mail_debug = yes\ndebug_log_path = DIR/debug\n", "")
+	d.setUpAndRestart()
+
+	if err := d.tryToSelect("Expunged"); err == nil {
+		t.Error("Ann can open Expunged")
+	}
+	d.imap(`LIST "" *`)
+	d.await("Dovecot has logged its ACLs", func() error { return d.command("grep", "imap.*acl username", d.dir+"/debug").Run() })
+	if found := d.runScript("grep 'group added' debug || :"); found != "" {
+		t.Errorf("Dovecot has logged:\n%s", found)
+	}
+}
+
 // startedDuringReload matches the two lines that Dovecot logs if a process starts while the socket for the settings is replaced.
 var startedDuringReload = regexp.MustCompile(`Fatal: Error reading configuration: .*/run/config.*|error 89 \(Fatal failure\)`)
 
