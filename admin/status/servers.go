@@ -414,11 +414,19 @@ func (j *judgement) judgeFailoverReadiness(failover api.StatusAnswer) {
 		key:      fault,
 		text:     fault + ": " + failover.Text,
 		headline: "Mail flows, but " + fault + ".",
-		remedies: []remedy{
-			advise("See whether a member is drained", "mailraft boundary members"),
-			advise("See the copies of the database", "mailraft database list"),
-		},
+		remedies: j.adviseForFailover(),
 	})
+}
+
+// adviseForFailover returns the remedies for those obstacles to a failover that are no problems of their own.
+func (j *judgement) adviseForFailover() (remedies []remedy) {
+	if j.Boundary.Tolerance == 0 {
+		remedies = append(remedies, advise("See whether a member is drained", "mailraft boundary members"))
+	}
+	for _, s := range j.sites {
+		remedies = append(remedies, advise("See the copies, and the mailboxes that are behind", "mailraft database show", s.Name))
+	}
+	return remedies
 }
 
 // setConditions judges the parts of a server by its findings. srv.Findings has all that the server has reported, and srv.causes is

@@ -44,6 +44,10 @@ func failReplication(b *admintest.Boundary) {
 	b.ReportReplication(command.DatabaseChange{Failures: 1, Failed: []api.FailedMailbox{{Mailbox: "*", Error: "no answer"}}})
 }
 
+func leaveMailboxBehind(b *admintest.Boundary) {
+	b.ReportReplication(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1, Earliest: b.Now}})
+}
+
 func stopSecondMember(b *admintest.Boundary) {
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1})
 }
@@ -139,6 +143,10 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 		}, {
 			name: "the mailboxes are not copied", faults: []siteFault{silenceReplication},
 			health: "degraded", reason: "database DB1: the service mailraft-dovecot", remedy: " systemctl restart mailraft-dovecot",
+			readable: "Yes, on m1", failover: "Yes, but",
+		}, {
+			name: "a mailbox is behind", faults: []siteFault{leaveMailboxBehind},
+			health: "degraded", reason: "a failover may not work: Some or all mailboxes", remedy: " mailraft database show DB1",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "the second host is down", faults: []siteFault{silenceSecondServer, stopSecondMember, stopDovecot("b"), failReplication},
