@@ -2,8 +2,11 @@ package status
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
+
+	"mailraft/admin/api"
 )
 
 // Each member has its own configuration file, so an administrator easily forgets a change on one host. The members therefore
@@ -38,12 +41,37 @@ func (j *judgement) judgeSettings() {
 		}
 	}
 
+	// The last step of an installation makes the settings equal.
+	if m := j.findUnconnectedServer(lists["relay-networks"]); m != nil {
+		j.warn("the installation is not finished: "+m.Name+" is not connected", advise("Connect this server", connectHost).on(hostOf(m)))
+		return
+	}
+
 	for _, setting := range slices.Sorted(maps.Keys(values)) {
 		j.judgeValue(setting, values[setting])
 	}
 	for _, setting := range slices.Sorted(maps.Keys(lists)) {
 		j.judgeList(setting, lists[setting], compared)
 	}
+}
+
+// findUnconnectedServer returns the first server of a new site if only the second one is connected, or else nil. Such a site has
+// a witness and no database yet, and only the second server trusts the Postfix of the first.
+func (j *judgement) findUnconnectedServer(relayNetworks membersByValue) *api.MemberInfo {
+	hasWitness := slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.Witness })
+	if !hasWitness || len(j.Databases) > 0 {
+		return nil
+	}
+
+	for i, m := range j.Members {
+		addr, _ := netip.ParseAddrPort(m.Address) // the hosts of a site have IP addresses
+		trusting := relayNetworks[netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()).String()]
+		hasSettings := j.reports[m.ID].Settings.Values != nil
+		if hasSettings && len(trusting) == 1 && trusting[0] != m.Name {
+			return &j.Members[i]
+		}
+	}
+	return nil
 }
 
 // recordValue records that a member has a value for a setting.

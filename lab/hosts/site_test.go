@@ -160,6 +160,10 @@ func (s *site) followPage() {
 	s.play("host1", install[2])
 	s.token = s.lastToken
 	s.play("host1", install[3])
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", "host2", "--", "sh", "-c", "mailraft status | grep 'host1 is not connected'")
+		return err
+	})
 	s.play("host1", install[4])
 	if s.afterConnect != nil {
 		typed := s.commands
