@@ -45,10 +45,11 @@ func listInstallers(guide *page.Page) []installer {
 		{name: "ISPConfig", tryFeature: (*installedSite).updatePanel},
 		{name: "Modoboa", tryFeature: (*installedSite).checkLoginScript},
 		{
-			name: "iRedMail", obstacles: []string{"lda_mailbox_autocreate"}, tryFeature: (*installedSite).addDomain,
+			name: "iRedMail", obstacles: []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"}, tryFeature: (*installedSite).addDomain,
 			changes: []string{
 				"sed -i '/iif lo accept/a " + rule + "' /etc/nftables.conf && systemctl reload nftables",
-				"sed -i '/^protocol lmtp/a lda_mailbox_autocreate = yes' /etc/dovecot/local.conf && systemctl restart dovecot",
+				`sed -i '/^protocol lmtp/a lda_mailbox_autocreate = yes\nlda_mailbox_autosubscribe = yes' /etc/dovecot/local.conf` +
+					" && systemctl restart dovecot",
 			},
 		},
 		{

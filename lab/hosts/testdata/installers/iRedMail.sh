@@ -1,10 +1,36 @@
 # The row of each domain names a pipe to dovecot-lda, which files mail by the detail of its address. LMTP listens on loopback,
-# the shared namespace has no name, and the firewall drops all that it does not know.
-add_virtual_users '' 'acl mail_log notify'
+# each user is its own master user, the table of shares has no place for groups, and the firewall drops all that it does not know.
+add_virtual_users ", name as master_user, 'maildir:~/Maildir/' as mail" 'mailbox_alias acl mail_log notify'
+add_quota_policy reject_unlisted_recipient
 table transports "select transport from domains where name = '%s'"
 postconf -M 'dovecot/unix=dovecot unix - n n - - pipe flags=DRh user=vmail argv=/usr/lib/dovecot/deliver -f ${sender} -d ${user}@${domain} -m ${extension}'
 postconf -e transport_maps=proxy:sqlite:/etc/postfix/transports.cf virtual_transport=dovecot dovecot_destination_recipient_limit=1 \
-	'proxy_read_maps = $local_recipient_maps $transport_maps' smtpd_reject_unlisted_sender=yes enable_long_queue_ids=yes
+	'proxy_read_maps = $local_recipient_maps $transport_maps' smtpd_reject_unlisted_sender=yes enable_long_queue_ids=yes \
+	enable_original_recipient=no
+
+install -d -o dovecot /var/lib/shares
+sqlite3 /var/lib/shares/db 'create table to_user (owner, reader, value); create table to_all (owner, value)'
+chown dovecot /var/lib/shares/db
+cat >/etc/dovecot/shares.conf <<'END'
+connect = /var/lib/shares/db
+map {
+  pattern = shared/shared-boxes/user/$reader/$owner
+  table = to_user
+  value_field = value
+  fields {
+    reader = $reader
+    owner = $owner
+  }
+}
+map {
+  pattern = shared/shared-boxes/anyone/$owner
+  table = to_all
+  value_field = value
+  fields {
+    owner = $owner
+  }
+}
+END
 
 write_spam_rule /etc/dovecot/before.sieve
 echo 'boss:{PLAIN}secret' >/etc/dovecot/masters
@@ -26,12 +52,21 @@ service auth {
     user = vmail
   }
 }
+dict {
+  shares = sqlite:/etc/dovecot/shares.conf
+}
+service dict {
+  unix_listener dict {
+    user = vmail
+  }
+}
 service stats {
   unix_listener stats-writer {
     user = vmail
   }
 }
 service lmtp {
+  executable = lmtp -L
   user = vmail
   process_min_avail = 2
   inet_listener lmtp {
@@ -46,12 +81,15 @@ service managesieve-login {
 }
 namespace inbox {
   separator = /
+  mailbox Sent {
+    auto = subscribe
+  }
 }
-namespace {
+namespace shared {
   type = shared
   separator = /
   prefix = Shared/%%u/
-  location = maildir:%%h/Maildir:INDEX=~/Maildir/Shared/%%u
+  location = maildir:%%Lh/Maildir:INDEX=%%Lh/Maildir/Shared/%%u
   list = children
 }
 protocol imap {
@@ -60,13 +98,16 @@ protocol imap {
 protocol lda {
   mail_plugins = $mail_plugins sieve
   lda_mailbox_autocreate = yes
+  lda_mailbox_autosubscribe = yes
 }
 protocol lmtp {
   lmtp_save_to_detail_mailbox = yes
 }
 plugin {
   acl = vfile
-  acl_shared_dict = file:/var/vmail/shares
+  acl_shared_dict = proxy::shares
+  mailbox_alias_old = Sent
+  mailbox_alias_new = Sent Items
   sieve_before = /etc/dovecot/before.sieve
 }
 END
