@@ -1,7 +1,6 @@
 package api
 
 import (
-	"slices"
 	"strconv"
 
 	"mailraft/fsm/tables"
@@ -42,11 +41,6 @@ type Server struct {
 type Condition struct {
 	Value string `json:"value"` // ok, warn, no, or none if it is not known
 	Short string `json:"short"` // the condition in a few fixed words, such as "works" or "does not answer"
-}
-
-// Has reports whether the server has found a fault of one of these kinds.
-func (s *Server) Has(kinds ...FindingKind) bool {
-	return slices.ContainsFunc(s.Findings, func(f Finding) bool { return slices.Contains(kinds, f.Kind) })
 }
 
 // DescribeCopies says how much of the mail in the server's Postfix lacks a copy. It returns "" if no mail waits.
@@ -110,5 +104,6 @@ const (
 	FindingFirewallMissing     = tables.FindingFirewallMissing
 	FindingDiskLow             = tables.FindingDiskLow
 	FindingDiskUnusable        = tables.FindingDiskUnusable
+	FindingDiskMissing         = tables.FindingDiskMissing
 	FindingUncompared          = tables.FindingUncompared
 )

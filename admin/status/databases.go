@@ -220,7 +220,7 @@ func (j *judgement) isExplainedByServer(d *api.Database, c api.DatabaseCopy) boo
 		return false
 	case storesNothing(c):
 		// The host knows two causes for that: Dovecot cannot look up its users, or the disk is unusable.
-		return srv.Users == api.UsersFailed || srv.Has(api.FindingDiskUnusable)
+		return srv.Users == api.UsersFailed || srv.Has(api.FindingDiskUnusable, api.FindingDiskMissing)
 	case srv.Active && srv.isMemberAway:
 		// The status says that the member on this host is down, but not yet that the mail of the database waits.
 		return false

@@ -42,9 +42,11 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	}
 
 	// Mailboxes always wait while a new copy is filled for the first time, so that does not count as slow.
-	if r.Unfilled {
+	switch {
+	case isExplained:
+	case r.Unfilled:
 		j.reportUnfilledCopy(d, c)
-	} else if !isExplained {
+	default:
 		j.judgeReplicationSpeed(d, c)
 	}
 

@@ -148,6 +148,14 @@ var faults = map[api.FindingKind]fault{
 		text: "the disk with Dovecot's mailboxes stores nothing", part: diskPart, condition: failing("stores nothing"),
 		remedies: []remedy{inspectDisk, advise("If it has room, look for errors of the disk", "journalctl -k -p warning")},
 	},
+	api.FindingDiskMissing: {
+		text: "a disk with Dovecot's mailboxes is missing", part: diskPart, condition: failing("is missing"),
+		remedies: []remedy{
+			advise("Mount the disk", "mount -a && systemctl restart dovecot").
+				withEffect("The mail that this server has got meanwhile is sent again."),
+			advise("Only if you have given up the disk, let mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
+		},
+	},
 	api.FindingUncompared: {
 		text:     "its settings and users cannot be compared with the other server",
 		remedies: []remedy{advise("See why", "mailraft host compare")},
@@ -233,7 +241,7 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 		return srv.isMemberAway || lacksSettings
 
 	case findingUsersFail:
-		return lacksSettings || srv.Has(api.FindingDiskUnusable)
+		return lacksSettings || srv.Has(api.FindingDiskUnusable, api.FindingDiskMissing)
 
 	case api.FindingDovecotPort, api.FindingUserList:
 		return lacksSettings || srv.servesNoUser()
@@ -271,7 +279,7 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 
 // stopsReplication reports whether a known fault of the server keeps its mailboxes from being copied.
 func (srv *server) stopsReplication() bool {
-	return srv.servesNoUser() || srv.Has(api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable)
+	return srv.servesNoUser() || srv.Has(api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable, api.FindingDiskMissing)
 }
 
 // serverFaultStopsReplication reports whether a fault of a server is the reason why a database is not replicated.
@@ -339,7 +347,7 @@ func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 			p.mailAccess = j.answerReadable(s)
 		}
 
-	case findingDovecotDown, findingUsersFail, api.FindingDovecotSettings, api.FindingDiskUnusable:
+	case findingDovecotDown, findingUsersFail, api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing:
 		if srv.Active {
 			j.addEffectOnUsers(&p, s)
 		}

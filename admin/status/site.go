@@ -201,6 +201,8 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 		return answerNo(active.copy.Health.Since, "Dovecot "+on+" does not answer.")
 	case active.Users == api.UsersFailed:
 		return answerNo(unknownSince, "Dovecot "+on+" can serve no user.")
+	case active.Has(api.FindingDiskMissing):
+		return answerPartly("not all", unknownSince, "A disk "+on+" is missing, so some users see empty mailboxes.")
 	case active.Has(api.FindingDovecotPort):
 		return answerPartly("not on all ports", unknownSince, "Dovecot "+on+" does not answer on some or all of its ports.")
 	case len(proxies) == 0:
@@ -251,6 +253,8 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return passive.Name + " is down."
 	case passive.copy.IsDead():
 		return "Dovecot" + on + " " + faultOf(passive.copy) + "."
+	case passive.Has(api.FindingDiskMissing):
+		return "A disk with mailboxes" + on + " is missing."
 	case passive.Users == api.UsersFailed:
 		return "Dovecot" + on + " can serve no user."
 	case passive.Has(api.FindingUserList):

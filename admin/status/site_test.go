@@ -125,6 +125,14 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "m2: a certificate is not valid", remedy: "mx2.test systemctl reload postfix dovecot",
 			readable: "Yes, on m1", failover: "No",
 		}, {
+			name: "the active disk is missing", faults: []siteFault{failUsers("a", api.FindingDiskMissing), failReplication},
+			health: "critical", reason: "m1: a disk with Dovecot's mailboxes is missing", remedy: "mx1.test mount -a",
+			readable: "No", failover: "Yes, but",
+		}, {
+			name: "a small passive disk is missing", faults: []siteFault{find("b", api.FindingDiskMissing), failReplication},
+			health: "degraded", reason: "m2: a disk with Dovecot's mailboxes is missing", remedy: "mx2.test mount -a",
+			readable: "Yes, on m1", failover: "No",
+		}, {
 			name: "the passive disk is full", faults: []siteFault{find("b", api.FindingDiskUnusable), failReplication},
 			health: "degraded", reason: "m2: the disk with Dovecot's mailboxes", remedy: "mx2.test df -h",
 			readable: "Yes, on m1", failover: "No",

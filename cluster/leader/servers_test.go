@@ -2,6 +2,8 @@ package leader
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -114,5 +116,42 @@ func TestCopyThatServesNoUserIsLeftOnceAnHour(t *testing.T) {
 	reportUsers(b, "ssssss", "ffffff")
 	if refusal := failOver(b, "a"); refusal != nil {
 		t.Errorf("after an hour: %v", refusal)
+	}
+}
+
+func TestMailIsResubmittedWhenTheDiskOfTheActiveServerReturns(t *testing.T) {
+	// Each letter is a report, an hour after the last one: m for a missing disk, a digit for the id of a boot, and - for neither.
+	for _, tt := range []struct {
+		name, copy, reports string
+		wantHours           []int // the length of each request, without its slack
+	}{
+		{name: "the disk stays", copy: "a", reports: "111"},
+		{name: "it is still missing", copy: "a", reports: "1mm"},
+		{name: "it returns", copy: "a", reports: "11mm22", wantHours: []int{3}},
+		{name: "a boot may have mounted it late", copy: "a", reports: "1122", wantHours: []int{1}},
+		{name: "the mail gets a disk of its own", copy: "a", reports: "--11"},
+		{name: "it returns to the passive server", copy: "b", reports: "1mm2"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.NewSite(t)
+			for _, letter := range tt.reports {
+				report := api.ServerReport{BootID: strings.Trim(string(letter), "-m")}
+				if letter == 'm' {
+					report.Findings = []api.Finding{{Kind: api.FindingDiskMissing}}
+				}
+				b.Pass(time.Hour)
+				b.ReportServer(tt.copy, report)
+			}
+
+			v := b.View()
+			defer v.Close()
+			var hours []int
+			for r := range v.OpenRequests() {
+				hours = append(hours, int((r.End.Sub(r.Start) - v.Params().ReplicationSlack).Hours()))
+			}
+			if !slices.Equal(hours, tt.wantHours) {
+				t.Errorf("the requests cover %v hours, want %v", hours, tt.wantHours)
+			}
+		})
 	}
 }

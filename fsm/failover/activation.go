@@ -19,6 +19,9 @@ import (
 // The request begins at DataThrough, the time up to which the copy is known to have all mail, less two margins: the
 // lag, by which the copy is kept behind on purpose, and the slack, a safety margin for the replication.
 
+// activeManager names the part of the leader that fails over automatically, in place of an operator.
+const activeManager = "Active Manager"
+
 // Activate applies the command Activate. Answer.Text names the resubmit request, and
 // the time from which on mail is missing.
 func Activate(t *tables.Tx, c command.Activate) command.Answer {
@@ -84,7 +87,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 		Failover: c.Auto,
 	}
 	if c.Auto {
-		e.By = "Active Manager" // the part of the leader that fails over automatically
+		e.By = activeManager
 	}
 	t.AddEvent(e)
 

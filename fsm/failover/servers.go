@@ -40,12 +40,17 @@ func Server(t *tables.Tx, c command.ServerReport) command.Answer {
 		records = slices.Insert(records, i, tables.ServerRecord{Copy: reporting.Name, Addr: reporting.Addr})
 	}
 
-	r := &records[i]
+	last, r := records[i], &records[i]
 	hasGap := t.Now().Sub(r.Reported) > reportGapMax
 	if hasGap || r.Report.Users != c.Report.Users {
 		r.UsersSince = t.Now()
 	}
 	r.Member, r.Reported, r.Report = c.Member, t.Now(), c.Report.Shorten()
+
+	r.DiskMissingSince = 0
+	if r.Copy == d.Active {
+		r.DiskMissingSince = trackDisk(t, d, last, r.Report)
+	}
 	t.PutServers(d.Name, records)
 	return command.Changed
 }

@@ -55,6 +55,12 @@ func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 	return addRequest(t, r)
 }
 
+// AddDatabaseRequest stores a request that repeats the deliveries of an interval to the active copy of a database.
+func AddDatabaseRequest(t *tables.Tx, r tables.Request) {
+	r.Gaps = findGaps(t.Tables, r, t.Now())
+	addRequest(t, r)
+}
+
 // extend makes the request next cover the unsent mail of the request old, which begins at the time unsent.
 //
 // It also corrects the gaps of next. They were computed from the hold time, but old has kept (pinned) the mail that it

@@ -1,6 +1,10 @@
 package tables
 
-import "mailraft/internal/mail"
+import (
+	"slices"
+
+	"mailraft/internal/mail"
+)
 
 // A server is a host that has a member, a copy of a database, and the programs that users reach: Postfix, HAProxy and
 // Dovecot. Only a program on that host can try them all, so each server has a service that reports their faults. The
@@ -15,6 +19,8 @@ type ServerRecord struct {
 	Report   ServerReport  `cbor:"5,keyasint"`
 	// UsersSince is the time since which the server has reported the same value of Users without a gap.
 	UsersSince mail.Time `cbor:"6,keyasint,omitempty"`
+	// DiskMissingSince is set while the active server lacks a mail disk. It is the last time at which the disk was there.
+	DiskMissingSince mail.Time `cbor:"7,keyasint,omitempty"`
 }
 
 // ServerReport is what a server has found about its own programs. It has no passwords, and no values of settings.
@@ -32,6 +38,15 @@ type ServerReport struct {
 	// queued messages that have no copy on the other server; one that is younger than five seconds may not be counted
 	Uncopied    int  `cbor:"9,keyasint,omitempty" json:"uncopied,omitempty"`
 	IsMirrorOff bool `cbor:"10,keyasint,omitempty" json:"mirror_off,omitempty"` // an administrator has turned these copies off
+	// changes with each boot of a server whose mailboxes have a disk of their own; missing for other servers
+	BootID string `cbor:"11,keyasint,omitempty" json:"boot_id,omitempty"`
+	// with the finding disk-missing: when the vanished mailboxes were last complete; missing if that was at the last report
+	LostSince mail.Time `cbor:"12,keyasint,omitempty" json:"lost_since,omitzero"`
+}
+
+// Has reports whether the server has found a fault of one of these kinds.
+func (r ServerReport) Has(kinds ...FindingKind) bool {
+	return slices.ContainsFunc(r.Findings, func(f Finding) bool { return slices.Contains(kinds, f.Kind) })
 }
 
 // UserService says whether a Dovecot can serve users.
@@ -73,6 +88,7 @@ const (
 	FindingFirewallMissing     FindingKind = "firewall-missing"     // that table is missing, and cannot be loaded
 	FindingDiskLow             FindingKind = "disk-low"             // the disk with the mailboxes will soon be full
 	FindingDiskUnusable        FindingKind = "disk-unusable"        // that disk is full or read-only, or does not answer
+	FindingDiskMissing         FindingKind = "disk-missing"         // that disk is not mounted, or has lost most mailboxes
 	FindingUncompared          FindingKind = "uncompared"           // the other server does not answer, so the two cannot be compared
 )
 
@@ -92,7 +108,7 @@ const (
 // Shorten returns the report with no more text than the state keeps.
 func (r ServerReport) Shorten() ServerReport {
 	short := r
-	short.UsersError = Short(r.UsersError)
+	short.UsersError, short.BootID = Short(r.UsersError), Short(r.BootID)
 
 	short.Findings = nil
 	for _, f := range r.Findings[:min(len(r.Findings), FindingsMax)] {

@@ -38,6 +38,10 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
 		return nil // a check of the port, or a client with another secret, which reports that itself
 	}
 
+	stateDir, err := s.FindStateDir(ctx)
+	if err != nil {
+		return err
+	}
 	if s, err = s.KeepConnections(ctx); err != nil {
 		return err
 	}
@@ -60,25 +64,23 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
 	}()
 
 	server := rpc.NewServer()
-	_ = server.RegisterName("Agent", &agent{ctx: ctx, server: s, tunnel: t}) // fails only for a type without methods
+	methods := &agent{ctx: ctx, server: s, tunnel: t, surveyor: Surveyor{StateDir: stateDir}}
+	_ = server.RegisterName("Agent", methods) // fails only for a type without methods
 	server.ServeConn(commands)
 	return nil
 }
 
 // agent has the methods that net/rpc calls.
 type agent struct {
-	ctx       context.Context
-	server    Server
-	tunnel    tunnel
-	locations []Location // of the last call of Look
+	ctx      context.Context
+	server   Server
+	tunnel   tunnel
+	surveyor Surveyor
 }
 
-// Look takes the fingerprints of mailboxes. Without locations it uses the last ones, so that they rarely cross the network.
-func (a *agent) Look(locations []Location, found *[]Fingerprint) error {
-	if locations != nil {
-		a.locations = locations
-	}
-	*found = TakeFingerprints(a.locations)
+// Survey looks at the mailboxes and the disks of this host.
+func (a *agent) Survey(r SurveyRequest, found *Survey) error {
+	*found = a.surveyor.Survey(r)
 	return nil
 }
 
@@ -162,20 +164,21 @@ func (p *Peer) SyncFrom(ctx context.Context, local Server, command Command) ([]b
 	return p.runSync(ctx, local, command).unpack()
 }
 
-// TakeFingerprints looks at mailboxes of the other server.
-func (p *Peer) TakeFingerprints(ctx context.Context, locations []Location) (found []Fingerprint, err error) {
+// Survey looks at the mailboxes and the disks of the other server.
+func (p *Peer) Survey(ctx context.Context, r SurveyRequest) (found Survey, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
 
-	// The agent remembers the locations of the last call, and uses them again if it gets nil.
-	changed := locations
-	if slices.Equal(locations, p.locations) {
-		changed = nil
+	isKnown := slices.Equal(r.Locations, p.locations)
+	p.locations = r.Locations
+	if isKnown {
+		r.Locations = nil
 	}
-	p.locations = locations
 
-	err = p.call(ctx, "Look", changed, &found)
-	return found[:min(len(found), len(locations))], err
+	if err = p.call(ctx, "Survey", r, &found); err == nil && len(found.Fingerprints) != len(p.locations) {
+		err = fmt.Errorf("the peer has looked at %d of %d mailboxes", len(found.Fingerprints), len(p.locations))
+	}
+	return found, err
 }
 
 // Check returns an error unless the agent answers. An open connection proves nothing, because the other host may be dead.

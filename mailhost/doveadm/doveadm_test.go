@@ -10,7 +10,7 @@ func TestListIndexIsFoundInEachFormat(t *testing.T) {
 		"/index/ann/mailboxes/INBOX":                          "/index/ann",
 		"/srv/mailboxes/ann/mdbox/mailboxes/INBOX/dbox-Mails": "/srv/mailboxes/ann/mdbox",
 	} {
-		if got := (Location{Index: index}).findListDir(); got != want {
+		if got := trimInbox(index); got != want {
 			t.Errorf("%s: got %s, want %s", index, got, want)
 		}
 	}

@@ -25,6 +25,7 @@ const usualDelivery, longestDelivery = 10 * time.Second, 10 * time.Minute
 
 // Location says where a server keeps a mailbox.
 type Location struct {
+	User  string // only in a survey
 	Index string // the directory with the index of INBOX; empty if it is unknown
 	Mail  string // the directory with the messages of INBOX, which may be on another disk
 	Home  string // the directory with the marker
@@ -37,18 +38,18 @@ type Fingerprint uint64
 // inboxSuffix is what follows the directory of the folder list in the path of INBOX, for each format.
 var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX.*|\.?INBOX)$`)
 
-// findListDir returns the directory with the index of the folder list.
-func (l Location) findListDir() string {
+// trimInbox returns the directory of the folder list for a directory of INBOX.
+func trimInbox(dir string) string {
 	for _, part := range []string{"/mailboxes/", "/"} {
-		if i := strings.LastIndex(l.Index, part); i >= 0 && inboxSuffix.MatchString(l.Index[i:]) {
-			return l.Index[:i]
+		if i := strings.LastIndex(dir, part); i >= 0 && inboxSuffix.MatchString(dir[i:]) {
+			return dir[:i]
 		}
 	}
-	return l.Index
+	return dir
 }
 
 func (l Location) takeFingerprint() Fingerprint {
-	list, err := os.Stat(l.findListDir() + "/dovecot.list.index.log")
+	list, err := os.Stat(trimInbox(l.Index) + "/dovecot.list.index.log")
 	if err == nil && l.Mail != l.Index {
 		_, err = os.Stat(l.Mail)
 	}
@@ -68,13 +69,4 @@ func (l Location) takeFingerprint() Fingerprint {
 		fmt.Fprintln(hash, marker.ModTime().UnixNano(), min(age, usualDelivery), age > longestDelivery)
 	}
 	return Fingerprint(hash.Sum64())
-}
-
-// TakeFingerprints looks at mailboxes of this host.
-func TakeFingerprints(locations []Location) []Fingerprint {
-	all := make([]Fingerprint, len(locations))
-	for i, l := range locations {
-		all[i] = l.takeFingerprint()
-	}
-	return all
 }

@@ -87,8 +87,9 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	if all, err = readSettings(ctx, l.Config); err != nil {
 		return l, nil, err
 	}
-	stateDir, err := l.Server().ReadSetting(ctx, "state_dir")
-	l.StateDir = filepath.Join(stateDir, "mailraft")
+	if l.StateDir, err = l.Server().FindStateDir(ctx); err != nil {
+		return Layout{}, nil, err
+	}
 
 	l.inbox = "namespace inbox"
 	if inbox, exists := all.findWith("namespace*/inbox", "yes"); exists {
@@ -125,7 +126,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 			l.HasShared = l.HasShared || n.kind == shared
 		}
 	}
-	return l, all, err
+	return l, all, nil
 }
 
 // readNamespace returns the namespace to which a setting prefix belongs. home is the location of the user's mail.

@@ -31,6 +31,13 @@ var bothSides = []side{local, peer}
 
 func (s side) other() side { return local + peer - s }
 
+func (s side) nameRole(active side) string {
+	if s == active {
+		return "active"
+	}
+	return "passive"
+}
+
 // account is the mail of one user on both servers. Only one goroutine uses it at a time. The embedded record has the state that is
 // saved between jobs, such as Folders, the status at the last push. The embedded round names the active and the passive side.
 type account struct {

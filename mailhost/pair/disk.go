@@ -49,10 +49,7 @@ const noUser = ""
 
 // checkDisksOf returns an error if such a disk of one server is full.
 func (p *Pair) checkDisksOf(ctx context.Context, s, active side, user string) error {
-	role := "passive"
-	if s == active {
-		role = "active"
-	}
+	role := s.nameRole(active)
 
 	// A server that does not answer has no known full disk.
 	out, _ := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{"disks", user}})

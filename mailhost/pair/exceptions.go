@@ -72,11 +72,14 @@ func (a *account) isUnreadable(ctx context.Context) bool {
 // synchronizeOrDeny is the work of a job. If a mere check fails, the mailbox keeps its fingerprints, because Dovecot cannot be
 // asked about a disabled account, and nothing else shows that it is still complete.
 func (a *account) synchronizeOrDeny(ctx context.Context) error {
+	if err := a.checkMounts(ctx); err != nil {
+		return a.refuseRequest(ctx, a.markUnused(ctx, err))
+	}
 	if err := a.finishRemoval(ctx); err != nil {
 		return err
 	}
 
-	// Record vanished files first, because the job may fail before it can compare anything, as on an empty mount point.
+	// Record vanished files first, because the job may fail before it can compare anything, as on an empty disk.
 	isRecorded := a.Passive == a.round.passive && a.Damage == Emptied
 	if a.hasVanished && !isRecorded {
 		a.Passive = a.round.passive

@@ -477,7 +477,7 @@ func (h *history) execute(ctx context.Context, s side, c doveadm.Command) ([]byt
 	return nil, ctx.Err()
 }
 
-func (h *history) takeFingerprints(context.Context, side, []doveadm.Location) ([]doveadm.Fingerprint, error) {
+func (h *history) survey(context.Context, side, doveadm.SurveyRequest) (doveadm.Survey, error) {
 	panic("each round of a history asks the servers")
 }
 

@@ -16,23 +16,26 @@ type fingerprints [2]doveadm.Fingerprint
 
 func (f fingerprints) isKnown() bool { return f[local] != 0 && f[peer] != 0 }
 
-// look takes the fingerprints of all mailboxes on both servers.
-func (p *Pair) look(ctx context.Context, jobs []*job) error {
-	var locations [2][]doveadm.Location
+// look takes the fingerprints of all mailboxes on both servers, and adds the missing disks to the round.
+func (p *Pair) look(ctx context.Context, jobs []*job, current *round) error {
+	var requests [2]doveadm.SurveyRequest
 	p.mu.Lock()
+	requests[current.active].Loss = p.findMassLoss(current.active)
 	for _, j := range jobs {
 		for s, l := range j.last.Locations {
-			locations[s] = append(locations[s], l)
+			l.User = j.account.user
+			requests[s].Locations = append(requests[s].Locations, l)
 		}
 	}
 	p.mu.Unlock()
 
 	var seen [2][]doveadm.Fingerprint
 	for _, s := range bothSides {
-		var err error
-		if seen[s], err = p.servers.takeFingerprints(ctx, s, locations[s]); err != nil {
+		found, err := p.servers.survey(ctx, s, requests[s])
+		if err != nil {
 			return err
 		}
+		seen[s], current.unmounted[s] = found.Fingerprints, found.Unmounted
 	}
 
 	p.mu.Lock()
@@ -84,7 +87,7 @@ func (a *account) locate(ctx context.Context) error {
 		a.Locations[s] = found
 	}
 	a.checkedAt = a.began
-	return nil
+	return a.checkMounts(ctx) // new mail directories may be on another disk than the home
 }
 
 // noteLocation records that the active server has just led the name to a path.

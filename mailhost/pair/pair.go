@@ -92,6 +92,7 @@ type round struct {
 
 	lacksMostMailboxes bool // the active server seems to have lost most mailboxes
 	isPassiveFilled    bool
+	unmounted          [2][]string // by server: the mount points whose disk is missing
 
 	seen        fingerprints // of this mailbox, taken after began
 	hasVanished bool         // the files of the passive mailbox are missing
@@ -407,7 +408,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 
 	// Count the mailboxes by their state.
 	var known, emptied, withMail, neverCopied int
-	isFilling := false
+	isFilling, loss := false, p.findMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
 		if j.last.Doubts > 0 {
@@ -423,7 +424,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		case j.isRunning && time.Since(j.startedAt) > patience:
 			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: errSlow})
 		case j.err != nil:
-			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: j.err})
+			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: blameMassLoss(loss, j.err)})
 		case time.Since(j.last.Through) > patience+j.pause && !isNewUser:
 			r.Waiting++
 		}

@@ -55,8 +55,9 @@ type record struct {
 	StrayUses   int       // merges in a row, each less than an hour after the one before
 	StrayUsedAt time.Time // of the last one
 
-	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
-	IsStopped  bool // nothing is copied until an administrator decides
+	NeedsMerge bool    // the passive mailbox has been used, and its marker may be gone already
+	IsStopped  bool    // nothing is copied until an administrator decides
+	IsEmptied  [2]bool // by server: it had lost all mail at the last comparison
 
 	// These fields concern a removed user (removed.go).
 	Storage   [2]storage

@@ -213,7 +213,6 @@ func (p *Pair) isMailboxInUse(user string, s side) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	own := p.jobs[user]
-	isInside := func(path, dir string) bool { return dir != "" && strings.HasPrefix(path+"/", dir+"/") }
 
 	for _, j := range p.jobs {
 		if j == own || errors.Is(j.err, errDenied) {
@@ -221,7 +220,7 @@ func (p *Pair) isMailboxInUse(user string, s side) bool {
 		}
 		theirs, ours := j.last.Locations[s], own.last.Locations[s]
 		hasSameFiles := own.seen[s] != 0 && j.seen[s] == own.seen[s]
-		isNested := isInside(theirs.Home, ours.Home) || isInside(theirs.Mail, ours.Mail)
+		isNested := doveadm.IsInside(theirs.Home, ours.Home) || doveadm.IsInside(theirs.Mail, ours.Mail)
 		if hasSameFiles || isNested {
 			return true
 		}

@@ -82,13 +82,13 @@ func (s *removalSite) Report(context.Context, Result) error { return nil }
 
 func (s *removalSite) checkPeer(context.Context) error { return nil }
 
-func (s *removalSite) takeFingerprints(_ context.Context, on side, all []doveadm.Location) (found []doveadm.Fingerprint, _ error) {
-	for _, l := range all {
+func (s *removalSite) survey(_ context.Context, on side, r doveadm.SurveyRequest) (found doveadm.Survey, _ error) {
+	for _, l := range r.Locations {
 		fingerprint := doveadm.Fingerprint(slices.Index(s.users, l.Index) + 1)
 		if on == s.missingOn && slices.Contains(s.missing, l.Index) {
 			fingerprint = 0
 		}
-		found = append(found, fingerprint)
+		found.Fingerprints = append(found.Fingerprints, fingerprint)
 	}
 	return found, nil
 }

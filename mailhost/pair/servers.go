@@ -13,8 +13,8 @@ import (
 type servers interface {
 	// execute runs a command on one side, and returns its output. A command that has failed returns a *doveadm.Outcome.
 	execute(context.Context, side, doveadm.Command) ([]byte, error)
-	// takeFingerprints looks at mailboxes of one side.
-	takeFingerprints(context.Context, side, []doveadm.Location) ([]doveadm.Fingerprint, error)
+	// survey looks at the mailboxes and the disks of one side.
+	survey(context.Context, side, doveadm.SurveyRequest) (doveadm.Survey, error)
 	// checkPeer returns an error unless the peer answers. It must succeed once before the peer is used.
 	checkPeer(context.Context) error
 }
@@ -22,7 +22,8 @@ type servers interface {
 // dovecots implements servers with the Dovecot of this host, and the agent of the other one.
 type dovecots struct {
 	local    doveadm.Server
-	port     doveadm.Port // of local
+	port     doveadm.Port     // of local
+	surveyor doveadm.Surveyor // of local
 	peerAddr string
 	secret   string
 	peer     atomic.Pointer[doveadm.Peer]
@@ -38,11 +39,11 @@ func (d *dovecots) execute(ctx context.Context, s side, c doveadm.Command) ([]by
 	return d.local.Execute(ctx, c)
 }
 
-func (d *dovecots) takeFingerprints(ctx context.Context, s side, locations []doveadm.Location) ([]doveadm.Fingerprint, error) {
+func (d *dovecots) survey(ctx context.Context, s side, r doveadm.SurveyRequest) (doveadm.Survey, error) {
 	if s == peer {
-		return d.peer.Load().TakeFingerprints(ctx, locations)
+		return d.peer.Load().Survey(ctx, r)
 	}
-	return doveadm.TakeFingerprints(locations), nil
+	return d.surveyor.Survey(r), nil
 }
 
 // checkPeer connects again if necessary.

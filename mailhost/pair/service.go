@@ -161,6 +161,7 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 	}
 
 	reached = &dovecots{local: p.Server(), port: dovecot.ReadPort(p.Server()), peerAddr: p.Peer}
+	reached.surveyor.StateDir = p.StateDir
 	if reached.port.Number == 0 {
 		return nil, nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
 	}
@@ -295,7 +296,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	}
 
 	if p.looksAtFiles {
-		if err := p.look(ctx, jobs); err != nil {
+		if err := p.look(ctx, jobs, &current); err != nil {
 			return err
 		}
 		if p.hasExceptions {

@@ -268,6 +268,9 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	isSmallDoubt := isOnlyDamage && !a.isMassLoss(len(lost))
 	hasRaisedUIDs := isUsed && marker.block > 0
 
+	a.IsEmptied = [2]bool{}
+	a.IsEmptied[active] = len(lost) > 0 && number(len(lost)) >= f[passive].countShown()
+
 	switch {
 	case len(lost) > 0 && !isSmallDoubt:
 		// A push would repeat the loss on the passive server, which has the last copies.

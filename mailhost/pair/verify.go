@@ -29,7 +29,11 @@ func (j *job) mayHaveMoved() bool { return j.verifiedAt.Before(j.doubtedAt) }
 // verifyLocations asks for the names that have waited longest.
 func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
 	p.mu.Lock()
-	needsJob := func(j *job) bool { return j.mayHaveMoved() || j.last.Locations[current.active].Mail == "" }
+	needsJob := func(j *job) bool {
+		l := j.last.Locations[current.active]
+		isUnmounted := l.FindMount(current.unmounted[current.active]) != "" // the question would create directories
+		return j.mayHaveMoved() || l.Mail == "" || isUnmounted
+	}
 	due := slices.DeleteFunc(slices.Clone(all), needsJob)
 	slices.SortStableFunc(due, func(a, b *job) int { return a.verifiedAt.Compare(b.verifiedAt) })
 	p.mu.Unlock()

@@ -51,6 +51,7 @@ type userProbe struct {
 type userMemory struct {
 	Known     []knownUser `json:"known"`      // these users have worked
 	HasPassdb bool        `json:"has_passdb"` // the passdb has answered a lookup
+	StateDir  string      `json:"state_dir"`  // our directory below that of Dovecot
 }
 
 type knownUser struct {
@@ -84,9 +85,14 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 		service = api.UsersUntried
 	}
 
+	if missing := p.checkMounts(ctx); missing != nil {
+		service, err = api.UsersFailed, missing
+	}
+
 	// The order of the users changes often, and is not worth a write.
 	byName := func(a, b knownUser) int { return strings.Compare(a.Name, b.Name) }
-	sorted := userMemory{Known: slices.SortedFunc(slices.Values(p.memory.Known), byName), HasPassdb: p.memory.HasPassdb}
+	sorted := p.memory
+	sorted.Known = slices.SortedFunc(slices.Values(p.memory.Known), byName)
 	if !reflect.DeepEqual(sorted, p.saved) {
 		p.saved = sorted
 		p.publishDirs()

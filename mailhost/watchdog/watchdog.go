@@ -52,7 +52,8 @@ type Watchdog struct {
 
 	mu       sync.Mutex
 	measured api.ServerReport // has no findings, because the checks keep them
-	mailDirs []string         // of the users that have worked
+	mounts   mountState
+	mailDirs []string // of the users that have worked
 }
 
 // Site is the place of this server in the boundary.
@@ -217,6 +218,7 @@ func (w *Watchdog) buildReport() api.ServerReport {
 
 	report := w.measured
 	report.HasPostfix = len(w.Postfix) > 0
+	w.mounts.addTo(&report)
 	for _, f := range mergeKinds(all) {
 		isCause := func(other api.Finding) bool { return slices.Contains(causes[f.Kind], other.Kind) }
 		if !slices.ContainsFunc(all, isCause) {

@@ -1,0 +1,61 @@
+package doveadm
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+// linkDisk imitates a mount without root, by a link to another file system.
+func linkDisk(t *testing.T, dir string) {
+	if err := os.Symlink("/dev", dir); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// leaveOldCopy replaces such a disk by a directory that has an index of a mailbox.
+func leaveOldCopy(t *testing.T, dir string, l Location) {
+	_ = os.Remove(dir)
+	_ = os.MkdirAll(l.Index, 0o700)
+	if err := os.WriteFile(l.Index+"/dovecot.list.index.log", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestOnlyADiskAboveTheHomeIsMissed(t *testing.T) {
+	for name, c := range map[string]struct {
+		home, mail string // relative to the mount point
+		isMissed   bool
+	}{
+		"the homes":           {home: "example.org/ann", mail: "example.org/ann/Maildir", isMissed: true},
+		"only the mail":       {home: "../home/ann", mail: "ann/mailboxes/INBOX/dbox-Mails", isMissed: true},
+		"one home":            {home: ".", mail: "Maildir"},
+		"a mount in the home": {home: "..", mail: "Maildir"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			disk, state := filepath.Join(t.TempDir(), "vmail"), t.TempDir()
+			l := Location{Home: filepath.Join(disk, c.home), Mail: filepath.Join(disk, c.mail), Index: filepath.Join(disk, c.mail)}
+			restartAndSurvey := func() Survey { return (&Surveyor{StateDir: state}).Survey(SurveyRequest{Locations: []Location{l}}) }
+
+			linkDisk(t, disk)
+			if got := restartAndSurvey().Unmounted; len(got) > 0 {
+				t.Errorf("%q is missed while it is mounted", got)
+			}
+
+			leaveOldCopy(t, disk, l)
+			got := restartAndSurvey()
+			if slices.Contains(got.Unmounted, disk) != c.isMissed {
+				t.Errorf("the missing disks are %q", got.Unmounted)
+			}
+			if isOldCopySeen := got.Fingerprints[0] != 0; isOldCopySeen == c.isMissed {
+				t.Errorf("the fingerprint is %d", got.Fingerprints[0])
+			}
+
+			_ = os.Remove(filepath.Join(state, DisksFile))
+			if got := restartAndSurvey().Unmounted; len(got) > 0 {
+				t.Errorf("%q is missed after it was given up", got)
+			}
+		})
+	}
+}

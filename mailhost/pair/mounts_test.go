@@ -1,0 +1,40 @@
+package pair
+
+import (
+	"testing"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
+	states := map[rune]func(*job){
+		'.': func(*job) {},
+		'v': func(j *job) { j.seen[local] = 0 }, // vanished, and not tried yet
+		'e': func(j *job) { j.last.IsStopped, j.last.IsEmptied[local] = true, true },
+		'f': func(j *job) { j.seen[local], j.last.LostAt = 0, time.Now() },
+		's': func(j *job) { j.last.IsStopped, j.last.LostAt = true, time.Now() },
+		'u': func(j *job) { j.seen[local], j.last.LostAt, j.isUnlisted = 0, time.Now(), true },
+		'b': func(j *job) { j.seen, j.last.LostAt = fingerprints{}, time.Now() },
+	}
+	for name, c := range map[string]struct{ mailboxes, wantDir string }{
+		"Dovecot has created empty mailboxes": {mailboxes: "eeevvvv..", wantDir: "/var/vmail"},
+		"Dovecot may not create them":         {mailboxes: "fffvv", wantDir: "/var/vmail"},
+		"a site of two users":                 {mailboxes: "ee", wantDir: "/var/vmail"},
+		"the site has moved its mail":         {mailboxes: "vvvvv.."},
+		"half of the mailboxes are lost":      {mailboxes: "eee..."},
+		"a backup was restored":               {mailboxes: "sssss"},
+		"a large domain was removed":          {mailboxes: "uuuu."},
+		"the passive server lacks them too":   {mailboxes: "bbbb"},
+	} {
+		p, jobs := newPairWithUsers(len(c.mailboxes))
+		for i, letter := range c.mailboxes {
+			jobs[i].last = record{Through: time.Now(), Folders: folders{local: {"INBOX": {Messages: 1}}}}
+			jobs[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + jobs[i].account.user}
+			states[letter](jobs[i])
+		}
+		if got := p.findMassLoss(local).Dir; got != c.wantDir {
+			t.Errorf("%s: the loss is in %q, want %q", name, got, c.wantDir)
+		}
+	}
+}
