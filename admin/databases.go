@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -67,6 +68,9 @@ func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
 		case !isKnown && !isAdd:
 			return noSuchCopy(old, c.Name)
 		case order.Op == ops.CopyRemove:
+			if err := p.checkUnreplicated(old, c.Name, order.Consent); err != nil {
+				return err
+			}
 			put.RemoveCopies = append(put.RemoveCopies, c.Name)
 			continue
 		case isKnown && isAdd: // a repeated "add" says nothing new about the mail of the copy
@@ -90,6 +94,22 @@ func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
 			return api.Conflictf("copy %s has other settings; change it with copy set", item.Name)
 		}
 	}
+	return nil
+}
+
+// checkUnreplicated refuses to give up the last copy of some mailboxes without consent.
+func (p *plan) checkUnreplicated(d tables.Database, copy, consent string) error {
+	u := d.ReplicationOf(copy).Unreplicated
+	if u == nil || copy == d.Active { // the active copy cannot be removed at all
+		return nil
+	}
+
+	loss := api.DescribeUnreplicated(u)
+	if !p.hasConsent(consent, d.Name) {
+		return api.Forbiddenf("%s; activate that copy, and enable these accounts until they are copied; to give them up, add %s",
+			loss, mail.ShellCommand("--consent", d.Name))
+	}
+	p.warn(loss)
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
@@ -167,8 +168,15 @@ func hasLocalCatchAll(l directory.Lookup, unlisted string) bool {
 
 // guardCopies requires "force" if the import puts another server in the place of a copy, under the same name or a new one.
 // A passive copy counts like the active one, because the next failover would send all mail of the database there.
+// The removal of the last copy of some mailboxes needs "force" too.
 func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
 	present, _ := d.v.Database(put.Name)
+	for _, name := range put.RemoveCopies {
+		if u := present.ReplicationOf(name).Unreplicated; u != nil {
+			d.requireForce(ops.Copy, present.Name+"/"+name, "database %s: %s", present.Name, api.DescribeUnreplicated(u))
+		}
+	}
+
 	for _, c := range put.Copies {
 		old := present.Copy(c.Name)
 		if old == nil && len(put.RemoveCopies) > 0 {

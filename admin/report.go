@@ -72,6 +72,12 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
+	for _, u := range order.Unreplicated[:min(len(order.Unreplicated), len(d.Copies))] {
+		if d.Copy(u.Copy) == nil {
+			return noSuchCopy(d, u.Copy)
+		}
+		change.Unreplicated = append(change.Unreplicated, u.Shorten())
+	}
 	if order.Exceptions != nil {
 		change.Exceptions, change.HealthyDigest = shortenExceptions(*order.Exceptions), order.Healthy.Digest()
 		if change.HealthyDigest != record.HealthyDigest {

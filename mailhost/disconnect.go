@@ -154,7 +154,7 @@ func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 	}
 	return fmt.Errorf("only this server may have some mail of disabled accounts: %s; enable them until they are copied, "+
 		"or give up that mail with: %s; then repeat this command",
-		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name))
+		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--consent", database))
 }
 
 func (h *host) awaitDelivery() error {

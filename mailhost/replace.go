@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"slices"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -118,7 +119,20 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 		isActive = fmt.Errorf("the other server is still the active one; see why in \"mailraft status\", and then run: %s",
 			mail.ShellCommand("mailraft database activate", h.Database.Name, "--copy", own.Copy))
 	}
-	return errors.Join(isRunning, isActive)
+	return errors.Join(isRunning, isActive, checkUnreplicated(other.Unreplicated, h.Consents))
+}
+
+// consentLastCopy gives up the mailboxes that only the replaced server has.
+const consentLastCopy = "last-copy"
+
+// checkUnreplicated returns an obstacle if the replaced server has the last copy of some mailboxes.
+func checkUnreplicated(u *api.Unreplicated, consents []string) error {
+	if u == nil || slices.Contains(consents, consentLastCopy) {
+		return nil
+	}
+	return fmt.Errorf("%s; activate that server again, and enable these accounts until they are copied; "+
+		"to give them up, add --consent %s",
+		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(consents), consentLastCopy), ","))
 }
 
 // checkNewAddress returns the obstacles to an address of the new server, which this host reaches from own.

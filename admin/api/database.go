@@ -42,6 +42,8 @@ type DatabaseCopy struct {
 	// has; only in a status, and missing if there is no such mail
 	Resends     *Resends     `json:"resends,omitempty"`
 	Replication *Replication `json:"replication,omitempty"` // missing for the active copy
+	// mailboxes that no other copy has; missing if there are none
+	Unreplicated *Unreplicated `json:"unreplicated,omitempty"`
 }
 
 // Resends counts the deliveries to a database that the Safety Net keeps, and that a failover may send again.
@@ -219,8 +221,13 @@ type CopyReport struct {
 	Healthy tables.NameSet `json:"healthy,omitempty"`
 	// mailboxes with mail that is kept aside; a report with a time that lacks this ends the warning
 	Doubts *Doubts `json:"doubts,omitempty"`
+	// for each copy, the mailboxes that only it has; a copy that is left out keeps its last entry
+	Unreplicated []Unreplicated `json:"unreplicated,omitempty"`
 	RunState
 }
+
+// Unreplicated describes the mailboxes that only one copy has.
+type Unreplicated = tables.Unreplicated
 
 // Doubts describes the mail that the replication keeps aside until an administrator decides.
 type Doubts = tables.Doubts
@@ -285,4 +292,6 @@ type DatabaseOrder struct {
 	// for add and set: the address that gets a test message if a copy seems to store no mail; if it is
 	// missing, the setting stays, and an empty address removes it
 	TestMailbox *string `json:"test_mailbox,omitempty"`
+	// for copy-remove: name of the database, to give up the mailboxes that only these copies have
+	Consent string `json:"consent,omitempty"`
 }

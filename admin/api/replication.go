@@ -75,6 +75,12 @@ func DescribeDoubts(d *Doubts) string {
 	return b.String()
 }
 
+// DescribeUnreplicated returns the number of mailboxes that only one copy has, and the names that are known.
+func DescribeUnreplicated(u *Unreplicated) string {
+	return fmt.Sprintf("only copy %s has %s, disabled or not copied yet%s",
+		u.Copy, english.Plural(u.Count, "mailbox", ""), mail.Prefix(": ", strings.Join(u.Named, ", ")))
+}
+
 // Describe returns how far the copy is behind, and when a failover would begin to lose mail.
 func (r *Replication) Describe(now mail.Time) string {
 	switch behind := formatRounded(r.Behind.Std()); {

@@ -89,6 +89,9 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if r := c.Replication; r != nil && r.Exceptions != nil {
 			l.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
+		if c.Unreplicated != nil {
+			l.Warnings = append(l.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
+		}
 		if l.Active && d.Doubts != nil { // its users miss that mail
 			l.Warnings = append(l.Warnings, "In doubt: "+api.DescribeDoubts(d.Doubts))
 		}

@@ -45,7 +45,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
-		described := api.DatabaseCopy{Copy: c}
+		described := api.DatabaseCopy{Copy: c, Unreplicated: d.ReplicationOf(c.Name).Unreplicated}
 		isOfCopy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }
 		if i := slices.IndexFunc(records, isOfCopy); i >= 0 {
 			r := records[i]

@@ -46,7 +46,8 @@ func databaseCommand() *cli.Command {
 			newChange("set DATABASE COPY", "change the given properties of a copy",
 				arity{least: 2, most: 2}, setCopy, copyFlags(address)...),
 			newChange("remove DATABASE COPY…", "remove copies that are not active",
-				arity{least: 2, most: math.MaxInt}, removeCopies),
+				arity{least: 2, most: math.MaxInt}, removeCopies,
+				consentFlag("database", "mailboxes are given up that only these copies have")),
 		),
 	}
 	return newGroup("database", "manage mailbox databases, their copies and failover", append(commands, activationCommands()...)...)
@@ -122,7 +123,7 @@ func readCopy(s *session, text string) (api.Copy, error) {
 }
 
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
-	order := api.DatabaseOrder{Op: op, Name: s.argument, Copies: copies}
+	order := api.DatabaseOrder{Op: op, Name: s.argument, Copies: copies, Consent: s.String("consent")}
 	if s.IsSet("verify") {
 		order.Verify = new(s.Bool("verify"))
 	}
@@ -274,6 +275,9 @@ func showDatabase(s *session) error {
 		}
 		if c.Suspended != nil {
 			s.printf("automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
+		}
+		if c.Unreplicated != nil {
+			s.println(api.DescribeUnreplicated(c.Unreplicated))
 		}
 		if r := c.Replication; r != nil && r.Stale {
 			s.printf("copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))

@@ -181,6 +181,14 @@ func printDatabases(w screen, st api.Status) {
 			countItems(len(st.Databases), "database"), strings.Join(states, ", "), orDash(formatTime(st.SafetyNet.HeldSince)))
 	}
 
+	for _, d := range st.Databases {
+		for _, c := range d.Copies {
+			if c.Unreplicated != nil {
+				w.printf("        %s: %s\n", d.Name, api.DescribeUnreplicated(c.Unreplicated))
+			}
+		}
+	}
+
 	r := &st.Requests
 	if r.Open > 0 {
 		var sent, delivered int

@@ -32,6 +32,8 @@ type DatabaseChange struct {
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
 	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
 	Doubts   *tables.Doubts         `cbor:"25,keyasint,omitempty"`
+	// A copy without an entry keeps its last one.
+	Unreplicated []tables.Unreplicated `cbor:"26,keyasint,omitempty"`
 	// With Exceptions, DataThrough holds only for the mailboxes of Healthy. That set is left out if it is stored already.
 	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
 	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`

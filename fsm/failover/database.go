@@ -36,8 +36,8 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	if r := changeDatabase(t, e, c); r != nil {
 		return command.Answer{Refused: r}
 	}
-	if len(e.Copies) < 2 { // no report could end the warning any more
-		e.Doubts = nil
+	if len(e.Copies) < 2 { // no report could end the warnings any more
+		e.Doubts, e.ReplicationOf(e.Active).Unreplicated = nil, nil
 	}
 
 	recordProgress(t, &e.Database)

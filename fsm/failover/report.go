@@ -82,6 +82,13 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		recordReport(t, &e.Database, n, source.Name, c)
 		recordDoubts(&e.Database, n, c)
 	}
+
+	for _, u := range c.Unreplicated {
+		r := e.ReplicationOf(u.Copy)
+		if r.Unreplicated = nil; u.Count > 0 {
+			r.Unreplicated = new(u.Shorten())
+		}
+	}
 	return nil
 }
 

@@ -32,6 +32,25 @@ type Replication struct {
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
 	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
 	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // of the set that Tables.HealthyMailboxes returns
+
+	// Unreplicated is kept for the active copy too, and outlasts the failure of either server.
+	Unreplicated *Unreplicated `cbor:"14,keyasint,omitempty"`
+}
+
+// Unreplicated describes the mailboxes that only one copy has, such as disabled accounts, which Dovecot cannot copy to a new server.
+type Unreplicated struct {
+	Copy  string   `cbor:"1,keyasint" json:"copy"`
+	Count int      `cbor:"2,keyasint,omitempty" json:"count"`
+	Named []string `cbor:"3,keyasint,omitempty" json:"named,omitempty"` // the first ones; not for the role monitor
+}
+
+// Shorten returns the description with no more names than the state keeps.
+func (u Unreplicated) Shorten() Unreplicated {
+	short := Unreplicated{Copy: u.Copy, Count: u.Count}
+	for _, name := range u.Named[:min(len(u.Named), NamedMax)] {
+		short.Named = append(short.Named, Short(name))
+	}
+	return short
 }
 
 // Damage says how much mail a copy lacks that it had before, or that is older than its replication.

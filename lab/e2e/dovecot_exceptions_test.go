@@ -83,6 +83,44 @@ func TestDovecotCopiesADisabledAccountWhenItIsEnabledAgain(t *testing.T) {
 	s.expectLoggedAtMost(0, "User doesn't exist")
 }
 
+// The host of the service is renewed, so only the other server still knows of the disabled account.
+func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
+	t.Parallel()
+	s := startExceptionSite(t)
+	s.awaitHealthyCopy("DB2", "b")
+	s.cli("database", "activate", "DB2", "--copy", "b")
+	s.awaitRequests()
+	isOnlyOnB := func() bool {
+		u := s.readCopy("DB2", "b").Unreplicated
+		return u != nil && slices.Contains(u.Named, annAddress)
+	}
+
+	s.service.kill()
+	s.disable(s.a, annAddress)
+	s.disable(s.b, annAddress)
+	runCommand(t, "rm", "-r", s.a.home(annAddress), s.a.home(bobAddress), filepath.Join(s.a.dir, "run", "mailraft"))
+	s.service = s.a.startService(s.command)
+	s.eventually("the new server is filled, except for the account", func() error {
+		return errorUnless(isOnlyOnB() && !s.readCopy("DB2", "a").Replication.Unfilled)
+	})
+	if status, _ := s.Ask(s.ctx, s.Members[0], "status"); !strings.Contains(status, "only copy b has") {
+		t.Errorf("the status does not count the mailbox:\n%s", status)
+	}
+
+	s.cli("database", "activate", "DB2", "--copy", "a")
+	if _, err := s.Ask(s.ctx, s.Members[0], "database", "copy", "remove", "DB2", "b"); !strings.Contains(fmt.Sprint(err), "--consent DB2") {
+		t.Fatalf("the removal of the last copy has ended with %v", err)
+	}
+
+	// The remedy: the account is enabled while its server is the active one.
+	s.cli("database", "activate", "DB2", "--copy", "b")
+	for _, d := range []syncPeer{s.a, s.b} {
+		d.addUsers(map[string]string{annAddress: ""})
+	}
+	s.eventually("the account is copied", func() error { return errorUnless(!isOnlyOnB()) })
+	s.expectSubjects(s.a, annAddress, "old")
+}
+
 // expectLoggedAtMost checks how often each Dovecot has logged an error.
 func (s *exceptionSite) expectLoggedAtMost(limit int, text string) {
 	s.t.Helper()

@@ -73,6 +73,12 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		addExceptions(&report, r)
 	}
 	report.Doubts = describeDoubts(r.Doubts)
+	if r.Err == nil && r.Mailboxes > 0 { // otherwise the boundary keeps what the last whole round has found
+		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
+			users := r.Unreplicated[s]
+			report.Unreplicated = append(report.Unreplicated, api.Unreplicated{Copy: name, Count: len(users), Named: users}.Shorten())
+		}
+	}
 
 	// A round that has failed as a whole counts as a failure of all mailboxes.
 	if r.Err != nil {

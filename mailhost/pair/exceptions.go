@@ -108,7 +108,7 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 		a.verifiedAt = a.began
 	}
 
-	if failure := a.checkRemoval(ctx, err); failure != nil {
+	if failure := errors.Join(a.noteUnreplicated(), a.checkRemoval(ctx, err)); failure != nil {
 		return failure
 	}
 	return err

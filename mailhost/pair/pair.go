@@ -73,6 +73,7 @@ type Pair struct {
 	damage, storedDamage knownDamage // the present one, and the content of damageFile
 	hasExceptions        bool        // in the last result
 	storedUsers          []string    // the content of usersFile
+	hasRoster            bool        // adoptRoster has succeeded
 
 	removedMu sync.Mutex // protects removedFile
 	expiredAt time.Time  // when deleteRemoved was last started
@@ -130,12 +131,13 @@ type Result struct {
 	Mailboxes    int
 	Waiting      int // number of mailboxes that have not failed, but were never copied, or are behind by more than a minute
 	// Through is the time before which the passive server has all mail of the Healthy mailboxes. It is zero if there are none.
-	Through    time.Time
-	Healthy    []string
-	Exceptions []Exception // the mailboxes for which Through does not hold
-	Naming     mail.Naming // how the names of the mailboxes follow from addresses
-	Doubts     []Doubt     // these mailboxes may be healthy nevertheless
-	Damage     Damage
+	Through      time.Time
+	Healthy      []string
+	Exceptions   []Exception // the mailboxes for which Through does not hold
+	Naming       mail.Naming // how the names of the mailboxes follow from addresses
+	Doubts       []Doubt     // these mailboxes may be healthy nevertheless
+	Damage       Damage
+	Unreplicated [2][]string // by server: the mailboxes that the other one lacks as a whole
 	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
 	// knows, although single mailboxes may have failed.
 	IsFilled   bool
@@ -173,14 +175,7 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-
-	// After a start, begin with the users that the last process knew.
-	if p.jobs == nil {
-		p.jobs, p.storedUsers = map[string]*job{}, load[[]string](p.records, usersFile)
-		for _, user := range p.storedUsers {
-			p.jobs[user] = p.loadJob(user)
-		}
-	}
+	p.loadJobs()
 
 	isListed := make(map[string]bool, len(listed))
 	for _, user := range listed {
@@ -223,6 +218,18 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	return all, nil
 }
 
+// loadJobs begins after a start with the users that the last process knew. The caller holds p.mu.
+func (p *Pair) loadJobs() {
+	if p.jobs != nil {
+		return
+	}
+
+	p.jobs, p.storedUsers = map[string]*job{}, load[[]string](p.records, usersFile)
+	for _, user := range p.storedUsers {
+		p.jobs[user] = p.loadJob(user)
+	}
+}
+
 func (p *Pair) loadJob(user string) *job {
 	r := load[record](p.records, nameFile(user, recordSuffix))
 	checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
@@ -241,11 +248,13 @@ func (j *job) isGone() bool {
 		return true
 	}
 
-	wasLocated := j.last.Locations[local].Index != "" && j.last.Locations[peer].Index != ""
-	hasNoFiles := wasLocated && j.seen == fingerprints{}
+	hasNoFiles := j.wasLocated() && j.seen == fingerprints{}
 	wasInspected := j.account.seen == j.seen // a job has looked for remaining files since they vanished
 	return hasNoFiles && wasInspected
 }
+
+// wasLocated reports whether fingerprints would show the files of the mailbox. The peer is located last, and its roster outlives this host.
+func (j *job) wasLocated() bool { return j.last.Locations[peer].Index != "" }
 
 // queues has the jobs that a round must start, by priority.
 type queues [2][]*job
@@ -405,6 +414,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	active, passive := roles.Source, roles.Source.other()
 	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), Naming: p.Naming, madeAt: time.Now()}
 	p.divideMailboxes(&r, passive)
+	r.Unreplicated = p.listUnreplicated()
 
 	// Count the mailboxes by their state.
 	var known, emptied, withMail, neverCopied int

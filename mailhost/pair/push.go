@@ -240,6 +240,7 @@ func (a *account) recordPush(f folders, removed folder, state string) {
 	a.Folders, a.State, a.Activation = f, state, a.round.activation
 	a.Through, a.Subscribed = a.began, a.subscribed
 	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}
+	a.IsOnlyOn = [2]bool{}
 }
 
 // deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A

@@ -55,6 +55,8 @@ type record struct {
 	StrayUses   int       // merges in a row, each less than an hour after the one before
 	StrayUsedAt time.Time // of the last one
 
+	IsOnlyOn [2]bool // by server: the other one has never got the mail, or has lost it all (unreplicated.go)
+
 	NeedsMerge bool    // the passive mailbox has been used, and its marker may be gone already
 	IsStopped  bool    // nothing is copied until an administrator decides
 	IsEmptied  [2]bool // by server: it had lost all mail at the last comparison

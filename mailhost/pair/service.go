@@ -285,6 +285,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	current.began = time.Now() // before the list of users, which lacks those that are created later
 
 	isFirst := p.jobs == nil
+	if err == nil && p.looksAtFiles && !p.hasRoster {
+		err = p.adoptRoster(ctx)
+	}
 	jobs, listErr := p.listJobs(ctx)
 	if err = errors.Join(err, listErr); err != nil {
 		return err
