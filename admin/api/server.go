@@ -97,6 +97,7 @@ const (
 	FindingDovecotPort         = tables.FindingDovecotPort
 	FindingDovecotSettings     = tables.FindingDovecotSettings
 	FindingUserList            = tables.FindingUserList
+	FindingLookupSlow          = tables.FindingLookupSlow
 	FindingRehearsal           = tables.FindingRehearsal
 	FindingCertificateExpiring = tables.FindingCertificateExpiring
 	FindingCertificateExpired  = tables.FindingCertificateExpired

@@ -118,6 +118,10 @@ var faults = map[api.FindingKind]fault{
 		text: "Dovecot cannot list its users", part: dovecotPart, condition: failing("lists no users"),
 		remedies: repairUsers,
 	},
+	api.FindingLookupSlow: {
+		text: "Dovecot looks up its users too slowly", part: dovecotPart, condition: doubtful("is slow"),
+		remedies: []remedy{advise("See whether strangers guess passwords, or the user database hangs", "journalctl -n 50 -u dovecot")},
+	},
 	api.FindingDovecotPort: {
 		text: "Dovecot does not greet", part: dovecotPart, condition: failing("does not greet"),
 		remedies: []remedy{restartDovecot, advise("If that does not help, see why", "doveadm log errors")},
@@ -279,7 +283,8 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 
 // stopsReplication reports whether a known fault of the server keeps its mailboxes from being copied.
 func (srv *server) stopsReplication() bool {
-	return srv.servesNoUser() || srv.Has(api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable, api.FindingDiskMissing)
+	lacksUsers := srv.servesNoUser() || srv.Has(api.FindingUserList, api.FindingLookupSlow)
+	return lacksUsers || srv.Has(api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing)
 }
 
 // serverFaultStopsReplication reports whether a fault of a server is the reason why a database is not replicated.
@@ -341,7 +346,7 @@ func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 		p.mailAccess = j.answerReadable(s)
 		p.critical = p.mailAccess.Value == api.ValueNo
 
-	case api.FindingDovecotPort, api.FindingUserList, api.FindingCertificateExpired:
+	case api.FindingDovecotPort, api.FindingUserList, api.FindingLookupSlow, api.FindingCertificateExpired:
 		if srv.Active {
 			p.critical = true
 			p.mailAccess = j.answerReadable(s)

@@ -209,6 +209,8 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 		return answerNo(unknownSince, "No server leads mail programs to Dovecot "+on+".")
 	case active.Silent:
 		return answerUnknown("Users are " + on + ", which does not report.")
+	case active.Has(api.FindingLookupSlow):
+		return answerPartly("logins are slow", unknownSince, "Dovecot "+on+" looks up its users too slowly, so new logins may fail.")
 	case active.Has(api.FindingUserList):
 		return answerPartly("perhaps not all", unknownSince, "Dovecot "+on+" cannot list its users, and may serve only those in its cache.")
 	case len(proxies) < len(s.servers):
@@ -257,7 +259,7 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return "A disk with mailboxes" + on + " is missing."
 	case passive.Users == api.UsersFailed:
 		return "Dovecot" + on + " can serve no user."
-	case passive.Has(api.FindingUserList):
+	case passive.Has(api.FindingUserList, api.FindingLookupSlow):
 		return "Dovecot" + on + " cannot list its users."
 	case passive.Behind == nil:
 		return "The mailboxes" + on + " are not filled yet."

@@ -68,6 +68,13 @@ func dropOldServers(t *tables.Tx, d tables.Database) {
 	}))
 }
 
+// HasSlowLookups reports whether the server of a copy says that Dovecot is slow to look up users. A test message would then time
+// out too, and must not cause a failover.
+func HasSlowLookups(t tables.Tables, d tables.Database, copy string) bool {
+	r := t.ServerOf(d.Name, copy)
+	return r.Report.Has(tables.FindingLookupSlow) && t.Applied().Time.Sub(r.Reported) <= reportGapMax
+}
+
 // FindServingCopy returns a passive copy that has served users during a whole failover-after in which the active copy has
 // served none, and the error of the active copy. The name is empty if there is none, or if no such failover is allowed now.
 // The caller must still check what each automatic activation needs.

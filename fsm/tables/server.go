@@ -81,6 +81,7 @@ const (
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the Dovecot of this host does not greet on one of its ports
 	FindingDovecotSettings     FindingKind = "dovecot-settings"     // Dovecot has lost our settings, or they no longer fit its own
 	FindingUserList            FindingKind = "user-list"            // Dovecot cannot list its users, although it may serve some
+	FindingLookupSlow          FindingKind = "lookup-slow"          // Dovecot does not look up a user in time, but reaches its database
 	FindingRehearsal           FindingKind = "rehearsal"            // the rehearsal after a change of Dovecot's settings has failed
 	FindingCertificateExpiring FindingKind = "certificate-expiring" // the certificate of a port is about to expire
 	FindingCertificateExpired  FindingKind = "certificate-expired"  // it has expired, or is not valid yet
@@ -129,6 +130,16 @@ func (r ServerReport) Shorten() ServerReport {
 func (t Tables) Servers(database string) (records []ServerRecord) {
 	t.Load(Tab(tabServer).Name(database), &records)
 	return records
+}
+
+// ServerOf returns the record of the server of one copy, or the zero record if that server has never reported.
+func (t Tables) ServerOf(database, copy string) ServerRecord {
+	for _, r := range t.Servers(database) {
+		if r.Copy == copy {
+			return r
+		}
+	}
+	return ServerRecord{}
 }
 
 // PutServers replaces the records of the servers of a database.

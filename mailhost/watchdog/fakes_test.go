@@ -196,3 +196,28 @@ func playReplies(l net.Listener, replies []string) {
 		}
 	}
 }
+
+func TestSlowLookupFailsOnlyIfTheDatabaseIsUnreachable(t *testing.T) {
+	const refusal = "mysql(127.0.0.1): Connect failed to database (mail): Can't connect to server"
+	for logged, want := range map[string]api.UserService{
+		"Dec 31 07:11:40 Warning: auth: auth workers: Auth request was queued for 18 seconds":         api.UsersUntried,
+		"Dec 31 07:11:40 Error: auth: auth-worker: Aborted PASSV request for Error: auth: " + refusal: api.UsersUntried,
+		"Dec 31 07:11:40 Error: auth-worker(3814): " + refusal:                                        api.UsersFailed,
+		"Dec 31 07:14:37.495759 Error: auth-worker(3061): " + refusal:                                 api.UsersFailed,
+	} {
+		w := replaceProgram(t, "doveadm", `[ "$1" != log ] || cat $dir/errors`)
+		writeState(t, w, "errors", logged+"\n")
+		p := newUserProbe(w)
+		p.memory = userMemory{Known: []knownUser{{Name: "anna"}}, StateDir: w.StateDir}
+		w.guard.running.Store("-f tab user -- anna", true) // an earlier lookup still waits
+
+		w.recordUsers(p.try(t.Context()))
+		report := w.buildReport()
+		if report.Users != want {
+			t.Errorf("after %q, users are %q", logged, report.Users)
+		}
+		if report.Has(api.FindingLookupSlow) != (want == api.UsersUntried) {
+			t.Errorf("after %q, the findings are %v", logged, report.Findings)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -35,7 +36,8 @@ type userProbe struct {
 	*Watchdog
 	memory, saved userMemory
 
-	denied []string // the known users that the database has denied in this try
+	denied      []string // the known users that the database has denied in this try
+	hasTimedOut bool     // a lookup of this try got no answer
 
 	// These describe the search for a user who works, after all known ones have failed.
 	listed, pending []string
@@ -67,14 +69,25 @@ func newUserProbe(w *Watchdog) *userProbe {
 	return p
 }
 
-// try reports whether Dovecot can serve a user. With UsersFailed, it also returns the reason.
+// try reports whether Dovecot can serve a user. With UsersFailed, it also returns the reason, and with UsersUntried
+// it may return errSlowLookup.
 func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 	limited, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
 
+	p.hasTimedOut = false
 	service, err := p.tryKnownThenOthers(limited)
-	if service == api.UsersServed {
+
+	// Any stranger can delay the lookups, for example by wrong passwords that wait in PAM, and would follow the users to the other server.
+	isSlow := p.hasTimedOut && service != api.UsersServed && !p.isDatabaseUnreachable(ctx)
+	if isSlow {
+		service, err = api.UsersUntried, errSlowLookup
+	}
+
+	if isSlow || service == api.UsersServed {
 		p.listed, p.pending, p.errorCount, p.hasFailed = nil, nil, 0, false
+	}
+	if service == api.UsersServed {
 		p.forgetDenied()
 		p.learnUsers(limited)
 	}
@@ -215,8 +228,8 @@ func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	}
 
 	u := knownUser{Name: name, Dir: findMailDir(string(fields))}
-	if u.Dir != "" {
-		if _, err := p.readDisk(ctx, "user", u.Dir); err != nil {
+	if u.Dir != "" { // the disk gets its own time, so that a slow lookup does not make it fail
+		if _, err := p.readDisk(context.WithoutCancel(ctx), "user", u.Dir); err != nil {
 			return fmt.Errorf("%s: %w", u.Dir, err)
 		}
 	}
@@ -267,9 +280,29 @@ func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, err
 	out, err := await(ctx, &p.guard, strings.Join(args, " "), func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
 	isInterrupted := err != nil && ctx.Err() != nil
 	if isInterrupted || errors.Is(err, errNoAnswer) {
+		p.hasTimedOut = true
 		return nil, fmt.Errorf("look up a user: %w", errNoAnswer)
 	}
 	return out, err
+}
+
+var errSlowLookup = fmt.Errorf("no answer within %s", usersTimeout)
+
+// connectFailure matches the error of a driver that cannot reach its database. It is anchored, because other errors quote strangers.
+var connectFailure = regexp.MustCompile(`(?m)^\w+ +\d+ \S+ Error: auth\S*: (mysql|pgsql|ldap)\(\S*\): (Connect failed|Can't connect)`)
+
+// connectFailureAge is how long such an error counts. Dovecot retries at least once a minute while lookups wait.
+const connectFailureAge = 90 * time.Second
+
+// isDatabaseUnreachable tells a dead SQL server from a slow lookup. Dovecot lets both wait for a minute, and then gives the same
+// answer, so only its recent errors show the difference.
+func (p *userProbe) isDatabaseUnreachable(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, searchTime)
+	defer cancel()
+
+	since := time.Now().Add(-connectFailureAge).Unix()
+	out, _ := p.Dovecot.Doveadm(ctx, "log", "errors", "-s", fmt.Sprint(since)) // without the log, nothing is proven
+	return connectFailure.Match(out)
 }
 
 // checkUserList finds a dead user database that the lookups miss, because Dovecot answers them from its cache, or because

@@ -7,6 +7,7 @@ package watchdog
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -50,10 +51,11 @@ type Watchdog struct {
 	guard  guard
 	checks []*check
 
-	mu       sync.Mutex
-	measured api.ServerReport // has no findings, because the checks keep them
-	mounts   mountState
-	mailDirs []string // of the users that have worked
+	mu           sync.Mutex
+	measured     api.ServerReport // has no findings, because the checks keep them
+	isLookupSlow bool
+	mounts       mountState
+	mailDirs     []string // of the users that have worked
 }
 
 // Site is the place of this server in the boundary.
@@ -168,6 +170,8 @@ func (w *Watchdog) recordUsers(service api.UserService, failure error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	w.isLookupSlow = errors.Is(failure, errSlowLookup)
+
 	hasFailed := w.measured.Users == api.UsersFailed
 	w.measured.Users, w.measured.UsersError = service, ""
 	if service == api.UsersFailed {
@@ -202,8 +206,8 @@ func (w *Watchdog) locate(ctx context.Context) (Site, error) {
 // causes lists for some kinds of finding the faults that explain it.
 var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
-	api.FindingUserList:       {api.FindingDovecotSettings},
-	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingDiskUnusable},
+	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
+	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
 }
 
 // buildReport returns the measurements, and one finding of each kind that no other finding explains.
@@ -212,6 +216,9 @@ func (w *Watchdog) buildReport() api.ServerReport {
 	defer w.mu.Unlock()
 
 	var all []api.Finding
+	if w.isLookupSlow {
+		all = newFinding(api.FindingLookupSlow, "%v", errSlowLookup)
+	}
 	for _, c := range w.checks {
 		all = append(all, c.confirmed...)
 	}

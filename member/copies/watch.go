@@ -19,6 +19,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/deliver"
 	"mailraft/fsm"
+	"mailraft/fsm/failover"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
 
@@ -68,13 +69,20 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 			if _, ok := w.Transports[scheme].(deliver.Prober); !ok {
 				continue
 			}
+
+			needsTest := d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
+			testMailbox := d.TestMailbox
+			if !needsTest && failover.HasSlowLookups(v.Tables, d, c.Name) {
+				testMailbox = ""
+			}
+
 			list = append(list, resubmit.Target{
 				Database:    d.Name,
 				Copy:        c.Name,
 				Addr:        c.Addr,
 				Active:      c.Name == d.Active,
-				TestMailbox: d.TestMailbox,
-				NeedsTest:   d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest,
+				TestMailbox: testMailbox,
+				NeedsTest:   needsTest,
 				Signs:       signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}],
 			})
 		}
