@@ -89,6 +89,9 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if d.ReplicationOf(order.Copy).Unfilled {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
 	}
+	if order.Copy != d.Active && failover.MayBeEmpty(c.v.Tables, d, *d.Copy(order.Copy)) {
+		reply.Warnings = append(reply.Warnings, "the server of copy "+order.Copy+" may be empty, so users may not see their older mail there")
+	}
 	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
 	}

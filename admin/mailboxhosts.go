@@ -111,7 +111,8 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 
 // isReady reports whether a copy is healthy, and has the mail that is older than the Safety Net.
 func (p *hostPlan) isReady(d tables.Database, copy string) bool {
-	return isKnownHealthy(p.v, d, copy) && !d.ReplicationOf(copy).Unfilled
+	lacksMail := d.ReplicationOf(copy).Unfilled || failover.MayBeEmpty(p.v.Tables, d, *d.Copy(copy))
+	return isKnownHealthy(p.v, d, copy) && !lacksMail
 }
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {

@@ -221,6 +221,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 			obstacles = append(obstacles, c.Name+": automatic activation is suspended")
 		case c.Unfilled:
 			obstacles = append(obstacles, c.Name+": it is new or was emptied, and is not filled yet")
+		case c.MayBeEmpty:
+			obstacles = append(obstacles, c.Name+": its server lacks a disk, or has not reported since it returned, and may be empty")
 		case !found.steady || !c.Healthy:
 			obstacles = append(obstacles, c.Name+": "+found.obstacle())
 		case activeVotes.storesNothing && !found.passedTest:

@@ -25,6 +25,8 @@ type Replication struct {
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
 	Unfilled bool            `json:"unfilled,omitempty"` // it is new or was emptied, and is not activated automatically
 	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
+	// its server lacks the mail disk, or has not reported since it returned; it is not activated automatically
+	MayBeEmpty bool `json:"may_be_empty,omitempty"`
 	// mailboxes that are behind the others; the times above, and data_through of the copy, do not hold for them
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// like loss_from, for the earliest exception that is not a disabled account

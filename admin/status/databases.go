@@ -143,7 +143,8 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 // adviseOtherCopy returns the remedy to activate a healthy copy, or nothing if there is none.
 func adviseOtherCopy(d *api.Database) []remedy {
 	for _, c := range d.Copies {
-		if c.Name != d.Active && c.IsHealthy() {
+		mayBeEmpty := c.Replication != nil && c.Replication.MayBeEmpty
+		if c.Name != d.Active && c.IsHealthy() && !mayBeEmpty {
 			return []remedy{advise("Or use copy "+c.Name, "mailraft database activate", d.Name, "--copy", c.Name).
 				withEffect("Mail that this copy lacks is sent again.")}
 		}

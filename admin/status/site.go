@@ -263,6 +263,8 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 		return "Dovecot" + on + " cannot list its users."
 	case passive.Behind == nil:
 		return "The mailboxes" + on + " are not filled yet."
+	case passive.copy.Replication.MayBeEmpty:
+		return passive.Name + " has not reported since its Dovecot returned, and may be a new, empty machine."
 	case s.Suspended != nil || passive.copy.Suspended != nil:
 		return "Automatic activation is suspended."
 	case j.Boundary.Tolerance == 0: // the active server would take its member with it

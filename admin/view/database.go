@@ -111,6 +111,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 		limit = max(limit, liveStaleMin)
 	}
 
+	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
 	r.Exceptions = record.Exceptions
 	if r.NeedsRepair() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
 		start := failover.MissingSince(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At

@@ -96,6 +96,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 			Addr:          c.Addr,
 			Suspended:     c.Suspended != nil,
 			Unfilled:      d.ReplicationOf(c.Name).Unfilled,
+			MayBeEmpty:    failover.MayBeEmpty(v.Tables, d, c),
 			Judged:        judged,
 			Healthy:       record.Healthy,
 			StoresNothing: record.StoresNothing,

@@ -155,3 +155,38 @@ func TestMailIsResubmittedWhenTheDiskOfTheActiveServerReturns(t *testing.T) {
 		})
 	}
 }
+
+func TestServerThatMayBeEmptyIsNotActivated(t *testing.T) {
+	withoutDisk := admintest.HealthyServer(api.FindingDiskMissing)
+	withoutDisk.Users = api.UsersFailed
+
+	for _, tt := range []struct {
+		name                           string
+		wasDead, isCopied, isActivated bool
+		report                         *api.ServerReport
+	}{
+		{name: "only its service has stopped", isActivated: true},
+		{name: "it returns without a report", wasDead: true},
+		{name: "it returns and reports", wasDead: true, report: new(admintest.HealthyServer()), isActivated: true},
+		{name: "the replication has compared it since", wasDead: true, isCopied: true, isActivated: true},
+		{name: "it lacks its disk", report: &withoutDisk},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.NewSite(t)
+			b.SetHealth("DB1", "b", !tt.wasDead)
+			b.Pass(time.Hour)
+			b.SetHealth("DB1", "b", true)
+			if tt.report != nil {
+				b.ReportServer("b", *tt.report)
+			}
+			if tt.isCopied {
+				b.ReportReplication(command.DatabaseChange{})
+			}
+
+			b.SetHealth("DB1", "a", false)
+			if refusal := failOver(b, "b"); (refusal == nil) != tt.isActivated {
+				t.Errorf("the refusal of the activation is %v", refusal)
+			}
+		})
+	}
+}

@@ -129,6 +129,8 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 		return mail.Replyf(450, "4.3.2", "automatic activation of copy %s of %s is suspended", c.Copy, d.Name)
 	case d.ReplicationOf(c.Copy).Unfilled:
 		return mail.Replyf(450, "4.3.2", "copy %s of %s is not filled yet", c.Copy, d.Name)
+	case MayBeEmpty(t.Tables, d, *d.Copy(c.Copy)):
+		return mail.Replyf(450, "4.3.2", "the server of copy %s of %s may be empty", c.Copy, d.Name)
 	case !t.HealthOf(d, c.Copy).Healthy:
 		return mail.Replyf(450, "4.3.2", "copy %s of %s was not seen healthy", c.Copy, d.Name)
 	case t.HealthOf(d, d.Active).Healthy && serving != c.Copy:

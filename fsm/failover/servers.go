@@ -68,6 +68,23 @@ func dropOldServers(t *tables.Tx, d tables.Database) {
 	}))
 }
 
+// MayBeEmpty reports whether a passive copy answers, but may lack the mailboxes that it had. Such a copy is not activated automatically.
+//
+// A new machine at the address of a lost server looks like that server after a reboot, except that it does not report. Mere silence
+// is no such sign, because a stopped service must not prevent a failover.
+func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
+	server, health := t.ServerOf(d.Name, c.Name), t.HealthOf(d, c.Name)
+	if server.Reported == 0 || !health.Healthy {
+		return false
+	}
+	if server.Report.Users == tables.UsersFailed && server.Report.Has(tables.FindingDiskMissing) {
+		return true
+	}
+
+	lastSign := max(server.Reported, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
+	return health.Since.Sub(lastSign) > reportGapMax
+}
+
 // HasSlowLookups reports whether the server of a copy says that Dovecot is slow to look up users. A test message would then time
 // out too, and must not cause a failover.
 func HasSlowLookups(t tables.Tables, d tables.Database, copy string) bool {
