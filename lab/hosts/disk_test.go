@@ -1,0 +1,150 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+)
+
+// The mail disks of a site go missing, return, and are replaced, and a disabled account stays behind. "make site" runs these tests.
+func TestSiteLosesItsDisksOnDebian12(t *testing.T) { loseDisks(t, "bookworm") }
+func TestSiteLosesItsDisksOnDebian13(t *testing.T) { loseDisks(t, "trixie") }
+
+func loseDisks(t *testing.T, release string) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+
+	s := newSite(t)
+	s.build()
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "mount --mkdir -t tmpfs -o uid=vmail,gid=vmail,mode=755 none /disk && "+
+			"echo '/disk /var/vmail none bind' >>/etc/fstab && mount -a && systemctl restart dovecot")
+		s.typeCommand(host, `sqlite3 /etc/mail.db "insert into users values ('former@example.org', 'secret', '1G')"`)
+	}
+	s.typeCommand("host1", "for user in anna bert carl former; do echo 'Subject: old' | doveadm save -u $user@example.org; done")
+	s.editQueries(`/query.*where/s/$/ and name != 'former@example.org'/; /iterate_query/s/$/ where name != 'former@example.org'/`)
+	copyPackage(t, packages+"/this", allHosts...)
+	s.followPage()
+
+	s.step("an unlisted account is protected", s.protectUnlistedAccount)
+	s.step("the disk returns without a failover", s.missDiskWithoutFailover)
+	s.step("the database fails over", s.missDiskWithFailover)
+	s.step("a new disk lacks a disabled account", s.replacePassiveDisk)
+	s.rebuildServerWithLastCopy()
+}
+
+// editQueries applies a script of sed to Dovecot's SQL queries on both servers.
+func (s *site) editQueries(script string) {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, `sed -i "`+script+`" $(grep -l iterate_query /etc/dovecot/*.conf) && systemctl restart dovecot`)
+	}
+}
+
+// awaitCount waits until a user has some messages with a subject on a server, outside of Expunged.
+func (s *site) awaitCount(host, user, subject string, want int) {
+	s.t.Helper()
+	search := fmt.Sprintf("doveadm search -u %s@example.org subject %s not mailbox Expunged", user, subject)
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", host, "--", "sh", "-xc", fmt.Sprintf("test $(%s | wc -l) = %d", search, want))
+		return err
+	})
+}
+
+func (s *site) protectUnlistedAccount() {
+	s.typeCommand("host2", "test ! -e /var/vmail/former@example.org")
+	s.editQueries(`/, password/! s/ \(and\|where\) name != .*//`)
+	for _, host := range s.mailboxHosts() {
+		s.play(host, s.Section("Disabled accounts")[0])
+	}
+
+	s.awaitComplete("b")
+	s.awaitCount("host2", "former", "old", 1)
+	s.typeCommand("host1", "! doveadm auth test former@example.org secret")
+}
+
+// unmountAndDeliver takes the disk from the active first server, and lets it store a message below the mount point.
+func (s *site) unmountAndDeliver(subject string) api.Status {
+	s.typeCommand("host1", "systemctl stop dovecot && umount --lazy /var/vmail && systemctl start dovecot")
+	s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org --header 'Subject: "+subject+"'")
+	s.awaitCount("host1", "anna", subject, 1)
+
+	return s.awaitStatus("a missing disk", func(st api.Status) bool {
+		if text := fmt.Sprint(st.Reasons, st.Actions); regexp.MustCompile(`dovecot (recover|accept)`).MatchString(text) {
+			s.t.Errorf("the status gives harmful advice: %s", text)
+		}
+		return strings.Contains(fmt.Sprint(st.Reasons), "host1: a disk with Dovecot's mailboxes is missing: nothing is mounted on /var/vmail")
+	})
+}
+
+func (s *site) missDiskWithoutFailover() {
+	s.typeCommand("host1", "mailraft database suspend-activation DB1")
+	st := s.unmountAndDeliver("hidden")
+	s.typeCommand("host1", "echo 'Subject: draft' | doveadm save -u anna@example.org")
+
+	s.applyRemedy(st.Actions[0], "host1")
+	s.awaitCount("host1", "anna", "hidden", 1)
+	s.play("host1", s.Section("The mail disk is missing")[1])
+	s.awaitComplete("b")
+	for _, subject := range []string{"old", "hidden", "draft"} {
+		s.awaitCount("host2", "anna", subject, 1)
+	}
+	s.typeCommand("host1", "mailraft database resume-activation DB1")
+}
+
+func (s *site) missDiskWithFailover() {
+	s.unmountAndDeliver("meantime")
+	s.awaitActive("b")
+	s.awaitCount("host2", "anna", "meantime", 1)
+
+	time.Sleep(20 * time.Second) // several rounds
+	s.awaitProblem("host1: a disk with Dovecot's mailboxes is missing")
+	s.typeCommand("host1", "! grep -r 'Subject: old' /var/vmail")
+
+	s.play("host1", s.Section("The mail disk is missing")[0])
+	s.awaitComplete("a")
+	for _, subject := range []string{"old", "hidden", "meantime"} {
+		s.awaitCount("host1", "anna", subject, 1)
+	}
+}
+
+// replacePassiveDisk gives the first server an empty disk, and then does without one.
+func (s *site) replacePassiveDisk() {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, `sqlite3 -cmd '.timeout 9000' /etc/mail.db "delete from users where name = 'carl@example.org'"`)
+	}
+	s.typeCommand("host1", "systemctl stop dovecot && rm -r /disk/* && systemctl start dovecot")
+	s.awaitComplete("a")
+	s.awaitCount("host1", "bert", "old", 1)
+
+	s.typeCommand("host1", "systemctl stop dovecot && umount --lazy /var/vmail && rm -r /var/vmail/* && systemctl start dovecot")
+	s.applyRemedy(s.awaitProblem("host1: a disk with Dovecot's mailboxes is missing").Actions[1], "host1")
+	s.awaitComplete("a")
+	s.awaitCount("host1", "bert", "old", 1)
+	s.typeCommand("host1", "mailraft status | grep 'only copy b has 1 mailbox.*carl@'")
+}
+
+// rebuildServerWithLastCopy lets the second server return with its settings, but without its mail and our services.
+func (s *site) rebuildServerWithLastCopy() {
+	s.typeCommand("host1", "mailraft database activate DB1 --copy a")
+	s.typeCommand("host2", "systemctl stop dovecot mailraft-host mailraft && umount --lazy /var/vmail")
+	s.typeCommand("host1", "systemctl stop mailraft-dovecot") // it would notice the empty server, unless it was lost with it
+	s.awaitDatabase("copy b is dead", func(db api.Database) bool { return db.FindCopy("b").IsDead() })
+	s.typeCommand("host2", "systemctl start dovecot")
+	s.awaitDatabase("copy b answers", func(db api.Database) bool { return db.FindCopy("b").IsHealthy() })
+
+	s.typeCommand("host1", "systemctl stop dovecot")
+	s.awaitStatus("no failover", func(st api.Status) bool { return strings.Contains(fmt.Sprint(st.Reasons), "no other copy can be") })
+	s.typeCommand("host1", "systemctl start dovecot")
+
+	s.typeCommand("host1", "mailraft host replace 192.0.2.12 2>&1 | grep -e '--consent last-copy'")
+	s.typeCommand("host1", "mailraft host replace --dry-run --consent last-copy 192.0.2.12")
+}
