@@ -90,7 +90,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
 	}
 	if order.Copy != d.Active && failover.MayBeEmpty(c.v.Tables, d, *d.Copy(order.Copy)) {
-		reply.Warnings = append(reply.Warnings, "the server of copy "+order.Copy+" may be empty, so users may not see their older mail there")
+		reply.Warnings = append(reply.Warnings, "the server of copy "+order.Copy+" may be empty, so users may miss their older mail")
 	}
 	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
