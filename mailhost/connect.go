@@ -251,7 +251,7 @@ func (h *host) connectUsers() error {
 	if err := h.runSystemctl("enable", haproxyService); err != nil {
 		return err
 	}
-	if err := h.runSystemctl("restart", "dovecot", haproxyService); err != nil {
+	if err := h.loadUserPorts(); err != nil {
 		// Users have no server now, so return to the ports that have worked.
 		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
@@ -263,4 +263,27 @@ func (h *host) connectUsers() error {
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil
+}
+
+// loadUserPorts lets Dovecot and HAProxy use their new settings.
+func (h *host) loadUserPorts() error {
+	if !h.isReplacing() {
+		return h.runSystemctl("restart", "dovecot", haproxyService)
+	}
+
+	// A new HAProxy serves no user until a quorum names the active server, and the survivor has just restarted its member.
+	hasLeader := func() (bool, error) {
+		var now api.Status // h.status must keep the new address of the other server
+		err := h.Member.Get(h.ctx, "/v1/status", nil, &now)
+		return now.Member.Leader != 0, err
+	}
+	if err := h.await("the boundary has a leader", hasLeader); err != nil {
+		return err
+	}
+
+	// No port moves, so a reload suffices. A restart would kill the checks for duplicates, while a failover may still resend mail.
+	if err := h.runSystemctl("reload-or-restart", "dovecot"); err != nil {
+		return err
+	}
+	return h.runSystemctl("restart", haproxyService)
 }

@@ -210,6 +210,9 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	return h.runMailraft("", "database", "resume-activation", h.Database.Name, "--copy", other.Copy)
 }
 
+// isReplacing reports whether the command replaces the other server. Users and senders then have only this one.
+func (h *host) isReplacing() bool { return len(h.formerAddrs) > 0 }
+
 func hostOf(addr string) string {
 	host, _, _ := net.SplitHostPort(addr)
 	return host

@@ -119,7 +119,12 @@ func (h *host) connectPostfix() error {
 			return err
 		}
 	}
-	if err := h.runSystemctl("restart", "postfix"); err != nil {
+
+	verb := "restart"
+	if h.isReplacing() { // only the address of the second member changes
+		verb = "reload-or-restart"
+	}
+	if err := h.runSystemctl(verb, "postfix"); err != nil {
 		return err
 	}
 

@@ -150,9 +150,13 @@ func (s *site) replaceSecondServer(packages string) {
 func (s *site) replace(survivor, server, copy, packages string) {
 	copyPackage(s.t, packages, server)
 	blocks := s.Section("Replace a lost server")
-	before := s.commands
+	const readPIDs = "cat /run/dovecot/master.pid /var/spool/postfix/pid/master.pid"
+	before, pids := s.commands, s.runScript(survivor, readPIDs)
 
 	s.play(survivor, strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.1"+strings.TrimPrefix(server, "host")))
+	if s.runScript(survivor, readPIDs) != pids {
+		s.t.Error("the survivor has restarted Dovecot or Postfix")
+	}
 	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.FindCopy(copy).Replication.Unfilled })
 	s.play(server, blocks[1])
 	if unused := s.runScript(survivor, "mailraft boundary tokens -o json"); strings.Contains(unused, `"member"`) {
