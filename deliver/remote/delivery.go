@@ -41,6 +41,8 @@ type delivery struct {
 	servers  int                       // this many servers have begun a transaction
 	peer     netip.Addr                // the last connection was accepted at this address
 
+	servesOthers func(suspect string) bool // see Transport.askControl
+
 	// What the server can take:
 	limits      *recipientLimits // it knows how many recipients each server takes in a transaction
 	groupLimits *recipientLimits // it knows the servers that must get one command at a time
@@ -92,6 +94,9 @@ func (d *delivery) transact() (reusable bool, err error) {
 	if err := d.sendRecipients(chosen, commands.rcpts); err != nil {
 		if !d.reused { // otherwise earlier transactions may be the cause
 			d.sendFewer(err, len(d.named)-1, rcptLimitTime) // the last RCPT may have been one too many
+			if d.isFaultOfRecipient(err) {
+				return false, d.deferLastRecipient(err)
+			}
 		}
 		return d.endTransaction(err)
 	}

@@ -96,12 +96,12 @@ func TestMessageGreylistedInEachTransaction(t *testing.T) {
 }
 
 func TestFewerRecipientsAfterServerClosesConnection(t *testing.T) {
-	for reply, first := range map[string]string{"421 4.7.0 too many commands": "421d", hangUp: "451d"} {
+	for _, reply := range []string{"421 4.7.0 too many commands", hangUp} {
 		f := &fakeServer{recipientsMax: 5, limitReply: reply}
 		a, tr := newAttempt("smtp://"+f.listen(t), makeRecipients(12)...), newTransport(t)
-		wantAnswers(t, send(t, tr, a), repeatCode(first, 12))
+		wantAnswers(t, send(t, tr, a), repeatCode("250", 5)+" 451 "+repeatCode("250", 6))
 		wantAnswers(t, send(t, tr, a), repeatCode("250", 12))
-		f.wantRecipients(t, "[5 5 2]")
+		f.wantRecipients(t, "[5 5 1 5 5 2]")
 	}
 }
 

@@ -182,7 +182,8 @@ func TestHostThatIsDownIsSkippedForAllDomains(t *testing.T) {
 // A provider may throttle one sender. That must not stop the mail of other senders, even if its second host is unreachable.
 func TestOnlyMailboxServerIsDownAfterFailedTransaction(t *testing.T) {
 	for _, step := range []string{"MAIL", "RCPT x@two-hosts.test", "DATA", "DOT"} {
-		f := &fakeServer{script: script{step: "421 4.7.28 this sender is rate limited"}}
+		const limited = "421 4.7.28 this sender is rate limited"
+		f := &fakeServer{script: script{step: limited, "RCPT postmaster@two-hosts.test": limited}}
 		tr := mxTransport(t, f, nil)
 		addr := "smtp://127.0.0.2:" + tr.MXPort
 		wantAnswers(t, send(t, tr, newAttempt(addr, "x@two-hosts.test")), "421d")

@@ -44,6 +44,7 @@ type Transport struct {
 	hosts       hosts
 	limits      recipientLimits // it knows how many recipients each server takes in a transaction
 	groupLimits recipientLimits // has noPipelining for the servers that must get one command at a time
+	controls    sync.Map        // the last accepted recipient, by the address of a mailbox server; see hangup.go
 }
 
 // Credential is a login at a server.
@@ -71,6 +72,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		limits:      &t.limits,
 		groupLimits: &t.groupLimits,
 	}
+	d.servesOthers = func(suspect string) bool { return t.askControl(ctx, a.Destination.Addr, suspect) }
 
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
@@ -90,7 +92,9 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	if slices.ContainsFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
 		t.distrustProbe(to)
 	}
-	if !d.isMailbox() {
+	if d.isMailbox() {
+		t.recordControl(d)
+	} else {
 		t.deliverToOtherAddresses(ctx, d, to)
 	}
 	return d.answers
