@@ -88,6 +88,7 @@ type facts struct {
 	suspensions       []tables.Suspension // queues that administrators have suspended
 	waitingByDatabase map[string]int      // number of undelivered messages
 	notices           stuckNotices        // bounces that cannot be sent
+	stuck, full       stuckMailboxes      // mailboxes whose mail has waited for hours, because of a fault or of their quota
 	largestClients    []tables.Stored     // SMTP clients by the size of their mail; nil unless disk space is short
 
 	// About other hosts.

@@ -53,6 +53,7 @@ func (j *judgement) judgeMail() {
 	j.judgeSuspensions()
 	j.judgeWaiting()
 	j.judgeQueue()
+	j.judgeStuckMailboxes() // after judgeQueue, so that one mailbox does not pass for the cause of overdue mail
 	j.judgeImports()
 	j.judgeRequests()
 	j.judgeExpiryPause()

@@ -225,6 +225,8 @@ func writeQueue(w metric.Writer, q *queueScan) {
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
 	w.Gauge("messages_few_holders", "Active messages that may be on too few members.", float64(q.total.FewHolders))
 	w.Gauge("messages_unavailable", "Active messages whose content no running member has.", float64(q.total.Waiting))
+	w.Gauge("mailboxes_stuck", "Mailboxes that defer mail older than two hours, and are not full.", float64(len(q.stuck.addresses)))
+	w.Gauge("mailboxes_full", "Full mailboxes that defer mail older than two hours.", float64(len(q.full.addresses)))
 	w.Gauge("scan_truncated", "1 if there are more active messages than were counted for these metrics.",
 		metric.Bool(q.total.Truncated), "of", "queue")
 }

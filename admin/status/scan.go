@@ -101,13 +101,14 @@ type queueScan struct {
 	noticeHop   string    // the parameter notice-next-hop, the server that gets all bounces
 
 	// The results.
-	total      api.QueueTotals
-	lost       int                       // messages whose content no member has
-	sums       map[queueLabels]*queueSum // for the metrics
-	byDatabase map[string]int            // messages by database
-	overdue    map[string]int            // messages whose delivery should have been attempted long ago, by database
-	waiting    map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
-	notices    stuckNotices              // bounces that cannot be sent
+	total       api.QueueTotals
+	lost        int                       // messages whose content no member has
+	sums        map[queueLabels]*queueSum // for the metrics
+	byDatabase  map[string]int            // messages by database
+	overdue     map[string]int            // messages whose delivery should have been attempted long ago, by database
+	waiting     map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
+	notices     stuckNotices              // bounces that cannot be sent
+	stuck, full stuckMailboxes            // mailboxes whose mail has waited for hours, because of a fault or of their quota
 }
 
 // queueLabels are the labels of the metrics that are made from a queueSum.
@@ -161,6 +162,7 @@ func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
 			q.addToSums(m, state)
 			q.addToDestinations(m)
 			q.addToNotices(m)
+			q.addToMailboxes(m)
 		}
 	}
 }

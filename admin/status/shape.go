@@ -165,9 +165,9 @@ func (j *judgement) describeStandIns() (text string) {
 	return text
 }
 
-// findWarnings returns the weaknesses of the shape. They are no faults, so they do not change the health.
+// findWarnings returns the weaknesses of the shape, and the full mailboxes. They are no faults, so they do not change the health.
 func (j *judgement) findWarnings() []string {
-	return append(j.findSmallWitnesses(), j.findCriticalLocations()...)
+	return slices.Concat(j.findSmallWitnesses(), j.findCriticalLocations(), j.findFullMailboxes())
 }
 
 // findSmallWitnesses warns of a witness whose disk would fill up during a long outage of a member. As a stand-in, it keeps each

@@ -103,6 +103,8 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		suspensions:       suspensions,
 		waitingByDatabase: q.byDatabase,
 		notices:           q.notices,
+		stuck:             q.stuck,
+		full:              q.full,
 		largestClients:    findLargestClients(v, reports),
 		peers:             slices.Collect(v.Peers()),
 		siteRecords:       findSiteRecords(v),

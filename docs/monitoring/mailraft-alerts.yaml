@@ -53,6 +53,14 @@ groups:
           summary: The server {{ $labels.server }} does not report, so its Postfix, HAProxy and Dovecot are not watched
           description: If that host is up, run `systemctl restart mailraft-host` on it.
 
+      - alert: MailraftMailboxStuck
+        expr: max by (job) (mailraft_mailboxes_stuck) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Mail for a mailbox of {{ $labels.job }} has waited for hours
+          description: Run `mailraft status` on a member. It shows the recipient and the last reply.
+
       - alert: MailraftProcessDown
         expr: up == 0 and on (job) (up{job=~"mailraft.*"} or last_over_time(mailraft_health[1d]))
         for: 5m

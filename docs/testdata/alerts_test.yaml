@@ -86,6 +86,19 @@ tests:
           - {labels: '{alertname="MailraftServerSilent",server="m2"}', value: 1}
           - {labels: '{alertname="MailraftServerFault",server="m1",kind="dovecot-down"}', value: 1}
 
+  - name: a mailbox is full, and later another one is stuck
+    interval: 1m
+    input_series:
+      - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x20}
+      - {series: 'mailraft_mailboxes_full{job="mailraft",instance="m1"}', values: 1x20}
+      - {series: 'mailraft_mailboxes_stuck{job="mailraft",instance="m1"}', values: 0x10 1x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m, exp_samples: []}
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MailraftMailboxStuck",job="mailraft"}', value: 1}
+
   - name: nothing is scraped
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="MailraftNotMonitored"}', value: 1}]}

@@ -1,0 +1,53 @@
+package status
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/internal/mail"
+)
+
+func TestMailThatWaitsForHoursIsNamed(t *testing.T) {
+	for name, row := range map[string]struct {
+		status, remote string
+		age            time.Duration
+		health         string
+		isNamed        bool
+	}{
+		"a short fault":       {"4.2.0", "mbx1", time.Hour, "healthy", false},
+		"a lasting fault":     {"4.2.0", "mbx1", stuckAge, "degraded", true},
+		"a full mailbox":      {"4.2.2", "mbx1", stuckAge, "healthy", true},
+		"an outage has ended": {"4.4.1", "", stuckAge, "healthy", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := admintest.New(t)
+			id := b.Accept(1, "ann@client.test", 1000, "ben@example.test", "cy@example.test")
+			b.Pass(row.age)
+			report := func(result mail.Result, reply mail.Reply) {
+				for i := range 2 {
+					b.Report(id, mail.Outcome{Recipient: i, Result: result, Reply: reply, Remote: row.remote, Next: b.Now.Add(time.Hour), Activation: 1})
+				}
+			}
+
+			report(mail.Deferred, mail.Reply{Code: 451, Enhanced: row.status, Text: "the cause"})
+			st := currentStatus(t, b)
+			shown := fmt.Sprint(st.Reasons, st.Warnings)
+			for _, text := range []string{"ben@example.test", "cy@example.test", "the cause"} {
+				if st.Health != row.health || strings.Contains(shown, text) != row.isNamed {
+					t.Errorf("%s: the boundary is %s: %s", text, st.Health, shown)
+				}
+				if strings.Contains(fmt.Sprint(ForMonitor(st)), text) {
+					t.Errorf("a monitor sees %q", text)
+				}
+			}
+
+			report(mail.Delivered, mail.Reply{Code: 250})
+			if st := currentStatus(t, b); len(st.Reasons)+len(st.Warnings) > 0 {
+				t.Errorf("after the delivery: %q, %q", st.Reasons, st.Warnings)
+			}
+		})
+	}
+}
