@@ -155,6 +155,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"resubmit_to":          {value: `"eve@example.test"`},
 		"unresponsive_primary": {value: `"m1"`},
 		"correlation_id":       {value: `"x"`},
+		"returned":             {value: `true`},
 		"rate":                 {value: `1`},
 	}
 	b := admintest.New(t)

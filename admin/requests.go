@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
@@ -71,6 +72,7 @@ func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err
 	}
 	added = api.AddedRequest{AsOf: c.asOf, DryRun: order.DryRun}
 	add := requestCommand(&order, c.now)
+	added.Warnings = warnUnmatched(c, add)
 
 	if order.DryRun {
 		isOver, cancel := limitPlanning(c.ctx)
@@ -83,7 +85,7 @@ func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err
 		return added, nil
 	}
 
-	added.Warnings = warnExpired(c.v, add, c.now)
+	added.Warnings = append(added.Warnings, warnExpired(c.v, add, c.now)...)
 	add.IdempotencyKey = rand.Text() // if the command is committed twice, it still creates only one request
 	a, err := c.propose(command.KindRequestAdd, add)
 	if err != nil {
@@ -108,6 +110,7 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 		Sender:       o.Sender,
 		MessageID:    id,
 		OwnMail:      o.OwnMail,
+		Returned:     o.Returned,
 		Start:        o.Start.Of(now),
 		End:          o.End.Of(now),
 		ResubmitTo:   o.ResubmitTo,
@@ -118,6 +121,37 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 		Reason:       o.Reason,
 		By:           o.By,
 	}
+}
+
+// matchTime limits the search of warnUnmatched, which delays the request.
+const matchTime = 3 * time.Second
+
+// warnUnmatched says why a request matches nothing, or that it leaves out returned mail. It is best effort: if the
+// search takes too long, only the finished request says that nothing has matched.
+func warnUnmatched(c *call, add command.RequestAdd) []string {
+	deadline := time.Now().Add(matchTime)
+	isOver := func() bool { return time.Now().After(deadline) }
+	hasMatch := func(r command.RequestAdd) bool { return safetynet.HasMatch(c.v.Tables, r, c.now, isOver) }
+
+	returned, anyTime := add, add
+	returned.Returned = true
+	anyTime.Start, anyTime.End = 0, 0
+	omitsReturned := !add.Returned && hasMatch(returned)
+	mayMatch := hasMatch(add) || isOver()
+
+	const sendReturned = "; an administrator can send it with the flag --returned"
+	switch {
+	case mayMatch && omitsReturned:
+		return []string{"mail that was returned to its sender is left out" + sendReturned}
+	case mayMatch:
+		return nil
+	case omitsReturned:
+		return []string{"nothing matches, because this mail was returned to its sender" + sendReturned}
+	case hasMatch(anyTime):
+		return []string{"nothing matches, because the Safety Net has such mail only from other times"}
+	}
+	return []string{`nothing matches, because the Safety Net has no such mail of that time; "mailraft message track" also finds ` +
+		"mail that is queued, was rejected or is no longer kept"}
 }
 
 // warnExpired warns if a request starts before the time since which the Safety Net still has all delivered mail.

@@ -218,7 +218,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 		t.Errorf("made: %+v %q", r.Gaps, p.Warnings)
 	}
 	o.Start = at(held)
-	if p = post[api.AddedRequest](t, c, "/v1/requests", nil, o); len(p.Warnings) != 0 {
+	if p = post[api.AddedRequest](t, c, "/v1/requests", nil, o); strings.Contains(strings.Join(p.Warnings, ""), "will be missing") {
 		t.Errorf("start within the hold time: %q", p.Warnings)
 	}
 }
@@ -243,6 +243,40 @@ func TestProgressCountsDeliveries(t *testing.T) {
 		}
 		if r := get[api.OneRequest](t, c, "/v1/requests/1"); r.Progress < want-0.02 || r.Progress > want+0.02 {
 			t.Errorf("after %d: %v, want %v", i+1, r.Progress, want)
+		}
+	}
+}
+
+func TestRequestSaysWhyNothingMatches(t *testing.T) {
+	b := admintest.New(t)
+	_, deferred, _, _ := b.AcceptSamples()
+	b.Report(deferred, mail.Outcome{Result: mail.Failed, Reply: mail.Reply{Code: 552, Enhanced: "5.2.2"}, Copy: "a", Activation: 1})
+	c := newClient(t, b)
+
+	for i, row := range []struct {
+		order   api.AddRequestOrder
+		warning string
+		noMatch bool
+	}{
+		{api.AddRequestOrder{Recipient: "dan@example.test"}, "because this mail was returned", true},
+		{api.AddRequestOrder{Recipient: "bob@example.test", Start: at(b.Now)}, "only from other times", true},
+		{api.AddRequestOrder{Recipient: "bob@example.test", Returned: true}, "no such mail", true},
+		{api.AddRequestOrder{Recipient: "typo@example.test"}, "no such mail", true},
+		{api.AddRequestOrder{Database: "DB1"}, "is left out", false},
+		{api.AddRequestOrder{Recipient: "bob@example.test"}, "", false},
+		{api.AddRequestOrder{Recipient: "dan@example.test", Returned: true}, "", false},
+	} {
+		var added api.AddedRequest
+		for _, row.order.DryRun = range []bool{true, false} {
+			added = post[api.AddedRequest](t, c, "/v1/requests", nil, row.order)
+			if got := strings.Join(added.Warnings, ""); !strings.Contains(got, row.warning) || (got == "") != (row.warning == "") {
+				t.Errorf("row %d: the warning is %q, want %q", i, got, row.warning)
+			}
+		}
+
+		advance(b, uint64(i+1))
+		if r := get[api.OneRequest](t, c, "/v1/requests/"+added.ID); r.NoMatch != row.noMatch {
+			t.Errorf("row %d: %+v", i, r)
 		}
 	}
 }

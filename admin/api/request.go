@@ -32,7 +32,7 @@ type Request struct {
 	Created       mail.Time `json:"created"`
 	Ended         mail.Time `json:"ended,omitzero"`
 	BackPressure  bool      `json:"back_pressure,omitempty"` // suspended because of back pressure; it continues automatically
-	StateReason   string    `json:"state_reason,omitempty"`  // why it was suspended or cancelled, or why it failed
+	StateReason   string    `json:"state_reason,omitempty"`  // why it was suspended or cancelled, failed, or matched nothing
 	StateBy       string    `json:"state_by,omitempty"`      // name of the administrator for the last suspension or cancellation
 	RequestCounts
 	Position      mail.Time     `json:"position,omitzero"`         // delivery time that the search has reached
@@ -41,6 +41,7 @@ type Request struct {
 	RemainingTime mail.Duration `json:"remaining_time,omitempty"`  // estimated remaining time
 	Waiting       []RequestWait `json:"waiting,omitempty"`         // deliveries that wait for a member
 	Children      []string      `json:"shadow_requests,omitempty"` // IDs of its shadow requests
+	NoMatch       bool          `json:"no_match,omitempty"`        // it is completed, but its filter has matched no mail
 }
 
 // RequestFilter selects the deliveries that a resubmit request sends again. They must match
@@ -50,8 +51,17 @@ type RequestFilter struct {
 	Recipient string    `json:"recipient,omitempty"`
 	Sender    string    `json:"sender,omitempty"` // "<>" for the null reverse-path
 	MessageID string    `json:"message_id,omitempty"`
-	Start     mail.Time `json:"start,omitzero"` // delivered at this time or later; none for everything that is kept
-	End       mail.Time `json:"end"`            // delivered before this time
+	Start     mail.Time `json:"start,omitzero"`     // delivered at this time or later; none for everything that is kept
+	End       mail.Time `json:"end"`                // delivered before this time
+	Returned  bool      `json:"returned,omitempty"` // mail that was returned in that time, instead of delivered mail
+}
+
+// Verb returns what has happened to the selected mail, for texts.
+func (f RequestFilter) Verb() string {
+	if f.Returned {
+		return "returned"
+	}
+	return "delivered"
 }
 
 // RequestCounts has the results of a resubmit request, or the expected results in a plan.
@@ -163,6 +173,8 @@ type AddRequestOrder struct {
 	// only the mail that the mailbox of recipient got itself, and no mail that this address has led to others or that
 	// is suspended or poison; always set for the role helpdesk
 	OwnMail bool `json:"own_mail,omitempty"`
+	// mail for mailboxes that was returned to its sender, instead of delivered mail
+	Returned bool `json:"returned,omitempty"`
 }
 
 // AddedRequest is the reply to a new resubmit request.

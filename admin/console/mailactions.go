@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -238,6 +239,9 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	a.commit = func(o api.Order) (string, error) {
 		order.Order = o
 		added, err := send[api.AddedRequest](r, "/v1/requests", order)
+		if len(added.Warnings) > 0 {
+			return "Request " + added.ID + " was added, but " + strings.Join(added.Warnings, ". Also, ") + ".", err
+		}
 		return "Request " + added.ID + " sends the mail again.", err
 	}
 
@@ -251,6 +255,7 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 
 	order.DryRun = true
 	planned, err := send[api.AddedRequest](r, "/v1/requests", order)
+	a.Note = mail.Prefix("Warning: ", strings.Join(planned.Warnings, ". Also, "))
 	a.Steps = []string{"Nothing matches, so nothing is sent."}
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"slices"
 	"strconv"
 
 	"mailraft/admin/api"
@@ -52,11 +53,26 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		})
 	}
 
+	// An activation often has nothing to send, but an administrator expects some mail.
+	isOfAdministrator := r.Activation == 0 && r.Parent == 0
+	if isOfAdministrator && r.State == tables.RequestCompleted && !hasMatched(v, r) {
+		doc.NoMatch = true
+		doc.StateReason = "the Safety Net had no such mail that was " + doc.Verb() + " in that time"
+	}
+
 	doc.Progress = requestProgress(v, r)
 	if r.State == tables.RequestRunning && doc.Progress > 0 && doc.Progress < 1 {
 		doc.RemainingTime = mail.Duration(float64(now-r.Created) * (1 - doc.Progress) / doc.Progress)
 	}
 	return doc
+}
+
+// hasMatched reports whether a request or one of its shadow requests has matched a delivery.
+func hasMatched(v *tables.View, r tables.Request) bool {
+	return r.Counts.Matched > 0 || slices.ContainsFunc(r.Children, func(id uint64) bool {
+		child, _ := v.Request(id)
+		return child.Counts.Matched > 0
+	})
 }
 
 // FindRequest returns the resubmit request with an ID, which is a number.
@@ -109,6 +125,7 @@ func requestFilter(r tables.Request) api.RequestFilter {
 		MessageID: r.MessageID,
 		Start:     r.Start,
 		End:       r.End,
+		Returned:  r.Returned,
 	}
 }
 
@@ -199,7 +216,7 @@ func scanProgress(v *tables.View, r tables.Request) float64 {
 		return float64(behind) / float64(behind+ahead)
 	}
 	start, end := max(r.Start, r.First), r.End
-	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" {
+	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" && !r.Returned {
 		end = d.At
 	}
 	if r.Scanned || end <= start {

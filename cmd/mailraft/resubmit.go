@@ -55,6 +55,7 @@ func requestFlags() []cli.Flag {
 		stringFlag("unresponsive-primary", "`NAME` of a member that is down: do not wait for it, use its shadow servers"),
 		stringFlag("correlation-id", "`TEXT` that is stored with the request, such as a ticket number"),
 		stringFlag("rate", "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"),
+		boolFlag("returned", "select mail that was returned to its sender in that time, such as for a full mailbox, instead of delivered mail"),
 		boolFlag("again", "also send mail that the mailbox has, for example in its folder for deleted mail"),
 	}
 }
@@ -69,6 +70,7 @@ func addRequest(s *session) error {
 		Unresponsive:  s.String("unresponsive-primary"),
 		CorrelationID: s.String("correlation-id"),
 		Again:         s.Bool("again"),
+		Returned:      s.Bool("returned"),
 	}
 	if cmp.Or(order.Database, order.Recipient, order.Sender, order.MessageID) == "" {
 		return usageError("select the mail to send again with --database, --recipient, --sender or --message-id")
@@ -126,7 +128,7 @@ var requestListing = listing[api.Request]{
 	row: func(now mail.Time, r api.Request) cells {
 		return cells{
 			r.ID, r.State, truncateText(filterText(r.RequestFilter), 60),
-			orDash(formatTime(r.Start)), r.End, formatPercent(r.Progress),
+			orDash(formatTime(r.Start)), r.End, formatProgress(&r),
 			formatCount(r.Matched), formatCount(r.Sent), formatCount(r.Delivered), formatCount(r.Failed),
 			formatCount(r.CountLeftOut()), formatAge(now, r.Created), truncateText(originText(&r), 60),
 		}
@@ -145,6 +147,9 @@ func filterText(f api.RequestFilter) string {
 	add("recipient", f.Recipient)
 	add("sender", f.Sender)
 	add("message-id", f.MessageID)
+	if f.Returned {
+		parts = append(parts, "returned mail")
+	}
 	return strings.Join(parts, ", ")
 }
 
@@ -158,6 +163,13 @@ func originText(r *api.Request) string {
 		origin = fmt.Sprintf("activation %d", r.Activation)
 	}
 	return strings.TrimPrefix(origin+mail.Prefix(": ", r.Reason), ": ")
+}
+
+func formatProgress(r *api.Request) string {
+	if r.NoMatch {
+		return "nothing matched"
+	}
+	return formatPercent(r.Progress)
 }
 
 func formatPercent(share float64) string { return fmt.Sprintf("%d%%", int(100*share)) }

@@ -94,6 +94,10 @@ func progressBar(share float64) string {
 
 // progressText describes the progress of a request and its shadow requests in a line.
 func progressText(request *api.OneRequest) string {
+	if request.NoMatch {
+		return formatProgress(&request.Request)
+	}
+
 	total := &request.Total
 	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
 		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
@@ -135,7 +139,11 @@ func printRequest(w screen, request *api.OneRequest) {
 	line("Request", request.ID)
 	line("State", stateText(&request.Request))
 	line("Selection", filterText(request.RequestFilter))
-	line("Delivered", intervalText(request.RequestFilter))
+	if request.Returned {
+		line("Returned", intervalText(request.RequestFilter))
+	} else {
+		line("Delivered", intervalText(request.RequestFilter))
+	}
 	line("Sent to", request.ResubmitTo)
 	line("Created by", originText(&request.Request))
 	linef("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
@@ -239,7 +247,7 @@ func gapText(g api.RequestGap) string {
 
 // printPlan prints the result of a dry run.
 func printPlan(w screen, p *api.Plan) {
-	w.printf("%s, delivered %s\n", filterText(p.RequestFilter), intervalText(p.RequestFilter))
+	w.printf("%s, %s %s\n", filterText(p.RequestFilter), p.Verb(), intervalText(p.RequestFilter))
 	printNeeded(w, p)
 	w.println("dry run: nothing was sent")
 }
@@ -255,7 +263,7 @@ func printNeeded(w screen, p *api.Plan) {
 	}
 
 	for _, x := range p.Shadows {
-		w.printf("\nshadow request for %s, delivered %s\n", x.OnBehalfOf, intervalText(x.RequestFilter))
+		w.printf("\nshadow request for %s, %s %s\n", x.OnBehalfOf, x.Verb(), intervalText(x.RequestFilter))
 		printCounts(w, &x.RequestCounts)
 	}
 

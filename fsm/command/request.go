@@ -27,6 +27,7 @@ type RequestAdd struct {
 	By             string    `cbor:"13,keyasint,omitempty"`
 	IdempotencyKey string    `cbor:"14,keyasint,omitempty"` // a repeated command with this key creates no second request
 	OwnMail        bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
+	Returned       bool      `cbor:"16,keyasint,omitempty"` // select returned mail instead of delivered mail
 }
 
 // Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so

@@ -209,7 +209,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		return
 	}
 
-	if r.State == tables.Undelivered { // a resubmission had failed, and another request may be waiting to repeat it
+	if r.State == tables.Undelivered || r.IsReturned() { // the delivery had failed, and a request may be waiting to repeat it
 		stopWaiting(t, m, o.Recipient)
 	}
 

@@ -59,6 +59,9 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 // describeSelection returns the properties of the deliveries that a request sends again.
 func describeSelection(c command.RequestAdd) string {
 	text := ""
+	if c.Returned {
+		text = "returned"
+	}
 	for _, filter := range []struct{ name, value string }{
 		{"database", c.Database},
 		{"recipient", c.Recipient},
@@ -103,6 +106,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		Database:       c.Database,
 		MessageID:      c.MessageID,
 		OwnMail:        c.OwnMail,
+		Returned:       c.Returned,
 		Start:          c.Start,
 		End:            now + 1, // includes deliveries of the current millisecond
 		Correlation:    c.Correlation,
@@ -234,6 +238,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		Database:    r.Database,
 		Recipient:   r.Recipient,
 		OwnMail:     r.OwnMail,
+		Returned:    r.Returned,
 		Sender:      r.Sender,
 		MessageID:   r.MessageID,
 		Start:       part.start,

@@ -48,12 +48,13 @@ type decider struct {
 // newDecider returns a decider for a request. It refuses if the mailbox that the
 // request sends everything to cannot be resolved.
 func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, refusal *mail.Reply) {
+	keepsRecipients := r.OwnMail || r.Returned // the envelope may also lead to mailboxes that these requests must not reach
 	d = &decider{
 		Tables:       t,
 		request:      r,
 		now:          now,
 		healthy:      loadHealthy(t, r),
-		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !r.OwnMail,
+		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !keepsRecipients,
 		awaitFetch:   true,
 	}
 	if r.ResubmitTo != "" {

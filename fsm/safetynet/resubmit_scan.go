@@ -3,6 +3,7 @@ package safetynet
 import (
 	"bytes"
 	"slices"
+	"strings"
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
@@ -41,7 +42,7 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 	}
 
 	var found []foundMessage
-	start := tables.Tab(tables.TabSafetyNet)
+	start := indexOf(r)
 	if r.Cursor != nil {
 		start = tables.KeyAfter(r.Cursor)
 	}
@@ -75,6 +76,14 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 	return found
 }
 
+// indexOf returns the index that a request scans. Returned mail has its own index, so that it never counts as delivered.
+func indexOf(r *tables.Request) tables.Key {
+	if r.Returned {
+		return tables.Tab(tables.TabReturned)
+	}
+	return tables.Tab(tables.TabSafetyNet)
+}
+
 // nextByMessageID is nextDeliveries for a request with a Message-ID. The index has
 // one key for each message, so all its recipients are found at once.
 func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
@@ -99,13 +108,13 @@ func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []fou
 // that the request asks for, or nil if there is none.
 func nextDatabase(t tables.Tables, r *tables.Request, start tables.Key) tables.Key {
 	if r.Database != "" {
-		prefix := tables.HeldPrefix(r.Database)
+		prefix := indexOf(r).Str(strings.ToLower(r.Database))
 		if bytes.Compare(start, prefix.End()) >= 0 {
 			return nil
 		}
 		return prefix
 	}
-	for k := range t.Scan(start, tables.Tab(tables.TabSafetyNet).End()) {
+	for k := range t.Scan(start, indexOf(r).End()) {
 		nameEnd := 2 + bytes.IndexByte(k[2:], 0) // after the two bytes of the table, the name ends with a zero byte
 		return slices.Clone(k[:nameEnd+1])
 	}
@@ -121,7 +130,7 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 		return 0, 0, false
 	}
 
-	database := nextDatabase(t, r, tables.Tab(tables.TabSafetyNet))
+	database := nextDatabase(t, r, indexOf(r))
 	for database != nil {
 		for k := range t.Scan(tables.DeliveredBetween(database, r.Start, r.End)) {
 			switch {
@@ -147,7 +156,7 @@ func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 		return true
 	}
 
-	k := m.DeliveryKey(i)
+	k := indexOf(r).Bytes(m.DeliverySuffix(i))
 	if r.MessageID != "" {
 		k = tables.MessageIDPrefix(r.MessageID).Id(m.ID)
 	}
@@ -163,7 +172,9 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 
 	rc := &m.Recipients[i]
 	switch {
-	case !rc.Held(): // the recipient is not in the Safety Net, for example because its delivery has expired
+	case r.Returned && !rc.IsReturned():
+		return false
+	case !r.Returned && !rc.Held(): // the recipient is not in the Safety Net, for example because its delivery has expired
 		return false
 	case rc.Done < r.Start || rc.Done >= r.End:
 		return false

@@ -52,6 +52,7 @@ const (
 	TabOrigin       = 'B' // index: origin, id: resubmissions
 	TabPinned       = 'P' // index: request, id: messages kept for a request after their hold time
 	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
+	TabReturned     = 'N' // index: like TabSafetyNet, for mail that was returned to its sender
 	tabRemoved      = 'D' // name in lower case: last activation number of a removed database
 	tabHealth       = 'H' // name in lower case: health of a database's copies
 	tabServer       = 'W' // name in lower case: last reports of a database's servers

@@ -62,6 +62,9 @@ func (m *Message) Indexes() []Key {
 	var expiring mail.Time // delivery time of the last expiry key; the recipients of one attempt share a key
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
+		if r.IsReturned() {
+			ks = append(ks, Tab(TabReturned).Bytes(m.DeliverySuffix(i)))
+		}
 		if r.Held() { // the delivery can still be repeated
 			ks = append(ks, m.DeliveryKey(i))
 			// A delivery expires by itself, unless the whole message is kept for longer.
@@ -108,5 +111,5 @@ func MessageIDPrefix(s string) Key { return Tab(TabMessageID).U64(xxhash.Sum64St
 // IndexTables are the tables whose keys Message.Indexes computes.
 var IndexTables = []byte{
 	tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue,
-	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked,
+	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabReturned,
 }

@@ -124,6 +124,13 @@ func (r *Recipient) Held() bool {
 	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }
 
+// IsReturned reports whether the delivery to a mailbox was refused or has expired. Mail that an operator has bounced
+// does not count, because no request may undo that decision.
+func (r *Recipient) IsReturned() bool {
+	hasFailed := r.State == Failed || r.State == Expired
+	return hasFailed && r.Database != "" && !r.BouncedByOperator
+}
+
 // Destination returns the queue in which the recipient waits.
 func (r *Recipient) Destination() mail.QueueKey {
 	switch {

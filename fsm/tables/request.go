@@ -36,6 +36,8 @@ type Request struct {
 	OwnMail bool `cbor:"36,keyasint,omitempty"`
 	// Spared is set if the request of an activation begins earlier than most mailboxes need.
 	Spared *Spared `cbor:"37,keyasint,omitempty"`
+	// Returned selects the mail that was returned in the interval, instead of the delivered mail. Only an operator sets it.
+	Returned bool `cbor:"38,keyasint,omitempty"`
 
 	ResubmitTo   string          `cbor:"11,keyasint,omitempty"` // mailbox that gets everything instead of the original recipients
 	Unresponsive []mail.MemberID `cbor:"12,keyasint,omitempty"` // members not to wait for, and to use only as a last resort

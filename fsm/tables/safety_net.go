@@ -58,7 +58,7 @@ func (m *Message) DeliveryKey(i int) Key {
 }
 
 // DeliverySuffix returns the part of a key that identifies a delivery. Keys in
-// TabSafetyNet and TabWaiting end with it.
+// TabSafetyNet, TabReturned and TabWaiting end with it.
 func (m *Message) DeliverySuffix(i int) Key {
 	rc := &m.Recipients[i]
 	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).Id(m.ID).u16(i)

@@ -43,14 +43,13 @@ func TestFullMailbox(t *testing.T) {
 		}
 		return string(out)
 	}
-	awaitListed := func(filter string) (id string) {
+	awaitListed := func(filter string) {
 		b.eventually("a message is listed with "+filter, func() error {
-			if id = strings.TrimSpace(run("mailraft message list -o id " + filter)); id == "" {
+			if strings.TrimSpace(run("mailraft message list -o id "+filter)) == "" {
 				return errNotYet
 			}
 			return nil
 		})
-		return id
 	}
 	awaitStored := func(subject string) {
 		b.eventually("the mailbox has the message "+subject, func() error {
@@ -69,9 +68,9 @@ func TestFullMailbox(t *testing.T) {
 	if report := b.awaitMessage("sender"); !strings.Contains(report, "Status: 5.2.2") {
 		t.Errorf("the sender got:\n%s", report)
 	}
-	id := awaitListed("--recipient anna@example.org --state failed")
+	awaitListed("--recipient anna@example.org --state failed")
 	restart("1M", "")
-	run(strings.Replace(guide.Block("doveadm save"), "ID", id, 1))
+	run(guide.Block("--returned"))
 	awaitStored("returned")
 
 	restart("1k", guide.Block("quota_full_tempfail"))
