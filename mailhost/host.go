@@ -121,6 +121,8 @@ type savedHost struct {
 	Allow   []string         `json:"allow,omitempty"`
 	Hosts   []string         `json:"hosts,omitempty"`   // the addresses of the servers and of the witness
 	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
+	// AddsOriginalTo is set if a way that "host connect" has replaced added X-Original-To.
+	AddsOriginalTo bool `json:"original_to,omitempty"`
 	// FilterUsers are the system users of a filter between Postfix and the member.
 	FilterUsers []int `json:"filter_users,omitempty"`
 

@@ -18,6 +18,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/program"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 )
@@ -89,7 +90,8 @@ func Init(ctx context.Context, o Options, second string) error {
 	h.saved.Servers = []mailboxServer{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
 	h.chooseSMTPPort()
 
-	if err := listObstacles(h.checkServer(), checkNetwork(todo.Consents, own, second), h.checkMemberPorts()); err != nil {
+	parameters, unread := h.chooseParameters()
+	if err := listObstacles(h.checkServer(), unread, checkNetwork(todo.Consents, own, second), h.checkMemberPorts()); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -99,12 +101,24 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err := h.save(); err != nil {
 		return err
 	}
-	err = h.createMember("", "init", "--with-witness", "--no-tokens", "--address", own, "--smtp-listen", ":"+h.SMTPPort,
-		"--set", "unresponsive-primary-timeout=10s") // a member dies together with its Dovecot, so no failover should wait for it
-	if err != nil {
+	args := []string{"init", "--with-witness", "--no-tokens", "--address", own, "--smtp-listen", ":" + h.SMTPPort}
+	if err := h.createMember("", append(args, parameters...)...); err != nil {
 		return err
 	}
 	return runSteps(h.readStatus, h.revokeTokens, h.inviteHosts)
+}
+
+// chooseParameters returns the flags that set the parameters of a new boundary. No later command sets them again, because
+// that would override the administrator's choice.
+func (h *host) chooseParameters() ([]string, error) {
+	// A member dies together with its Dovecot, so no failover should wait for it.
+	flags := []string{"--set", "unresponsive-primary-timeout=10s"}
+	if !h.isBehindPostfix() {
+		return flags, nil
+	}
+
+	lifetime, err := postfix.ReadLifetime(h.ctx)
+	return append(flags, "--set", "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
 }
 
 // newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
@@ -233,7 +247,7 @@ func (h *host) joinAsServer(invited invitation, own string, obstacles error) err
 	// A replacement may have got the settings of the survivor, in which Postfix leads to mailraft already.
 	// If this command is repeated, the own record stays, because the way back needs it.
 	if len(h.saved.Postfix) == 0 {
-		h.saved.Postfix = invited.Postfix
+		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
 	}
 
 	if err := listObstacles(obstacles, h.checkServer(), h.checkMemberPorts()); err != nil {

@@ -37,6 +37,8 @@ type invitation struct {
 	Database string           `json:"database,omitempty"`
 	Servers  []mailboxServer  `json:"servers,omitempty"` // the new one comes first
 	Postfix  postfix.Settings `json:"postfix,omitempty"` // as in savedHost, for the way back
+
+	AddsOriginalTo bool `json:"original_to,omitempty"` // as in savedHost
 }
 
 // invite returns the part of an invitation that each host gets.
@@ -57,6 +59,7 @@ func (h *host) invite(token, member string) invitation {
 func (h *host) inviteServer(token, member string) invitation {
 	i := h.invite(token, member)
 	i.SMTPPort, i.Database, i.Postfix = h.SMTPPort, h.saved.Database, h.saved.Postfix
+	i.AddsOriginalTo = h.saved.AddsOriginalTo
 
 	i.Pairing = *h.saved.Pairing
 	i.IsReplacement = !i.Pairing.AddsDatabase

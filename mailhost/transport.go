@@ -35,6 +35,14 @@ func (h *host) checkTransports() error {
 	if err == nil && lacksWay {
 		err = errNoTransport
 	}
+
+	// Only the installation checks the names, because one new user must not block a repair or a replacement.
+	if len(ways.Settings) > 0 && len(h.saved.Postfix) == 0 {
+		err = errors.Join(err, h.setup.CheckLowerCase(h.ctx, users))
+	}
+	if ways.AddsDeliveredTo {
+		err = errors.Join(err, h.setup.CheckDeliveredTo())
+	}
 	return errors.Join(err, h.setup.CheckLMTP(h.ctx, ways.Samples, ways.Delimiters), postfix.CheckNoticePort(h.ctx))
 }
 
@@ -80,6 +88,7 @@ func (h *host) findTransports() error {
 		maps.Copy(all, h.saved.Postfix)
 		maps.Copy(all, ways.Settings)
 		h.saved.Postfix = all
+		h.saved.AddsOriginalTo = h.saved.AddsOriginalTo || ways.AddsOriginalTo
 	}
 	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
 		return errNoTransport
@@ -105,6 +114,7 @@ func (h *host) connectPostfix() error {
 	if err != nil {
 		return err
 	}
+	ways.AddsOriginalTo = h.saved.AddsOriginalTo // a repeated command no longer finds the old ways
 
 	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers[1].Addr, h.SMTPPort)}

@@ -58,6 +58,7 @@ func listInstallers(guide *page.Page) []installer {
 		},
 		{
 			name: "Debian", hasSystemUsers: true, obstacles: []string{"mbox", "auth_username_format", "first_valid_uid", "mailbox_command"},
+			tryFeature: (*installedSite).keepOriginalTo,
 			changes: []string{
 				`printf 'namespace inbox {\nseparator = /\n}\n'` + settings +
 					" && for u in anna bert; do doveadm backup -u $u maildir:~/Maildir; done && echo 'mail_location = maildir:~/Maildir'" + settings,
@@ -104,6 +105,14 @@ func (s *site) saveEmptyServers(packageDir string) {
 		s.typeCommand(host, "apt-get -q install ./mailraft_*.deb")
 		debianHosts(s.t, "", "save", host)
 	}
+}
+
+// keepOriginalTo checks that a field of the local agent stays, also when "host connect" no longer finds that agent.
+func (s *installedSite) keepOriginalTo(active string) {
+	s.typeCommand(active, "mailraft host connect && postconf -M mailraft/unix | grep flags=O")
+	s.awaitHealthy()
+	s.typeOnServers("truncate -s 0 " + errorLog) // the command has restarted Dovecot
+	s.typeCommand(active, "doveadm search -u anna header X-Mailraft-Id '' header X-Original-To anna | grep .")
 }
 
 var passiveBeside = map[string]string{"host1": "host2", "host2": "host1"}

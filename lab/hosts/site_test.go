@@ -64,7 +64,10 @@ func addToSite(t *testing.T, release, keptHost string) {
 
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followPage()
+	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 5d") // from Postfix
+	s.typeCommand("host1", "mailraft config set message-expiration-timeout=3d")
 	s.failToConnectAgain()
+	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 3d")
 	s.attackAsWebmail()
 	s.probe("host1", "active")
 	s.probe("host2", "passive")

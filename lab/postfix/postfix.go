@@ -172,7 +172,9 @@ func writeConfig(o Options, addr string) error {
 	}
 	main := dropOverridden(fmt.Sprintf(mainFile, o.Dir) + o.Main)
 	master := fmt.Sprintf(masterFile, addr) + o.Services
-	return errors.Join(os.WriteFile(filepath.Join(o.Dir, "etc", "main.cf"), []byte(main), 0o644),
+	mainPath := filepath.Join(o.Dir, "etc", "main.cf")
+	return errors.Join(os.WriteFile(mainPath, []byte(main), 0o644),
+		os.Chtimes(mainPath, time.Time{}, time.Now().Add(-time.Minute)), // Postfix waits for seconds if the file is new
 		os.WriteFile(filepath.Join(o.Dir, "etc", "master.cf"), []byte(master), 0o644))
 }
 

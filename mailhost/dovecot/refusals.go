@@ -142,9 +142,8 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		}
 	}
 
-	asLMTP := map[string]string{"2.3": "service=lmtp", "2.4": "protocol=lmtp"}[s.Version]
 	isUnknown := func(name string) bool {
-		_, err := s.Server().Doveadm(ctx, "user", "-u", "-x", asLMTP, "--", name)
+		_, err := s.Server().Doveadm(ctx, "user", "-u", "-x", asLMTP[s.Version], "--", name)
 		return doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
 	}
 	for _, address := range addresses {
@@ -160,4 +159,43 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		found.add("mail to an address with a detail would bounce; give Dovecot the value of Postfix: recipient_delimiter = %s", delimiters)
 	}
 	return found.join()
+}
+
+// asLMTP lets "doveadm user" look up a user as a delivery does, by version.
+var asLMTP = map[string]string{"2.3": "service=lmtp", "2.4": "protocol=lmtp"}
+
+// CheckLowerCase returns an error if the name of a user leads to no mailbox or to another one when it is in lower case.
+// The members deliver to that form of an address.
+func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
+	if s.Naming.IsLowerCase {
+		return nil
+	}
+
+	findHome := func(name string) string {
+		home, err := s.Server().Doveadm(ctx, "user", "-f", "home", "-x", asLMTP[s.Version], "--", name)
+		if err != nil {
+			return ""
+		}
+		return string(home)
+	}
+	for _, name := range users {
+		lower := strings.ToLower(name)
+		if lower == name {
+			continue
+		}
+		if home := findHome(name); home != "" && home != findHome(lower) {
+			format := map[string]string{"2.3": "%Lu", "2.4": "%{user | lower}"}[s.Version]
+			return fmt.Errorf("users such as %s would get no mail, because mailraft delivers to %s; write their names in lower case, "+
+				"keep their home directories, and let logins ignore the case, as with auth_username_format = %s", name, lower, format)
+		}
+	}
+	return nil
+}
+
+// CheckDeliveredTo returns an error unless LMTP adds Delivered-To with the address of the mailbox, as Postfix does at present.
+func (s *Setup) CheckDeliveredTo() error {
+	if value := s.own.get("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
+		return errors.New("mail would lose the field Delivered-To, which Postfix adds at present; in Dovecot, set lmtp_hdr_delivery_address = final")
+	}
+	return nil
 }

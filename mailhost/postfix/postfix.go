@@ -71,6 +71,9 @@ type Ways struct {
 	Samples    []string
 	Delimiters string // each of them can begin the detail of an address
 
+	// These say whether a way adds the header fields X-Original-To and Delivered-To; see delivery.go.
+	AddsOriginalTo, AddsDeliveredTo bool
+
 	own  Settings            // as main.cf has them
 	rows map[string][]string // the results of tables that lead to Dovecot, by the parameter that lists the tables
 }
@@ -112,6 +115,9 @@ func FindWays(ctx context.Context, users, lmtpPorts []string) (Ways, error) {
 			s.searchLocalAgent()
 		} else {
 			s.addParameter(name, all.findAgent(ctx, all[name]))
+		}
+		if _, isReplaced := s.Settings[name]; isReplaced {
+			s.keepFields(ctx, all[name])
 		}
 	}
 	for _, list := range tableLists {
@@ -257,6 +263,8 @@ func (w Ways) Plan(old Settings, transport string) Settings {
 		switch {
 		case name == translationsList:
 			maps.Copy(plan, w.planTranslations())
+		case name == recipientLimit:
+			plan[name] = "1"
 		case isForProbes && slices.Contains(tableLists, verified):
 			plan[name] = removeTranslators(w.own[verified])
 		case isForProbes:
@@ -285,6 +293,9 @@ func (w Ways) Connect(ctx context.Context, plan Settings) error {
 	transport := service
 	if w.Filter == "" {
 		transport += impatience
+	}
+	if w.AddsOriginalTo {
+		transport += " flags=O"
 	}
 
 	for _, entry := range []string{"mailraft/unix=" + transport, NoticeService + "=" + noticeAddress + noticeListener} {

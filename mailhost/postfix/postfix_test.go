@@ -44,8 +44,8 @@ func TestEachWayToDovecotIsFound(t *testing.T) {
 		"": {},
 		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp", verifyParameter: ""},
 		"virtual_transport = dovecot":                           {"virtual_transport": "dovecot"},
-		"virtual_mailbox_maps = static:x":                       {"virtual_transport": ""},
-		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": ""},
+		"virtual_mailbox_maps = static:x":                       {"virtual_transport": "", recipientLimit: ""},
+		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": "", recipientLimit: ""},
 		"mailbox_transport = $ours\nours = lmtp:[127.0.0.1]:24": {"mailbox_transport": "$ours"},
 		"virtual_transport = lmtp:inet:127.0.0.1":               {"virtual_transport": "lmtp:inet:127.0.0.1", verifyParameter: ""},
 		"virtual_transport = lmtp:[127.0.0.1]:10025":            {"virtual_transport": "lmtp:[127.0.0.1]:10025"},
@@ -178,6 +178,15 @@ func TestSamplesHaveTheFormsThatOnlyTheOldAgentMayKnow(t *testing.T) {
 		useConfig(t, text+"\n")
 		if ways, err := FindWays(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.Samples, want) {
 			t.Errorf("%s: got %q, want %q: %v", text, ways.Samples, want, err)
+		}
+	}
+}
+
+func TestLifetimeIsOneThatTheMembersAllow(t *testing.T) {
+	for value, want := range map[string]time.Duration{"3": 3 * day, "4h": 4 * time.Hour, "2w": 14 * day, "0": time.Hour, "100d": 90 * day} {
+		useConfig(t, "maximal_queue_lifetime = "+value+"\n")
+		if got, err := ReadLifetime(t.Context()); got != want {
+			t.Errorf("%s: got %s, want %s: %v", value, got, want, err)
 		}
 	}
 }

@@ -111,6 +111,7 @@ func (s *search) addRow(ctx context.Context, list, description, transport string
 		s.keepVerification(list)
 	}
 
+	s.keepFields(ctx, transport)
 	s.rows[list] = append(s.rows[list], transport)
 	s.Settings[transportParameter], s.Settings[translationsList] = "", ""
 }
