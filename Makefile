@@ -132,14 +132,14 @@ failover:
 # Dovecot 2.4 needs the libraries of Debian 13, so tests run it in a tree of its own.
 DOVECOT24 ?= /var/cache/mailraft-dovecot24
 
-$(DOVECOT24):
-	rm -rf $@.new
-	mmdebstrap --variant=extract --include=base-files,coreutils,dash,findutils,grep,sed,util-linux,dovecot-flatcurve,dovecot-imapd,dovecot-lmtpd,dovecot-pop3d,dovecot-sieve trixie $@.new
-	printf '%s\n' root:x:0:0::/root:/bin/sh mail:x:8:8::/:/bin/false nobody:x:65534:65534::/:/bin/false >$@.new/etc/passwd
-	printf '%s\n' root:x:0: nogroup:x:65534: >$@.new/etc/group
-	mv $@.new $@
+$(DOVECOT24)/bin/bash:
+	rm -rf --one-file-system $(DOVECOT24) $(DOVECOT24).new
+	mmdebstrap --variant=extract --include=base-files,bash,coreutils,dash,findutils,grep,sed,util-linux,dovecot-flatcurve,dovecot-imapd,dovecot-lmtpd,dovecot-pop3d,dovecot-sieve trixie $(DOVECOT24).new
+	printf '%s\n' root:x:0:0::/root:/bin/sh mail:x:8:8::/:/bin/false nobody:x:65534:65534::/:/bin/false >$(DOVECOT24).new/etc/passwd
+	printf '%s\n' root:x:0: nogroup:x:65534: >$(DOVECOT24).new/etc/group
+	mv $(DOVECOT24).new $(DOVECOT24)
 
-dovecot24: | $(DOVECOT24)
+dovecot24: | $(DOVECOT24)/bin/bash
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 15m -run '$(SITE_SETTINGS)' ./e2e -dovecot24 $(DOVECOT24)
 
 # Damages, kills and fails over two Dovecots at random while users work. Each kind of fault happens once, with Maildir and
@@ -147,7 +147,7 @@ dovecot24: | $(DOVECOT24)
 PAIRSEED ?= $(shell date +%s)
 PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 2h ./e2e -scenario-time 1h
 
-pair: | $(DOVECOT24)
+pair: | $(DOVECOT24)/bin/bash
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14
 	$(PAIR) -run 'TestPairUnder|TestDovecotSync' -pair-seed $(PAIRSEED) -pair-episodes 14 -dovecot24 $(DOVECOT24)
 
@@ -156,7 +156,7 @@ pair-ci:
 	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m ./e2e -run TestPairUnder -pair-seed $(PAIRSEED)
 
 # Lets users and administrators do 5,000 things without a fault, a quarter with each format and version of Dovecot. Requires root.
-routine: | $(DOVECOT24)
+routine: | $(DOVECOT24)/bin/bash
 	$(PAIR) -run TestPairInOrdinaryUse -pair-seed $(PAIRSEED) -routine-actions 1252
 	$(PAIR) -run TestPairInOrdinaryUse -pair-seed $(PAIRSEED)1 -routine-actions 1248 -dovecot24 $(DOVECOT24)
 
@@ -193,7 +193,7 @@ hosts pages:
 # Fails over real mailbox servers. On fresh machines, it follows docs/dovecot.md with Debian 12
 # (Dovecot 2.3) and Debian 13 (Dovecot 2.4), and counts the commands. It also follows docs/cyrus.md.
 # It runs "make failover" with Dovecot 2.4. Requires root.
-mailboxes: | $(DOVECOT24)
+mailboxes: | $(DOVECOT24)/bin/bash
 	$(MAKE) failover FAILOVERFLAGS='-dovecot24 $(DOVECOT24)'
 	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m -run 'TestCyrus$$' $(E2E)
 	$(MAKE) hosts HOSTTEST='TestMailboxesOnDebian1[23]'

@@ -18,6 +18,10 @@ func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
 	fmt.Fprintf(w, "Dovecot %s with %s: %s to change.\n", setup.Version, setup.Config, english.Plural(len(plan.Files), "file", ""))
 	for _, f := range plan.Files {
 		fmt.Fprintf(w, "\n%s\n", f.Path)
+		if f.IsBinary {
+			fmt.Fprintln(w, "  (a copy of a program; only root can read it)")
+			continue
+		}
 		if isSecret := f.Mode&0o004 == 0; isSecret { // other users may not read the file
 			fmt.Fprintln(w, "  (the secret; only root can read it)")
 			continue

@@ -228,7 +228,8 @@ func (p mailPath) works(ctx context.Context) bool {
 	defer cancel()
 
 	cmd := exec.CommandContext(ctx, "bash", "-c", `exec 3<>"/dev/tcp/$0/$1"`, p.addr, strconv.Itoa(p.port))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
+	cmd.Env, cmd.Dir = []string{}, "/" // the user can attach to the process, so it gets neither root's variables nor the terminal
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
 	return cmd.Run() == nil
 }
 

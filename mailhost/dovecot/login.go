@@ -16,6 +16,9 @@ import (
 
 // Our script must run after each login, and Dovecot has only one post-login service for a protocol. This file adds ours.
 // If the site has one, ours takes its place, and goes on with the site's scripts under the user that they had.
+//
+// A post-login script has the socket on which Dovecot, still root, waits for the name and the uid of the session. A user who
+// could attach to the script could choose both. So ours runs as root, and only a child without that socket acts as the user.
 
 // login is a service that runs our script after each login.
 type login struct {
@@ -28,6 +31,7 @@ type login struct {
 
 // addLogins lets Dovecot run our script after each login.
 func (a *additions) addLogins(ctx context.Context) (obstacles error) {
+	a.DefaultUID, a.DefaultGID = a.own.get("", "mail_uid"), a.own.get("", "mail_gid")
 	for _, service := range []string{"imap", "pop3"} {
 		if a.own.serves(service) {
 			obstacles = errors.Join(obstacles, a.addLogin(ctx, service))
@@ -40,7 +44,7 @@ func (a *additions) addLogins(ctx context.Context) (obstacles error) {
 // only as the user of the service.
 func (a *additions) addLogin(ctx context.Context, service string) (obstacles error) {
 	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
-	l := login{Service: service, User: get("user"), Command: "script-login -d " + filepath.Join(a.Dir, doveadm.MailboxScript)}
+	l := login{Service: service, User: get("user"), Command: "script-login " + filepath.Join(a.Dir, doveadm.MailboxScript)}
 
 	// A second word in the executable names a post-login service of the site.
 	l.Executable = cmp.Or(a.own.get("", "service "+service+"/executable"), service)
@@ -102,16 +106,19 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		groups = append(groups, expandSettings(group.name, read))
 	}
 
-	// With -d, script-login runs the scripts as the owner of the mailbox. Ours runs so too, and the site's can simply follow it.
+	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
+	ours := filepath.Join(a.Dir, doveadm.MailboxScript)
 	if runsAsMailUser := words[1] == "-d"; runsAsMailUser {
-		l.Command, l.ExtraGroups = l.Command+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
+		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
+		a.addNote(`Your post-login service %s runs "script-login -d", by which a mail user with a shell can become root. `+
+			"If you have such users, remove -d, give that service a user of its own, and run this command again.", socket)
 		return nil
 	}
 
 	// Only root can act first as the owner of the mailbox, and then as the user of the site's service.
 	chroot, err := exec.LookPath("chroot")
 	owner := strings.TrimSuffix(cmp.Or(get("user"), "root")+":"+get("group"), ":")
-	l.Command = fmt.Sprintf("script-login %s as-root %s --userspec=%s --groups=%s --skip-chdir / %s",
-		filepath.Join(a.Dir, doveadm.MailboxScript), chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
+	l.Command = fmt.Sprintf("script-login %s %s --userspec=%s --groups=%s --skip-chdir / %s",
+		ours, chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
 	return err
 }

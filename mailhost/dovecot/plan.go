@@ -34,6 +34,7 @@ type File struct {
 	Path     string
 	Old, New string
 	Mode     fs.FileMode // of a new file
+	IsBinary bool        // it is a program that Mode protects, so it never keeps another mode or owner
 	exists   bool
 	original string // the file of which this is a copy, with the same owner and mode; or empty
 }
@@ -46,7 +47,10 @@ func (p *Plan) addFile(path, text string, mode fs.FileMode) {
 func (p *Plan) add(f File) {
 	old, err := os.ReadFile(f.Path)
 	f.Old, f.exists = string(old), !errors.Is(err, fs.ErrNotExist)
-	if f.Old != f.New {
+
+	info, err := os.Stat(f.Path)
+	isExposed := f.IsBinary && err == nil && info.Mode()&0o044 != 0
+	if f.Old != f.New || isExposed {
 		p.Files = append(p.Files, f)
 	}
 }
@@ -172,7 +176,7 @@ func (f File) write(text string) error {
 	// Take the owner and the mode from the old file, and write to the target of a symbolic link.
 	path, mode := f.Path, f.Mode
 	uid, gid := os.Getuid(), os.Getgid()
-	if info, err := os.Stat(cmp.Or(f.original, path)); err == nil {
+	if info, err := os.Stat(cmp.Or(f.original, path)); err == nil && !f.IsBinary {
 		owner := info.Sys().(*syscall.Stat_t)
 		mode = info.Mode()
 		uid, gid = int(owner.Uid), int(owner.Gid)

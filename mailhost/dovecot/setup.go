@@ -193,6 +193,7 @@ type additions struct {
 	Listeners                  []listener
 	Readers                    []reader
 	Logins                     []login
+	DefaultUID, DefaultGID     string // own the mail of a user for whom the user database names no owner
 	// MailUser is the setting mail_uid. Dovecot lets a system user look only at mailboxes for which the user database names
 	// its uid, so this user needs a socket of its own. LookupSocket is its path, or empty.
 	MailUser, LookupSocket string
@@ -236,7 +237,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	// All steps run even after an error, so that the administrator sees all obstacles at once. Their order matters, because addLock
 	// uses the Readers that addExpunged has chosen.
 	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx),
-		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve())
+		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve(), a.readShell())
 	if err != nil {
 		return nil, err
 	}
@@ -252,6 +253,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	}
 
 	// Add our settings and our scripts.
+	p.add(File{Path: s.PrivateShell(), New: a.shell, Mode: 0o711, IsBinary: true})
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
 	for _, dir := range s.listProgramDirs() {

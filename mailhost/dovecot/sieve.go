@@ -3,6 +3,8 @@ package dovecot
 import (
 	"cmp"
 	"crypto/rand"
+	"fmt"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -38,6 +40,7 @@ type sieveAdditions struct {
 	GlobalExtensions []string
 	// LaterScripts has the site's settings that must change, so that our script can run first.
 	LaterScripts []laterScript
+	shell        string // the content of PrivateShell
 
 	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
 	LoadSieve                         bool
@@ -72,6 +75,22 @@ func (a *additions) addSieve() {
 	} else {
 		a.postponeScripts()
 	}
+}
+
+// PrivateShell returns the path of the interpreter of sieveProgram, which is a copy of bash that only root can read.
+//
+// Dovecot starts a program of Sieve under the recipient's uid, and leaves it all descriptors of LMTP, including the listeners. An
+// ordinary script would close them too late. But Linux lets no user attach to a program that the user cannot read: see ptrace(2).
+func (s *Setup) PrivateShell() string { return filepath.Join(s.Dir, "private-bash") }
+
+// readShell reads the original of PrivateShell. Debian's sh cannot close a descriptor above 9.
+func (a *additions) readShell() error {
+	content, err := os.ReadFile("/bin/bash")
+	if err != nil {
+		return fmt.Errorf("our Sieve script needs bash: %w; install it", err)
+	}
+	a.shell = string(content)
+	return nil
 }
 
 // The settings that name a directory with programs.

@@ -38,7 +38,7 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 	var messages strings.Builder
 	cmd.Env = r.listRights()
 	cmd.Dir, cmd.Stderr, cmd.WaitDelay = r.Dir, &messages, time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}                                 // keeps root's terminal from our scripts
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // also ends our scripts
 	input, errInput := cmd.StdinPipe()
 	output, errOutput := cmd.StdoutPipe()

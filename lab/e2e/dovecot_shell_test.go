@@ -1,0 +1,119 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+)
+
+// A user with a shell can attach to her processes, and take all that they have. She can also let our script wait, by a lock on her home.
+func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
+	t.Parallel()
+	const groups = "mail_access_groups = 777\nmail_privileged_group = 778\n"
+	const postLogin = "service imap {\nexecutable = imap theirs\n}\n" +
+		"service theirs {\nexecutable = script-login /usr/bin/env\nuser = mail\nunix_listener theirs {\n}\n}\n"
+
+	for site, settings := range map[string]string{"with groups": groups, "with a post-login script": postLogin} {
+		t.Run(site, func(t *testing.T) {
+			d := startLoginSite(t, settings, "userdb_remark=hunter2")
+			uid, _ := strconv.Atoi("1" + portOfAddress(d.lmtp)) // no other test has this user
+			owner := fmt.Sprintf("%d:%[1]d", uid)
+			runCommand(t, "chown", "-R", owner, d.home("ann"))
+			d.editFile("users", "65534:65534", owner)
+			d.mustSetUp()
+			d.startAnew()
+			script := d.dir + "/mailraft/mailraft-mailbox"
+			d.run(script, "announce", "2", "0")
+
+			for name, use := range map[string]func(){
+				"a login":     func() { d.imap("SELECT INBOX") },
+				"a delivery":  func() { d.deliverStamped("ann", 1, 0) },
+				"the service": func() { d.run("bash", "-c", `REMARK=hunter2 "$0" claim ann 3<"$1" 30<"$1"`, script, d.config()) },
+			} {
+				d.run(script, "release", "ann")
+				if loot := d.robDuring(use, uid); len(loot) > 0 {
+					t.Errorf("during %s, Ann can take %q", name, loot)
+				}
+			}
+		})
+	}
+}
+
+// robDuring stalls our script in a use of Ann's mailbox, and returns what she can then take from the processes of her uid.
+func (d syncPeer) robDuring(use func(), uid int) (loot []string) {
+	var running sync.WaitGroup
+	defer running.Wait()
+
+	home, err := os.Open(d.home("ann"))
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	defer home.Close()
+	if err := syscall.Flock(int(home.Fd()), syscall.LOCK_EX); err != nil {
+		d.t.Fatal(err)
+	}
+
+	running.Go(use)
+	d.await("the script waits for the lock", func() error {
+		if !slices.ContainsFunc(listAttachable(uid), func(p process) bool { return p.read("comm") == "flock\n" }) {
+			return errNotYet
+		}
+		return nil
+	})
+
+	// The master process has the pipes to the log and to the other services.
+	ofMaster := process(fmt.Sprint("/proc/", d.cmd.Process.Pid)).listFiles()
+	harmlessFile := regexp.MustCompile(`^pipe:|(/dev/null|/ann|/mailraft-mailbox|\.so[.0-9a-z]*)$`)
+	onlyOwnGroup := regexp.MustCompile(fmt.Sprintf(`(?s)Gid:(\t%d){4}\n.*Groups:\t(%[1]d)? ?\n`, uid))
+	for _, p := range listAttachable(uid) {
+		for _, file := range p.listFiles() {
+			isPipeOfDovecot := strings.HasPrefix(file, "pipe:") && slices.Contains(ofMaster, file)
+			if isPipeOfDovecot || !harmlessFile.MatchString(file) {
+				loot = append(loot, file)
+			}
+		}
+		loot = append(loot, regexp.MustCompile(`hunter2|AUTH_TOKEN`).FindAllString(p.read("environ")+p.read("cmdline"), -1)...)
+		if !onlyOwnGroup.MatchString(p.read("status")) {
+			loot = append(loot, "a group")
+		}
+	}
+	return loot
+}
+
+// process is a directory in /proc.
+type process string
+
+// listAttachable returns the processes to which a user can attach. The files of her other processes belong to root: see proc(5).
+func listAttachable(uid int) (found []process) {
+	paths, _ := filepath.Glob("/proc/[0-9]*/mem")
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil && int(info.Sys().(*syscall.Stat_t).Uid) == uid {
+			found = append(found, process(filepath.Dir(path)))
+		}
+	}
+	return found
+}
+
+func (p process) read(name string) string {
+	text, _ := os.ReadFile(filepath.Join(string(p), name))
+	return string(text)
+}
+
+func (p process) listFiles() (files []string) {
+	links, _ := filepath.Glob(string(p) + "/fd/*")
+	for _, link := range links {
+		if file, err := os.Readlink(link); err == nil {
+			files = append(files, file)
+		}
+	}
+	return files
+}
