@@ -6,9 +6,12 @@ import (
 	"bufio"
 	"bytes"
 	"fmt"
+	"io"
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -53,6 +56,78 @@ func TestHAProxy(t *testing.T) {
 			return nil
 		})
 	}
+}
+
+// A stranger could fill HAProxy with connections that the server has ended. A slow client looks the same for a while.
+func TestHAProxyDropsEndedConnectionsButNoData(t *testing.T) {
+	t.Parallel()
+	installed, err := os.ReadFile("../../mailhost/files/haproxy.cfg")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, config := range map[string]string{
+		"installed": string(installed),
+		"dovecot":   page.Read(t, "dovecot").Block("httpchk"),
+		"frontend":  page.Read(t, "frontend").Block("httpchk"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config, _, _ = strings.Cut(config, "listen members")
+			timeouts := strings.Join(regexp.MustCompile(`(?m)^\s+timeout .*\n`).FindAllString(config, -1), "")
+			timeouts = strings.Replace(timeouts, "client-fin 30s", "client-fin 200ms", 1)
+
+			// The first download fits into the buffers of the kernel, and the second does not.
+			for _, size := range []int64{300 << 10, 16 << 20} {
+				client, server := connectThroughHAProxy(t, timeouts)
+				dropped := make(chan error, 1)
+				go func() {
+					_, _ = server.Write(make([]byte, size)) // the client counts
+					_ = server.(*net.TCPConn).CloseWrite()
+					_, err := server.Read(make([]byte, 1))
+					dropped <- err
+				}()
+
+				for _, part := range []int64{size - 250<<10, 250 << 10} {
+					time.Sleep(time.Second)
+					if _, err := io.CopyN(io.Discard, client, part); err != nil {
+						t.Fatalf("a slow client misses the end of %d bytes: %v", size, err)
+					}
+				}
+				if err := <-dropped; os.IsTimeout(err) {
+					t.Fatal("HAProxy keeps a connection that the server has ended")
+				}
+			}
+		})
+	}
+}
+
+// connectThroughHAProxy starts an HAProxy with some timeouts, and returns both ends of a connection through it.
+func connectThroughHAProxy(t *testing.T, timeouts string) (client, server net.Conn) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	proxy, deadline := freePort(t), time.Now().Add(2*time.Minute)
+	startHAProxy(t, t.TempDir(), fmt.Sprintf("listen users\n mode tcp\n bind %s\n%s server a %s\n", proxy, timeouts, listener.Addr()))
+
+	for client == nil {
+		time.Sleep(100 * time.Millisecond)
+		if client, err = net.Dial("tcp", proxy); time.Now().After(deadline) {
+			t.Fatalf("HAProxy does not start: %v", err)
+		}
+	}
+	_ = client.(*net.TCPConn).SetReadBuffer(64 << 10) // so that the end of a download waits on the side of HAProxy
+	if server, err = listener.Accept(); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, c := range []net.Conn{client, server} {
+		_ = c.SetDeadline(deadline)
+		t.Cleanup(func() { c.Close() })
+	}
+	return client, server
 }
 
 // readBanner returns the greeting of an SMTP server, or "" if it does not answer.
