@@ -38,11 +38,18 @@ const (
 
 // firewall has the values for files/firewall.nft.
 type firewall struct {
-	Hosts        []string // the addresses of the servers and of the witness
-	OwnAddresses []string // those that this host has; empty behind NAT
-	Monitors     []string // addresses and networks that may use the HTTP port
-	MemberUID    int
-	Inner        []innerPort
+	addresses
+	Monitors  []string // addresses and networks that may use the HTTP port
+	MemberUID int
+	Inner     []innerPort
+}
+
+// addresses are those of the hosts of the boundary.
+type addresses struct {
+	Hosts []string `json:"hosts,omitempty"` // of the servers and of the witness
+	// MailHosts may use the inner ports. The witness is not among them, because it neither delivers mail nor checks a copy.
+	MailHosts    []string `json:"mail_hosts,omitempty"`
+	OwnAddresses []string `json:"own_addresses,omitempty"` // those that this host has; empty behind NAT
 }
 
 // innerPort names system users by their numbers, because a directory of users may not answer early in a boot.
@@ -107,23 +114,30 @@ func (h *host) protect() error {
 		return err
 	}
 
-	h.saved.Hosts = h.Firewall.Hosts
+	h.saved.addresses = h.Firewall.addresses
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
-// findHosts finds the addresses that may use the inner ports.
+// findHosts finds the addresses of the servers and of the witness.
 func (h *host) findHosts() error {
-	var all []string
+	var servers, witnesses []string
 	for _, s := range h.saved.Servers { // a server may not have joined yet
-		all = append(all, s.Addr)
+		servers = append(servers, s.Addr)
 	}
 	for _, m := range h.status.Members {
 		addrs, err := net.DefaultResolver.LookupHost(h.ctx, hostOf(m.Address))
 		if err != nil {
 			return fmt.Errorf("find the address of %s: %w", m.Name, err)
 		}
-		all = append(all, addrs...)
+		if m.Witness {
+			witnesses = append(witnesses, addrs...)
+		} else {
+			servers = append(servers, addrs...)
+		}
 	}
+
+	all := slices.Concat(servers, witnesses)
+	h.Firewall.MailHosts = slices.Compact(slices.Sorted(slices.Values(servers)))
 	h.Firewall.Hosts = slices.Compact(slices.Sorted(slices.Values(all)))
 
 	local, err := net.InterfaceAddrs()

@@ -118,8 +118,8 @@ type host struct {
 
 // savedHost is the content of hostFile.
 type savedHost struct {
+	addresses
 	Allow   []string         `json:"allow,omitempty"`
-	Hosts   []string         `json:"hosts,omitempty"`   // the addresses of the servers and of the witness
 	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
 	// AddsOriginalTo is set if a way that "host connect" has replaced added X-Original-To.
 	AddsOriginalTo bool `json:"original_to,omitempty"`

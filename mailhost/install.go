@@ -170,7 +170,7 @@ func (h *host) inviteHosts() error {
 
 %s
 
-2. On %s, run "mailraft host join", and paste this token. Keep it secret, because it gives root on both servers:
+2. On %s, run "mailraft host join", and paste this token. Keep it secret for good, because it gives root on both servers:
 
 %s
 

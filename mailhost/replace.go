@@ -68,7 +68,7 @@ func (h *host) replace(addr string) error {
 
 	h.printf(`This server now expects the other one at %s. Never start the lost one again.
 
-On the new server, run "mailraft host join", and paste this token. Keep it secret, because it gives root on both servers:
+On the new server, run "mailraft host join", and paste this token. Keep it secret for good, because it gives root on both servers:
 
 %s
 `, addr, invited)

@@ -259,16 +259,17 @@ func (s *site) checkSearch() {
 	})
 }
 
-// checkStranger checks that only the members reach the inner ports.
+// checkStranger checks that only the servers reach the inner ports.
 func (s *site) checkStranger(hosts ...string) {
 	for _, host := range hosts {
+		other := map[string]string{"host1": "host2", "host2": "host1"}[host]
 		ports := []string{"24", "2525", "8125", "12345", "12347", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
 		if host == "host2" {
 			ports = append(ports, "12346")
 		}
 		for _, port := range ports {
 			retry(s.t, func() error {
-				_, err := tryDebianHosts("", "run", "host3", "--", "bash", "-c", "exec 3<>/dev/tcp/"+host+"/"+port)
+				_, err := tryDebianHosts("", "run", other, "--", "bash", "-c", "exec 3<>/dev/tcp/"+host+"/"+port)
 				return err
 			})
 			for _, address := range []string{host, "2001:db8::1" + strings.TrimPrefix(host, "host")} {
@@ -277,6 +278,9 @@ func (s *site) checkStranger(hosts ...string) {
 					s.t.Errorf("a stranger reaches port %s of %s", port, address)
 				}
 			}
+		}
+		if open := s.runScript("host3", knock(host)); open != "" {
+			s.t.Errorf("the witness reaches %s", open)
 		}
 		s.typeCommand("host2", "curl -ksS -X CAPABILITY imaps://"+host+":20993/ | grep IMAP4") // as a member asks a copy
 	}
