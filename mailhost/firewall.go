@@ -109,6 +109,7 @@ func (h *host) protect() error {
 	if len(h.Allow) > 0 {
 		h.saved.Allow = h.Allow
 	}
+	h.findFilterUsers()
 	h.Firewall = firewall{Monitors: h.saved.Allow}
 	if err := runSteps(h.findHosts, h.findInnerPorts, h.tryRules); err != nil {
 		return err
@@ -167,7 +168,10 @@ func (h *host) findInnerPorts() error {
 	}
 	if h.isBehindPostfix() {
 		number, _ := strconv.Atoi(h.SMTPPort) // the member has checked it
-		senders := append([]int{users.postfix}, h.findFilterUsers()...)
+		senders := []int{users.postfix}
+		if h.saved.HasFilter {
+			senders = append(senders, h.saved.FilterUsers...)
+		}
 		inner = append(inner,
 			innerPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
 			innerPort{Number: postfix.NoticePort, Clients: member}) // Postfix takes the member's bounces there

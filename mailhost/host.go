@@ -3,6 +3,7 @@ package mailhost
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"embed"
 	"encoding/json"
 	"errors"
@@ -125,6 +126,7 @@ type savedHost struct {
 	AddsOriginalTo bool `json:"original_to,omitempty"`
 	// FilterUsers are the system users of a filter between Postfix and the member.
 	FilterUsers []int `json:"filter_users,omitempty"`
+	HasFilter   bool  `json:"has_filter,omitempty"` // FilterUsers outlast the filter, so that another user still needs consent
 
 	IsMirrorOff bool `json:"mirror_off,omitempty"` // the mail in Postfix gets no copy on the other server
 
@@ -249,26 +251,36 @@ func (h *host) findDatabaseOf(member string) {
 	}
 }
 
-// writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.
-func (h *host) writeTemplate(path string, checker ...string) error {
+// render returns the text that a file in /etc/mailraft should have.
+func (h *host) render(path string) string {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
 	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
 	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": nameFamily}
 	all := template.Must(template.New("").Funcs(functions).ParseFS(hostTemplates, "files/*"))
 	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
-		return err
+		panic(err) // the embedded template is wrong
 	}
 
+	// A running HAProxy tells its description, and so which text it has read.
+	if path == haproxyFile {
+		fmt.Fprintf(&text, "\nglobal\n    description %x\n", sha256.Sum256([]byte(text.String())))
+	}
+	return text.String()
+}
+
+// writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.
+func (h *host) writeTemplate(path string, checker ...string) error {
+	text := h.render(path)
 	old, _ := os.ReadFile(path) // it may not exist yet
-	h.showChange(path, string(old), text.String())
+	h.showChange(path, string(old), text)
 	if h.IsDryRun {
 		return nil
 	}
 
 	// A file that its program refuses must not replace a working one, because the next boot would use it.
 	defer os.Remove(path + ".new")
-	if err := files.WriteFile(path+".new", []byte(text.String())); err != nil {
+	if err := files.WriteFile(path+".new", []byte(text)); err != nil {
 		return err
 	}
 	if err := h.runProgram(append(checker, path+".new")...); err != nil {

@@ -82,6 +82,9 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		Send:         send,
 		Rehearse:     rehearseUnlessSkipped,
 		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
+
+		ListOldFiles:    listOldFiles,
+		ListOldPrograms: listOldPrograms,
 	}
 	w.Run(ctx, o.Reload)
 	return nil

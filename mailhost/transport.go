@@ -145,12 +145,13 @@ func (h *host) connectPostfix() error {
 	return h.routeNotices()
 }
 
-// findFilterUsers returns the system users of the filter between Postfix and the member, if there is one. They are saved,
+// findFilterUsers finds the system users of the filter between Postfix and the member, if there is one. They are saved,
 // so that the firewall also admits a filter that does not run just now.
-func (h *host) findFilterUsers() []int {
+func (h *host) findFilterUsers() {
 	_, port, err := net.SplitHostPort(postfix.FindFilter(h.ctx, h.setup.ListLMTPPorts()))
-	if err != nil {
-		return nil
+	if err != nil || !h.isBehindPostfix() {
+		h.saved.HasFilter = false
+		return
 	}
 
 	// A hacked webmail can take the port of a stopped filter, and would then be admitted to the member. So the administrator
@@ -168,7 +169,7 @@ func (h *host) findFilterUsers() []int {
 			"If it is your filter, mail waits until you run: mailraft host protect --consent %s\n",
 			names, port, nameUsers(h.saved.FilterUsers), consent)
 	}
-	return h.saved.FilterUsers
+	h.saved.HasFilter = true
 }
 
 // findListeningUsers returns the system users of the processes that listen on a port, in order. It returns none if ss fails.

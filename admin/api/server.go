@@ -106,5 +106,6 @@ const (
 	FindingDiskLow             = tables.FindingDiskLow
 	FindingDiskUnusable        = tables.FindingDiskUnusable
 	FindingDiskMissing         = tables.FindingDiskMissing
+	FindingOutdated            = tables.FindingOutdated
 	FindingUncompared          = tables.FindingUncompared
 )

@@ -160,6 +160,10 @@ var faults = map[api.FindingKind]fault{
 			advise("Only if you have given up the disk, let mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
 		},
 	},
+	api.FindingOutdated: {
+		text:     "files or running programs are out of date",
+		remedies: []remedy{advise("Renew them", "mailraft host renew").withEffect("Mail programs may lose their connections once.")},
+	},
 	api.FindingUncompared: {
 		text:     "its settings and users cannot be compared with the other server",
 		remedies: []remedy{advise("See why", "mailraft host compare")},

@@ -54,6 +54,13 @@ func hostCommand() *cli.Command {
 				"It finishes what \"host init\" has begun, and restores settings that were lost.\n\n"+
 				example("mailraft host connect --dry-run"),
 			onHost(mailhost.Connect), consent, dryRun, verbose),
+		newCommand("renew",
+			"bring mailraft's files for Dovecot, HAProxy and nftables up to date\n"+
+				"The package runs it in each update, also on a host that only \"dovecot setup\" has prepared. It uses the saved settings, "+
+				"and keeps the old files of a program that rejects the new ones. Mail programs may lose their connections once.\n\n"+
+				example("mailraft host renew"),
+			expect(noArguments, func(s *session) error { return mailhost.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
+			dovecotConfigFlag),
 		newCommand("compare",
 			"show the differences between the two servers\n"+
 				"It compares the settings of Postfix and Dovecot, the users with their quotas, and the names in the certificates. "+

@@ -1,8 +1,10 @@
 package program
 
 import (
+	"context"
 	"os"
 	"os/exec"
+	"strings"
 )
 
 // HasUnit reports whether systemd runs on this host and has a unit.
@@ -11,4 +13,16 @@ func HasUnit(name string) bool {
 		return false
 	}
 	return exec.Command("systemctl", "cat", name).Run() == nil
+}
+
+// IsUnitStale reports whether a unit runs a program whose file an update has replaced. It returns false if the unit does not run.
+func IsUnitStale(ctx context.Context, name string) bool {
+	pid, _ := Run(ctx, "", "systemctl", "show", "--property=MainPID", "--value", name)
+	return IsStale(strings.TrimSpace(pid))
+}
+
+// IsStale reports whether the file of a process has been replaced or deleted. pid is a name in /proc, such as "self".
+func IsStale(pid string) bool {
+	path, _ := os.Readlink("/proc/" + pid + "/exe")
+	return strings.HasSuffix(path, " (deleted)") // see proc(5)
 }

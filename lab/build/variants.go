@@ -58,6 +58,14 @@ var (
 		{"member/version.go", `nextRelease+"-dev"`, `nextRelease+"-alpha"`},
 	}
 
+	// OtherFiles is a mailraft that installs other files for Dovecot 2.3 and 2.4, HAProxy and nftables.
+	OtherFiles = []Edit{
+		{"mailhost/dovecot/files/mailraft-has-message", "PATH=/usr/bin:/bin", "PATH=/usr/bin:/bin # renewed"},
+		{"mailhost/dovecot/files/proxy.conf", "{{- if .Moved}}", "login_greeting = renewed\n{{- if .Moved}}"},
+		{"mailhost/files/haproxy.cfg", "    noreuseport\n", "    noreuseport\n    node renewed\n"},
+		{"mailhost/files/firewall.nft", "iif lo accept", `iif lo accept comment "renewed"`},
+	}
+
 	// NextRelease is a mailraft that supports one more format of log entries. It tries
 	// to use it from the start, and logs when the boundary accepts it.
 	NextRelease = []Edit{

@@ -136,8 +136,27 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	if warns := strings.Contains(out, "name that section in lower case"); warns != (*dovecot24Tree != "") {
 		t.Errorf("the setup prints:\n%s", out)
 	}
+	if out := d.run(exe, "host", "renew", "--dovecot-config", d.config()); out != "" { // it does not ask the user database
+		t.Errorf("a renewal decides otherwise than the setup:\n%s", out)
+	}
 	if reply := (lockedSite{}).try(d, "ann", "NAMESPACE")[0]; strings.Contains(reply, "Board.") {
 		t.Errorf("Ann has got the namespace of the board:%s", reply)
+	}
+}
+
+func TestDovecotRunsRenewedScriptsWithoutAReload(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, "", "")
+	d.setUpAndRestart()
+	writeText(t, d.dir+"/mailraft/mailraft-mailbox", "#!/bin/sh\nexit 1\n", 0o755)
+	d.run("chmod", "a+r", d.dir+"/mailraft/private-bash")
+
+	if out := d.run(exe, "host", "renew", "--dovecot-config", d.config()); strings.Contains(out, "reloaded") {
+		t.Errorf("the renewal has ended the sessions of users:\n%s", out)
+	}
+	d.imap("SELECT INBOX")
+	if mode := d.run("stat", "-c", "%a", d.dir+"/mailraft/private-bash"); mode != "711\n" {
+		t.Errorf("the private shell has the mode %s", mode)
 	}
 }
 

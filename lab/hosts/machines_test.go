@@ -61,6 +61,7 @@ var releases = map[string]struct {
 }{
 	"this":  {version: "0.1.0"},
 	"next":  {version: "0.2.0", edits: build.NextRelease},
+	"other": {version: "0.2.0", edits: build.OtherFiles},
 	"quick": {version: "0.1.0", edits: build.QuickErasure},
 }
 

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"mailraft/internal/program"
 )
 
 // The service runs on one server of a pair, but needs the files of both. So the other server has an agent, which runs
@@ -48,6 +50,10 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() }) // otherwise Dovecot could not stop while the service is connected
+	go func() {
+		awaitUpdate(ctx)
+		cancel() // the service connects again, and Dovecot then starts the new program
+	}()
 
 	// The first channel has the commands. Each later one leads to our doveadm port.
 	first, isOpen := <-channels
@@ -68,6 +74,13 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
 	_ = server.RegisterName("Agent", methods) // fails only for a type without methods
 	server.ServeConn(commands)
 	return nil
+}
+
+// awaitUpdate returns when the file of this program has been replaced, or some seconds after the context has ended.
+func awaitUpdate(ctx context.Context) {
+	for ctx.Err() == nil && !program.IsStale("self") {
+		time.Sleep(5 * time.Second)
+	}
 }
 
 // agent has the methods that net/rpc calls.

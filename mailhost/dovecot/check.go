@@ -30,12 +30,8 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 		return hideSettings(err)
 	}
 
-	text, _ := os.ReadFile(s.Config) // NewSetup has read it
-	if !includePattern.Match(text) {
-		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
-	}
-	if s.isFirstRun {
-		return fmt.Errorf("%s is missing", filepath.Join(s.Dir, optionsFile))
+	if err := s.checkIncluded(); err != nil {
+		return err
 	}
 
 	ports, err := s.ListUserPorts(ctx)
@@ -59,6 +55,34 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 		}
 	}
 	return nil
+}
+
+// checkIncluded returns an error unless Dovecot uses the files of an earlier setup.
+func (s *Setup) checkIncluded() error {
+	text, _ := os.ReadFile(s.Config) // NewSetup has read it
+	if !includePattern.Match(text) {
+		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
+	}
+	if s.isFirstRun {
+		return fmt.Errorf("%s is missing", filepath.Join(s.Dir, optionsFile))
+	}
+	return nil
+}
+
+// PlanRenewal returns the changes that bring our files to this version of mailraft, with the options of the last setup. The plan
+// needs no user database, and leaves the administrator's main file alone.
+func (s *Setup) PlanRenewal(ctx context.Context) (*Plan, error) {
+	if err := s.checkIncluded(); err != nil {
+		return nil, fmt.Errorf(`%w; run "mailraft dovecot setup"`, err)
+	}
+
+	s.skipsUsers = true
+	plan, err := s.Plan(ctx)
+	if err != nil {
+		return nil, hideSettings(err)
+	}
+	plan.Files = slices.DeleteFunc(plan.Files, func(f File) bool { return f.Path == s.Config })
+	return plan, nil
 }
 
 // checkFile returns an error if a planned change of a file would change what Dovecot does.
@@ -135,7 +159,12 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 
 		owner := info.Sys().(*syscall.Stat_t)
 		fmt.Fprintln(digest, name, info.Mode(), owner.Uid, owner.Gid)
-		if !info.IsDir() { // our temporary files change the time of a directory
+		switch {
+		case info.IsDir():
+			// Our temporary files change the time of a directory.
+		case strings.HasPrefix(name, "mailraft/") || filepath.Base(name) == sieveProgram:
+			fmt.Fprintln(digest, info.Size()) // a renewal that was undone changes only the time
+		default:
 			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())
 		}
 		return nil

@@ -79,7 +79,7 @@ func (a *additions) addLock(ctx context.Context) error {
 	if obstacle != nil && a.isPair() {
 		return explainEach("a pair must keep users out of the folder "+a.Expunged+", but", obstacle)
 	}
-	if obstacle != nil {
+	if a.LacksLock = obstacle != nil; a.LacksLock {
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.listFilesWithoutRules()}, nil
 		a.addNote("Users can see and change the folder %s, because %v. Then run this command again.", a.Expunged, obstacle)
 	}
@@ -136,6 +136,9 @@ func (s setting) isACLRule() bool {
 // checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
 // It also does so if that database adds namespaces, or if logins would not work as before with our script.
 func (a *additions) checkUserFields(ctx context.Context) error {
+	if a.skipsUsers && a.LacksLock { // the obstacle may be in the user database, and our login script would then break logins
+		return errors.New("the last setup has found an obstacle")
+	}
 	if a.skipsUsers {
 		return nil
 	}

@@ -50,6 +50,7 @@ type Options struct {
 	KeepDeletedDays int    `json:"keep_deleted_days"`
 	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
 	SieveKey        string `json:"sieve_key"`              // shows sieveProgram that its caller is our script
+	LacksLock       bool   `json:"lacks_lock,omitempty"`   // an obstacle has left the folder for deleted mail open to users
 	// SkipsPublic records the administrator's consent that a pair does not copy public folders.
 	SkipsPublic bool `json:"skips_public,omitempty"`
 	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).

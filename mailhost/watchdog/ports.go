@@ -91,7 +91,7 @@ func (c *portCheck) tryThroughProxy(ctx context.Context, site Site, port dovecot
 	}
 
 	// The port is open, but no Dovecot has greeted.
-	if _, err := c.askProxy(ctx, "show info"); err != nil {
+	if _, err := AskProxy(ctx, c.ProxySocket, "show info"); err != nil {
 		return blame(api.FindingProxyDown, describe(o.err))
 	}
 	if site.ActiveAddr == "" {
@@ -196,7 +196,7 @@ func chooseAddress(addresses []string) string {
 // checkSession returns an error unless our HAProxy has led the connection from source to a server. If activeAddr is not
 // empty, that server must have this address.
 func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, activeAddr string) error {
-	sessions, err := c.askProxy(ctx, "show sess")
+	sessions, err := AskProxy(ctx, c.ProxySocket, "show sess")
 	if err != nil {
 		return errNoProxy
 	}
@@ -207,7 +207,7 @@ func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, act
 			continue
 		}
 
-		details, _ := c.askProxy(ctx, "show sess "+id)
+		details, _ := AskProxy(ctx, c.ProxySocket, "show sess "+id)
 		server := sessionServer.FindStringSubmatch(details)
 		switch {
 		case server == nil:
@@ -222,10 +222,10 @@ func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, act
 
 func isSameAddress(a, b string) bool { return net.ParseIP(strings.Trim(a, "[]")).Equal(net.ParseIP(b)) }
 
-// askProxy runs a command on the stats socket of our HAProxy.
-func (c *portCheck) askProxy(ctx context.Context, command string) (string, error) {
+// AskProxy runs a command on the stats socket of our HAProxy.
+func AskProxy(ctx context.Context, socket, command string) (string, error) {
 	dialer := net.Dialer{Timeout: statsTimeout}
-	conn, err := dialer.DialContext(ctx, "unix", c.ProxySocket)
+	conn, err := dialer.DialContext(ctx, "unix", socket)
 	if err != nil {
 		return "", err
 	}

@@ -2,6 +2,7 @@ package watchdog
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +20,7 @@ const (
 	// These are multiples of Watchdog.Every.
 	rehearsalIntervals  = 24 * 60
 	comparisonIntervals = 60
+	oldFilesIntervals   = 10
 	retryIntervals      = 5
 )
 
@@ -51,7 +53,7 @@ func (c *settingsCheck) run(ctx context.Context, t turn) []api.Finding {
 }
 
 // findLoss returns an error if Dovecot lacks our settings. A configuration that has passed once stays good, also for a
-// version of mailraft that would write other files.
+// version of mailraft that would write other files, which findOutdated reports.
 func (c *settingsCheck) findLoss(ctx context.Context) error {
 	c.checking.Lock()
 	defer c.checking.Unlock()
@@ -97,6 +99,23 @@ func (c *settingsCheck) listPorts(ctx context.Context) []dovecot.UserPort {
 }
 
 func (c *settingsCheck) isRunning(ctx context.Context) bool { return c.findInstance(ctx).IsRunning() }
+
+// findOutdated reports what an update has not reached. An update of mailraft restarts this service, so the files need few checks.
+func (w *Watchdog) findOutdated(ctx context.Context, t turn) []api.Finding {
+	old := w.ListOldPrograms(ctx)
+	if t.isThorough() || t.number%oldFilesIntervals == 0 {
+		files, err := w.ListOldFiles(ctx)
+		if err != nil {
+			return newFinding(api.FindingOutdated, "%s", firstLine(err))
+		}
+		old = append(old, files...)
+	}
+
+	if len(old) == 0 {
+		return nil
+	}
+	return newFinding(api.FindingOutdated, "%s", strings.Join(old, ", "))
+}
 
 // rehearsalCheck repeats the rehearsal of the setup after a change, and daily.
 type rehearsalCheck struct {

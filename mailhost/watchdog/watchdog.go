@@ -47,6 +47,9 @@ type Watchdog struct {
 	Rehearse func(context.Context) error
 	// Compare compares this server with the other one. It may be nil.
 	Compare func(context.Context) (c api.Comparison, isEqual bool, err error)
+	// ListOldFiles and ListOldPrograms return the names of what an update has not reached. Both may be nil.
+	ListOldFiles    func(context.Context) ([]string, error)
+	ListOldPrograms func(context.Context) []string
 
 	guard  guard
 	checks []*check
@@ -113,6 +116,9 @@ func (w *Watchdog) listChecks() []*check {
 			newCheck(api.FindingPostfixDown, p.tryListeners),
 			newCheck(api.FindingPostfixBypass, p.findBypass),
 			newCheck(api.FindingPostfixBacklog, p.findBacklog))
+	}
+	if w.ListOldFiles != nil {
+		checks = append(checks, newCheck(api.FindingOutdated, w.findOutdated))
 	}
 	if w.Rehearse != nil {
 		checks = append(checks, newSlowCheck(api.FindingRehearsal, (&rehearsalCheck{Watchdog: w, settings: settings}).run))
@@ -208,6 +214,7 @@ var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
 	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
 	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
+	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisleads, api.FindingFirewallMissing},
 }
 
 // buildReport returns the measurements, and one finding of each kind that no other finding explains.

@@ -80,6 +80,11 @@ contents:
     type: tree
     expand: true
 
+# Debian restarts only its own HAProxy, and Dovecot runs a copy of bash for us.
+deb:
+  triggers:
+    interest_noawait: [/usr/sbin/haproxy, /bin/bash, /usr/bin/bash]
+
 rpm:
   buildhost: localhost # instead of the name of this host, so that all hosts build the same package
 

@@ -3,7 +3,15 @@
 # nothing, so that installing the package opens no port.
 set -eu
 
+# renew_files never fails the installation, because the old files go on working.
+renew_files() {
+	[ -e /etc/dovecot/mailraft/options.json ] || return 0
+	PATH=/usr/local/bin:$PATH mailraft host renew ||
+		echo 'mailraft: WARNING: this host is not up to date. Repair the cause above, and run: mailraft host renew' >&2
+}
+
 case "$1" in
+triggered) renew_files && exit ;;
 configure | 1 | 2) ;; # dpkg passes a word, and rpm the number of installed versions
 *) exit 0 ;;
 esac
@@ -35,6 +43,8 @@ is_running() {
 	*) return 1 ;;
 	esac
 }
+
+renew_files
 
 other_service=
 if is_running mailraft-dovecot; then

@@ -1,0 +1,209 @@
+package mailhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/files"
+	"mailraft/internal/program"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/watchdog"
+	"mailraft/member/config"
+)
+
+// A package replaces our program, but not the scripts and settings that the program has written for Dovecot, HAProxy and nftables.
+// This file renews them, and finds what an update has not reached. It uses only what this host has saved, because an update
+// is often unattended, and the other hosts may be down.
+
+const proxyReloadTimeout = 30 * time.Second
+
+// Renew rewrites our outdated files, and lets the programs use them. A program that rejects its new files keeps the old ones,
+// and does not hold up the others.
+func Renew(ctx context.Context, server doveadm.Server, screen io.Writer) error {
+	setup, err := dovecot.NewSetup(ctx, server)
+	if err != nil {
+		return ConfigError{err}
+	}
+	failure := renewDovecot(ctx, screen, setup)
+
+	// A host that only "dovecot setup" has prepared has no further files.
+	if _, err := os.Stat(firewallFile); err != nil || server.Config != "" {
+		return failure
+	}
+	h, err := loadHost(ctx, setup)
+	if err != nil {
+		return errors.Join(failure, err)
+	}
+
+	h.Screen = screen
+	return errors.Join(failure, h.renewFirewall(), h.renewProxy(), h.restartOldPrograms())
+}
+
+// loadHost returns this host with the values for the templates, as the last command has saved them.
+func loadHost(ctx context.Context, setup *dovecot.Setup) (*host, error) {
+	h, err := newHost(ctx, Options{Screen: io.Discard, Out: io.Discard})
+	if err != nil {
+		return nil, err
+	}
+	if len(h.saved.MailHosts) == 0 { // the new rules would cut the other server off
+		return nil, fmt.Errorf(`%s lacks the addresses of the servers; run "mailraft host connect"`, hostFile)
+	}
+
+	h.setup, h.Ports = setup, setup.Moved
+	h.Database, h.Servers = api.Database{Name: h.saved.Database}, h.saved.Servers
+	h.Firewall = firewall{addresses: h.saved.addresses, Monitors: h.saved.Allow}
+	return h, h.findInnerPorts()
+}
+
+func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) error {
+	plan, err := setup.PlanRenewal(ctx)
+	if err != nil || len(plan.Files) == 0 {
+		return err
+	}
+	if err := plan.Apply(ctx); err != nil {
+		return fmt.Errorf("renew the files for Dovecot: %w", err)
+	}
+
+	// A reload ends the sessions of users, and a script needs none.
+	hasSettings := func(f dovecot.File) bool { return filepath.Ext(f.Path) == ".conf" }
+	if slices.ContainsFunc(plan.Files, hasSettings) {
+		if err := reloadDovecot(ctx, screen, setup); err != nil {
+			return plan.Undo(err)
+		}
+	}
+
+	fmt.Fprintf(screen, "The files in %s were renewed.\n", setup.Dir)
+	return nil
+}
+
+func (h *host) renewFirewall() error {
+	if !h.isOutdated(firewallFile) {
+		return nil
+	}
+	if err := h.tryRules(); err != nil {
+		return err
+	}
+
+	h.println("The firewall was renewed.")
+	return nil
+}
+
+// renewProxy writes the file of HAProxy, and reloads it. A reload also starts the new program, and keeps the ports open.
+func (h *host) renewProxy() error {
+	isOld := func() bool { return h.runsOldProxyFile() || program.IsUnitStale(h.ctx, haproxyService) }
+	if !h.isOutdated(haproxyFile) && !isOld() {
+		return nil
+	}
+
+	old, _ := os.ReadFile(haproxyFile) // HAProxy could not start without it
+	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
+		return err
+	}
+
+	// Only the running process remembers the active server, so a new one would keep all users out while no member knows it.
+	if !slices.ContainsFunc(h.Servers, h.isKnownActive) {
+		return errors.New(`HAProxy was not reloaded, because no member names the active server; see why in "mailraft status"`)
+	}
+	if err := h.runSystemctl("reload", haproxyService); err != nil {
+		return err
+	}
+
+	// If the new process fails, the old one goes on, and systemd reports no error.
+	for began := time.Now(); isOld(); time.Sleep(time.Second) {
+		if time.Since(began) > proxyReloadTimeout {
+			err := fmt.Errorf("HAProxy keeps its old settings, because its reload has failed; see: journalctl -u %s", haproxyService)
+			return errors.Join(err, files.WriteFile(haproxyFile, old))
+		}
+	}
+	h.println("HAProxy was reloaded.")
+	return nil
+}
+
+// isKnownActive asks the members whether a server is the active one, in the way of HAProxy's checks.
+func (h *host) isKnownActive(s mailboxServer) bool {
+	client := http.Client{Timeout: pathTimeout}
+	response, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/active/%s/%s", proxyCheckPort, h.Database.Name, s.Copy))
+	if err != nil {
+		return false
+	}
+	defer response.Body.Close()
+	return response.StatusCode == http.StatusOK
+}
+
+// restartOldPrograms restarts the programs whose files were replaced. It does not wait for them.
+func (h *host) restartOldPrograms() (err error) {
+	for _, unit := range listOldPrograms(h.ctx) {
+		switch unit {
+		case haproxyService:
+			// renewProxy has found that a new process would not work.
+		case config.ServiceName:
+			err = errors.Join(err, h.runSystemctl("start", "--no-block", "mailraft-restart"))
+			h.println("The member restarts in its turn. To follow it: journalctl -fu mailraft-restart")
+		default:
+			err = errors.Join(err, h.runSystemctl("restart", "--no-block", unit))
+		}
+	}
+	return err
+}
+
+// listOldPrograms returns the units that still run a program which an update has replaced.
+func listOldPrograms(ctx context.Context) []string {
+	units := []string{"dovecot", haproxyService, config.ServiceName, SyncService, hostService}
+	return slices.DeleteFunc(units, func(unit string) bool { return !program.IsUnitStale(ctx, unit) })
+}
+
+// listOldFiles returns the names of the files that Renew would write or load.
+func listOldFiles(ctx context.Context) (names []string, err error) {
+	setup, err := dovecot.NewSetup(ctx, doveadm.Server{})
+	if err != nil {
+		return nil, errors.New("cannot read the settings of Dovecot") // the error of doveconf may quote a password
+	}
+	plan, err := setup.PlanRenewal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	h, err := loadHost(ctx, setup)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, f := range plan.Files {
+		names = append(names, filepath.Base(f.Path))
+	}
+	if h.isOutdated(firewallFile) {
+		names = append(names, filepath.Base(firewallFile))
+	}
+	if h.isOutdated(haproxyFile) || h.runsOldProxyFile() {
+		names = append(names, filepath.Base(haproxyFile))
+	}
+	return names, nil
+}
+
+// isOutdated reports whether a file exists, but with another text than this version would write.
+func (h *host) isOutdated(path string) bool {
+	text, err := os.ReadFile(path)
+	return err == nil && string(text) != h.render(path)
+}
+
+var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
+
+// runsOldProxyFile reports whether HAProxy runs, but has read another text than this version would write.
+func (h *host) runsOldProxyFile() bool {
+	info, err := watchdog.AskProxy(h.ctx, proxySocket, "show info")
+	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket of a stopped HAProxy
+		return false
+	}
+	match := proxyDescription.FindStringSubmatch(info)
+	return match == nil || !strings.Contains(h.render(haproxyFile), match[1])
+}
