@@ -150,7 +150,9 @@ func sampleColleagues(users []string) []string {
 	sample := SampleUsers(users)
 	for _, name := range sample {
 		_, domain, _ := strings.Cut(name, "@")
-		isColleague := func(other string) bool { return strings.HasSuffix(other, "@"+domain) && !slices.Contains(sample, other) }
+		isColleague := func(other string) bool {
+			return strings.HasSuffix(other, "@"+domain) && !slices.Contains(sample, other)
+		}
 		if i := slices.IndexFunc(users, isColleague); i >= 0 {
 			sample = append(sample, users[i])
 		}
