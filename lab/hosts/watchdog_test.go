@@ -43,6 +43,7 @@ func watchSite(t *testing.T, release string) {
 	s.quickenChecks()
 	s.step("the probes log few lines", s.countLogLines)
 	s.step("no alarm", s.doOrdinaryThings)
+	s.step("lookups are slow", s.delayLookups)
 	s.step("MariaDB stops on the active server", s.stopActiveDatabase)
 	s.step("a difference is accepted", s.acceptDifference)
 	s.step("only one server has a user", s.addUserToOneServer)
@@ -348,6 +349,19 @@ func (s *site) doOrdinaryThings() {
 	}
 	s.awaitHealthy()
 	s.stayHealthy()
+}
+
+// delayLookups lets the lookups of the active server wait, as a flood of wrong passwords does. Even a test mailbox must move no user.
+func (s *site) delayLookups() {
+	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox carl@example.org")
+	s.typeCommand("host1", `systemd-run mariadb mail -e 'lock tables users write; select sleep(150)'`)
+	s.typeCommand("host2", "echo Subject: slow | sendmail anna@example.org bert@example.org")
+	s.awaitStatus("slow lookups", func(st api.Status) bool { return st.Servers[0].Has(api.FindingLookupSlow) })
+
+	s.typeCommand("host1", "mariadb mail -e 'select count(*) from users'; mailraft queue retry db/DB1")
+	s.awaitHealthy()
+	s.awaitActive("a")
+	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox ''")
 }
 
 // stopActiveDatabase lets the users move once, but not back within the hour.
