@@ -175,7 +175,7 @@ func (j *judgement) judgeFailoverCost(d *api.Database, c api.DatabaseCopy) {
 	// Resends is set only if it is not known which mail the copy has, and the Safety Net has mail for the database.
 	wouldGetAllMail := c.Resends != nil
 	awaitsFirstFill := c.Replication != nil && c.Replication.Unfilled // it really lacks the mail, which judgeReplication reports
-	if !wouldGetAllMail || awaitsFirstFill {
+	if !wouldGetAllMail || awaitsFirstFill || j.serverFaultStopsReplication(d) {
 		return
 	}
 
