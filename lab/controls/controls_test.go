@@ -46,8 +46,8 @@ var controls = []control{
 		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
 	// The rules of a pair of Dovecots.
-	{build.Edit{File: "mailhost/pair/damage.go", Old: "{ return e.isOld(m) }", New: "{ return false }"},
-		[]string{"TestJudgeTellsLossFromDeletion"}, "a lost file passes for a deletion"},
+	{build.Edit{File: "mailhost/pair/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
+		[]string{"TestClassifyTellsLossFromDeletion"}, "a lost file passes for a deletion"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: " && !a.isMassLoss(len(lost))", New: ""},
 		[]string{"TestMassLossStopsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.keepDoubts(ctx, lost)", New: "error(nil)"},

@@ -148,9 +148,10 @@ func (a *account) restoreAside(ctx context.Context, prefix string) (count int, e
 // leaveOutPresent leaves out the kept messages that would be there twice: their folder has them again, or the Safety Net
 // has delivered them again. It also leaves out second copies of a kept message.
 func leaveOutPresent(kept, present copies, nameTarget func(message) string) (missing copies) {
+	type filing struct{ folder, guid string }
 	isFiled := map[filing]bool{}
 	for _, m := range present {
-		isFiled[m.filing()] = true
+		isFiled[filing{folder: m.Folder, guid: m.GUID}] = true
 	}
 	repeated := present.with(func(m message) bool { return m.stamp.Repeated })
 

@@ -80,3 +80,18 @@ func (now status) isBehind(was status) bool {
 	// Dovecot may replace an inbox that was never used, but not all other folders with it.
 	return !isAnyLeft && was.countShown() > 0
 }
+
+// findOnlyShrunk returns the GUID of the folder that messages have left since an earlier status, or "" unless there is exactly one.
+func (now status) findOnlyShrunk(was status) (guid string) {
+	present := now.byGUID()
+	for _, old := range was {
+		if old.IsExpunged || present[old.GUID].countLeftSince(old) == 0 {
+			continue
+		}
+		if guid != "" {
+			return ""
+		}
+		guid = old.GUID
+	}
+	return guid
+}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"testing"
 
@@ -127,32 +126,14 @@ var judgeCases = map[string]judgeCase{
 
 func TestJudgeTellsLossFromDeletion(t *testing.T) {
 	for name, c := range judgeCases {
-		if got := c.judge(messageRules, serverRules); got != c.want {
+		if got := c.judge(); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
 }
 
-func TestEachRuleDecidesACase(t *testing.T) {
-	expectWrongCase := func(missing string, forMessages []messageRule, forServers []serverRule) {
-		for _, c := range judgeCases {
-			if c.judge(forMessages, forServers) != c.want {
-				return
-			}
-		}
-		t.Errorf("no case needs the rule %q", missing)
-	}
-
-	for i, rule := range messageRules {
-		expectWrongCase(rule.name, slices.Delete(slices.Clone(messageRules), i, i+1), serverRules)
-	}
-	for i, rule := range serverRules {
-		expectWrongCase(rule.name, messageRules, slices.Delete(slices.Clone(serverRules), i, i+1))
-	}
-}
-
-// judge returns the findings of some rules, in the notation of want.
-func (c judgeCase) judge(forMessages []messageRule, forServers []serverRule) string {
+// judge returns the findings in the notation of want.
+func (c judgeCase) judge() string {
 	wasText := cmp.Or(c.was, synced)
 	was := parseStatus(nil, wasText)
 	removed := folder{GUID: "Removed", UIDNext: 1}
@@ -166,7 +147,7 @@ func (c judgeCase) judge(forMessages []messageRule, forServers []serverRule) str
 	for s, text := range map[side]string{local: cmp.Or(c.active, wasText), peer: cmp.Or(c.passive, wasText)} {
 		now[s], all = parseStatus(was, text), append(all, parseMailbox(s, text)...)
 	}
-	f := r.gatherEvidence(now, all, local).apply(forMessages, forServers)
+	f := r.judge(now, all, local)
 
 	describe := func(isSetBack bool, list copies) (text string) {
 		if isSetBack {
