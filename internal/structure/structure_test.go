@@ -62,6 +62,7 @@ var importTable = []struct {
 	{pkg: "mailhost/rehearsal", only: []string{"mailhost/doveadm", "mailhost/dovecot", "internal"}, why: "needs only the programs of Dovecot"},
 	{pkg: "mailhost/pair", only: []string{"mailhost/pair", "mailhost/doveadm", "mailhost/dovecot", "admin/api", "internal"}, why: "runs on a mailbox server, and needs only the programs of Dovecot and the API"},
 	{pkg: "mailhost/pair/loss", not: []string{"os", "time"}, only: []string{"internal/mail"}, why: "decides from its input alone"},
+	{pkg: "mailhost/pair/duplicate", not: []string{"os", "time"}, only: []string{"internal/mail"}, why: "decides from its input alone"},
 	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},
 	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
 	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail"}, why: "reports the status without changing it"},

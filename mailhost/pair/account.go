@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -163,6 +164,35 @@ func (m message) hasFlagsOf(o message) bool {
 		return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(strings.ToLower(flags), `\recent`, "")))
 	}
 	return slices.Equal(sortFlags(m.Flags), sortFlags(o.Flags))
+}
+
+func (m message) hasFlag(flag string) bool { return slices.Contains(strings.Fields(m.Flags), flag) }
+
+// copies is a list of stored messages.
+type copies []message
+
+func (c copies) has(f func(message) bool) bool       { return slices.ContainsFunc(c, f) }
+func (c copies) without(f func(message) bool) copies { return slices.DeleteFunc(slices.Clone(c), f) }
+
+func (c copies) with(f func(message) bool) copies {
+	return c.without(func(m message) bool { return !f(m) })
+}
+
+// sortInto yields the copies with each key, in the order of the keys.
+func (c copies) sortInto(findKey func(message) string) iter.Seq2[string, copies] {
+	byKey := map[string]copies{}
+	for _, m := range c {
+		key := findKey(m)
+		byKey[key] = append(byKey[key], m)
+	}
+
+	return func(yield func(string, copies) bool) {
+		for _, key := range slices.Sorted(maps.Keys(byKey)) {
+			if !yield(key, byKey[key]) {
+				return
+			}
+		}
+	}
 }
 
 // number is a counter, or a time in seconds, which doveadm prints with or without quotes.

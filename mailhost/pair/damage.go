@@ -61,7 +61,7 @@ func (r *record) describeEntries(now status, all copies, passive side) (entries 
 	repeatedIn := map[mail.ID]uint64{} // the latest activation in which the active server has got a message again
 	for _, m := range all {
 		stored[m.side][m.place()] = true
-		isSentAgain := m.stamp.Repeated && !m.isPutAway()
+		isSentAgain := m.stamp.Repeated && !m.entry().IsDeduplicated()
 		if m.side != passive && isSentAgain {
 			repeatedIn[m.stamp.ID] = max(repeatedIn[m.stamp.ID], m.stamp.Activation)
 		}

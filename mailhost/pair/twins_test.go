@@ -179,7 +179,7 @@ func TestTwinThatIsAboutToBeDeletedIsNoKeeper(t *testing.T) {
 		`a 1 Archive @150, b 2r INBOX`:                    "2",
 	} {
 		visible := takeSteps(t, parseCopies(stored)).with(message.isVisible)
-		if got := visible.with(func(m message) bool { return fmt.Sprint(m.stamp.Activation) == survivor }); !got.hasSideOf(message{side: peer}) {
+		if !visible.has(func(m message) bool { return fmt.Sprint(m.stamp.Activation) == survivor && m.side == peer }) {
 			t.Errorf("%s: delivery %s was put away", stored, survivor)
 		}
 	}
