@@ -205,7 +205,7 @@ func (a *account) isLossExpected(ctx context.Context, name string, cleaned []str
 	if slices.Contains(cleaned, name) {
 		return true
 	}
-	return !a.IsStopped && a.isShared(ctx, name)
+	return !a.isSuspended() && a.isShared(ctx, name)
 }
 
 // isShared reports whether the user shares a folder with others. Dovecot keeps no copy if another user deletes mail there.

@@ -52,7 +52,7 @@ func (c Control) ListMailboxes() (list []AsideMailbox, err error) {
 		name, isRecord := strings.CutSuffix(e.Name(), recordSuffix)
 		user, _ := url.PathUnescape(name) // nameFile has made it
 		if r := load[record](c.records, e.Name()); isRecord && r.awaitsDecision() {
-			list = append(list, AsideMailbox{User: user, IsStopped: r.IsStopped, Doubts: r.Doubts, Accepted: r.Accepted})
+			list = append(list, AsideMailbox{User: user, IsStopped: r.isSuspended(), Doubts: r.Doubts, Accepted: r.Accepted})
 		}
 	}
 	return list, err

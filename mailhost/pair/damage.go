@@ -28,7 +28,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 	mailbox := loss.Mailbox{
 		HasCheckpoint:   r.Folders[active] != nil,
 		IsMerging:       r.NeedsMerge,
-		IsSuspended:     r.IsStopped,
+		IsSuspended:     r.isSuspended(),
 		IsActiveBehind:  now[active].isBehind(r.Folders[active]),
 		IsPassiveBehind: now[passive].isBehind(r.Folders[passive]),
 		ActiveAddsUp:    r.addsUp(now[active], all, active),

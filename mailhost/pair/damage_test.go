@@ -41,7 +41,7 @@ type judgeCase struct {
 // At the last run, both servers had y in INBOX, and x in Old. The move of x had left a copy in Expunged.
 const synced = "INBOX/2=y Old/1=x Expunged/1=x"
 
-func isStopped(r *record)  { r.IsStopped = true }
+func isStopped(r *record)  { r.Phase = suspended }
 func needsMerge(r *record) { r.NeedsMerge = true }
 func hasNoRun(r *record)   { *r = record{} }
 func hadGone(r *record)    { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }

@@ -82,7 +82,6 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	// Record vanished files first, because the job may fail before it can compare anything, as on an empty disk.
 	isRecorded := a.Passive == a.round.passive && a.Damage == Emptied
 	if a.hasVanished && !isRecorded {
-		a.Passive = a.round.passive
 		a.markDamage(Emptied)
 		if err := a.save(); err != nil {
 			return err
@@ -94,7 +93,7 @@ func (a *account) synchronizeOrDeny(ctx context.Context) error {
 	isCheck := a.seen.isKnown() && a.seen == a.Fingerprints
 	err := a.markUnused(ctx, a.synchronize(ctx))
 
-	isIntact := a.Damage == Undamaged && !a.IsStopped && !a.IsUnclaimed
+	isIntact := a.Damage == Undamaged && !a.isSuspended() && !a.IsUnclaimed
 	hasCheckFailed := isCheck && err != nil
 	if hasCheckFailed && isIntact {
 		a.Fingerprints = a.seen
@@ -131,7 +130,7 @@ func (j *job) isUnchanged() bool {
 
 // hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
 func (j *job) hasVanished(passive side) bool {
-	wasJustSeen := j.hadFiles[passive] && !j.last.NeedsRefill // a refill moves the files away
+	wasJustSeen := j.hadFiles[passive] && !j.last.needsReseed() // a refill moves the files away
 	hadFiles := j.last.Fingerprints.isKnown() || wasJustSeen
 	hadMail := j.last.Folders[local].countMessages() > 0 && j.last.Removal == nil
 	isOnlyOnActive := j.seen[passive.other()] != 0 && j.seen[passive] == 0

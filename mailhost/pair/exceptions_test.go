@@ -137,7 +137,6 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 			if a.user == "user01" {
 				time.Sleep(patience / 2)
 			}
-			a.Passive = peer
 			a.markDamage(SetBack)
 			return errRefillPending
 		})
@@ -273,7 +272,7 @@ func summarizeAfterRestart(t *testing.T, records recordStore, first, second reco
 func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		records, old := recordDir(t.TempDir()), record{Through: time.Now()}
-		summarizeAfterRestart(t, records, record{Passive: peer, Damage: SetBack}, old)
+		summarizeAfterRestart(t, records, record{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}, old)
 
 		r := summarizeAfterRestart(t, records, record{Through: time.Now()}, old)
 		if want := []Exception{{Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
@@ -284,7 +283,7 @@ func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
 
 func TestDamageIsNotNewAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		records, damaged := recordDir(t.TempDir()), record{Passive: peer, Damage: SetBack}
+		records, damaged := recordDir(t.TempDir()), record{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}
 		summarizeAfterRestart(t, records, damaged, record{})
 
 		if r := summarizeAfterRestart(t, records, damaged, record{Through: time.Now()}); len(r.Healthy) != 1 {

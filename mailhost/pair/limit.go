@@ -94,7 +94,7 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 
 // deleteExpired deletes, once a day, the hidden mail whose time is over, unless the mailbox is stopped.
 func (a *account) deleteExpired(ctx context.Context) error {
-	if a.IsStopped || time.Since(a.ExpiredAt) < 24*time.Hour {
+	if a.isSuspended() || time.Since(a.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
 

@@ -54,7 +54,7 @@ func (p *Pair) findMassLoss(active side) (loss doveadm.MassLoss) {
 			continue
 		}
 
-		isEmptied := j.last.IsStopped && j.last.IsEmptied[active]
+		isEmptied := j.last.isSuspended() && j.last.IsEmptied[active]
 		isMissing := j.seen[active] == 0 || isEmptied
 		if isOnPassive := j.seen[active.other()] != 0; !isMissing || !isOnPassive {
 			intact++
@@ -62,7 +62,7 @@ func (p *Pair) findMassLoss(active side) (loss doveadm.MassLoss) {
 		}
 
 		// If Dovecot may not create a new mailbox, the job fails before it can stop the mailbox.
-		hasFailed := !j.last.LostAt.IsZero() && !j.last.IsStopped
+		hasFailed := !j.last.LostAt.IsZero() && !j.last.isSuspended()
 		if isEmptied || hasFailed {
 			tried++
 		}

@@ -11,9 +11,9 @@ func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
 	states := map[rune]func(*job){
 		'.': func(*job) {},
 		'v': func(j *job) { j.seen[local] = 0 }, // vanished, and not tried yet
-		'e': func(j *job) { j.last.IsStopped, j.last.IsEmptied[local] = true, true },
+		'e': func(j *job) { j.last.Phase, j.last.IsEmptied[local] = suspended, true },
 		'f': func(j *job) { j.seen[local], j.last.LostAt = 0, time.Now() },
-		's': func(j *job) { j.last.IsStopped, j.last.LostAt = true, time.Now() },
+		's': func(j *job) { j.last.Phase, j.last.LostAt = suspended, time.Now() },
 		'u': func(j *job) { j.seen[local], j.last.LostAt, j.isUnlisted = 0, time.Now(), true },
 		'b': func(j *job) { j.seen, j.last.LostAt = fingerprints{}, time.Now() },
 	}

@@ -271,7 +271,7 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 		// the length of a round means that the failures have only just begun.
 		isWatched := j.err == nil && j.seen.isKnown()
 		isFirstFailure := j.err != nil && j.pause < current.length
-		isFirstRetry := isFirstFailure && !j.last.NeedsRefill
+		isFirstRetry := isFirstFailure && !j.last.needsReseed()
 		isPressing := isWatched || isFirstRetry
 		wasCopied := j.last.Activation != 0
 
@@ -356,7 +356,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 
 	// Give the work its facts about this mailbox now. It cannot read the job later, because it runs without the lock.
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
-	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
+	current.mayRefill = j.last.needsReseed() && j.endedAt.Before(p.reportedAt)
 	current.mustLocate, current.verifiedAt = j.mayHaveMoved() || j.err != nil, j.verifiedAt
 	j.account.round = current
 

@@ -177,8 +177,8 @@ func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 }
 
 func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
-	copied := record{Activation: 1, Passive: peer, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-	emptied := record{Activation: 1, Passive: peer, Damage: Emptied}
+	copied := record{Activation: 1, mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+	emptied := record{Activation: 1, mailboxState: mailboxState{Passive: peer, Damage: Emptied}}
 	for name, c := range map[string]struct {
 		records  []record
 		failure  error // of each mailbox
@@ -192,7 +192,7 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 		"one mailbox is left":    {records: []record{copied, copied, {}}},
 		"one mailbox is emptied": {records: []record{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isFilled: true},
 		"most are emptied":       {records: []record{copied, emptied, emptied}, damage: Emptied},
-		"the other was emptied":  {records: []record{{Activation: 1, Passive: local, Damage: Emptied}}, isFilled: true},
+		"the other was emptied":  {records: []record{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isFilled: true},
 		"peer has a new secret":  {records: []record{copied}, err: doveadm.ErrSecret, damage: Emptied},
 	} {
 		p, jobs := newPairWithUsers(len(c.records))

@@ -140,9 +140,9 @@ func (a *account) lookForClaim(ctx context.Context, recent copies) error {
 
 // copyChanges runs doveadm for a push, and returns its state. recentCount is at least the number of new messages.
 func (a *account) copyChanges(ctx context.Context, before folders, recentCount int, isThorough bool) (state string, err error) {
-	if !isThorough && a.State != "" {
+	if !isThorough && a.SyncState != "" {
 		isShort := recentCount < shortPushMax
-		return a.runSync(ctx, a.active, isShort, syncOneWay, syncSinceState, a.State)
+		return a.runSync(ctx, a.active, isShort, syncOneWay, syncSinceState, a.SyncState)
 	}
 
 	if err := a.deleteStaleFolders(ctx, before); err != nil {
@@ -237,10 +237,10 @@ func (a *account) recordPush(f folders, removed folder, state string) {
 	}
 
 	a.rememberFormer(f)
-	a.Folders, a.State, a.Activation = f, state, a.round.activation
+	a.Folders, a.SyncState, a.Activation = f, state, a.round.activation
 	a.Through, a.Subscribed = a.began, a.subscribed
-	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}
-	a.IsOnlyOn = [2]bool{}
+	a.RemovingAt = time.Time{}
+	a.noteVerified()
 }
 
 // deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A

@@ -20,10 +20,12 @@ import (
 // Invariant: a record is never later than the truth. It is written after a run was verified, and before a marker or a
 // mailbox is removed. So the service can be killed at any time, and a missing record only makes it more careful.
 type record struct {
+	mailboxState
+
 	// These fields describe the last run that has succeeded.
 	Activation uint64    // of the boundary
 	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
-	State      string    // what "doveadm sync -s" has returned; empty: the next run compares everything
+	SyncState  string    // what "doveadm sync -s" has returned; empty: the next run compares everything
 	// Folders has the status of the active server before the run, and that of the passive one after it. It is nil if there
 	// was no run, or if the passive mailbox was put aside since.
 	Folders folders
@@ -55,12 +57,6 @@ type record struct {
 	StrayUses   int       // merges in a row, each less than an hour after the one before
 	StrayUsedAt time.Time // of the last one
 
-	IsOnlyOn [2]bool // by server: the other one has never got the mail, or has lost it all (unreplicated.go)
-
-	NeedsMerge bool    // the passive mailbox has been used, and its marker may be gone already
-	IsStopped  bool    // nothing is copied until an administrator decides
-	IsEmptied  [2]bool // by server: it had lost all mail at the last comparison
-
 	// These fields concern a removed user (removed.go).
 	Storage   [2]storage
 	LostAt    time.Time // when its job failed while the active server lacked most mailboxes; missing files prove no removal then
@@ -81,13 +77,10 @@ type record struct {
 	RemovedWhileActive folder
 	NotedIn            uint64
 
-	// These fields concern damage of the passive mailbox, and its repair (refill.go).
-	Passive     side   // the server that Damage and NeedsRefill describe
-	Damage      Damage // stays until a run succeeds
-	NeedsRefill bool
-	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
-	Mismatches  int       // how many of these had no known damage, but stayed different
-	RefilledAt  time.Time // of the last refill
+	// These fields count the repairs of the passive mailbox (refill.go).
+	Refills    int       // number of mailboxes that were put aside, and are not deleted yet
+	Mismatches int       // how many of these had no known damage, but stayed different
+	RefilledAt time.Time // of the last refill
 
 	// These fields time the daily work.
 	ReadAt    time.Time // when all messages were last opened
@@ -110,16 +103,6 @@ func (r *record) rememberFormer(now folders) {
 	former := slices.DeleteFunc(r.Former, func(f folder) bool { return present[f.GUID] > 0 })
 	r.Former = former[max(len(former)-formerMax, 0):]
 }
-
-// Damage says how much of its old mail a mailbox or a server lacks.
-type Damage int
-
-// The degrees of damage.
-const (
-	Undamaged Damage = iota
-	SetBack          // it lacks some
-	Emptied          // it lacks all, or it is new
-)
 
 // recordSuffix ends the name of the file with a record.
 const recordSuffix = ".json"

@@ -25,7 +25,8 @@ var errRefillPending = errors.New("the passive mailbox is damaged, and will be f
 
 // markDamage records that the passive server lacks old mail, and so is complete up to no known time.
 func (a *account) markDamage(d Damage) {
-	a.Damage, a.Through = max(a.Damage, d), time.Time{}
+	a.noteDamage(a.passive, d)
+	a.Through = time.Time{}
 }
 
 // logPassiveDamage logs the damage of the passive mailbox, because its refill hides the damage.
@@ -41,7 +42,7 @@ func (a *account) logPassiveDamage(found findings) {
 // scheduleRefill records that the mailbox needs a refill. It returns errRefillPending, which ends the job.
 func (a *account) scheduleRefill(d Damage) error {
 	a.markDamage(d)
-	a.NeedsRefill = true
+	a.advance(reseedScheduled)
 	if err := a.save(); err != nil {
 		return err
 	}
@@ -64,8 +65,9 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 
 	// Forget the state of the last push, so that the next one is a first copy.
 	a.rememberFormer(folders{remaining})
-	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
-	a.NeedsRefill, a.RefilledAt = false, time.Now()
+	a.Folders, a.Deleted, a.SyncState = folders{}, [2]folder{}, ""
+	a.advance(passiveReplaced)
+	a.RefilledAt = time.Now()
 	a.Refills++
 	return a.save()
 }

@@ -115,7 +115,7 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 		isOldLoss := !j.last.LostAt.IsZero() && time.Since(j.last.LostAt) > massLossTime
 		switch {
 		case !hadMail || isOldLoss: // it is no evidence about the present disk
-		case j.seen[active] == 0 || j.last.IsStopped:
+		case j.seen[active] == 0 || j.last.isSuspended():
 			missing++
 		default:
 			intact++

@@ -52,7 +52,7 @@ func (s *removalSite) mustStore(name string, value any) {
 
 // storeRecord writes the record of a copied mailbox, with a change.
 func (s *removalSite) storeRecord(user string, change func(*record)) {
-	r := record{Activation: 1, Through: time.Now(), Passive: peer, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+	r := record{Activation: 1, Through: time.Now(), mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
 	for _, side := range bothSides {
 		r.Locations[side] = doveadm.Location{Index: user, Mail: user, Home: user}
 		r.Storage[side] = storage{Owner: "5000:5000", Home: user}

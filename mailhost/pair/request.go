@@ -54,7 +54,7 @@ type AsideMessage struct {
 }
 
 // awaitsDecision reports whether a request can have any effect.
-func (r *record) awaitsDecision() bool { return r.IsStopped || r.Doubts > 0 || r.Accepted > 0 }
+func (r *record) awaitsDecision() bool { return r.isSuspended() || r.Doubts > 0 || r.Accepted > 0 }
 
 // findRequest returns the request that has no answer yet, and reports whether there is one.
 func (a *account) findRequest() (pendingRequest, bool) {
@@ -84,8 +84,8 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	// The end of a stop puts the passive mailbox aside, so the boundary must first know that it is incomplete. scheduleRefill ends
 	// this job and leaves the request pending. A later job, for which mayRefill shows that the report was made, carries it out.
 	isDecision := wanted == recoverMissing || wanted == acceptLoss
-	endsStop := a.IsStopped && isDecision
-	isDamageReported := a.NeedsRefill && a.mayRefill
+	endsStop := a.isSuspended() && isDecision
+	isDamageReported := a.needsReseed() && a.mayRefill
 	if endsStop && !isDamageReported {
 		return a.scheduleRefill(SetBack)
 	}
@@ -135,7 +135,7 @@ func (a *account) storeAnswer(ctx context.Context, result answer, err error) err
 // recoverMail gives the user all mail that is in doubt, or that only the passive side of a stopped mailbox has.
 func (a *account) recoverMail(ctx context.Context) (int, error) {
 	restored, err := a.restoreAside(ctx, doubtPrefix)
-	if err != nil || !a.IsStopped {
+	if err != nil || !a.isSuspended() {
 		return restored, err
 	}
 
@@ -152,7 +152,7 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 	if err == nil {
 		err = a.keepAside(ctx, "move", acceptedPrefix, doubts)
 	}
-	if err != nil || !a.IsStopped {
+	if err != nil || !a.isSuspended() {
 		return len(doubts), err
 	}
 
@@ -171,7 +171,8 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 // damage, and cannot tell whether a later change is a deletion or another loss. f is the status of that comparison.
 func (a *account) endStop(ctx context.Context, f folders) error {
 	// The passive mailbox goes away, so its earlier use needs no merge, and no longer counts towards the next stop.
-	a.NeedsMerge, a.StrayUses = false, 0
+	a.noteMergeDue(false)
+	a.StrayUses = 0
 	return a.putAside(ctx, f[a.active])
 }
 
@@ -181,7 +182,7 @@ func (a *account) listMissing(ctx context.Context) (list []AsideMessage, err err
 	accepted, acceptedErr := a.fetchAside(ctx, acceptedPrefix)
 	f, err := a.readFolders(ctx)
 	var missing copies
-	if a.IsStopped {
+	if a.isSuspended() {
 		missing, f, err = a.findMissing(ctx)
 	}
 	if err := errors.Join(doubtsErr, acceptedErr, err); err != nil {

@@ -51,11 +51,8 @@ func (e stoppedError) Error() string {
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
 
-	// Bring the record up to date with the roles. a.Passive is the server that was passive at the last job, and the known damage
-	// concerns only that server. noteRemoved must run once in each activation, and records that activation in NotedIn.
-	if a.Passive != a.round.passive {
-		a.Passive, a.Damage, a.NeedsRefill = a.round.passive, Undamaged, false
-	}
+	// Bring the record up to date with the roles. noteRemoved must run once in each activation, and sets NotedIn.
+	a.followRoles(a.round.passive)
 	if a.NotedIn != a.round.activation {
 		if err := a.noteRemoved(ctx); err != nil {
 			return a.refuseRequest(ctx, err)
@@ -71,7 +68,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	}
 
 	// A refill empties the passive mailbox, on which a failover may still rely. So it waits until the boundary knows of the damage.
-	if a.NeedsRefill && !a.mayRefill {
+	if a.needsReseed() && !a.mayRefill {
 		return errRefillPending
 	}
 
@@ -112,7 +109,7 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 		if isDecided || ctx.Err() != nil {
 			break
 		}
-		a.State = "" // the next push compares everything
+		a.SyncState = "" // the next push compares everything
 	}
 
 	// A single difference may come from a user's changes during the comparison.
@@ -201,13 +198,13 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 
 	// An emptied passive mailbox needs no listing, so the boundary soon learns of an empty server.
 	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0
-	canRefill := f[active].countMessages() > 0 && !a.NeedsRefill
+	canRefill := f[active].countMessages() > 0 && !a.needsReseed()
 	if isEmptied && canRefill {
 		return a.scheduleRefill(Emptied)
 	}
 
 	// List all messages, and apply rules 1 to 4.
-	mayLackFiles := isRetry || isPassiveChanged || a.NeedsRefill
+	mayLackFiles := isRetry || isPassiveChanged || a.needsReseed()
 	found, err := a.examine(ctx, f, mayLackFiles || a.isReadingDue())
 	if err != nil {
 		return err
@@ -221,12 +218,6 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 		return err
 	}
 	return a.push(ctx, f, recent, comparingMessages)
-}
-
-// needsRepair reports whether an earlier job has found something that a plain push cannot repair.
-func (r *record) needsRepair() bool {
-	isDamaged := r.NeedsRefill || r.IsStopped || r.Damage != Undamaged
-	return isDamaged || r.NeedsMerge
 }
 
 // noteHidden records the counters of the hidden folders. f is the status of the user's folders.
@@ -256,7 +247,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	// A login or a delivery leaves a marker. Without one, no user has made the changes of the passive mailbox.
 	isJustUsed := marker.exists && isPassiveChanged
 	isUsed := a.NeedsMerge || isJustUsed
-	isPassiveDamaged := found.isDamaged(passive) || a.NeedsRefill
+	isPassiveDamaged := found.isDamaged(passive) || a.needsReseed()
 	if isPassiveDamaged {
 		a.markDamage(SetBack)
 	}
@@ -264,12 +255,11 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	// A few lost messages of the active server are only a small doubt, and the copying can go on. Any other damage means that more
 	// is wrong than a few files, and so does a stop that has not ended.
 	lost := found.lost[active]
-	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.IsStopped
+	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.isSuspended()
 	isSmallDoubt := isOnlyDamage && !a.isMassLoss(len(lost))
 	hasRaisedUIDs := isUsed && marker.block > 0
 
-	a.IsEmptied = [2]bool{}
-	a.IsEmptied[active] = len(lost) > 0 && number(len(lost)) >= f[passive].countShown()
+	a.noteCompared(active, len(lost) > 0 && number(len(lost)) >= f[passive].countShown())
 
 	switch {
 	case len(lost) > 0 && !isSmallDoubt:
@@ -285,7 +275,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case hasRaisedUIDs && a.countStrayUse() > strayUsesMax:
 		// Each merge passes the raised UIDs on to the active server, which would soon have none left.
 		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
-	case isPassiveDamaged && !a.NeedsRefill:
+	case isPassiveDamaged && !a.needsReseed():
 		// The boundary must learn of the damage first, so a later job puts the mailbox aside.
 		a.logPassiveDamage(found)
 		return f, a.scheduleRefill(SetBack)
@@ -297,15 +287,15 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 			return f, err
 		}
 	}
-	if a.IsStopped { // Control reads this from the disk, and the following push can take long
-		a.IsStopped = false
+	if a.isSuspended() { // Control reads this from the disk, and the following push can take long
+		a.advance(syncSafe)
 		if err := a.save(); err != nil {
 			return f, err
 		}
 	}
 
 	// End the sessions on the passive server. That removes the marker, so the record must remember that a merge is needed.
-	a.NeedsMerge = isUsed && !isPassiveDamaged
+	a.noteMergeDue(isUsed && !isPassiveDamaged)
 	mayHaveSessions := marker.exists || isUsed
 	if mayHaveSessions && !isPassiveDamaged {
 		if err := a.releasePassive(ctx); err != nil {
@@ -329,7 +319,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 
 // stop records that the mailbox must be left alone, and returns the error that says why.
 func (a *account) stop(reason string) error {
-	a.IsStopped, a.NeedsRefill = true, false
+	a.advance(syncUnsafe)
 	if err := a.save(); err != nil {
 		return err
 	}

@@ -45,7 +45,7 @@ func (a *account) noteUnreplicated() error {
 		return nil
 	}
 
-	a.IsOnlyOn[a.active] = true
+	a.noteOnlyOn(a.active)
 	return a.save()
 }
 
