@@ -79,16 +79,12 @@ func (a *account) putTwinsAway(ctx context.Context, sides []side, age time.Durat
 }
 
 // findTwins returns the copies of each message for which there is a step to take.
-func findTwins(all []message) []copies {
-	byID := map[mail.ID]copies{}
-	for _, m := range all {
-		if !m.stamp.ID.IsZero() {
-			byID[m.stamp.ID] = append(byID[m.stamp.ID], m)
+func findTwins(all copies) (twins []copies) {
+	for _, same := range all.sortInto(func(m message) string { return m.stamp.ID.String() }) {
+		if !same[0].stamp.ID.IsZero() && len(chooseStep(same).loser) > 0 {
+			twins = append(twins, same)
 		}
 	}
-
-	twins := slices.DeleteFunc(slices.Collect(maps.Values(byID)), func(c copies) bool { return len(chooseStep(c).loser) == 0 })
-	slices.SortFunc(twins, func(a, b copies) int { return strings.Compare(a[0].stamp.ID.String(), b[0].stamp.ID.String()) })
 	return twins
 }
 
