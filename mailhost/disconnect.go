@@ -66,7 +66,7 @@ func (h *host) disconnect() error {
 	h.printf(`
 This host no longer uses mailraft. These data are left:
   %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
-  %s: records of the synchronization
+  %s: checkpoints of the synchronization
   in each mailbox: the folder %s with deleted mail, which users now see, which counts for the quota, and which never expires
   in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To empty that folder: doveadm expunge -A mailbox %[3]s all

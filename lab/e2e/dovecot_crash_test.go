@@ -12,7 +12,7 @@ import (
 // killAfterSync ends a round when it has copied mail, and before it can record that.
 const killAfterSync = `case " $* " in *" sync "*) /usr/bin/doveadm "$@"; kill -9 $PPID; exit;; esac`
 
-// A round has copied messages 2 and 3, and left no record. Then one server loses message 2, which must not count as deleted.
+// A round has copied messages 2 and 3, and left no checkpoint. Then one server loses message 2, which must not count as deleted.
 // Server a is active. The service may repair the mailbox, keep the message aside, or stop.
 func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 	t.Parallel()

@@ -101,10 +101,10 @@ func TestDovecotSyncAlignsTheModSeqs(t *testing.T) {
 // Dovecot, because that could change the files at which the service looks.
 func (d syncPeer) awaitNotice(change func()) {
 	d.t.Helper()
-	before := d.readRecord("ann")
+	before := d.readCheckpoint("ann")
 	change()
 	d.await("the service notices a change", func() error {
-		if now := d.readRecord("ann"); !now.isAtRest(time.Time{}) || now.Fingerprints == before.Fingerprints {
+		if now := d.readCheckpoint("ann"); !now.isAtRest(time.Time{}) || now.Fingerprints == before.Fingerprints {
 			return errNotYet
 		}
 		return nil
@@ -127,32 +127,32 @@ func (d syncPeer) describeMailbox() string {
 	return strings.Join(lines, "\n")
 }
 
-// serviceRecord is a part of what the service remembers about a mailbox.
-type serviceRecord struct {
+// serviceCheckpoint is a part of what the service remembers about a mailbox.
+type serviceCheckpoint struct {
 	Through      time.Time
 	Fingerprints [2]uint64
 }
 
-func (d *shippedDovecot) recordPath(user string) string {
+func (d *shippedDovecot) checkpointPath(user string) string {
 	return filepath.Join(d.dir, "run", "mailraft", "mailboxes", url.PathEscape(user)+".json")
 }
 
-// readRecord returns the zero record if there is none.
-func (d *shippedDovecot) readRecord(user string) (r serviceRecord) {
-	text, _ := os.ReadFile(d.recordPath(user))
+// readCheckpoint returns the zero checkpoint if there is none.
+func (d *shippedDovecot) readCheckpoint(user string) (r serviceCheckpoint) {
+	text, _ := os.ReadFile(d.checkpointPath(user))
 	_ = json.Unmarshal(text, &r)
 	return r
 }
 
 // isAtRest reports whether the service has looked into the mailbox after some time, and has found nothing left to do.
-func (r serviceRecord) isAtRest(since time.Time) bool {
+func (r serviceCheckpoint) isAtRest(since time.Time) bool {
 	return r.Through.After(since) && r.Fingerprints[0] != 0 && r.Fingerprints[1] != 0
 }
 
 func (d *shippedDovecot) awaitRest(user string, since time.Time) {
 	d.t.Helper()
 	d.await("the service has noticed the change", func() error {
-		if !d.readRecord(user).isAtRest(since) {
+		if !d.readCheckpoint(user).isAtRest(since) {
 			return errNotYet
 		}
 		return nil
@@ -218,7 +218,7 @@ func TestScale(t *testing.T) {
 		s.a.deliverByLMTP(s.users[0], "new")
 		s.service = s.a.startService(s.command)
 		s.awaitReport("DB2", "b")
-		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return s.a.readRecord(user).Through.Before(restarted) })
+		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return s.a.readCheckpoint(user).Through.Before(restarted) })
 		t.Logf("complete again %v after a restart; mailboxes asked: %d", time.Since(restarted).Round(time.Second), len(asked))
 
 		s.awaitHealthyCopy("DB2", "b")
@@ -282,16 +282,16 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 	return s
 }
 
-// cloneMailboxes grows the site by copying the files of its first user, on both servers and in the records of the service.
+// cloneMailboxes grows the site by copying the files of its first user, on both servers and in the checkpoints of the service.
 // That is much faster than a first copy.
 func (s *largeSite) cloneMailboxes(total int) {
 	s.service.kill()
 	first, rules := s.users[0], map[string]string{}
-	record, err := os.ReadFile(s.a.recordPath(first))
+	checkpoint, err := os.ReadFile(s.a.checkpointPath(first))
 	for n := len(s.users); n < total && err == nil; n++ {
 		user := nameUser(n)
 		s.users, rules[user] = append(s.users, user), ""
-		writeText(s.t, s.a.recordPath(user), strings.ReplaceAll(string(record), first, user), 0o600)
+		writeText(s.t, s.a.checkpointPath(user), strings.ReplaceAll(string(checkpoint), first, user), 0o600)
 		err = errors.Join(os.CopyFS(s.a.home(user), os.DirFS(s.a.home(first))), os.CopyFS(s.b.home(user), os.DirFS(s.b.home(first))))
 		_ = os.Chtimes(filepath.Join(s.a.home(user), "mailraft-used"), time.Time{}, time.Unix(1, 0))
 	}

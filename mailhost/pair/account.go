@@ -39,10 +39,10 @@ func (s side) nameRole(active side) string {
 	return "passive"
 }
 
-// account is the mail of one user on both servers. Only one goroutine uses it at a time. The embedded record has the state that is
+// account is the mail of one user on both servers. Only one goroutine uses it at a time. The embedded checkpoint has the state that is
 // saved between jobs, such as Folders, the status at the last push. The embedded round names the active and the passive side.
 type account struct {
-	record
+	checkpoint
 	round      // in which the present work has begun
 	pair       *Pair
 	user       string

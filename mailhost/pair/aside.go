@@ -13,7 +13,7 @@ import (
 // then costs one warning. If many messages are missing, the mailbox stops instead: nothing is copied until an administrator decides.
 //
 // Mail is kept aside in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
-// name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a record, and returns to
+// name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a checkpoint, and returns to
 // the right folder also after the user has renamed that.
 
 const (
@@ -176,7 +176,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 	}
 
 	// Look at each folder that has lost mail.
-	cleaned := load[[]string](a.pair.records, cleanedFile)
+	cleaned := load[[]string](a.pair.files, cleanedFile)
 	recorded := a.Folders[a.passive].byGUID()
 	removed := 0 // from such folders of the passive server, by a run that has failed
 	for _, name := range f[a.active].listNames() {

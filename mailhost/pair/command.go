@@ -21,7 +21,7 @@ import (
 // which has vanished from the active server and is kept in a hidden folder.
 
 // Control is the way to the service that runs on this host. Its methods that take a context wait for the service's next round.
-type Control struct{ records recordDir }
+type Control struct{ files stateDir }
 
 // OpenControl returns an error unless the service has run on this host.
 func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
@@ -30,11 +30,11 @@ func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 		return Control{}, err
 	}
 
-	records := findRecordDir(layout)
-	if _, err := os.ReadDir(string(records)); err != nil {
+	files := findStateDir(layout)
+	if _, err := os.ReadDir(string(files)); err != nil {
 		return Control{}, fmt.Errorf("run this command as root on the server that has the service mailraft-dovecot: %w", err)
 	}
-	return Control{records: records}, nil
+	return Control{files: files}, nil
 }
 
 // AsideMailbox is a mailbox with mail that its user does not have.
@@ -47,11 +47,11 @@ type AsideMailbox struct {
 
 // ListMailboxes returns the mailboxes that are stopped or have mail aside, as of their last round.
 func (c Control) ListMailboxes() (list []AsideMailbox, err error) {
-	entries, err := os.ReadDir(string(c.records))
+	entries, err := os.ReadDir(string(c.files))
 	for _, e := range entries {
-		name, isRecord := strings.CutSuffix(e.Name(), recordSuffix)
+		name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix)
 		user, _ := url.PathUnescape(name) // nameFile has made it
-		if r := load[record](c.records, e.Name()); isRecord && r.awaitsDecision() {
+		if r := load[checkpoint](c.files, e.Name()); isCheckpoint && r.awaitsDecision() {
 			list = append(list, AsideMailbox{User: user, IsStopped: r.isSuspended(), Doubts: r.Doubts, Accepted: r.Accepted})
 		}
 	}
@@ -86,7 +86,7 @@ func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) 
 // ask hands a request to the service, and waits for the answer.
 func (c Control) ask(ctx context.Context, user string, wanted request) (answer, error) {
 	awaitsDecision := func() bool {
-		r := load[record](c.records, nameFile(user, recordSuffix))
+		r := load[checkpoint](c.files, nameFile(user, checkpointSuffix))
 		return r.awaitsDecision()
 	}
 	if !awaitsDecision() {
@@ -94,15 +94,15 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 	}
 
 	id := rand.Text()
-	if err := store(c.records, nameFile(user, requestSuffix), pendingRequest{ID: id, Wanted: wanted}); err != nil {
+	if err := store(c.files, nameFile(user, requestSuffix), pendingRequest{ID: id, Wanted: wanted}); err != nil {
 		return answer{}, err
 	}
 	defer c.removeRequest(user, id)
 
 	for {
 		// The service writes the answer before it records the end of a stop, so the answer is read last.
-		isPending, isNeeded := loadRequest(c.records, user).ID == id, awaitsDecision()
-		result := load[answer](c.records, nameFile(user, answerSuffix))
+		isPending, isNeeded := loadRequest(c.files, user).ID == id, awaitsDecision()
+		result := load[answer](c.files, nameFile(user, answerSuffix))
 
 		switch {
 		case result.ID == id && result.Failure != "":
@@ -124,13 +124,13 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 // removeRequest removes the files of a request, unless another one has replaced it. A request without an answer would decide
 // about the next damage too.
 func (c Control) removeRequest(user, id string) {
-	if loadRequest(c.records, user).ID == id && c.records.remove(nameFile(user, requestSuffix)) == nil {
-		_ = c.records.remove(nameFile(user, answerSuffix)) // the next answer replaces it
+	if loadRequest(c.files, user).ID == id && c.files.remove(nameFile(user, requestSuffix)) == nil {
+		_ = c.files.remove(nameFile(user, answerSuffix)) // the next answer replaces it
 	}
 }
 
 // CleanedFolders returns the folders in which a message that vanishes counts as deleted.
-func (c Control) CleanedFolders() []string { return load[[]string](c.records, cleanedFile) }
+func (c Control) CleanedFolders() []string { return load[[]string](c.files, cleanedFile) }
 
 // SetCleanedFolders replaces the list of folders in which a message that vanishes counts as deleted. It applies to all users.
-func (c Control) SetCleanedFolders(names []string) error { return store(c.records, cleanedFile, names) }
+func (c Control) SetCleanedFolders(names []string) error { return store(c.files, cleanedFile, names) }

@@ -10,9 +10,9 @@ import (
 // This file derives the input of package loss, which tells lost mail from deleted mail, from the listings of both servers.
 //
 // A message has the same GUID on both servers. Its UID is its number within a folder, and a folder gives out UIDs in
-// ascending order. So the record's UIDNext of a folder separates the old messages from the new ones.
+// ascending order. So the checkpoint's UIDNext of a folder separates the old messages from the new ones.
 
-// findings is the result of comparing a mailbox with its record.
+// findings is the result of comparing a mailbox with its checkpoint.
 type findings struct {
 	lost      [2]copies // by the server that has lost them: the copies that the other server still has
 	isSetBack [2]bool   // by server: a counter has fallen, so a backup was restored, or an index was lost
@@ -21,9 +21,9 @@ type findings struct {
 
 func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isSetBack[s] }
 
-// judge compares all messages of both servers with the record. now must have been read after the messages, so that
+// judge compares all messages of both servers with the checkpoint. now must have been read after the messages, so that
 // its counters include all that the listing shows.
-func (r *record) judge(now folders, all copies, active side) (f findings) {
+func (r *checkpoint) judge(now folders, all copies, active side) (f findings) {
 	passive := active.other()
 	mailbox := loss.Mailbox{
 		HasCheckpoint:   r.Folders[active] != nil,
@@ -56,7 +56,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 }
 
 // describeEntries returns the facts about each copy. now is the status of the passive server.
-func (r *record) describeEntries(now status, all copies, passive side) (entries []loss.Entry) {
+func (r *checkpoint) describeEntries(now status, all copies, passive side) (entries []loss.Entry) {
 	stored := [2]map[place]bool{{}, {}}
 	repeatedIn := map[mail.ID]uint64{} // the latest activation in which the active server has got a message again
 	for _, m := range all {
@@ -87,7 +87,7 @@ func (r *record) describeEntries(now status, all copies, passive side) (entries 
 }
 
 // addsUp reports whether a server has made as many tombstones as messages have left its folders since the last run.
-func (r *record) addsUp(now status, all copies, s side) bool {
+func (r *checkpoint) addsUp(now status, all copies, s side) bool {
 	if was := r.Folders[s].findExpunged(); was.GUID != "" && was.GUID != now.findExpunged().GUID {
 		return false // the counters of another folder say nothing
 	}
@@ -101,9 +101,9 @@ func (r *record) addsUp(now status, all copies, s side) bool {
 	return int(now.countUnexplained(r.Folders[s])) <= len(removed)
 }
 
-// findOld returns a function that reports whether a copy was in its folder at the last run. If there is no record of a
-// run, a copy is old if both servers have it, or a later message of its folder.
-func (r *record) findOld(all copies) func(message) bool {
+// findOld returns a function that reports whether a copy was in its folder at the last run. Without a checkpoint,
+// a copy is old if both servers have it, or a later message of its folder.
+func (r *checkpoint) findOld(all copies) func(message) bool {
 	next := r.Folders.mapUIDNext()
 	if len(next) == 0 {
 		isSeen := map[place]bool{}
@@ -116,7 +116,7 @@ func (r *record) findOld(all copies) func(message) bool {
 	}
 
 	return func(m message) bool {
-		// The record has a separate status for each server's Expunged (Deleted) and RemovedFolder (Removed).
+		// The checkpoint has a separate status for each server's Expunged (Deleted) and RemovedFolder (Removed).
 		switch {
 		case m.isExpunged:
 			return m.isBefore(r.Deleted[m.side])
@@ -128,11 +128,11 @@ func (r *record) findOld(all copies) func(message) bool {
 }
 
 // findGaps returns a function that reports whether a message has left a gap on the other server. A run that was killed leaves no
-// record, so the mail that it has copied looks new, and a loss of that mail would go unnoticed. But the other server has given out
+// checkpoint, so the mail that it has copied looks new, and a loss of that mail would go unnoticed. But the other server has given out
 // its UID then: both have a later message, or the passive folder has just passed that UID.
 //
 // UIDs from before a raise (marker.go) do not count, because they may have been skipped.
-func (r *record) findGaps(now status, all copies, passive side) func(message) bool {
+func (r *checkpoint) findGaps(now status, all copies, passive side) func(message) bool {
 	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), r.Folders[passive].byGUID()
 
@@ -153,7 +153,7 @@ func (r *record) findGaps(now status, all copies, passive side) func(message) bo
 			return true
 		}
 
-		// Two folders that uniteFolders has joined since the record have given out their UIDs independently.
+		// Two folders that uniteFolders has joined since the checkpoint have given out their UIDs independently.
 		if _, isRecorded := recorded[m.FolderGUID]; !isRecorded {
 			return false
 		}

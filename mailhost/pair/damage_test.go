@@ -34,17 +34,17 @@ func parseMailbox(s side, text string) (all copies) {
 type judgeCase struct {
 	was             string // on both servers; empty: synced
 	active, passive string // empty: as it was
-	edit            func(*record)
+	edit            func(*checkpoint)
 	want            string // what the active server has lost, what the passive one has lost, its own mail; "!" marks a server that is set back
 }
 
 // At the last run, both servers had y in INBOX, and x in Old. The move of x had left a copy in Expunged.
 const synced = "INBOX/2=y Old/1=x Expunged/1=x"
 
-func isStopped(r *record)  { r.Phase = suspended }
-func needsMerge(r *record) { r.NeedsMerge = true }
-func hasNoRun(r *record)   { *r = record{} }
-func hadGone(r *record)    { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
+func isStopped(r *checkpoint)  { r.Phase = suspended }
+func needsMerge(r *checkpoint) { r.NeedsMerge = true }
+func hasNoRun(r *checkpoint)   { *r = checkpoint{} }
+func hadGone(r *checkpoint)    { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
 
 var judgeCases = map[string]judgeCase{
 	"new mail":            {active: synced + " INBOX/3=z", want: "||"},
@@ -81,7 +81,7 @@ var judgeCases = map[string]judgeCase{
 	"passive has put a twin away":                   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
 	"doveadm has expunged new mail before a failover": {
 		passive: synced + " INBOX>4 Removed/1=z", want: "||",
-		edit: func(r *record) { r.RemovedWhileActive = folder{GUID: "Removed", UIDNext: 2} }},
+		edit: func(r *checkpoint) { r.RemovedWhileActive = folder{GUID: "Removed", UIDNext: 2} }},
 	"a backup has removed deleted mail": {was: "Expunged/1=z", passive: "Expunged/1=z Removed/1=z", want: "||"},
 	"a backup, and doveadm expunge": {
 		was: "INBOX/1=y Expunged/1=z", active: "Expunged/1=z Removed/1=y", passive: "INBOX/1=y Expunged/1=z Removed/1=z", want: "||"},
@@ -137,7 +137,7 @@ func (c judgeCase) judge() string {
 	wasText := cmp.Or(c.was, synced)
 	was := parseStatus(nil, wasText)
 	removed := folder{GUID: "Removed", UIDNext: 1}
-	r := record{Folders: folders{was, was}, Deleted: [2]folder{was["Expunged"], was["Expunged"]}, Removed: [2]folder{removed, removed}}
+	r := checkpoint{Folders: folders{was, was}, Deleted: [2]folder{was["Expunged"], was["Expunged"]}, Removed: [2]folder{removed, removed}}
 	if c.edit != nil {
 		c.edit(&r)
 	}
@@ -227,7 +227,7 @@ func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: 1}}
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	all := append(parseMailbox(local, "INBOX/2=y"), parseMailbox(peer, "INBOX/1=x")...)
-	r := record{Folders: folders{was, was}}
+	r := checkpoint{Folders: folders{was, was}}
 	if f := r.judge(folders{was, backup}, all, local); f.isDamaged(local) || !f.isDamaged(peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
@@ -235,7 +235,7 @@ func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 
 func TestBackupOfThePassiveServerBringsNoDeletedFolderBack(t *testing.T) {
 	backup, now := status{"Old": {GUID: "Old", UIDNext: 2, Messages: 1}}, status{"INBOX": {GUID: "INBOX", UIDNext: 1}}
-	r := record{Folders: folders{backup, backup}}
+	r := checkpoint{Folders: folders{backup, backup}}
 	r.rememberFormer(folders{now, now})
 	r.Folders = folders{now, now}
 	f := r.judge(folders{now, backup}, parseMailbox(peer, "Old/1=x Old/2=z"), local)
@@ -250,7 +250,7 @@ func TestBackupOfThePassiveServerBringsNoDeletedFolderBack(t *testing.T) {
 // The user may have moved the mail before deleting its folder.
 func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
-	r := record{Folders: folders{was, was}, Former: []folder{{GUID: "Old", UIDNext: 2}}}
+	r := checkpoint{Folders: folders{was, was}, Former: []folder{{GUID: "Old", UIDNext: 2}}}
 	if f := r.judge(folders{}, parseMailbox(peer, "Old/1=x"), local); len(f.lost[local]) != 1 {
 		t.Errorf("the empty active server has lost %+v, want x", f.lost[local])
 	}
@@ -258,14 +258,14 @@ func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T)
 
 // Otherwise a later loss of its mail would count as a deletion.
 func TestFolderThatHasReturnedIsNoLongerFormer(t *testing.T) {
-	r, returned := record{Former: []folder{{GUID: "Old", UIDNext: 2}}}, status{"Old": {GUID: "Old", UIDNext: 2}}
+	r, returned := checkpoint{Former: []folder{{GUID: "Old", UIDNext: 2}}}, status{"Old": {GUID: "Old", UIDNext: 2}}
 	if r.rememberFormer(folders{returned, returned}); len(r.Former) > 0 {
 		t.Errorf("former folders: %+v", r.Former)
 	}
 }
 
-func TestRecordKeepsOnlyTheLatestFormerFolders(t *testing.T) {
-	var r record
+func TestCheckpointKeepsOnlyTheLatestFormerFolders(t *testing.T) {
+	var r checkpoint
 	for n := range formerMax + 2 {
 		now := folders{{"Work": {GUID: fmt.Sprint(n), UIDNext: 1}}}
 		r.rememberFormer(now)
@@ -276,9 +276,9 @@ func TestRecordKeepsOnlyTheLatestFormerFolders(t *testing.T) {
 	}
 }
 
-func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoRecord(t *testing.T) {
+func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 	inbox := func(next number) status { return status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: next}} }
-	r := record{Folders: folders{inbox(1), inbox(1)}}
+	r := checkpoint{Folders: folders{inbox(1), inbox(1)}}
 	for next, want := range map[number]bool{1: false, 2: true, uidBlock: false} {
 		if got := r.judge(folders{inbox(2), inbox(next)}, parseMailbox(local, "INBOX/1=x"), local).isDamaged(peer); got != want {
 			t.Errorf("the passive server lacks UID 1, and has UIDNEXT %d: damaged is %t, want %t", next, got, want)
@@ -286,9 +286,9 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoRecord(t *testing.T) {
 	}
 }
 
-func TestLossIsFoundWithoutARecord(t *testing.T) {
+func TestLossIsFoundWithoutACheckpoint(t *testing.T) {
 	all := append(parseMailbox(local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(peer, "INBOX/2=y")...)
-	if f := new(record).judge(folders{}, all, local); len(f.lost[peer]) != 1 || f.lost[peer][0].GUID != "x" {
+	if f := new(checkpoint).judge(folders{}, all, local); len(f.lost[peer]) != 1 || f.lost[peer][0].GUID != "x" {
 		t.Errorf("the passive server has lost %+v, want only x", f.lost[peer])
 	}
 }

@@ -26,7 +26,7 @@
 //   - A push copies the changes of the active mailbox to the passive one (push.go).
 //   - A merge copies in both directions, after the user has worked on both servers (merge.go).
 //   - A run is one "doveadm sync", for a push or a merge.
-//   - The record is a file with the state of a mailbox at its last verified push (record.go).
+//   - The checkpoint of a mailbox is a file with its state at its last verified push (checkpoint.go).
 //   - A server claims a mailbox at the first use in an activation: it raises the UIDs, and leaves a marker file (marker.go).
 //
 // The trouble:

@@ -150,7 +150,7 @@ func (j *job) findDamage(passive side) Damage {
 
 const damageFile = "damage"
 
-// knownDamage makes the earlier times of all mailboxes unknown. A file keeps it, because their records still have those times.
+// knownDamage makes the earlier times of all mailboxes unknown. A file keeps it, because their checkpoints still have those times.
 type knownDamage struct {
 	FoundAt   time.Time // when a mailbox last became damaged
 	Mailboxes []string  // those that were damaged in the last result, sorted
@@ -183,7 +183,7 @@ func (p *Pair) storeDamage() error {
 	if p.damage.FoundAt.Equal(p.storedDamage.FoundAt) && slices.Equal(p.damage.Mailboxes, p.storedDamage.Mailboxes) {
 		return nil
 	}
-	if err := store(p.records, damageFile, p.damage); err != nil {
+	if err := store(p.files, damageFile, p.damage); err != nil {
 		return fmt.Errorf("cannot record which mailboxes are damaged: %w", err)
 	}
 	p.storedDamage = p.damage

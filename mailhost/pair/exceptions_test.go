@@ -37,7 +37,7 @@ func playWithDeniedUser(t *testing.T, exitCode int, isChanged bool, length time.
 	p, jobs := newPairWithUsers(2)
 	playRounds(t, p, jobs, testRound, findEqual)
 
-	p.servers, p.records, p.looksAtFiles = denyingServers{exitCode: exitCode}, recordDir(t.TempDir()), true
+	p.servers, p.files, p.looksAtFiles = denyingServers{exitCode: exitCode}, stateDir(t.TempDir()), true
 	jobs[0].account.pair = p
 	if isChanged {
 		jobs[0].seen[local]++
@@ -99,11 +99,11 @@ func TestRoundAsksForFewOfManyDisabledAccounts(t *testing.T) {
 }
 
 func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
-	records := recordDir(t.TempDir())
+	files := stateDir(t.TempDir())
 	var jobs []*job
 	for _, listed := range [][]string{{"ann", "bob"}, {"bob"}} {
 		p := &Pair{Logger: hclog.NewNullLogger()}
-		p.attach(denyingServers{listed: listed}, records)
+		p.attach(denyingServers{listed: listed}, files)
 		jobs, _ = p.listJobs(t.Context())
 	}
 	if len(jobs) != 2 {
@@ -114,7 +114,7 @@ func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
 func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 	for seen, isKept := range map[fingerprints]bool{{1, 1}: true, {0, 1}: true, {1, 0}: true, {0, 0}: false} {
 		p, jobs := newPairWithUsers(2)
-		p.attach(denyingServers{listed: []string{"user01"}}, recordDir(t.TempDir()))
+		p.attach(denyingServers{listed: []string{"user01"}}, stateDir(t.TempDir()))
 		p.looksAtFiles, p.filled = true, filledServers{true, true}
 		jobs[0].seen, jobs[0].err = seen, errDenied
 		jobs[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
@@ -231,10 +231,10 @@ func TestActiveServerDecidesWhetherAnUnlistedUserIsDisabled(t *testing.T) {
 func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(3)
-		p.servers, p.records = denyingServers{exitCode: 75}, recordDir(t.TempDir())
+		p.servers, p.files = denyingServers{exitCode: 75}, stateDir(t.TempDir())
 		for _, j := range jobs {
-			j.last = record{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-			j.account.pair, j.account.record = p, j.last
+			j.last = checkpoint{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+			j.account.pair, j.account.checkpoint = p, j.last
 			j.seen[peer] = 0
 		}
 
@@ -247,7 +247,7 @@ func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
 func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing.T) {
 	p, jobs := newPairWithUsers(3)
 	for _, j := range jobs {
-		j.last = record{Activation: 1, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+		j.last = checkpoint{Activation: 1, Folders: folders{local: {"INBOX": {Messages: 1}}}}
 		j.hadFiles, j.seen[peer], j.err = [2]bool{true, true}, 0, errors.New("permission denied")
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
@@ -255,10 +255,10 @@ func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing
 	}
 }
 
-// summarizeAfterRestart returns the result of a new service that has two users with these records.
-func summarizeAfterRestart(t *testing.T, records recordStore, first, second record) Result {
+// summarizeAfterRestart returns the result of a new service that has two users with these checkpoints.
+func summarizeAfterRestart(t *testing.T, files fileStore, first, second checkpoint) Result {
 	p, jobs := newPairWithUsers(2)
-	p.attach(nil, records)
+	p.attach(nil, files)
 	jobs[0].last, jobs[1].last = first, second
 
 	time.Sleep(time.Second)
@@ -271,10 +271,10 @@ func summarizeAfterRestart(t *testing.T, records recordStore, first, second reco
 
 func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		records, old := recordDir(t.TempDir()), record{Through: time.Now()}
-		summarizeAfterRestart(t, records, record{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}, old)
+		files, old := stateDir(t.TempDir()), checkpoint{Through: time.Now()}
+		summarizeAfterRestart(t, files, checkpoint{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}, old)
 
-		r := summarizeAfterRestart(t, records, record{Through: time.Now()}, old)
+		r := summarizeAfterRestart(t, files, checkpoint{Through: time.Now()}, old)
 		if want := []Exception{{Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
 			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
 		}
@@ -283,10 +283,10 @@ func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
 
 func TestDamageIsNotNewAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		records, damaged := recordDir(t.TempDir()), record{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}
-		summarizeAfterRestart(t, records, damaged, record{})
+		files, damaged := stateDir(t.TempDir()), checkpoint{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}
+		summarizeAfterRestart(t, files, damaged, checkpoint{})
 
-		if r := summarizeAfterRestart(t, records, damaged, record{Through: time.Now()}); len(r.Healthy) != 1 {
+		if r := summarizeAfterRestart(t, files, damaged, checkpoint{Through: time.Now()}); len(r.Healthy) != 1 {
 			t.Errorf("the result is %+v", r)
 		}
 	})
@@ -295,7 +295,7 @@ func TestDamageIsNotNewAfterARestart(t *testing.T) {
 func TestMailboxWithMailInDoubtIsNamedButHealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(api.NamedMax + 2)
-		p.records = recordDir(t.TempDir())
+		p.files = stateDir(t.TempDir())
 		for _, j := range jobs[1:] {
 			j.account.pair, j.account.Doubts = p, 3
 		}
@@ -314,7 +314,7 @@ func TestMailboxWithMailInDoubtIsNamedButHealthy(t *testing.T) {
 func TestDisabledNameThatIsListedAgainIsNotJudgedByItsOldFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(1)
-		p.attach(denyingServers{listed: []string{"user00"}}, recordDir(t.TempDir()))
+		p.attach(denyingServers{listed: []string{"user00"}}, stateDir(t.TempDir()))
 		j := jobs[0]
 		j.last.Fingerprints, j.err, j.isUnlisted = j.seen, errDenied, true
 

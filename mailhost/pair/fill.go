@@ -12,7 +12,7 @@ const filledFile = "filled"
 type filledServers [2]bool
 
 // ForgetFilling makes the service of a host take the passive server for a new one. The service must be stopped.
-func ForgetFilling(l dovecot.Layout) error { return findRecordDir(l).remove(filledFile) }
+func ForgetFilling(l dovecot.Layout) error { return findStateDir(l).remove(filledFile) }
 
 // recordFilling updates the knowledge about both servers from the result of a round. It returns the result for the boundary,
 // which calls the passive server Emptied until a round has filled it.
@@ -30,7 +30,7 @@ func (p *Pair) recordFilling(roles Roles, r Result) Result {
 
 	if filled != p.filled {
 		p.filled = filled
-		if err := store(p.records, filledFile, filled); err != nil {
+		if err := store(p.files, filledFile, filled); err != nil {
 			p.Logger.Warn("cannot record which server is filled", "error", err)
 		}
 	}

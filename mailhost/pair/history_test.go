@@ -66,7 +66,7 @@ type mailServer interface {
 	restoreSnapshot()
 }
 
-// history implements servers, recordStore and Boundary for the service.
+// history implements servers, fileStore and Boundary for the service.
 type history struct {
 	random  *rand.Rand
 	servers [2]mailServer
@@ -371,7 +371,7 @@ func (h *history) settle() {
 	for range roundsMax {
 		r = h.runRound()
 		isComplete := r.Err == nil && len(r.Failed) == 0
-		last := load[record](h, nameFile(modelUser, recordSuffix))
+		last := load[checkpoint](h, nameFile(modelUser, checkpointSuffix))
 
 		switch {
 		case isComplete && last.Doubts == 0:

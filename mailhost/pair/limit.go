@@ -77,7 +77,7 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 		excess, err := a.findExcess(ctx, s, removedPattern)
 		excess = excess.with(func(m message) bool { return m.isBefore(a.Removed[s]) }) // later copies are evidence
 
-		// Until the record is on the disk, these copies are the evidence for the last push.
+		// Until the checkpoint is on the disk, these copies are the evidence for the last push.
 		if err == nil && len(excess) > 0 {
 			err = a.save()
 		}

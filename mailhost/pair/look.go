@@ -77,7 +77,7 @@ func (a *account) locate(ctx context.Context) error {
 			a.noteLocation(found.Mail)
 		}
 
-		// Dovecot knows nothing about a removed user, so the record must have the directories and their owner in advance.
+		// Dovecot knows nothing about a removed user, so the checkpoint must have the directories and their owner in advance.
 		if found != a.Locations[s] || a.Storage[s].Owner == "" {
 			files, err := a.readStorage(ctx, s)
 			if err != nil {

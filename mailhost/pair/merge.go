@@ -84,7 +84,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 		isKeptOnActive := m.side == a.active && isJustRemoved
 		return isMissing[m.GUID] && isKeptOnActive
 	})
-	if len(slipped) == 0 && a.Folders[a.active] == nil { // without a record, the next attempt would not find it
+	if len(slipped) == 0 && a.Folders[a.active] == nil { // without a checkpoint, the next attempt would not find it
 		return f, a.stop("the active server has lost mail during a merge")
 	}
 
@@ -118,7 +118,7 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 	isMissing := map[string]bool{}
 	for _, m := range before.with(message.isInFolder) {
 		isOnBoth := servers[m.place()] == 2
-		isNew := a.Folders[a.active] != nil && !isOld(m) // only a record can show that
+		isNew := a.Folders[a.active] != nil && !isOld(m) // only a checkpoint can show that
 		isNewOnActive := m.side == a.active && isNew && !isDeletedOnPassive[m.GUID]
 		if isOnBoth || isNewOnActive {
 			isMissing[m.GUID] = true

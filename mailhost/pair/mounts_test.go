@@ -29,7 +29,7 @@ func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
 	} {
 		p, jobs := newPairWithUsers(len(c.mailboxes))
 		for i, letter := range c.mailboxes {
-			jobs[i].last = record{Through: time.Now(), Folders: folders{local: {"INBOX": {Messages: 1}}}}
+			jobs[i].last = checkpoint{Through: time.Now(), Folders: folders{local: {"INBOX": {Messages: 1}}}}
 			jobs[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + jobs[i].account.user}
 			states[letter](jobs[i])
 		}

@@ -60,7 +60,7 @@ type Pair struct {
 
 	dovecot.Layout
 	servers              servers
-	records              recordStore
+	files                fileStore
 	looksAtFiles         bool         // otherwise no mailbox has fingerprints
 	closedUntil          [2]time.Time // until when each server keeps users out
 	filled               filledServers
@@ -114,7 +114,7 @@ type job struct {
 	startedAt time.Time
 	endedAt   time.Time
 	pause     time.Duration // before the next job that no change of the fingerprints has caused
-	last      record        // that of the account when its last work ended
+	last      checkpoint    // that of the account when its last work ended
 	err       error
 
 	verifiedAt time.Time // the name led to last.Locations on the active server at this time
@@ -199,14 +199,14 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 		canSeeFiles := p.looksAtFiles && areBothFilled
 		if canSeeFiles && j.isGone() {
 			delete(p.jobs, user)
-			_ = p.records.remove(nameFile(user, recordSuffix)) // a later user of this name is another one
+			_ = p.files.remove(nameFile(user, checkpointSuffix)) // a later user of this name is another one
 		}
 	}
 
 	// Keep the names for the next start.
 	users := slices.Sorted(maps.Keys(p.jobs))
 	if !slices.Equal(users, p.storedUsers) {
-		if err := store(p.records, usersFile, users); err != nil {
+		if err := store(p.files, usersFile, users); err != nil {
 			return nil, err
 		}
 		p.storedUsers = users
@@ -224,16 +224,16 @@ func (p *Pair) loadJobs() {
 		return
 	}
 
-	p.jobs, p.storedUsers = map[string]*job{}, load[[]string](p.records, usersFile)
+	p.jobs, p.storedUsers = map[string]*job{}, load[[]string](p.files, usersFile)
 	for _, user := range p.storedUsers {
 		p.jobs[user] = p.loadJob(user)
 	}
 }
 
 func (p *Pair) loadJob(user string) *job {
-	r := load[record](p.records, nameFile(user, recordSuffix))
+	r := load[checkpoint](p.files, nameFile(user, checkpointSuffix))
 	checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
-	return &job{account: account{record: r, pair: p, user: user, checkedAt: checkedAt}, last: r, knownSince: time.Now()}
+	return &job{account: account{checkpoint: r, pair: p, user: user, checkedAt: checkedAt}, last: r, knownSince: time.Now()}
 }
 
 // isGone reports whether a user is neither listed nor known, and has no mailbox any more on either server.
@@ -368,7 +368,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		j.isRunning, j.endedAt = false, time.Now()
-		j.last, j.err = j.account.record, err
+		j.last, j.err = j.account.checkpoint, err
 		j.verifiedAt = findLater(j.verifiedAt, j.account.verifiedAt)
 		if err == nil {
 			j.hadFiles = [2]bool{}

@@ -168,7 +168,7 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 	p, jobs := newPairWithUsers(3)
 	for i, j := range jobs {
-		j.last = record{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+		j.last = checkpoint{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
 		j.seen[peer] = doveadm.Fingerprint(i / 2)
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
@@ -177,26 +177,26 @@ func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 }
 
 func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
-	copied := record{Activation: 1, mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-	emptied := record{Activation: 1, mailboxState: mailboxState{Passive: peer, Damage: Emptied}}
+	copied := checkpoint{Activation: 1, mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+	emptied := checkpoint{Activation: 1, mailboxState: mailboxState{Passive: peer, Damage: Emptied}}
 	for name, c := range map[string]struct {
-		records  []record
-		failure  error // of each mailbox
-		err      error
-		damage   Damage
-		isFilled bool
+		checkpoints []checkpoint
+		failure     error // of each mailbox
+		err         error
+		damage      Damage
+		isFilled    bool
 	}{
-		"new pair":               {records: []record{{}, {}, {}}, damage: Emptied},
-		"first copy has begun":   {records: []record{copied, {}, {}}, damage: Emptied},
-		"one mailbox fails":      {records: []record{copied, copied, {}}, failure: errDiffers, isFilled: true},
-		"one mailbox is left":    {records: []record{copied, copied, {}}},
-		"one mailbox is emptied": {records: []record{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isFilled: true},
-		"most are emptied":       {records: []record{copied, emptied, emptied}, damage: Emptied},
-		"the other was emptied":  {records: []record{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isFilled: true},
-		"peer has a new secret":  {records: []record{copied}, err: doveadm.ErrSecret, damage: Emptied},
+		"new pair":               {checkpoints: []checkpoint{{}, {}, {}}, damage: Emptied},
+		"first copy has begun":   {checkpoints: []checkpoint{copied, {}, {}}, damage: Emptied},
+		"one mailbox fails":      {checkpoints: []checkpoint{copied, copied, {}}, failure: errDiffers, isFilled: true},
+		"one mailbox is left":    {checkpoints: []checkpoint{copied, copied, {}}},
+		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isFilled: true},
+		"most are emptied":       {checkpoints: []checkpoint{copied, emptied, emptied}, damage: Emptied},
+		"the other was emptied":  {checkpoints: []checkpoint{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isFilled: true},
+		"peer has a new secret":  {checkpoints: []checkpoint{copied}, err: doveadm.ErrSecret, damage: Emptied},
 	} {
-		p, jobs := newPairWithUsers(len(c.records))
-		for i, r := range c.records {
+		p, jobs := newPairWithUsers(len(c.checkpoints))
+		for i, r := range c.checkpoints {
 			jobs[i].last, jobs[i].err = r, c.failure
 		}
 		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsFilled != c.isFilled {
@@ -214,7 +214,7 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnfilled(t *testing.T) {
 		t.Error("the server is filled, although no mailbox was copied")
 	}
 
-	jobs[0].err, jobs[0].last = nil, record{Activation: 1}
+	jobs[0].err, jobs[0].last = nil, checkpoint{Activation: 1}
 	if p.summarize(Roles{}, nil).IsFilled {
 		t.Error("the server is filled, although the only known user has no mail")
 	}
@@ -226,7 +226,7 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnfilled(t *testing.T) {
 }
 
 func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
-	records := recordDir(t.TempDir())
+	files := stateDir(t.TempDir())
 	noList := Result{Err: errors.New("cannot list the users")}
 
 	for _, step := range []struct {
@@ -246,7 +246,7 @@ func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
 	} {
 		// The service is restarted before each round.
 		p := &Pair{Logger: hclog.NewNullLogger()}
-		p.attach(nil, records)
+		p.attach(nil, files)
 
 		if got := p.recordFilling(Roles{Source: step.active}, step.round).Damage; got != step.want {
 			t.Errorf("%s: the damage is %d, want %d", step.name, got, step.want)

@@ -17,7 +17,7 @@ import (
 // A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
 // one. "doveadm sync" can report success without having copied everything, so the mailboxes are compared afterwards.
 //
-// Only a push that has passed this comparison goes into the record, which is the service's file about the mailbox. Expunged keeps the
+// Only a push that has passed this comparison goes into the checkpoint. Expunged keeps the
 // mail that users delete or move, and RemovedFolder keeps the mail that doveadm removes. doc.go defines the other words.
 
 // errDiffers means that a push has not made the passive mailbox equal to the active one.
@@ -76,11 +76,11 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	}
 	a.countUntidied(after[passive], removed)
 
-	// Record the push. The user may have changed the active mailbox meanwhile, and doveadm may have missed that. So the record gets
+	// Record the push. The user may have changed the active mailbox meanwhile, and doveadm may have missed that. So the checkpoint gets
 	// the active server's status from before the push, and the next job sees those changes as new.
 	isActiveChanged := !maps.Equal(before[active], a.Folders[active])
 	after[active] = before[active]
-	a.recordPush(after, removed, state)
+	a.advanceCheckpoint(after, removed, state)
 	if err := errors.Join(a.tidy(ctx, isThorough), a.limitRemovedMail(ctx)); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (a *account) clearNeedless(ctx context.Context, before folders, recent copi
 }
 
 // findRemovedStatus returns the status of the passive server's RemovedFolder, given its other folders before and after a push.
-// It asks Dovecot only for a thorough push, or if messages may have left those folders. Otherwise the record is still right.
+// It asks Dovecot only for a thorough push, or if messages may have left those folders. Otherwise the checkpoint is still right.
 func (a *account) findRemovedStatus(ctx context.Context, before, after status, isThorough bool) (folder, error) {
 	hasDeletions := after.findExpunged() != before.findExpunged() // a deleted folder lowers countGone
 	hasRemoved := hasDeletions || after.countGone() != before.countGone()
@@ -221,8 +221,8 @@ func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) 
 	return hasRaised
 }
 
-// recordPush records a verified push. removed is the status of the passive server's RemovedFolder afterwards.
-func (a *account) recordPush(f folders, removed folder, state string) {
+// advanceCheckpoint moves the checkpoint to a verified push. removed is the status of the passive server's RemovedFolder afterwards.
+func (a *account) advanceCheckpoint(f folders, removed folder, state string) {
 	// Mail that "doveadm expunge" has removed from the active server during the push may still be on the passive one.
 	a.Removed[a.active], a.Removed[a.passive] = a.hidden[a.active][dovecot.RemovedFolder], removed
 

@@ -11,7 +11,7 @@ import (
 // This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
 // because a folder never gives out a UID below its UIDNext. So the mailbox gets a refill:
 //
-//  1. A job finds the damage, and notes it in the record, which is the service's file about the mailbox (scheduleRefill).
+//  1. A job finds the damage, and notes it in the checkpoint (scheduleRefill).
 //  2. The round, which is one pass over all mailboxes, reports the damage. The boundary then no longer relies on this mailbox.
 //  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (putAside).
 //  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
@@ -101,7 +101,7 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 		}
 	}
 
-	// The push has made the copies that came into RemovedFolder after the last record, and before its job must have ended. Later
+	// The push has made the copies that came into RemovedFolder after the last checkpoint, and before its job must have ended. Later
 	// ones are from a "doveadm expunge" of the site.
 	pushEnd := a.RemovingAt.Add(jobTimeout).Unix()
 	var missing copies

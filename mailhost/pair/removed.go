@@ -23,7 +23,7 @@ import (
 //  3. It has not vanished together with most other mailboxes, as it does with a disk.
 //  4. No name that is in use leads to the passive mailbox.
 //
-// Dovecot tells nothing about a name that it denies. So the record has the directories, and the system user who may move them.
+// Dovecot tells nothing about a name that it denies. So the checkpoint has the directories, and the system user who may move them.
 
 const (
 	removedKeepTime = 30 * 24 * time.Hour
@@ -59,7 +59,7 @@ type removal struct {
 
 // ListRemoved returns the mailboxes of removed users that the service keeps, the oldest first.
 func (c Control) ListRemoved() (list []RemovedMailbox) {
-	for _, r := range load[[]removal](c.records, removedFile) {
+	for _, r := range load[[]removal](c.files, removedFile) {
 		list = append(list, r.RemovedMailbox)
 	}
 	return list
@@ -110,7 +110,7 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 
 	var intact, missing int
 	for _, j := range all {
-		// j.last is the record of a mailbox. j.seen has its present fingerprints, which are zero where its files are missing.
+		// j.last is the checkpoint of a mailbox. j.seen has its present fingerprints, which are zero where its files are missing.
 		hadMail := j.last.Folders[active].countMessages() > 0 && !j.last.Through.IsZero()
 		isOldLoss := !j.last.LostAt.IsZero() && time.Since(j.last.LostAt) > massLossTime
 		switch {
@@ -248,7 +248,7 @@ func (a *account) beginRemoval(ctx context.Context) error {
 	return a.finishRemoval(ctx)
 }
 
-// finishRemoval puts the mailbox aside, lists it, and begins a new record. It does nothing unless a removal is under way.
+// finishRemoval puts the mailbox aside, lists it, and begins a new checkpoint. It does nothing unless a removal is under way.
 func (a *account) finishRemoval(ctx context.Context) error {
 	if a.Removal == nil {
 		return nil
@@ -289,8 +289,8 @@ func (a *account) finishRemoval(ctx context.Context) error {
 		}
 	}
 
-	// A later owner of the name begins with an empty record.
-	a.record = record{IsRemoved: true, Through: time.Unix(r.Stamp, 0), Locations: a.Locations}
+	// A later owner of the name begins with an empty checkpoint.
+	a.checkpoint = checkpoint{IsRemoved: true, Through: time.Unix(r.Stamp, 0), Locations: a.Locations}
 	return a.save()
 }
 
@@ -300,12 +300,12 @@ func (r removal) isSame(o removal) bool { return r.User == o.User && r.Stamp == 
 func (p *Pair) changeRemoved(change func([]removal) []removal) error {
 	p.removedMu.Lock()
 	defer p.removedMu.Unlock()
-	return store(p.records, removedFile, change(load[[]removal](p.records, removedFile)))
+	return store(p.files, removedFile, change(load[[]removal](p.files, removedFile)))
 }
 
 // deleteRemoved deletes the mailboxes whose time is over. If that fails for one, it stays in the list.
 func (p *Pair) deleteRemoved(ctx context.Context) {
-	for _, r := range load[[]removal](p.records, removedFile) {
+	for _, r := range load[[]removal](p.files, removedFile) {
 		if time.Now().Before(r.DeleteAt) {
 			continue
 		}

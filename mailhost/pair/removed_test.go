@@ -34,38 +34,38 @@ type removalSite struct {
 func newRemovalSite(t *testing.T) *removalSite {
 	s := &removalSite{t: t, activation: 1, users: []string{"ann", "bob", "kim"}, lookupCode: doveadm.ExitUnknownUser}
 	s.denied, s.missing = [2][]string{{"kim"}, {"kim"}}, []string{"kim"}
-	s.Pair = &Pair{records: recordDir(t.TempDir())}
+	s.Pair = &Pair{files: stateDir(t.TempDir())}
 
 	s.mustStore(usersFile, s.users)
 	s.mustStore(filledFile, filledServers{true, true})
 	for _, user := range s.users {
-		s.storeRecord(user, func(*record) {})
+		s.storeCheckpoint(user, func(*checkpoint) {})
 	}
 	return s
 }
 
 func (s *removalSite) mustStore(name string, value any) {
-	if err := store(s.records, name, value); err != nil {
+	if err := store(s.files, name, value); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// storeRecord writes the record of a copied mailbox, with a change.
-func (s *removalSite) storeRecord(user string, change func(*record)) {
-	r := record{Activation: 1, Through: time.Now(), mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+// storeCheckpoint writes the checkpoint of a copied mailbox, with a change.
+func (s *removalSite) storeCheckpoint(user string, change func(*checkpoint)) {
+	r := checkpoint{Activation: 1, Through: time.Now(), mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
 	for _, side := range bothSides {
 		r.Locations[side] = doveadm.Location{Index: user, Mail: user, Home: user}
 		r.Storage[side] = storage{Owner: "5000:5000", Home: user}
 	}
 	change(&r)
-	s.mustStore(nameFile(user, recordSuffix), r)
+	s.mustStore(nameFile(user, checkpointSuffix), r)
 }
 
 // play starts the service anew, runs it for some time, and returns the last result.
 func (s *removalSite) play(length time.Duration) (r Result) {
-	records := s.records
+	files := s.files
 	s.Pair = &Pair{Logger: hclog.NewNullLogger(), Boundary: s, Peer: "mbx2:12345", looksAtFiles: true}
-	s.attach(s, records)
+	s.attach(s, files)
 
 	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(patience / 2) {
 		r, _ = s.synchronize(s.t.Context(), Roles{Activation: s.activation}, testRound)
@@ -146,14 +146,14 @@ func TestRemovedUsersMailboxIsListedAndDeletedAfterThirtyDays(t *testing.T) {
 
 		time.Sleep(29 * 24 * time.Hour)
 		s.play(time.Minute)
-		listed := load[[]removal](s.records, removedFile)
+		listed := load[[]removal](s.files, removedFile)
 		if len(listed) != 1 || listed[0].Path != "kim.former" || listed[0].Server != "mbx2" || s.erased != nil {
 			t.Errorf("after 29 days, the list has %+v, and %v are deleted", listed, s.erased)
 		}
 
 		time.Sleep(24 * time.Hour)
 		s.play(time.Minute)
-		if listed = load[[]removal](s.records, removedFile); len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
+		if listed = load[[]removal](s.files, removedFile); len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
 			t.Errorf("after 30 days, the list has %+v, and %v are deleted", listed, s.erased)
 		}
 	})
@@ -166,19 +166,19 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 		"the active server has the user":  func(s *removalSite) { s.denied[local] = nil },
 		"the user database is down":       func(s *removalSite) { s.lookupCode = 75 },
 		"the active server never got the mail": func(s *removalSite) {
-			s.storeRecord("kim", func(r *record) { r.Through = time.Time{} })
+			s.storeCheckpoint("kim", func(r *checkpoint) { r.Through = time.Time{} })
 		},
 		"the passive server lacks its volume": func(s *removalSite) {
 			s.mustStore(filledFile, filledServers{local: true})
 			for _, user := range []string{"ann", "bob"} {
-				s.storeRecord(user, func(r *record) { r.Damage = Emptied })
+				s.storeCheckpoint(user, func(r *checkpoint) { r.Damage = Emptied })
 			}
 		},
 		"another name has the same home": func(s *removalSite) {
-			s.storeRecord("ann", func(r *record) { r.Locations[peer].Home = "kim" })
+			s.storeCheckpoint("ann", func(r *checkpoint) { r.Locations[peer].Home = "kim" })
 		},
 		"another name is a link to the mailbox": func(s *removalSite) {
-			s.storeRecord("ann", func(r *record) { r.Locations[peer].Index = "kim" })
+			s.storeCheckpoint("ann", func(r *checkpoint) { r.Locations[peer].Index = "kim" })
 		},
 		"the server has lost the files while it was passive": func(s *removalSite) {
 			s.missingOn = peer

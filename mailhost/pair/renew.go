@@ -74,7 +74,7 @@ func (a *account) renewFolder(ctx context.Context, f folder) error {
 
 	// The counters of the new folder can be lower than the recorded ones, which must not pass for damage. So drop the folder from
 	// a.Folders, the recorded status. Without a.SyncState, the next push compares everything.
-	a.Folders[a.passive] = maps.Clone(a.Folders[a.passive]) // the round reads the last record meanwhile
+	a.Folders[a.passive] = maps.Clone(a.Folders[a.passive]) // the round reads the last checkpoint meanwhile
 	maps.DeleteFunc(a.Folders[a.passive], func(_ string, recorded folder) bool { return recorded.GUID == f.GUID })
 	a.SyncState = ""
 	if err := errors.Join(a.save(), a.confirmRoles(ctx)); err != nil {

@@ -32,8 +32,8 @@ type pendingRequest struct {
 }
 
 // loadRequest returns the request about a mailbox. Its ID is empty if there is none, or if the file cannot be read.
-func loadRequest(records recordStore, user string) pendingRequest {
-	return load[pendingRequest](records, nameFile(user, requestSuffix))
+func loadRequest(files fileStore, user string) pendingRequest {
+	return load[pendingRequest](files, nameFile(user, requestSuffix))
 }
 
 // answer is the result of a request.
@@ -54,7 +54,7 @@ type AsideMessage struct {
 }
 
 // awaitsDecision reports whether a request can have any effect.
-func (r *record) awaitsDecision() bool { return r.isSuspended() || r.Doubts > 0 || r.Accepted > 0 }
+func (r *checkpoint) awaitsDecision() bool { return r.isSuspended() || r.Doubts > 0 || r.Accepted > 0 }
 
 // findRequest returns the request that has no answer yet, and reports whether there is one.
 func (a *account) findRequest() (pendingRequest, bool) {
@@ -63,8 +63,8 @@ func (a *account) findRequest() (pendingRequest, bool) {
 	}
 
 	// The command removes the request before the answer, so the answer is read first.
-	answered := load[answer](a.pair.records, nameFile(a.user, answerSuffix))
-	pending := loadRequest(a.pair.records, a.user)
+	answered := load[answer](a.pair.files, nameFile(a.user, answerSuffix))
+	pending := loadRequest(a.pair.files, a.user)
 	return pending, pending.ID != "" && pending.ID != answered.ID
 }
 
@@ -129,7 +129,7 @@ func (a *account) storeAnswer(ctx context.Context, result answer, err error) err
 	if err != nil {
 		result.Failure = err.Error()
 	}
-	return errors.Join(err, store(a.pair.records, nameFile(a.user, answerSuffix), result))
+	return errors.Join(err, store(a.pair.files, nameFile(a.user, answerSuffix), result))
 }
 
 // recoverMail gives the user all mail that is in doubt, or that only the passive side of a stopped mailbox has.
@@ -167,7 +167,7 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 	return len(doubts) + len(missing), err
 }
 
-// endStop puts the passive mailbox aside. That must follow the last comparison at once, because the record is from before the
+// endStop puts the passive mailbox aside. That must follow the last comparison at once, because the checkpoint is from before the
 // damage, and cannot tell whether a later change is a deletion or another loss. f is the status of that comparison.
 func (a *account) endStop(ctx context.Context, f folders) error {
 	// The passive mailbox goes away, so its earlier use needs no merge, and no longer counts towards the next stop.

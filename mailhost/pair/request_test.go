@@ -40,8 +40,8 @@ func TestUnreadableRequestRecoversNothing(t *testing.T) {
 func TestCommandTakesOnlyTheAnswerToItsOwnRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRemovalSite(t)
-		s.storeRecord("kim", func(r *record) { r.Doubts = 1 })
-		control := Control{records: s.records.(recordDir)}
+		s.storeCheckpoint("kim", func(r *checkpoint) { r.Doubts = 1 })
+		control := Control{files: s.files.(stateDir)}
 
 		accepted := make(chan error, 1)
 		go func() {
@@ -55,7 +55,7 @@ func TestCommandTakesOnlyTheAnswerToItsOwnRequest(t *testing.T) {
 		if err := <-accepted; err == nil || !strings.Contains(err.Error(), "another command") {
 			t.Errorf("the command has ended with %v", err)
 		}
-		if loadRequest(s.records, "kim").ID != "other" {
+		if loadRequest(s.files, "kim").ID != "other" {
 			t.Error("the command has removed the request of the other one")
 		}
 	})
@@ -66,11 +66,11 @@ func TestRequestAboutADisabledAccountGetsAnAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRemovalSite(t)
 		s.missing = nil
-		s.storeRecord("kim", func(r *record) { r.Doubts = 1 })
+		s.storeCheckpoint("kim", func(r *checkpoint) { r.Doubts = 1 })
 		s.mustStore(nameFile("kim", requestSuffix), pendingRequest{ID: "first", Wanted: listMissing})
 
 		s.play(time.Minute)
-		if got := load[answer](s.records, nameFile("kim", answerSuffix)); got.ID != "first" || got.Failure == "" {
+		if got := load[answer](s.files, nameFile("kim", answerSuffix)); got.ID != "first" || got.Failure == "" {
 			t.Errorf("the answer is %+v, want a failure", got)
 		}
 	})

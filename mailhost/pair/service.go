@@ -154,7 +154,7 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	return r, err
 }
 
-// open reads the settings, and locks the records for this process.
+// open reads the settings, and locks the state directory for this process.
 func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err error) {
 	if p.Layout, err = dovecot.ReadLayout(ctx, p.Local); err != nil {
 		return nil, nil, err
@@ -169,7 +169,7 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 		return nil, nil, err
 	}
 
-	dir := findRecordDir(p.Layout)
+	dir := findStateDir(p.Layout)
 	unlock, err := files.LockDir(string(dir))
 	if err != nil {
 		return nil, nil, err
@@ -180,11 +180,11 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 }
 
 // attach prepares the first round.
-func (p *Pair) attach(reached servers, records recordStore) {
-	p.servers, p.records = reached, records
+func (p *Pair) attach(reached servers, files fileStore) {
+	p.servers, p.files = reached, files
 	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
-	p.filled = load[filledServers](records, filledFile)
-	p.damage = load[knownDamage](records, damageFile)
+	p.filled = load[filledServers](files, filledFile)
+	p.damage = load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
 }
 
@@ -194,7 +194,7 @@ const rolesFile = "roles"
 // readRoles asks the boundary for the roles. After an error, it returns the last known ones, which may be zero. With these the
 // service can go on, because it confirms the roles before each step that would harm an active server.
 func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
-	known := load[Roles](p.records, rolesFile)
+	known := load[Roles](p.files, rolesFile)
 	roles, err := p.Boundary.Roles(ctx)
 	if err != nil {
 		return known, err
@@ -215,7 +215,7 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
 	}
 
-	return roles, store(p.records, rolesFile, roles)
+	return roles, store(p.files, rolesFile, roles)
 }
 
 func (r Roles) equal(o Roles) bool {

@@ -25,7 +25,7 @@ import (
 // Rules 1 to 4 need a list of all messages (damage.go). That is costly, so it is made only if the counters of the folders
 // show something unusual.
 //
-// The rules compare the mailbox with its record, which has the state at the last verified push. A stop leaves the mailbox alone
+// The rules compare the mailbox with its checkpoint, which has the state at the last verified push. A stop leaves the mailbox alone
 // until an administrator decides (request.go). doc.go defines the other words.
 
 const (
@@ -51,7 +51,7 @@ func (e stoppedError) Error() string {
 func (a *account) synchronize(ctx context.Context) (err error) {
 	a.Fingerprints = fingerprints{}
 
-	// Bring the record up to date with the roles. noteRemoved must run once in each activation, and sets NotedIn.
+	// Bring the checkpoint up to date with the roles. noteRemoved must run once in each activation, and sets NotedIn.
 	a.followRoles(a.round.passive)
 	if a.NotedIn != a.round.activation {
 		if err := a.noteRemoved(ctx); err != nil {
@@ -170,7 +170,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 	a.subscribed = strings.TrimSpace(string(subscribed))
 
-	// If both servers have the counters of the record, they still have the same mail.
+	// If both servers have the counters of the checkpoint, they still have the same mail.
 	isUnchanged := maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed
 	hasWork := !isUnchanged || isUnusual || a.isTidyingDue()
 	if !hasWork {
@@ -294,7 +294,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		}
 	}
 
-	// End the sessions on the passive server. That removes the marker, so the record must remember that a merge is needed.
+	// End the sessions on the passive server. That removes the marker, so the checkpoint must remember that a merge is needed.
 	a.noteMergeDue(isUsed && !isPassiveDamaged)
 	mayHaveSessions := marker.exists || isUsed
 	if mayHaveSessions && !isPassiveDamaged {

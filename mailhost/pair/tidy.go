@@ -130,7 +130,7 @@ func (a *account) isTidyingDue() bool {
 	return a.Untidied*tidyCost > a.Folders[a.passive].countMessages()
 }
 
-// dropOldCopies destroys the traces that the record has made needless. It also destroys the copies in the passive server's
+// dropOldCopies destroys the traces that the checkpoint has made needless. It also destroys the copies in the passive server's
 // RemovedFolder of messages that this server still has elsewhere.
 func (a *account) dropOldCopies(ctx context.Context) error {
 	onActive, activeErr := a.fetchOwn(ctx, []side{a.active}, placeFields)
@@ -156,12 +156,12 @@ func (a *account) dropOldCopies(ctx context.Context) error {
 		isStored[m.GUID] = true
 	}
 
-	// Until the record is on the disk, these copies are the evidence for the last push.
+	// Until the checkpoint is on the disk, these copies are the evidence for the last push.
 	if err := a.save(); err != nil {
 		return err
 	}
 	for _, s := range []side{a.active, a.passive} {
-		a.Folders[s] = maps.Clone(a.Folders[s]) // the round reads the last record meanwhile
+		a.Folders[s] = maps.Clone(a.Folders[s]) // the round reads the last checkpoint meanwhile
 		if err := a.destroyTraces(ctx, s, a.Folders[s], surplus[s].with(isNeedless)); err != nil {
 			return err
 		}

@@ -14,12 +14,12 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// record is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
-// its record can the service tell lost mail from new or deleted mail. A run is one "doveadm sync"; doc.go has the other words.
+// checkpoint is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
+// its checkpoint can the service tell lost mail from new or deleted mail. A run is one "doveadm sync"; doc.go has the other words.
 //
-// Invariant: a record is never later than the truth. It is written after a run was verified, and before a marker or a
-// mailbox is removed. So the service can be killed at any time, and a missing record only makes it more careful.
-type record struct {
+// Invariant: a checkpoint is never later than the truth. It is written after a run was verified, and before a marker or a
+// mailbox is removed. So the service can be killed at any time, and a missing checkpoint only makes it more careful.
+type checkpoint struct {
 	mailboxState
 
 	// These fields describe the last run that has succeeded.
@@ -87,11 +87,11 @@ type record struct {
 	ExpiredAt time.Time // when old removed mail was last deleted
 }
 
-// formerMax limits record.Former. A backup that has a folder beyond that needs an administrator.
+// formerMax limits checkpoint.Former. A backup that has a folder beyond that needs an administrator.
 const formerMax = 100
 
 // rememberFormer updates Former from the present folders, before these replace Folders.
-func (r *record) rememberFormer(now folders) {
+func (r *checkpoint) rememberFormer(now folders) {
 	// Add all recorded folders first. Those that still exist are dropped again below.
 	present := now.mapUIDNext()
 	known := [2]map[string]folder{r.Folders[local].byGUID(), r.Folders[peer].byGUID()}
@@ -104,14 +104,14 @@ func (r *record) rememberFormer(now folders) {
 	r.Former = former[max(len(former)-formerMax, 0):]
 }
 
-// recordSuffix ends the name of the file with a record.
-const recordSuffix = ".json"
+// checkpointSuffix ends the name of the file with a checkpoint.
+const checkpointSuffix = ".json"
 
 // nameFile returns the name of a file about a mailbox.
 func nameFile(user, suffix string) string { return url.PathEscape(user) + suffix }
 
-// recordStore keeps the files of the service: the records, the last roles, and the requests of administrators.
-type recordStore interface {
+// fileStore keeps the files of the service: the checkpoints, the last roles, and the requests of administrators.
+type fileStore interface {
 	read(name string) ([]byte, error)
 	// write replaces a file in one step that survives a crash.
 	write(name string, text []byte) error
@@ -119,37 +119,37 @@ type recordStore interface {
 	remove(name string) error
 }
 
-// recordDir implements recordStore with a directory.
-type recordDir string
+// stateDir implements fileStore with a directory.
+type stateDir string
 
-func findRecordDir(l dovecot.Layout) recordDir {
-	return recordDir(filepath.Join(l.StateDir, "mailboxes"))
+func findStateDir(l dovecot.Layout) stateDir {
+	return stateDir(filepath.Join(l.StateDir, "mailboxes"))
 }
 
-func (d recordDir) pathOf(name string) string { return filepath.Join(string(d), name) }
+func (d stateDir) pathOf(name string) string { return filepath.Join(string(d), name) }
 
-func (d recordDir) read(name string) ([]byte, error) { return os.ReadFile(d.pathOf(name)) }
+func (d stateDir) read(name string) ([]byte, error) { return os.ReadFile(d.pathOf(name)) }
 
-func (d recordDir) write(name string, text []byte) error {
+func (d stateDir) write(name string, text []byte) error {
 	return files.WriteFile(d.pathOf(name), text)
 }
 
-func (d recordDir) remove(name string) error { return os.RemoveAll(d.pathOf(name)) }
+func (d stateDir) remove(name string) error { return os.RemoveAll(d.pathOf(name)) }
 
 // load reads a file. It returns the zero value if the file is missing or damaged.
-func load[T any](records recordStore, name string) (value T) {
-	text, _ := records.read(name)
+func load[T any](dir fileStore, name string) (value T) {
+	text, _ := dir.read(name)
 	if json.Unmarshal(text, &value) != nil {
 		return *new(T)
 	}
 	return value
 }
 
-func store(records recordStore, name string, value any) error {
+func store(dir fileStore, name string, value any) error {
 	text, _ := json.Marshal(value) // numbers, strings and times cannot fail
-	return records.write(name, text)
+	return dir.write(name, text)
 }
 
 func (a *account) save() error {
-	return store(a.pair.records, nameFile(a.user, recordSuffix), a.record)
+	return store(a.pair.files, nameFile(a.user, checkpointSuffix), a.checkpoint)
 }
