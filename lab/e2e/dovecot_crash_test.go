@@ -91,7 +91,7 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 			a.save("INBOX", 5, firstDelivery, "\ntext\n")
 			a.imap("CREATE Filed", "SELECT INBOX", "MOVE 4 Filed")
 			a.mustSync(b)
-			// A deletion on one server and the trace of a move on the other must not excuse the loss.
+			// A deletion on one server and the tombstone of a move on the other must not excuse the loss.
 			b.imap("SELECT INBOX", `STORE 2 +FLAGS Label`, `STORE 3 +FLAGS \Deleted`, "CLOSE")
 			a.save("INBOX", 3, firstDelivery, "\ntext\n")
 			const loseOnce = `case " $* " in *" sync "*) mkdir %s/once && rm $(grep -rlx 'Subject: 1' %s/Maildir/new %[2]s/Maildir/cur);; esac`
@@ -108,7 +108,7 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 	}
 }
 
-// The deleted folder has left more copies in Expunged than the counters explain. Those must not pass for new ones.
+// The deleted folder has left more tombstones in Expunged than the counters explain. Those must not pass for new ones.
 func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 	t.Parallel()
 	for name, rounds := range map[string]struct{ before, after int }{"first copy": {0, 1}, "later round": {1, 2}} {

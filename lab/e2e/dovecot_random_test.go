@@ -385,11 +385,11 @@ func (p *randomPair) list(server int) (all []listed) {
 		all, err = p.tryToList(server, func(uidName, uint64) {})
 		return err
 	})
-	return leaveOutTraces(all)
+	return leaveOutTombstones(all)
 }
 
-// leaveOutTraces leaves out the copies in Expunged that the service may destroy at any time, because the message has another one.
-func leaveOutTraces(all []listed) []listed {
+// leaveOutTombstones leaves out the tombstones that the service may destroy at any time, because the message has another one.
+func leaveOutTombstones(all []listed) []listed {
 	return slices.DeleteFunc(slices.Clone(all), func(m listed) bool {
 		replaces := func(other listed) bool {
 			return other.number == m.number && (other.folder != expunged || other.uid > m.uid)

@@ -51,7 +51,7 @@ func TestDovecotKeepsAMessageThatTheLastRoundHasCopiedButNotRecorded(t *testing.
 	p.audit()
 }
 
-// The move of a message has left a copy in Expunged. Later the active server loses the file, after a round has looked for damage.
+// The move of a message has left a tombstone in Expunged. Later the active server loses the file, after a round has looked for damage.
 func TestDovecotKeepsAMovedMessageWhoseFileIsLostDuringTheRound(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))

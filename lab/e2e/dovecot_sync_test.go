@@ -59,7 +59,7 @@ func TestDovecotSyncPutsTwinsAway(t *testing.T) {
 	}
 }
 
-// Each fault hits a mailbox with filed mail, which has a copy in Expunged. Server a is active.
+// Each fault hits a mailbox with filed mail, which has a tombstone in Expunged. Server a is active.
 func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	t.Parallel()
 	all := []string{"1 Old", "2 INBOX", "3 INBOX"}

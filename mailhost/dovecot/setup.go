@@ -415,7 +415,7 @@ func (a *additions) addExpunged() (obstacles error) {
 		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Expunged)
 	}
 
-	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
+	// In a pair, each deletion must leave a tombstone, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
 	protocols := []string{"imap", "pop3"}
 	if a.isPair() {
 		protocols = append(protocols, "lmtp", "lda", "doveadm")

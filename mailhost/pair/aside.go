@@ -8,7 +8,7 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// A message is in doubt if it has left the active server without a trace. Its file may be lost, or a script may have deleted it
+// A message is in doubt if it has left the active server without a tombstone. Its file may be lost, or a script may have deleted it
 // on purpose. Only a person can know which. So the passive server keeps its copy aside, and the copying goes on. A wrong guess
 // then costs one warning. If many messages are missing, the mailbox stops instead: nothing is copied until an administrator decides.
 //
@@ -169,7 +169,7 @@ func leaveOutPresent(kept, present copies, nameTarget func(message) string) (mis
 // cleanedFile has the names of the folders whose files a job of the site deletes, such as old spam.
 const cleanedFile = "cleaned"
 
-// leaveOutExpected leaves out the lost messages of folders from which mail is expected to vanish without a trace.
+// leaveOutExpected leaves out the lost messages of folders from which mail is expected to vanish without a tombstone.
 func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) copies {
 	if len(lost) == 0 {
 		return nil
@@ -199,7 +199,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 	return lost
 }
 
-// isLossExpected reports whether mail may vanish from a folder without a trace. Sharing is no excuse in a stopped mailbox, because
+// isLossExpected reports whether mail may vanish from a folder without a tombstone. Sharing is no excuse in a stopped mailbox, because
 // the damage has probably hit that folder too, and the end of the stop puts the passive mailbox aside.
 func (a *account) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
 	if slices.Contains(cleaned, name) {

@@ -19,7 +19,7 @@ import (
 //  3. The passive server has all that a report claims.
 //  4. The mailbox is stopped, or has mail in doubt, only after damage that can have cost mail.
 //  5. A UID never names two messages.
-//  6. The passive server keeps no needless copies.
+//  6. The passive server keeps no needless tombstones.
 //
 // Each exception in this file is a limit that the guide or DESIGN.md admits.
 
@@ -60,8 +60,8 @@ type letter struct {
 	isResubmitted bool
 	// mayBeRemoved means that its loss can pass for a deletion. A server must then keep it in RemovedFolder.
 	mayBeRemoved bool
-	// isUntraceable means that the user has deleted it, and that Expunged has no copy.
-	isUntraceable bool
+	// lacksTombstone means that the user has deleted it, and that Expunged has no tombstone.
+	lacksTombstone bool
 }
 
 // fate says whether the user must see a letter.
@@ -103,7 +103,7 @@ func countVisible(all []shown, n int) (count int) {
 	return count
 }
 
-// showsLoss reports whether the service can tell a lost file of the letter from a deletion. A move leaves the same traces.
+// showsLoss reports whether the service can tell a lost file of the letter from a deletion. A move leaves the same tombstones.
 func (l *letter) showsLoss() bool { return l.fate == kept && !l.isJustMoved }
 
 // noteAction records what an action means. all is what the user sees before it.
@@ -117,7 +117,7 @@ func (a *audit) noteAction(done action, all []shown) {
 		l := a.letters[m.Letter]
 		switch {
 		case done.kind == seesExpiry:
-			l.isUntraceable = true
+			l.lacksTombstone = true
 			continue
 		case done.kind == marksRead || done.kind == moves:
 			if l.fate == deleted { // the other server has the deletion
@@ -126,7 +126,7 @@ func (a *audit) noteAction(done action, all []shown) {
 		case l.isDisputed || countVisible(all, int(m.Letter)) > 1:
 			l.fate = open
 		default:
-			l.fate, l.isUntraceable = deleted, done.kind == isExpunged
+			l.fate, l.lacksTombstone = deleted, done.kind == isExpunged
 		}
 		l.isChanged, l.isJustMoved = true, l.isJustMoved || done.kind == moves
 		if m.Folder == "Work" {
@@ -140,7 +140,7 @@ func (a *audit) noteAction(done action, all []shown) {
 
 func (a *audit) noteResubmission(l *letter) {
 	l.isResubmitted = true
-	if l.fate == deleted && l.isUntraceable {
+	if l.fate == deleted && l.lacksTombstone {
 		l.fate = open
 	}
 }
@@ -164,9 +164,9 @@ func (h *history) noteDamage(s side, before []shown) {
 	clear(h.uids)
 	for n, l := range h.letters {
 		wasOnlyCopy := l.id.IsZero() && countVisible(before, n) > 0 && countVisible(survivors, n) == 0
-		// An interrupted push may have copied only the trace of a move, which then keeps the Safety Net from storing the letter.
-		isOnlyTrace := h.isInterrupted && l.isJustMoved && countVisible(survivors, n) == 0
-		if wasOnlyCopy || isOnlyTrace || l.fate == deleted {
+		// An interrupted push may have copied only the tombstone of a move, which then keeps the Safety Net from storing the letter.
+		isOnlyTombstone := h.isInterrupted && l.isJustMoved && countVisible(survivors, n) == 0
+		if wasOnlyCopy || isOnlyTombstone || l.fate == deleted {
 			l.fate = open
 		}
 	}
@@ -229,9 +229,9 @@ func (a *audit) noteLimits() {
 		l.mayBeRemoved = l.mayBeRemoved || l.isDisputed && a.isInterrupted && len(a.deletedFolder) > 0
 	}
 
-	// Without a copy in Expunged, nothing tells a merge that a twin was deleted.
+	// Without a tombstone in Expunged, nothing tells a merge that a twin was deleted.
 	for _, l := range a.letters {
-		if a.failovers > 0 && l.fate == deleted && l.isUntraceable {
+		if a.failovers > 0 && l.fate == deleted && l.lacksTombstone {
 			l.fate = open
 		}
 	}
@@ -264,7 +264,7 @@ func (h *history) auditEpisode() {
 		case isVisible:
 			l.fate = kept
 		case l.fate == open:
-			l.fate, l.isUntraceable = deleted, true
+			l.fate, l.lacksTombstone = deleted, true
 		}
 	}
 }
@@ -278,7 +278,7 @@ func (h *history) checkCopies() {
 	// Twins are different messages with the same letter.
 	for _, m := range slices.Concat(hidden, h.listFolders(passive, removedPattern)) {
 		if countVisible(all, int(m.Letter)) > 0 && !h.letters[m.Letter].isResubmitted {
-			h.fail("the passive server keeps the needless copy %v", m)
+			h.fail("the passive server keeps the needless tombstone %v", m)
 		}
 	}
 }

@@ -29,8 +29,8 @@ type checkpoint struct {
 	// Folders has the status of the active server before the run, and that of the passive one after it. It is nil if there
 	// was no run, or if the passive mailbox was put aside since.
 	Folders folders
-	// Deleted and Removed have the status of each server's Expunged and RemovedFolder. Only copies that came there
-	// later prove a deletion, because moving a message leaves a copy too.
+	// Deleted and Removed have the status of each server's Expunged and RemovedFolder. Only tombstones that came there
+	// later prove a deletion, because moving a message leaves one too.
 	Deleted, Removed [2]folder
 	Subscribed       string // the folders to which the user had subscribed before the run
 	// Former has the name, the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
@@ -67,13 +67,13 @@ type checkpoint struct {
 	Doubts   int // messages that the servers keep aside until an administrator decides
 	Accepted int // messages that they still keep aside after their loss was accepted
 
-	// These fields decide when needless copies are destroyed (limit.go, tidy.go).
+	// These fields decide when needless tombstones are destroyed (limit.go, tidy.go).
 	Limited  [2]number // the UIDNext of each server's RemovedFolder when it was last limited to the quota
-	Untidied number    // copies that have come into Expunged or RemovedFolder of the passive server since it was tidied
+	Untidied number    // tombstones that have come into Expunged or RemovedFolder of the passive server since it was tidied
 	Unpurged number    // bytes that were destroyed on the passive server since its last purge
 
 	// RemovedWhileActive is the status of the passive server's RemovedFolder at the first job of the activation NotedIn. The
-	// copies before that are from "doveadm expunge", and not from a run.
+	// tombstones before that are from "doveadm expunge", and not from a run.
 	RemovedWhileActive folder
 	NotedIn            uint64
 

@@ -38,7 +38,7 @@ type judgeCase struct {
 	want            string // what the active server has lost, what the passive one has lost, its own mail; "!" marks a server that is set back
 }
 
-// At the last run, both servers had y in INBOX, and x in Old. The move of x had left a copy in Expunged.
+// At the last run, both servers had y in INBOX, and x in Old. The move of x had left a tombstone in Expunged.
 const synced = "INBOX/2=y Old/1=x Expunged/1=x"
 
 func isStopped(r *checkpoint)  { r.Phase = suspended }
@@ -110,7 +110,7 @@ var judgeCases = map[string]judgeCase{
 	"a removed copy beside a kept one":           {active: "Old/1=x Expunged/1=x", passive: synced + " Removed/1=y", want: "y||"},
 	"a removed copy of new mail":                 {active: synced + " New/1=z", passive: synced + " Removed/0=z Removed/1=z", want: "||"},
 
-	"a merge has copied only the trace of a move": {
+	"a merge has copied only the tombstone of a move": {
 		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z New/1=z", edit: needsMerge, want: "||z"},
 	"the user has deleted it after that merge": {
 		active: synced + " Expunged/2=z Expunged/3=z", passive: synced + " Expunged/2=z New/1=z", edit: needsMerge, want: "||"},

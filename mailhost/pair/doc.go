@@ -14,8 +14,8 @@
 // The mail:
 //
 //   - A mailbox is all mail of one user, in several folders. A copy is one message in one folder of one server.
-//   - Expunged is the folder in which Dovecot keeps a copy of each message that a user deletes or moves. The copy that a
-//     move leaves is a trace. RemovedFolder is a hidden folder that does the same for mail that doveadm removes.
+//   - A tombstone is the copy that Dovecot keeps of a message that leaves a folder. It is in Expunged if a user has deleted or
+//     moved the message, and in the hidden RemovedFolder if doveadm has removed it.
 //   - A stamp is the header field that our delivery adds. It has the queue id of the message, and the activation.
 //   - Twins are two deliveries of one message, as a failover can cause them (twins.go).
 //
@@ -31,7 +31,7 @@
 //
 // The trouble:
 //
-//   - A message is in doubt if it has left the active server without a copy. The passive server keeps it aside (aside.go).
+//   - A message is in doubt if it has left the active server without a tombstone. The passive server keeps it aside (aside.go).
 //   - A stop leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
 //   - A refill puts a damaged passive mailbox aside, and copies everything again (refill.go).
 //   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).

@@ -36,7 +36,7 @@ func (a *account) limitDeletedMail(ctx context.Context, f folders) (folders, err
 		return f, err
 	}
 
-	// Without its copy in Expunged, a deletion that is not copied yet would look like a lost file. So such copies stay.
+	// Without its tombstone in Expunged, a deletion that is not copied yet would look like a lost file. So such tombstones stay.
 	evidence, err := a.findEvidence(ctx)
 	if err != nil {
 		return f, err
@@ -75,9 +75,9 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 		}
 
 		excess, err := a.findExcess(ctx, s, removedPattern)
-		excess = excess.with(func(m message) bool { return m.isBefore(a.Removed[s]) }) // later copies are evidence
+		excess = excess.with(func(m message) bool { return m.isBefore(a.Removed[s]) }) // later tombstones are evidence
 
-		// Until the checkpoint is on the disk, these copies are the evidence for the last push.
+		// Until the checkpoint is on the disk, these tombstones are the evidence for the last push.
 		if err == nil && len(excess) > 0 {
 			err = a.save()
 		}
@@ -147,7 +147,7 @@ func (a *account) findExcess(ctx context.Context, s side, name string) (copies, 
 
 // Options of doveadm, by the version of Dovecot.
 var (
-	keepNothing = map[string]string{"2.3": "-o plugin/lazy_expunge= ", "2.4": "-o */lazy_expunge_mailbox= "} // no copy in RemovedFolder
+	keepNothing = map[string]string{"2.3": "-o plugin/lazy_expunge= ", "2.4": "-o */lazy_expunge_mailbox= "} // leaves no tombstone
 	ignoreQuota = map[string]string{"2.3": "-o plugin/quota= ", "2.4": "-o quota_ignore=yes "}
 )
 

@@ -88,7 +88,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 		return f, a.stop("the active server has lost mail during a merge")
 	}
 
-	// RemovedFolder can also have a trace of the same message.
+	// RemovedFolder can also have a tombstone of the same message.
 	slipped = leaveOutPresent(slipped, nil, func(message) string { return "INBOX" })
 	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
 }
@@ -102,7 +102,7 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 		servers[m.place()]++
 	}
 
-	// Find the mail that was deleted on the passive server. The merge is right to remove it from the active one. Copies in
+	// Find the mail that was deleted on the passive server. The merge is right to remove it from the active one. Tombstones in
 	// RemovedFolder from before a.RemovedWhileActive count too, because the site has removed that mail while the server was active.
 	byDoveadm := after.with(func(m message) bool { return m.isRemoved && m.isBefore(a.RemovedWhileActive) })
 	for _, m := range slices.Concat(before, byDoveadm) {
@@ -125,7 +125,7 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 		}
 	}
 
-	// A further copy in Expunged shows that the user has deleted the message meanwhile. The old ones may have new UIDs.
+	// A further tombstone in Expunged shows that the user has deleted the message meanwhile. The old ones may have new UIDs.
 	gained := map[string]int{} // by GUID
 	for _, m := range before {
 		endsOnActive := m.side == a.active || servers[m.place()] == 1 // the run adds those of the passive server
@@ -134,7 +134,7 @@ func (a *account) findSlipped(before, after copies) map[string]bool {
 		}
 	}
 
-	// A message is not missing if it is still in a folder, or has gained such a copy.
+	// A message is not missing if it is still in a folder, or has gained such a tombstone.
 	for _, m := range after {
 		if m.isExpunged && m.side == a.active {
 			gained[m.GUID]++

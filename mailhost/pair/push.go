@@ -91,7 +91,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	return a.lookForClaim(ctx, recent)
 }
 
-// clearNeedless removes the mail that is not worth copying: twins, expired mail, and the traces of moves.
+// clearNeedless removes the mail that is not worth copying: twins, expired mail, and the tombstones of moves.
 func (a *account) clearNeedless(ctx context.Context, before folders, recent copies) error {
 	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
 		if _, err := a.putTwinsAway(ctx, []side{a.active}, lookBack); err != nil {
@@ -101,7 +101,7 @@ func (a *account) clearNeedless(ctx context.Context, before folders, recent copi
 	if err := a.dropExpired(ctx, before); err != nil {
 		return err
 	}
-	return a.dropNewTraces(ctx, before[a.active])
+	return a.dropNewTombstones(ctx, before[a.active])
 }
 
 // findRemovedStatus returns the status of the passive server's RemovedFolder, given its other folders before and after a push.
@@ -227,9 +227,9 @@ func (a *account) advanceCheckpoint(f folders, removed folder, state string) {
 	a.Removed[a.active], a.Removed[a.passive] = a.hidden[a.active][dovecot.RemovedFolder], removed
 
 	for _, s := range bothSides {
-		// Dovecot makes the copy in Expunged before it removes the message. So a surplus copy may belong to a deletion that only
+		// Dovecot makes the tombstone in Expunged before it removes the message. So a surplus tombstone may belong to a deletion that only
 		// the next run will see, and must still count as new then. Otherwise that deletion would look like a loss.
-		// A first copy has nothing to compare with, and all old copies would pass for such a surplus.
+		// A first copy has nothing to compare with, and all old tombstones would pass for such a surplus.
 		hasSurplus := a.Folders[s] != nil && f[s].countUnexplained(a.Folders[s]) < 0
 		if s == a.passive || !hasSurplus {
 			a.Deleted[s] = f[s].findExpunged()

@@ -101,7 +101,7 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 		}
 	}
 
-	// The push has made the copies that came into RemovedFolder after the last checkpoint, and before its job must have ended. Later
+	// The push has made the tombstones that came into RemovedFolder after the last checkpoint, and before its job must have ended. Later
 	// ones are from a "doveadm expunge" of the site.
 	pushEnd := a.RemovingAt.Add(jobTimeout).Unix()
 	var missing copies

@@ -175,7 +175,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	hasWork := !isUnchanged || isUnusual || a.isTidyingDue()
 	if !hasWork {
 		a.Through, a.Fingerprints = a.began, a.seen
-		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all copies in Expunged are old
+		a.Deleted[active] = f[active].findExpunged() // no deletion is under way, so all tombstones in Expunged are old
 		return nil
 	}
 
@@ -224,7 +224,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 func (a *account) noteHidden(f folders) {
 	a.Doubts, a.Accepted = a.hidden.countAside(doubtPrefix), a.hidden.countAside(acceptedPrefix)
 
-	// If no message has left the folders of a server, its new copies in RemovedFolder prove nothing. A backup has left them.
+	// If no message has left the folders of a server, its new tombstones in RemovedFolder prove nothing. A backup has left them.
 	for _, s := range bothSides {
 		if maps.Equal(f[s], a.Folders[s]) {
 			removed := a.hidden[s][dovecot.RemovedFolder]

@@ -11,14 +11,14 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Each move leaves a trace: a copy of the message in Expunged. On the active server that costs nothing, because the copies share
+// Each move leaves a tombstone: a copy of the message in Expunged. On the active server that costs nothing, because the copies share
 // one file. But the passive server gets each copy anew, and keeps the old file in RemovedFolder too. So the service destroys the
-// copies that nothing needs, and the passive server needs about as much disk as the active one.
+// tombstones that nothing needs, and the passive server needs about as much disk as the active one.
 //
-// Invariant: a trace is destroyed only if its server has another copy of the message, and if it is no longer evidence. Either a
+// Invariant: a tombstone is destroyed only if its server has another copy of the message, and if it is no longer evidence. Either a
 // new copy proves the move as well, or a recorded push has carried the move to the passive server.
 //
-// A push copies the changes of the active mailbox, and is recorded once it is verified. Evidence is a copy without which the rules
+// A push copies the changes of the active mailbox, and is recorded once it is verified. Evidence is a tombstone without which the rules
 // of damage.go would take a move or a deletion for a lost file.
 
 const (
@@ -30,26 +30,26 @@ const (
 	purgeMin, purgePerMessage = 256 << 10, 1 << 10
 )
 
-// findSurplus returns the traces among the messages of one server that have another copy in a folder, or a later one in
-// Expunged. The deletion of that copy leaves a trace of its own. Twins that were put away are evidence for later merges, and stay.
+// findSurplus returns the tombstones among the messages of one server that have another copy in a folder, or a later one in
+// Expunged. The deletion of that copy leaves a tombstone of its own. Twins that were put away are evidence for later merges, and stay.
 func findSurplus(all copies) copies {
-	isTrace := func(m message) bool { return m.isExpunged && !m.hasFlag(mail.TwinKeyword) }
-	isShown, lastTrace := map[string]bool{}, map[string]number{} // by GUID
+	isTombstone := func(m message) bool { return m.isExpunged && !m.hasFlag(mail.TwinKeyword) }
+	isShown, lastTombstone := map[string]bool{}, map[string]number{} // by GUID
 	for _, m := range all {
 		if m.isInFolder() {
 			isShown[m.GUID] = true
 		}
-		if isTrace(m) {
-			lastTrace[m.GUID] = max(lastTrace[m.GUID], m.UID)
+		if isTombstone(m) {
+			lastTombstone[m.GUID] = max(lastTombstone[m.GUID], m.UID)
 		}
 	}
 
-	hasOtherCopy := func(m message) bool { return isShown[m.GUID] || m.UID < lastTrace[m.GUID] }
-	return all.with(isTrace).with(hasOtherCopy)
+	hasOtherCopy := func(m message) bool { return isShown[m.GUID] || m.UID < lastTombstone[m.GUID] }
+	return all.with(isTombstone).with(hasOtherCopy)
 }
 
-// dropNewTraces destroys the traces of the latest moves before a push transfers them. It updates now, the active server's status.
-func (a *account) dropNewTraces(ctx context.Context, now status) error {
+// dropNewTombstones destroys the tombstones of the latest moves before a push transfers them. It updates now, the active server's status.
+func (a *account) dropNewTombstones(ctx context.Context, now status) error {
 	was := a.Folders[a.active].byGUID()
 	hasGrown := func(f folder) bool { return f.UIDNext > max(was[f.GUID].UIDNext, 1) }
 	if a.Folders[a.active] == nil || !hasGrown(now.findExpunged()) {
@@ -69,7 +69,7 @@ func (a *account) dropNewTraces(ctx context.Context, now status) error {
 			fresh = append(fresh, some.with(func(m message) bool { return m.FolderGUID == f.GUID })...)
 		}
 	}
-	return a.destroyTraces(ctx, a.active, now, findSurplus(fresh))
+	return a.destroyTombstones(ctx, a.active, now, findSurplus(fresh))
 }
 
 // dropExpired destroys the deleted mail of the passive server that has left the active server's Expunged, and updates f. Otherwise
@@ -96,15 +96,15 @@ func (a *account) dropExpired(ctx context.Context, f folders) error {
 	// as expired only if it is older than a.Folders, the status at the last push.
 	wasCopied := func(m message) bool { return !a.NeedsMerge || m.isBefore(a.Folders[a.passive].findExpunged()) }
 	expired := both.with(func(m message) bool { return !isOnActive[m.place()] && wasCopied(m) })
-	return a.destroyTraces(ctx, a.passive, f[a.passive], expired)
+	return a.destroyTombstones(ctx, a.passive, f[a.passive], expired)
 }
 
-// tidy destroys the surplus copies on both servers after a push was recorded. With isThorough, it does not wait for more of them.
+// tidy destroys the surplus tombstones on both servers after a push was recorded. With isThorough, it does not wait for more of them.
 func (a *account) tidy(ctx context.Context, isThorough bool) error {
 	hasCopies := a.Removed[a.passive].Messages+a.Folders[a.passive].findExpunged().Messages > 0
 	cannotWait := hasCopies && isThorough
 	if cannotWait || a.isTidyingDue() {
-		if err := a.dropOldCopies(ctx); err != nil {
+		if err := a.dropOldTombstones(ctx); err != nil {
 			return err
 		}
 	}
@@ -124,15 +124,15 @@ func (a *account) tidy(ctx context.Context, isThorough bool) error {
 	return nil
 }
 
-// isTidyingDue reports whether the copies that the passive server has gathered since its last tidying (a.Untidied) are worth a
+// isTidyingDue reports whether the tombstones that the passive server has gathered since its last tidying (a.Untidied) are worth a
 // listing of all its messages.
 func (a *account) isTidyingDue() bool {
 	return a.Untidied*tidyCost > a.Folders[a.passive].countMessages()
 }
 
-// dropOldCopies destroys the traces that the checkpoint has made needless. It also destroys the copies in the passive server's
+// dropOldTombstones destroys the tombstones that the checkpoint has made needless. It also destroys the tombstones in the passive server's
 // RemovedFolder of messages that this server still has elsewhere.
-func (a *account) dropOldCopies(ctx context.Context) error {
+func (a *account) dropOldTombstones(ctx context.Context) error {
 	onActive, activeErr := a.fetchOwn(ctx, []side{a.active}, placeFields)
 	onPassive, passiveErr := a.fetchOwn(ctx, []side{a.passive}, sizedFields)
 	removed, err := a.fetchFolders(ctx, []side{a.passive}, sizedFields, removedPattern)
@@ -140,7 +140,7 @@ func (a *account) dropOldCopies(ctx context.Context) error {
 		return err
 	}
 
-	// A trace must be surplus on both servers, because the user goes on working. It must also be older than a.Deleted, the recorded
+	// A tombstone must be surplus on both servers, because the user goes on working. It must also be older than a.Deleted, the recorded
 	// status of Expunged, because a later one may belong to a deletion that was under way during the push.
 	surplus := [2]copies{}
 	surplus[a.active], surplus[a.passive] = findSurplus(onActive), findSurplus(onPassive)
@@ -150,19 +150,19 @@ func (a *account) dropOldCopies(ctx context.Context) error {
 	}
 	isNeedless := func(m message) bool { return servers[m.place()] == 2 && m.isBefore(a.Deleted[a.active]) }
 
-	// A copy in RemovedFolder is needless if the passive server has the message elsewhere.
+	// A tombstone in RemovedFolder is needless if the passive server has the message elsewhere.
 	isStored := map[string]bool{} // by GUID
 	for _, m := range onPassive {
 		isStored[m.GUID] = true
 	}
 
-	// Until the checkpoint is on the disk, these copies are the evidence for the last push.
+	// Until the checkpoint is on the disk, these tombstones are the evidence for the last push.
 	if err := a.save(); err != nil {
 		return err
 	}
 	for _, s := range []side{a.active, a.passive} {
 		a.Folders[s] = maps.Clone(a.Folders[s]) // the round reads the last checkpoint meanwhile
-		if err := a.destroyTraces(ctx, s, a.Folders[s], surplus[s].with(isNeedless)); err != nil {
+		if err := a.destroyTombstones(ctx, s, a.Folders[s], surplus[s].with(isNeedless)); err != nil {
 			return err
 		}
 	}
@@ -174,13 +174,13 @@ func (a *account) dropOldCopies(ctx context.Context) error {
 	return nil
 }
 
-// destroyTraces destroys messages in the Expunged of a server. It updates known, the status of that server, unless something
+// destroyTombstones destroys messages in the Expunged of a server. It updates known, the status of that server, unless something
 // else has happened to the folder since. So the next round does not take our own work for a change.
-func (a *account) destroyTraces(ctx context.Context, s side, known status, traces copies) error {
-	if len(traces) == 0 {
+func (a *account) destroyTombstones(ctx context.Context, s side, known status, tombstones copies) error {
+	if len(tombstones) == 0 {
 		return nil
 	}
-	if err := a.destroy(ctx, traces); err != nil {
+	if err := a.destroy(ctx, tombstones); err != nil {
 		return err
 	}
 
@@ -188,14 +188,14 @@ func (a *account) destroyTraces(ctx context.Context, s side, known status, trace
 	after, err := a.readStatus(ctx, s, a.pair.Expunged)
 	now := after.findExpunged()
 	hasGainedNothing := now.GUID == was.GUID && now.UIDNext == was.UIDNext
-	hasLostOnlyTraces := now.Messages == was.Messages-number(len(traces))
-	if hasGainedNothing && hasLostOnlyTraces {
+	hasLostOnlyTombstones := now.Messages == was.Messages-number(len(tombstones))
+	if hasGainedNothing && hasLostOnlyTombstones {
 		known[now.Name] = now
 	}
 	return err
 }
 
-// destroy removes messages without keeping a copy.
+// destroy removes messages without keeping a tombstone.
 func (a *account) destroy(ctx context.Context, messages copies) error {
 	for _, q := range buildQueries(messages) {
 		if err := a.run(ctx, q.side, keepNothing[a.pair.Version]+"expunge", q.alone()...); err != nil {

@@ -55,7 +55,7 @@ func takeSteps(t *testing.T, all copies) copies {
 	return nil
 }
 
-// The test tries all combinations of a few folders. Each move by IMAP leaves another copy in Expunged.
+// The test tries all combinations of a few folders. Each move by IMAP leaves another tombstone in Expunged.
 func TestMessageThatIsVisibleOnBothServersStaysVisible(t *testing.T) {
 	list := func(delivery, moved string) (all []string) {
 		places := []string{"INBOX", "Junk", "Work" + moved, "Expunged" + moved, "Expunged" + moved}
