@@ -21,7 +21,7 @@ import (
 // dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
 // reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
-	help := "keep two Dovecot servers synchronized, put twins away, and report to the boundary\n" +
+	help := "keep two Dovecot servers synchronized, remove duplicates, and report to the boundary\n" +
 		"Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
 		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
 	return hide(newCommand("sync", help, syncDovecot, append([]cli.Flag{

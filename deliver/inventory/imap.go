@@ -235,9 +235,9 @@ func (s *scan) readFolder(folder string) error {
 
 	for _, m := range messages {
 		// A message that the user has deleted counts as present, so that it does not come back. But
-		// mail.TwinKeyword marks a message that we have moved there ourselves, as a duplicate (a twin).
+		// mail.DuplicateKeyword marks a message that we have moved there ourselves, as a duplicate.
 		// That does not count, because the message that we kept may have been lost with another server.
-		if mail.IsExpungedFolder(folder) && slices.Contains(m.Flags, mail.TwinKeyword) {
+		if mail.IsExpungedFolder(folder) && slices.Contains(m.Flags, mail.DuplicateKeyword) {
 			continue
 		}
 		for _, section := range m.BodySection {

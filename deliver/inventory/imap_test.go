@@ -103,12 +103,12 @@ func TestFoldersThatMayBeInAHiddenNamespaceDoNotCount(t *testing.T) {
 	}
 }
 
-func TestDeletedMailCountsUnlessItIsATwinThatWasPutAway(t *testing.T) {
+func TestDeletedMailCountsUnlessItWasDeduplicated(t *testing.T) {
 	f := newFakeServer(t)
-	twin, rescuedTwin := stamped(id(3)), stamped(id(4))
-	twin.flags, rescuedTwin.flags = mail.TwinKeyword, mail.TwinKeyword
-	f.folders["Expunged"] = []stored{stamped(id(1)), stamped(id(2)), twin}
-	f.folders["Lists"] = []stored{stamped(id(2)), rescuedTwin}
+	duplicate, rescuedDuplicate := stamped(id(3)), stamped(id(4))
+	duplicate.flags, rescuedDuplicate.flags = mail.DuplicateKeyword, mail.DuplicateKeyword
+	f.folders["Expunged"] = []stored{stamped(id(1)), stamped(id(2)), duplicate}
+	f.folders["Lists"] = []stored{stamped(id(2)), rescuedDuplicate}
 	wantFolders(t, map[mail.ID]string{id(1): "Expunged", id(2): "Lists", id(4): "Lists"})
 }
 

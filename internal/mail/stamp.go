@@ -31,10 +31,10 @@ const (
 	ResubmitField = "X-Mailraft-Resubmit"
 )
 
-// TwinKeyword is the IMAP keyword for mail that mailraft itself has put into ExpungedFolder: a twin, which
+// DuplicateKeyword is the IMAP keyword for mail that mailraft itself has put into ExpungedFolder: a duplicate, which
 // is a second delivery of a message to the same mailbox. Mail with this keyword proves neither that the
 // user has the message, nor that the user has deleted it.
-const TwinKeyword = "$MailraftTwin"
+const DuplicateKeyword = "$MailraftDuplicate"
 
 // Field returns the header field with its CRLF.
 func (s Stamp) Field() []byte {

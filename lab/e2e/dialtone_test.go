@@ -156,10 +156,10 @@ func (s *dialTone) awaitMail(d *shippedDovecot) {
 	})
 }
 
-// listMail counts the messages of a server by user, folder and subject. It leaves out the twins that the service has put away.
+// listMail counts the messages of a server by user, folder and subject. It leaves out the duplicates that the service has removed.
 func listMail(d *shippedDovecot) map[string]int {
 	counts := map[string]int{}
-	out := d.run("doveadm", "-c", d.config(), "-f", "tab", "fetch", "-A", "mailbox hdr.subject", "not", "keyword", "$MailraftTwin")
+	out := d.run("doveadm", "-c", d.config(), "-f", "tab", "fetch", "-A", "mailbox hdr.subject", "not", "keyword", "$MailraftDuplicate")
 	for line := range strings.Lines(out) {
 		if strings.Contains(line, "@") { // not the header of the table
 			counts[strings.Join(strings.Fields(line), " ")]++

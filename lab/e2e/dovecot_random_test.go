@@ -205,7 +205,7 @@ func (p *randomPair) switchOver() {
 	p.awaitHealthyCopy("DB2", p.names[1-p.active])
 	p.awaitHealthyCopy("DB2", p.names[p.active])
 	p.work()
-	before := p.listWithoutTwins()
+	before := p.listWithoutDuplicates()
 	p.active = 1 - p.active
 	p.cli("database", "activate", "DB2", "--copy", p.names[p.active])
 	if after := p.list(p.active); !slices.Equal(after, before) {
@@ -216,7 +216,7 @@ func (p *randomPair) switchOver() {
 }
 
 func (p *randomPair) damagePassive(damage func(server int)) {
-	before := p.listWithoutTwins()
+	before := p.listWithoutDuplicates()
 	p.stop(1 - p.active)
 	p.damage(1-p.active, damage)
 	p.start(1 - p.active)
@@ -362,7 +362,7 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 		}
 		err = errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
 		if err != nil && strings.Contains(err.Error(), "added to mailbox during deletion") {
-			return nil // Dovecot keeps a folder that gets mail meanwhile, such as the twin that stays; it has no code for this
+			return nil // Dovecot keeps a folder that gets mail meanwhile, such as the duplicate that stays; it has no code for this
 		}
 		return err
 	}
@@ -398,8 +398,8 @@ func leaveOutTombstones(all []listed) []listed {
 	})
 }
 
-// listWithoutTwins lists the active server. If a user has just moved two twins into one folder, it lets a round put one away first.
-func (p *randomPair) listWithoutTwins() []listed {
+// listWithoutDuplicates lists the active server. If a user has just moved two duplicates into one folder, it lets a round remove one first.
+func (p *randomPair) listWithoutDuplicates() []listed {
 	all, isShown := p.list(p.active), map[listed]bool{}
 	for _, m := range all {
 		name := listed{folder: m.folder, number: m.number}

@@ -47,7 +47,7 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	save(anna, "INBOX", stamp(0, false)+mail.StampField+`: "},{"hdr.x-mailraft-id":"`+quoted+"\r\n")
 	save(anna, "INBOX", "Received: by mx1 with ESMTP id "+quoted+"\r\nMessage-ID: <"+quoted+">\r\n")
 	save(anna, "Expunged", stamp(8, false))
-	d.doveadm("flags", "add", "-u", anna, mail.TwinKeyword, "mailbox", "Expunged", "uid", "2")
+	d.doveadm("flags", "add", "-u", anna, mail.DuplicateKeyword, "mailbox", "Expunged", "uid", "2")
 
 	check := func(name, header string, wantStored bool) {
 		d.deliver(anna, header+"Subject: "+name+"\r\n\r\nbody\r\n")
@@ -64,7 +64,7 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	check("with another user", stamp(5, true), true)
 	check("in a lower field of another message", stamp(6, true), true)
 	check("quoted in other fields", stamp(7, true), true)
-	check("put away as a twin", stamp(8, true), true)
+	check("removed as a duplicate", stamp(8, true), true)
 	if err := os.Chmod(d.config(), 0); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // The older deliveries are on server a, and the newer ones on b. Both have created their folders independently.
-func TestDovecotSyncPutsTwinsAway(t *testing.T) {
+func TestDovecotSyncRemovesDuplicates(t *testing.T) {
 	t.Parallel()
 	for _, place := range []string{"the old server is active", "the new server is active"} {
 		t.Run(place, func(t *testing.T) {
@@ -37,7 +37,7 @@ func TestDovecotSyncPutsTwinsAway(t *testing.T) {
 			forged := fmt.Sprintf("X-Mailraft-Id: %024d; %s", 7, secondDelivery)
 			b.doveadm(fmt.Sprintf("Return-Path: <\"%s\"@example.org>\nReceived: from x (<\" with ESMTP id %024d \"@example.org>)\n"+
 				"X-Mailraft-Id: %024d; %s\n%s\nSubject: 7\n\ntext\n", forged, 7, 8, secondDelivery, forged), "save", "-u", "ann")
-			// A public folder is not the user's, so its copy is no twin.
+			// A public folder is not the user's, so its copy is no duplicate.
 			a.save("Public.Team", 9, firstDelivery, "\ntext\n")
 			b.save("INBOX", 9, secondDelivery, "\ntext\n")
 
@@ -46,7 +46,7 @@ func TestDovecotSyncPutsTwinsAway(t *testing.T) {
 				here, there = b, a
 			}
 			there.markUsed()
-			for range 2 { // the second run must not take the twins in Expunged for deletions
+			for range 2 { // the second run must not take the duplicates in Expunged for deletions
 				here.mustSync(there)
 				want := []string{`1 INBOX \Answered`, "2 Old", "5 New", "6 INBOX", "6 INBOX", "7 INBOX", "7 INBOX", "9 INBOX"}
 				a.expectVisible(want...)
@@ -387,8 +387,8 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 	t.Error("the service never ends")
 }
 
-// Mail that was sent again without a check lies next to its twin. The folder for deleted mail has a prefix here.
-func TestDovecotSyncPutsTwinsOfOneServerAway(t *testing.T) {
+// Mail that was sent again without a check lies next to its duplicate. The folder for deleted mail has a prefix here.
+func TestDovecotSyncRemovesDuplicatesOfOneServer(t *testing.T) {
 	t.Parallel()
 	d, passive := startSyncPair(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n}\n"})
 	d.save("INBOX", 1, firstDelivery, "\ntext\n")
@@ -405,9 +405,9 @@ func TestDovecotSyncPutsTwinsOfOneServerAway(t *testing.T) {
 
 	// The user wants message 2 after all.
 	time.Sleep(2100 * time.Millisecond)
-	d.doveadm("", "move", "-u", "ann", "INBOX", "mailbox", "INBOX.Expunged", "subject", "2", "keyword", "$MailraftTwin")
+	d.doveadm("", "move", "-u", "ann", "INBOX", "mailbox", "INBOX.Expunged", "subject", "2", "keyword", "$MailraftDuplicate")
 	d.mustSync(passive)
-	d.expectVisible("1 INBOX", "2 INBOX $MailraftTwin", "3 INBOX")
+	d.expectVisible("1 INBOX", "2 INBOX $MailraftDuplicate", "3 INBOX")
 }
 
 // The UIDs of a folder that was deleted and created again begin at 1, so it must not get its old UIDVALIDITY back.

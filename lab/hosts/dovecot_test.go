@@ -135,7 +135,7 @@ func (m *mailboxes) goBack() {
 	m.awaitActive("a")
 	m.send(1)
 	m.checkInbox(mbx1)
-	// Deleted mail and twins are not in the quota.
+	// Deleted mail and duplicates are not in the quota.
 	n := strings.Count(m.typeCommand(mbx1, "doveadm search -u anna mailbox INBOX"), "\n")
 	if out := m.typeCommand(mbx1, "doveadm -f tab quota get -u anna"); !strings.Contains(out, fmt.Sprintf("MESSAGE\t%d\t", n)) {
 		m.t.Errorf("the quota does not count the %d messages in the inbox", n)

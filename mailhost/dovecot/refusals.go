@@ -61,7 +61,7 @@ func (s *Setup) CheckPublicFolders() error {
 }
 
 // checkReplicator returns an error if the replicator of Dovecot 2.3 may run. It would merge two mailboxes while the service
-// puts their twins away, and so undo the user's deletions. The user database can name the replica, so each part counts.
+// removes their duplicates, and so undo the user's deletions. The user database can name the replica, so each part counts.
 func (a *additions) checkReplicator() error {
 	var parts []string
 	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {

@@ -18,7 +18,7 @@ import (
 
 // Two Dovecot servers, a pair, have the same mailboxes, so that one can replace the other. This file
 // has the doveadm commands that read and change one user's mail on either server. The code that
-// synchronizes the pair (sync.go) and removes duplicates (twins.go) is built on them. doc.go defines the words.
+// synchronizes the pair (sync.go) and removes duplicates (deduplicate.go) is built on them. doc.go defines the words.
 
 // side is one of the two servers of a pair.
 type side int
@@ -283,7 +283,7 @@ func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (s
 	return found, err
 }
 
-// How far back twins are looked for. mergeLookBack limits how long a server can have been away.
+// How far back duplicates are looked for. mergeLookBack limits how long a server can have been away.
 const (
 	lookBack      = 7 * 24 * time.Hour
 	mergeLookBack = 60 * 24 * time.Hour
@@ -295,7 +295,7 @@ func (a *account) fetchRecent(ctx context.Context, sides []side, age time.Durati
 }
 
 // fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
-// ones, and some before them. If mail was sent again, it returns all recent messages, because a twin may be anywhere.
+// ones, and some before them. If mail was sent again, it returns all recent messages, because a duplicate may be anywhere.
 func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
 	// Old UIDs reveal a restored backup that has given them to new mail; see hasConflict. With a smaller number, the caller
 	// would miss more such conflicts, and push as if the active server had lost nothing.

@@ -229,7 +229,7 @@ func (a *audit) noteLimits() {
 		l.mayBeRemoved = l.mayBeRemoved || l.isDisputed && a.isInterrupted && len(a.deletedFolder) > 0
 	}
 
-	// Without a tombstone in Expunged, nothing tells a merge that a twin was deleted.
+	// Without a tombstone in Expunged, nothing tells a merge that a duplicate was deleted.
 	for _, l := range a.letters {
 		if a.failovers > 0 && l.fate == deleted && l.lacksTombstone {
 			l.fate = open
@@ -273,9 +273,9 @@ func (h *history) auditEpisode() {
 func (h *history) checkCopies() {
 	passive := h.active.other()
 	all := h.list(passive)
-	hidden := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return m.isVisible() || strings.Contains(m.Flags, mail.TwinKeyword) })
+	hidden := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return m.isVisible() || strings.Contains(m.Flags, mail.DuplicateKeyword) })
 
-	// Twins are different messages with the same letter.
+	// Duplicates are different messages with the same letter.
 	for _, m := range slices.Concat(hidden, h.listFolders(passive, removedPattern)) {
 		if countVisible(all, int(m.Letter)) > 0 && !h.letters[m.Letter].isResubmitted {
 			h.fail("the passive server keeps the needless tombstone %v", m)

@@ -93,10 +93,10 @@ func (r *checkpoint) addsUp(now status, all copies, s side) bool {
 	}
 
 	// countUnexplained is the number of messages that have left without a tombstone in Expunged. New ones in RemovedFolder must make
-	// up for them. A twin that was put away has left a tombstone in both folders, and must not count twice.
+	// up for them. A deduplicated message has left a tombstone in both folders, and must not count twice.
 	removed := all.with(func(m message) bool {
 		isJustRemoved := m.isRemoved && !m.isBefore(r.Removed[s])
-		return m.side == s && isJustRemoved && !m.hasFlag(mail.TwinKeyword)
+		return m.side == s && isJustRemoved && !m.hasFlag(mail.DuplicateKeyword)
 	})
 	return int(now.countUnexplained(r.Folders[s])) <= len(removed)
 }

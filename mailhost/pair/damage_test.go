@@ -11,8 +11,8 @@ import (
 )
 
 // parseMailbox reads the messages of a server, such as "INBOX/1=x Expunged/4=y". A message with the letter of
-// another one and "*" is its twin from a later activation. With "+" instead, that delivery is not marked as repeated.
-// "$" at the end marks a twin that was put away.
+// another one and "*" is its duplicate from a later activation. With "+" instead, that delivery is not marked as repeated.
+// "$" at the end marks a deduplicated message.
 func parseMailbox(s side, text string) (all copies) {
 	for word := range strings.FieldsSeq(text) {
 		if strings.Contains(word, ">") { // a counter, for parseStatus
@@ -20,8 +20,8 @@ func parseMailbox(s side, text string) (all copies) {
 		}
 		m := message{side: s}
 		_, _ = fmt.Sscan(strings.NewReplacer("/", " ", "=", " ").Replace(word), &m.Folder, &m.UID, &m.GUID)
-		if guid, isPutAway := strings.CutSuffix(m.GUID, "$"); isPutAway {
-			m.GUID, m.Flags = guid, mail.TwinKeyword
+		if guid, isDeduplicated := strings.CutSuffix(m.GUID, "$"); isDeduplicated {
+			m.GUID, m.Flags = guid, mail.DuplicateKeyword
 		}
 		m.FolderGUID, m.isExpunged, m.isRemoved = m.Folder, m.Folder == "Expunged", m.Folder == "Removed"
 		m.stamp = mail.Stamp{ID: mail.NewID(1e12, uint64(m.GUID[0]), 0), Activation: uint64(len(m.GUID)), Repeated: strings.HasSuffix(m.GUID, "*")}
@@ -78,7 +78,7 @@ var judgeCases = map[string]judgeCase{
 	"removed before the first run":                  {passive: synced + " Removed/1=z", edit: hasNoRun, want: "||"},
 	"the active server has removed it":              {active: synced + " INBOX>4 Removed/1=z", want: "||"},
 	"a run has copied a move":                       {was: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x", want: "||"},
-	"passive has put a twin away":                   {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
+	"passive has removed a duplicate":               {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
 	"doveadm has expunged new mail before a failover": {
 		passive: synced + " INBOX>4 Removed/1=z", want: "||",
 		edit: func(r *checkpoint) { r.RemovedWhileActive = folder{GUID: "Removed", UIDNext: 2} }},
@@ -87,7 +87,7 @@ var judgeCases = map[string]judgeCase{
 		was: "INBOX/1=y Expunged/1=z", active: "Expunged/1=z Removed/1=y", passive: "INBOX/1=y Expunged/1=z Removed/1=z", want: "||"},
 	"an old removed copy explains no counter": {
 		active: "INBOX/2=y Expunged/1=x Removed/0=z", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
-	"a twin explains no counter": {
+	"a duplicate explains no counter": {
 		active: "INBOX/2=y INBOX>4 Expunged/1=x Expunged/2=z$ Removed/1=z$", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
 
 	"passive has lost":                           {passive: "Old/1=x Expunged/1=x", want: "|y|"},
@@ -100,8 +100,8 @@ var judgeCases = map[string]judgeCase{
 	"both are set back":                          {was: "INBOX/1=x INBOX>4", active: "INBOX/1=x INBOX>2", passive: "INBOX/1=x INBOX/2=y INBOX>3", want: "!y|!|"},
 	"a backup has a deleted folder":              {passive: synced + " Gone/1=v Gone/2=z", edit: hadGone, want: "|!|z"},
 	"a folder returns to the active one":         {active: synced + " Gone/1=v", edit: hadGone, want: "||"},
-	"own mail has a twin that was put away":      {active: synced + " Expunged/2=z*$", passive: synced + " INBOX/3=z", want: "||z"},
-	"own mail has a twin on its own server":      {passive: synced + " INBOX/3=z INBOX/4=z*", want: "||zz*"},
+	"own mail has a removed duplicate":           {active: synced + " Expunged/2=z*$", passive: synced + " INBOX/3=z", want: "||z"},
+	"own mail has a duplicate on its own server": {passive: synced + " INBOX/3=z INBOX/4=z*", want: "||zz*"},
 	"own mail has a later first delivery":        {active: synced + " INBOX/900=z+", passive: synced + " INBOX/3=z", want: "||z"},
 	"both have a message after a gap":            {active: synced + " New/1=v New/2=z", passive: synced + " New/2=z", want: "|v|"},
 	"two new folders were united":                {active: synced + " New/1=v", passive: synced + " New>3", want: "||"},
@@ -116,7 +116,7 @@ var judgeCases = map[string]judgeCase{
 		active: synced + " Expunged/2=z Expunged/3=z", passive: synced + " Expunged/2=z New/1=z", edit: needsMerge, want: "||"},
 	"doveadm has expunged it after a merge": {
 		active: synced + " Removed/1=z", passive: synced + " New/1=z", edit: needsMerge, want: "||"},
-	"a merge has put a twin away": {
+	"a merge has removed a duplicate": {
 		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z Removed/1=z", edit: needsMerge, want: "||"},
 	"a merge has copied a deletion in part": {
 		active: "Old/1=x Expunged/1=x Expunged/2=y", passive: synced + " Expunged/2=y", edit: needsMerge, want: "||"},

@@ -1,5 +1,5 @@
 // Package pair keeps the passive one of two Dovecot servers equal to the active one, and reports how far it is complete.
-// It tells lost mail from deleted mail, so that damage does not spread, and puts away the second delivery of a message.
+// It tells lost mail from deleted mail, so that damage does not spread, and removes the second delivery of a message.
 //
 // It reads and changes mail only through Dovecot's own programs, so it does not depend on the mail format.
 //
@@ -17,7 +17,7 @@
 //   - A tombstone is the copy that Dovecot keeps of a message that leaves a folder. It is in Expunged if a user has deleted or
 //     moved the message, and in the hidden RemovedFolder if doveadm has removed it.
 //   - A stamp is the header field that our delivery adds. It has the queue id of the message, and the activation.
-//   - Twins are two deliveries of one message, as a failover can cause them (twins.go).
+//   - Duplicates are two deliveries of one message, as a failover can cause them (deduplicate.go).
 //
 // The work:
 //

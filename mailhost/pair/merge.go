@@ -13,15 +13,15 @@ import (
 // it failed. A merge brings them together with "doveadm sync" in both directions. It is the only step that carries
 // changes from the passive server to the active one, and it runs only if neither mailbox is damaged.
 //
-// Twins are two deliveries of one message (twins.go). Expunged keeps the mail that users delete or move, and RemovedFolder keeps
+// Duplicates are two deliveries of one message (deduplicate.go). Expunged keeps the mail that users delete or move, and RemovedFolder keeps
 // the mail that doveadm removes. A login or a delivery leaves a marker on its server (marker.go).
 
 // merge merges the two mailboxes, whose status is f.
 func (a *account) merge(ctx context.Context, f folders) error {
 	a.pair.Logger.Info("merging a mailbox that was used on both servers", "mailbox", a.user)
 
-	// A synchronization hides which server had which twin, so the twins go first.
-	before, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
+	// A synchronization hides which server had which delivery, so the duplicates go first.
+	before, err := a.deduplicate(ctx, bothSides, mergeLookBack)
 	if err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, f, all)); err != nil {
+	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.deduplicateMoves(ctx, f, all)); err != nil {
 		return err
 	}
 
@@ -54,8 +54,8 @@ func (a *account) merge(ctx context.Context, f folders) error {
 		return errors.Join(errors.New("the folders could not be merged"), syncErr, a.uniteFolders(ctx, conflicts))
 	}
 
-	// Put away the twins that have only now met, and check that the active server has got the mail of the passive one.
-	after, err := a.putTwinsAway(ctx, bothSides, mergeLookBack)
+	// Remove the duplicates that have only now met, and check that the active server has got the mail of the passive one.
+	after, err := a.deduplicate(ctx, bothSides, mergeLookBack)
 	if err != nil {
 		return err
 	}
@@ -184,10 +184,10 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 	return a.transfer(ctx, "move", "INBOX", buildQueries(stranded)...)
 }
 
-// putDoubleMovesAway works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
+// deduplicateMoves works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
 // both servers, it has a different UID on each. doveadm must renumber such a message, and sometimes leaves it twice or
-// not at all. So one copy is put away, and the merge simply copies the other one.
-func (a *account) putDoubleMovesAway(ctx context.Context, f folders, all copies) error {
+// not at all. So one copy is removed, and the merge simply copies the other one.
+func (a *account) deduplicateMoves(ctx context.Context, f folders, all copies) error {
 	synced, conflicts := a.Folders[local].byGUID(), f.findConflicts()
 	byName := map[[2]string]copies{} // by folder and GUID
 	for _, m := range all.with(message.isVisible) {

@@ -186,7 +186,7 @@ func (s *modelServer) claim(block number) {
 
 // deliver runs our Sieve script, and stores the message unless that has found it.
 func (s *modelServer) deliver(letter int, stamp mail.Stamp) {
-	isEvidence := func(m modelMessage) bool { return m.stamp.ID == stamp.ID && !m.flags[mail.TwinKeyword].isSet }
+	isEvidence := func(m modelMessage) bool { return m.stamp.ID == stamp.ID && !m.flags[mail.DuplicateKeyword].isSet }
 	for _, name := range s.listOwn() {
 		if stamp.Repeated && slices.ContainsFunc(s.home.folders[name].messages, isEvidence) {
 			return

@@ -91,10 +91,10 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	return a.lookForClaim(ctx, recent)
 }
 
-// clearNeedless removes the mail that is not worth copying: twins, expired mail, and the tombstones of moves.
+// clearNeedless removes the mail that is not worth copying: duplicates, expired mail, and the tombstones of moves.
 func (a *account) clearNeedless(ctx context.Context, before folders, recent copies) error {
-	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
-		if _, err := a.putTwinsAway(ctx, []side{a.active}, lookBack); err != nil {
+	if len(findDuplicates(recent)) > 0 { // a message was sent again while the mailboxes were merged
+		if _, err := a.deduplicate(ctx, []side{a.active}, lookBack); err != nil {
 			return err
 		}
 	}

@@ -37,7 +37,7 @@ func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
 	}
 
 	for seed, left := *firstHistory, *replayCount; left > 0; seed++ {
-		// A real history takes as long as it takes, so the rules about the times of twins must not decide it.
+		// A real history takes as long as it takes, so the rules about the times of duplicates must not decide it.
 		want := playCalmly(seed, 0)
 		if !slices.Equal(want, playCalmly(seed, 2*time.Second)) {
 			continue

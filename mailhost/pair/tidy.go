@@ -31,9 +31,9 @@ const (
 )
 
 // findSurplus returns the tombstones among the messages of one server that have another copy in a folder, or a later one in
-// Expunged. The deletion of that copy leaves a tombstone of its own. Twins that were put away are evidence for later merges, and stay.
+// Expunged. The deletion of that copy leaves a tombstone of its own. Deduplicated messages are evidence for later merges, and stay.
 func findSurplus(all copies) copies {
-	isTombstone := func(m message) bool { return m.isExpunged && !m.hasFlag(mail.TwinKeyword) }
+	isTombstone := func(m message) bool { return m.isExpunged && !m.hasFlag(mail.DuplicateKeyword) }
 	isShown, lastTombstone := map[string]bool{}, map[string]number{} // by GUID
 	for _, m := range all {
 		if m.isInFolder() {

@@ -48,7 +48,7 @@ type Entry struct {
 
 // Step deduplicates a message in one folder, and keeps what the user has done to it.
 type Step struct {
-	Losers  Entries // get mail.TwinKeyword, and go to mail.ExpungedFolder
+	Losers  Entries // get mail.DuplicateKeyword, and go to mail.ExpungedFolder
 	Keepers Entries // get the flags of the losers; empty if the user has deleted them
 	Folder  string  // if it is not empty, the keepers move there
 }
@@ -215,12 +215,12 @@ func chooseByTime(older, newer Entries) Step {
 func (e Entry) IsVisible() bool { return !e.IsTombstone && !e.hasFlag(`\Deleted`) }
 
 // IsDeduplicated reports whether we, and not the user, have deleted the entry.
-func (e Entry) IsDeduplicated() bool { return !e.IsVisible() && e.hasFlag(mail.TwinKeyword) }
+func (e Entry) IsDeduplicated() bool { return !e.IsVisible() && e.hasFlag(mail.DuplicateKeyword) }
 
 func (e Entry) hasFlag(flag string) bool  { return slices.Contains(strings.Fields(e.Flags), flag) }
 func (e Entry) sharesFolder(o Entry) bool { return e.Folder == o.Folder }
 func (e Entry) isInInbox() bool           { return e.Folder == "INBOX" }
-func (e Entry) isDeleted() bool           { return !e.IsVisible() && !e.hasFlag(mail.TwinKeyword) }
+func (e Entry) isDeleted() bool           { return !e.IsVisible() && !e.hasFlag(mail.DuplicateKeyword) }
 
 // isMoved reports whether the user, and not the delivery, has put the message into its folder. The sign is
 // a date of saving after the delivery. In INBOX this is not enough, because the synchronization gives messages
@@ -228,7 +228,7 @@ func (e Entry) isDeleted() bool           { return !e.IsVisible() && !e.hasFlag(
 func (e Entry) isMoved() bool {
 	const deliveryTime = 1 // second
 	isSavedLater := e.Saved > e.Received+deliveryTime
-	isDateCredible := !e.isInInbox() || e.hasFlag(mail.TwinKeyword)
+	isDateCredible := !e.isInInbox() || e.hasFlag(mail.DuplicateKeyword)
 	return isSavedLater && isDateCredible
 }
 

@@ -12,7 +12,7 @@ import (
 )
 
 // This file removes the duplicates that a failover causes: deliveries whose stamps have the same queue id. Package duplicate
-// decides which of them goes. That one gets mail.TwinKeyword, and moves to the folder for deleted mail.
+// decides which of them goes. That one gets mail.DuplicateKeyword, and moves to the folder for deleted mail.
 
 // step is a duplicate.Step with the messages that its entries stand for.
 type step struct {
@@ -47,9 +47,9 @@ func (m message) entry() duplicate.Entry {
 
 func (m message) isVisible() bool { return m.entry().IsVisible() }
 
-// putTwinsAway puts away the twins among the messages that some sides have received within a time, and returns these
+// deduplicate removes the duplicates among the messages that some sides have received within a time, and returns these
 // messages as they are afterwards.
-func (a *account) putTwinsAway(ctx context.Context, sides []side, age time.Duration) (copies, error) {
+func (a *account) deduplicate(ctx context.Context, sides []side, age time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // for one message; the next synchronization continues
 		batchSize = 20 // limits the memory for bodies, and the time in which a user can act unnoticed
@@ -62,7 +62,7 @@ func (a *account) putTwinsAway(ctx context.Context, sides []side, age time.Durat
 		}
 
 		hasChanged := false
-		for batch := range slices.Chunk(findTwins(all), batchSize) {
+		for batch := range slices.Chunk(findDuplicates(all), batchSize) {
 			steps, err := a.confirmSteps(ctx, batch)
 			if err == nil {
 				err = a.takeSteps(ctx, steps)
@@ -78,14 +78,14 @@ func (a *account) putTwinsAway(ctx context.Context, sides []side, age time.Durat
 	}
 }
 
-// findTwins returns the copies of each message for which there is a step to take.
-func findTwins(all copies) (twins []copies) {
+// findDuplicates returns the copies of each message for which there is a step to take.
+func findDuplicates(all copies) (duplicates []copies) {
 	for _, same := range all.sortInto(func(m message) string { return m.stamp.ID.String() }) {
 		if !same[0].stamp.ID.IsZero() && len(chooseStep(same).loser) > 0 {
-			twins = append(twins, same)
+			duplicates = append(duplicates, same)
 		}
 	}
-	return twins
+	return duplicates
 }
 
 // confirmSteps returns the steps for the messages whose copies all have the same sender, subject and body.
@@ -139,7 +139,7 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 	var losers copies
 	byFlags, byFolder := map[string]copies{}, map[string]copies{}
 	for _, s := range steps {
-		a.pair.Logger.Info("putting a twin away", "mailbox", a.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
+		a.pair.Logger.Info("removing a duplicate", "mailbox", a.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
 		losers = append(losers, s.loser...)
 		for _, m := range s.keeper {
 			if flags := s.findMissingFlags(m); flags != "" {
@@ -161,7 +161,7 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 			return err
 		}
 	}
-	if err := a.addFlags(ctx, losers, mail.TwinKeyword); err != nil {
+	if err := a.addFlags(ctx, losers, mail.DuplicateKeyword); err != nil {
 		return err
 	}
 	return a.transfer(ctx, "move", a.pair.Expunged, buildQueries(losers)...)
@@ -176,7 +176,7 @@ func (s step) findMissingFlags(keeper message) string {
 	slices.Sort(flags)
 
 	isNotNeeded := func(flag string) bool {
-		isInternal := flag == `\Recent` || flag == mail.TwinKeyword
+		isInternal := flag == `\Recent` || flag == mail.DuplicateKeyword
 		return isInternal || keeper.hasFlag(flag)
 	}
 	return strings.Join(slices.DeleteFunc(slices.Compact(flags), isNotNeeded), " ")

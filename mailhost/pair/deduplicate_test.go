@@ -46,7 +46,7 @@ func takeSteps(t *testing.T, all copies) copies {
 					m.Folder, m.Saved = s.folder, now
 				}
 			} else if slices.Contains(s.loser, m) {
-				m.Folder, m.isExpunged, m.Saved, m.Flags = mail.ExpungedFolder, true, now, m.Flags+" "+mail.TwinKeyword
+				m.Folder, m.isExpunged, m.Saved, m.Flags = mail.ExpungedFolder, true, now, m.Flags+" "+mail.DuplicateKeyword
 			}
 			all[i] = m
 		}
@@ -76,7 +76,7 @@ func TestMessageThatIsVisibleOnBothServersStaysVisible(t *testing.T) {
 		for _, newer := range list("b 2r ", " @250") {
 			all := takeSteps(t, copyToBothSides(takeSteps(t, parseCopies(older+", "+newer))))
 			if !all.has(message.isVisible) {
-				t.Errorf("%s, %s: all copies were put away", older, newer)
+				t.Errorf("%s, %s: all copies were deduplicated", older, newer)
 			}
 		}
 	}
@@ -102,7 +102,7 @@ func describeVisible(all copies) string {
 	return strings.Join(slices.Compact(list), ", ")
 }
 
-func TestUserKeepsOneTwinWithAllChanges(t *testing.T) {
+func TestUserKeepsOneDeliveryWithAllChanges(t *testing.T) {
 	for name, c := range map[string]struct{ stored, want string }{
 		"apart: untouched":                 {`a 1 INBOX, b 2r INBOX`, `2 INBOX`},
 		"apart: flags of both":             {`a 1 INBOX \Seen \Recent, b 2r INBOX \Answered`, `2 INBOX \Answered \Seen`},
@@ -126,8 +126,8 @@ func TestUserKeepsOneTwinWithAllChanges(t *testing.T) {
 		"apart: older copied":              {`a 1 INBOX, a 1 Work @150, b 2r INBOX`, `1 Work, 2 INBOX`},
 		"apart: both copied":               {`a 1 INBOX, a 1 Work @150, b 2r INBOX, b 2r Home @250`, `1 Work, 2 Home, 2 INBOX`},
 		"apart: copied, newer deleted":     {`a 1 INBOX, a 1 Work @150, b 2r Expunged @250`, `1 Work`},
-		"apart: marked, but not yet moved": {`a 1 INBOX $MailraftTwin, b 2r INBOX`, `2 INBOX`},
-		"apart: we have put one away":      {`a 1 Expunged @150 $MailraftTwin, b 2r INBOX`, `2 INBOX`},
+		"apart: marked, but not yet moved": {`a 1 INBOX $MailraftDuplicate, b 2r INBOX`, `2 INBOX`},
+		"apart: we have removed one":       {`a 1 Expunged @150 $MailraftDuplicate, b 2r INBOX`, `2 INBOX`},
 
 		"met: same folder":                {`ab 1 INBOX \Seen, ab 2r INBOX \Answered`, `1 INBOX \Seen \Answered`},
 		"met: sent without a check":       {`ab 1 INBOX, b 2r INBOX`, `1 INBOX`},
@@ -139,15 +139,15 @@ func TestUserKeepsOneTwinWithAllChanges(t *testing.T) {
 		"met: duplicate in the trash":     {`ab 1 INBOX, ab 2r Trash @250`, `1 INBOX, 2 Trash`},
 		"met: flagged as deleted":         {`ab 1 INBOX \Deleted, ab 2r INBOX`, `2 INBOX`},
 		"met: moved, later deleted":       {`ab 1 Expunged @150, ab 1 Expunged @250, ab 2r INBOX`, `2 INBOX`},
-		"met: fetched back by the user":   {`ab 1 Expunged @150, ab 2r INBOX @300 $MailraftTwin`, `2 INBOX $MailraftTwin`},
-		"met: marked, but not yet moved":  {`ab 1 Expunged @150, ab 2r INBOX $MailraftTwin`, ``},
-		"met: we have put one away":       {`ab 1 Expunged @150 $MailraftTwin, ab 2r INBOX`, `2 INBOX`},
+		"met: fetched back by the user":   {`ab 1 Expunged @150, ab 2r INBOX @300 $MailraftDuplicate`, `2 INBOX $MailraftDuplicate`},
+		"met: marked, but not yet moved":  {`ab 1 Expunged @150, ab 2r INBOX $MailraftDuplicate`, ``},
+		"met: we have removed one":        {`ab 1 Expunged @150 $MailraftDuplicate, ab 2r INBOX`, `2 INBOX`},
 
 		"copies of one delivery":   {`ab 2r INBOX, ab 2r Work`, `2 INBOX, 2 Work`},
 		"the operator wants it":    {`a 1 Expunged @150, b 2 INBOX`, `2 INBOX`},
 		"the operator wants both":  {`ab 1 INBOX, ab 2 INBOX`, `1 INBOX, 2 INBOX`},
 		"three in one folder":      {`ab 1 INBOX, ab 2r INBOX, a 3r INBOX`, `1 INBOX`},
-		"third after a put-away":   {`ab 1 Expunged @260 $MailraftTwin, ab 2r Archive @250, a 3r INBOX`, `2 Archive`},
+		"third after a removal":    {`ab 1 Expunged @260 $MailraftDuplicate, ab 2r Archive @250, a 3r INBOX`, `2 Archive`},
 		"third after a duplicate":  {`a 1 Expunged @250, a 2r INBOX, b 3r INBOX`, `2 INBOX`},
 		"two deleted as duplicate": {`ab 1 Expunged @350, ab 2r Expunged @250, ab 3r INBOX`, `3 INBOX`},
 	} {
@@ -168,8 +168,8 @@ func TestUserKeepsOneTwinWithAllChanges(t *testing.T) {
 	}
 }
 
-// The user has seen both twins on b, and has deleted one. Server a still shows it, but will lose it.
-func TestTwinThatIsAboutToBeDeletedIsNoKeeper(t *testing.T) {
+// The user has seen both deliveries on b, and has deleted one. Server a still shows it, but will lose it.
+func TestDuplicateThatIsAboutToBeDeletedIsNoKeeper(t *testing.T) {
 	for stored, survivor := range map[string]string{
 		`a 1 INBOX, b 1 Expunged @250, ab 2r INBOX`:       "2",
 		`ab 1 INBOX, a 2r INBOX, b 2r Expunged @250`:      "1",
@@ -180,7 +180,7 @@ func TestTwinThatIsAboutToBeDeletedIsNoKeeper(t *testing.T) {
 	} {
 		visible := takeSteps(t, parseCopies(stored)).with(message.isVisible)
 		if !visible.has(func(m message) bool { return fmt.Sprint(m.stamp.Activation) == survivor && m.side == peer }) {
-			t.Errorf("%s: delivery %s was put away", stored, survivor)
+			t.Errorf("%s: delivery %s was deduplicated", stored, survivor)
 		}
 	}
 }
