@@ -53,7 +53,7 @@ var controls = []control{
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.keepDoubts(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
-		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is put aside"},
+		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is archived"},
 	{build.Edit{File: "mailhost/pair/push.go", Old: "a.checkNothingVanished(ctx, before[active], after)", New: "error(nil)"},
 		[]string{"TestFileThatIsLostDuringARoundReturnsToItsFolder"}, "a file that is lost during a push is lost on both servers"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "err = a.merge(ctx, f)", New: "err = nil"},

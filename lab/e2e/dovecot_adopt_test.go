@@ -225,8 +225,8 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 			t.Errorf("message %s was copied again", unchanged)
 		}
 	}
-	if aside, _ := filepath.Glob(b.home("ann") + "/*.mailraft-*"); len(aside) > 0 {
-		t.Errorf("the mailbox was put aside: %q", aside)
+	if archived, _ := filepath.Glob(b.home("ann") + "/*.mailraft-*"); len(archived) > 0 {
+		t.Errorf("the mailbox was archived: %q", archived)
 	}
 }
 

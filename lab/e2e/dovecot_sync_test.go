@@ -461,7 +461,7 @@ func TestDovecotSyncLimitsOnlyRefillsThatRepairNoKnownDamage(t *testing.T) {
 			return
 		}
 	}
-	t.Error("the mailbox is put aside again and again")
+	t.Error("the mailbox is archived again and again")
 }
 
 func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {

@@ -20,8 +20,8 @@ type Server struct {
 	pool   *pool  // nil: each command starts a program
 }
 
-// MailboxScript does what doveadm cannot do: it reads and removes the marker of a used mailbox, and moves a damaged
-// mailbox aside. Dovecot also runs it before each login and delivery. Package dovecot has its source.
+// MailboxScript does what doveadm cannot do: it reads and removes the marker of a used mailbox, and archives a damaged
+// mailbox. Dovecot also runs it before each login and delivery. Package dovecot has its source.
 const MailboxScript = "mailraft-mailbox"
 
 // Command is a call of doveadm or of our script, on either server.

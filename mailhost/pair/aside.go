@@ -200,7 +200,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 }
 
 // isLossExpected reports whether mail may vanish from a folder without a tombstone. Sharing is no excuse in a stopped mailbox, because
-// the damage has probably hit that folder too, and the end of the stop puts the passive mailbox aside.
+// the damage has probably hit that folder too, and the end of the stop archives the passive mailbox.
 func (a *account) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
 	if slices.Contains(cleaned, name) {
 		return true

@@ -251,7 +251,7 @@ func (h *history) auditEpisode() {
 
 	for n, l := range h.letters {
 		isVisible := countVisible(all, n) > 0
-		if !isVisible && (l.mayBeRemoved || h.hidesDamage) && h.isKeptAside(n) {
+		if !isVisible && (l.mayBeRemoved || h.hidesDamage) && h.isRetrievable(n) {
 			l.fate = open
 		}
 		l.mayBeRemoved, l.isJustMoved = false, false
@@ -283,11 +283,11 @@ func (h *history) checkCopies() {
 	}
 }
 
-// isKeptAside reports whether a server keeps a letter where an administrator can find it: in the hidden folder, or in a
-// mailbox that was put aside. Only the model knows the latter.
-func (h *history) isKeptAside(n int) bool {
+// isRetrievable reports whether a server keeps a letter where an administrator can find it: in the hidden folder, or in a
+// mailbox that was archived. Only the model knows the latter.
+func (h *history) isRetrievable(n int) bool {
 	both := slices.Concat(h.listFolders(local, removedPattern), h.listFolders(peer, removedPattern))
-	return countVisible(both, n) > 0 || h.world == nil || h.world.putAside[n]
+	return countVisible(both, n) > 0 || h.world == nil || h.world.archived[n]
 }
 
 // checkUIDs compares what the active server shows with all that the user has seen before, on either server.

@@ -27,7 +27,7 @@ type checkpoint struct {
 	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
 	SyncState  string    // what "doveadm sync -s" has returned; empty: the next run compares everything
 	// Folders has the status of the active server before the run, and that of the passive one after it. It is nil if there
-	// was no run, or if the passive mailbox was put aside since.
+	// was no run, or if the passive mailbox was archived since.
 	Folders folders
 	// Deleted and Removed have the status of each server's Expunged and RemovedFolder. Only tombstones that came there
 	// later prove a deletion, because moving a message leaves one too.
@@ -60,8 +60,8 @@ type checkpoint struct {
 	// These fields concern a removed user (removed.go).
 	Storage   [2]storage
 	LostAt    time.Time // when its job failed while the active server lacked most mailboxes; missing files prove no removal then
-	Removal   *removal  // the user was removed, and the passive mailbox is not put aside yet
-	IsRemoved bool      // that mailbox was put aside, and both servers have denied the name ever since
+	Removal   *removal  // the user was removed, and the passive mailbox is not archived yet
+	IsRemoved bool      // that mailbox was archived, and both servers have denied the name ever since
 
 	// These fields count mail that has vanished from the active server (aside.go).
 	Doubts   int // messages that the servers keep aside until an administrator decides
@@ -78,7 +78,7 @@ type checkpoint struct {
 	NotedIn            uint64
 
 	// These fields count the repairs of the passive mailbox (refill.go).
-	Refills    int       // number of mailboxes that were put aside, and are not deleted yet
+	Refills    int       // number of mailboxes that were archived, and are not deleted yet
 	Mismatches int       // how many of these had no known damage, but stayed different
 	RefilledAt time.Time // of the last refill
 

@@ -33,6 +33,6 @@
 //
 //   - A message is in doubt if it has left the active server without a tombstone. The passive server keeps it aside (aside.go).
 //   - A stop leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
-//   - A refill puts a damaged passive mailbox aside, and copies everything again (refill.go).
+//   - A refill archives a damaged passive mailbox, and copies everything again (refill.go).
 //   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).
 package pair

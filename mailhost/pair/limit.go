@@ -18,7 +18,7 @@ import (
 // one user could fill the disks of both servers there. So each of them may hold as much as the user's quota, and the
 // service deletes the oldest messages beyond that, before it copies anything.
 
-// keepTime is how long RemovedFolder keeps a message, and how long a mailbox that was put aside stays.
+// keepTime is how long RemovedFolder keeps a message, and how long a mailbox that was archived stays.
 const keepTime = 7 * 24 * time.Hour
 
 // acceptedTime is how long a message stays after an administrator has accepted its loss.
@@ -99,7 +99,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 	}
 
 	// Each refill has moved a damaged mailbox to another directory. The script's "prune" deletes these old directories.
-	isAsideExpired := a.Refills > 0 && time.Since(a.RefilledAt) > keepTime
+	isArchiveExpired := a.Refills > 0 && time.Since(a.RefilledAt) > keepTime
 	for _, s := range bothSides {
 		var err error
 		if a.hidden[s][dovecot.RemovedFolder].Messages > 0 {
@@ -108,7 +108,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 		if err == nil && a.Accepted > 0 {
 			err = a.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedTime)
 		}
-		if err == nil && isAsideExpired {
+		if err == nil && isArchiveExpired {
 			_, err = a.runScript(ctx, s, "prune")
 		}
 		if err != nil {
@@ -116,7 +116,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 		}
 	}
 
-	if isAsideExpired {
+	if isArchiveExpired {
 		a.Refills, a.Mismatches = 0, 0
 	}
 	a.ExpiredAt = time.Now()

@@ -77,9 +77,9 @@ func (s *modelServer) runScript(args []string) []byte {
 		s.home.marked = 0
 	case "claim":
 		s.claim(s.block)
-	case "aside":
+	case "archive":
 		for _, m := range s.search([]string{"all"}) {
-			s.putAside[m.letter] = true
+			s.archived[m.letter] = true
 		}
 		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return !isHidden(name) })
 		clear(s.home.deleted)

@@ -13,7 +13,7 @@ import (
 //
 //  1. A job finds the damage, and notes it in the checkpoint (scheduleRefill).
 //  2. The round, which is one pass over all mailboxes, reports the damage. The boundary then no longer relies on this mailbox.
-//  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (putAside).
+//  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (archivePassive).
 //  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
 //
 // Step 3 would discard mail that only the passive mailbox has. So if there is such mail, the mailbox stops instead, until an
@@ -49,8 +49,8 @@ func (a *account) scheduleRefill(d Damage) error {
 	return errRefillPending
 }
 
-// putAside ends the sessions in the passive mailbox, and moves it away. remaining is the status of the active one.
-func (a *account) putAside(ctx context.Context, remaining status) error {
+// archivePassive ends the sessions in the passive mailbox, and moves it away. remaining is the status of the active one.
+func (a *account) archivePassive(ctx context.Context, remaining status) error {
 	if err := a.releasePassive(ctx); err != nil {
 		return err
 	}
@@ -58,8 +58,8 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 		return err
 	}
 
-	a.pair.Logger.Warn("putting a damaged mailbox of the passive server aside, will fill it again", "mailbox", a.user)
-	if _, err := a.runScript(ctx, a.passive, "aside"); err != nil {
+	a.pair.Logger.Warn("archiving a damaged mailbox of the passive server, will fill it again", "mailbox", a.user)
+	if _, err := a.runScript(ctx, a.passive, "archive"); err != nil {
 		return err
 	}
 
@@ -76,7 +76,7 @@ func (a *account) putAside(ctx context.Context, remaining status) error {
 //
 // Suppose that the user has moved a message on server A. The push to B removes it from the old folder, and A dies before the push
 // has stored it in the new one. B becomes active, and has the message only in RemovedFolder. A merge would repair that when A
-// returns. But if A returns damaged, its mailbox is put aside, and the user would never see the message again.
+// returns. But if A returns damaged, its mailbox is archived, and the user would never see the message again.
 func (a *account) undoUnfinishedPush(ctx context.Context) error {
 	active := a.active
 

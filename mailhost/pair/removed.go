@@ -14,7 +14,7 @@ import (
 )
 
 // An administrator who removes a user deletes the mail on the active server, but rarely on the passive one. A later owner of
-// the address would get that mail. So the service puts the passive mailbox aside, lists it, and deletes it after removedKeepTime.
+// the address would get that mail. So the service archives the passive mailbox, lists it, and deletes it after removedKeepTime.
 //
 // The passive mailbox may be the last copy of that mail. So a user counts as removed only if all of this is true:
 //
@@ -27,7 +27,7 @@ import (
 
 const (
 	removedKeepTime = 30 * 24 * time.Hour
-	// removedFile lists the mailboxes that were put aside.
+	// removedFile lists the mailboxes that were archived.
 	removedFile = "removed"
 	// massLossTime is how long the mailboxes of one mass loss make the service distrust further missing ones.
 	massLossTime = 24 * time.Hour
@@ -48,7 +48,7 @@ type RemovedMailbox struct {
 	DeleteAt time.Time
 }
 
-// removal has the facts that the service needs to put a mailbox aside, and to delete it.
+// removal has the facts that the service needs to archive a mailbox, and to delete it.
 type removal struct {
 	RemovedMailbox
 	Storage    storage
@@ -124,11 +124,11 @@ func (p *Pair) lacksMostMailboxes(all []*job, active side) bool {
 	return missing > max(intact, 1)
 }
 
-// checkRemoval follows each job, and gets its error. It puts the passive mailbox aside if the user was removed.
+// checkRemoval follows each job, and gets its error. It archives the passive mailbox if the user was removed.
 func (a *account) checkRemoval(ctx context.Context, jobErr error) error {
 	isDenied := errors.Is(jobErr, errDenied)
 
-	// IsRemoved means that the mailbox was put aside earlier. That state ends as soon as a job is no longer denied by both servers.
+	// IsRemoved means that the mailbox was archived earlier. That state ends as soon as a job is no longer denied by both servers.
 	if a.IsRemoved && !isDenied {
 		a.IsRemoved = false
 		return a.save()
@@ -248,7 +248,7 @@ func (a *account) beginRemoval(ctx context.Context) error {
 	return a.finishRemoval(ctx)
 }
 
-// finishRemoval puts the mailbox aside, lists it, and begins a new checkpoint. It does nothing unless a removal is under way.
+// finishRemoval archives the mailbox, lists it, and begins a new checkpoint. It does nothing unless a removal is under way.
 func (a *account) finishRemoval(ctx context.Context) error {
 	if a.Removal == nil {
 		return nil
@@ -278,12 +278,12 @@ func (a *account) finishRemoval(ctx context.Context) error {
 
 	var err error
 	if r.Path, err = a.pair.runOnStorage(ctx, r.Side, r.Storage, "retire", r.Stamp); err != nil {
-		return fmt.Errorf("the user was removed, but the mailbox cannot be put aside on %s: %w", r.Server, err)
+		return fmt.Errorf("the user was removed, but the mailbox cannot be archived on %s: %w", r.Server, err)
 	}
 
 	if r.Path != "" {
 		r.DeleteAt = time.Now().Add(removedKeepTime)
-		a.pair.Logger.Warn("put the mailbox of a removed user aside", "mailbox", a.user, "server", r.Server, "path", r.Path)
+		a.pair.Logger.Warn("archived the mailbox of a removed user", "mailbox", a.user, "server", r.Server, "path", r.Path)
 		if err := a.pair.changeRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
 			return err
 		}

@@ -26,7 +26,7 @@ type removalSite struct {
 	isReadOnly bool // the script cannot move files
 
 	lock    sync.Mutex
-	retired []string // the homes that the script has put aside
+	retired []string // the homes that the script has archived
 	erased  []string
 }
 
@@ -198,13 +198,13 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 			s := newRemovalSite(t)
 			change(s)
 			if s.play(3 * time.Minute); s.retired != nil {
-				t.Errorf("%s: the mailboxes of %v were put aside", name, s.retired)
+				t.Errorf("%s: the mailboxes of %v were archived", name, s.retired)
 			}
 		})
 	}
 }
 
-func TestNewOwnerIsNotCopiedUntilTheOldMailboxIsAside(t *testing.T) {
+func TestNewOwnerIsNotCopiedUntilTheOldMailboxIsArchived(t *testing.T) {
 	for activation, want := range map[uint64][]string{1: {"kim"}, 3: nil} { // after a failover, it may have the new owner's mail
 		synctest.Test(t, func(t *testing.T) {
 			s := newRemovalSite(t)
@@ -216,7 +216,7 @@ func TestNewOwnerIsNotCopiedUntilTheOldMailboxIsAside(t *testing.T) {
 
 			s.isReadOnly, s.denied, s.missing, s.activation = false, [2][]string{}, nil, activation
 			if s.play(time.Minute); !slices.Equal(s.retired, want) {
-				t.Errorf("in activation %d, the mailboxes of %v were put aside", activation, s.retired)
+				t.Errorf("in activation %d, the mailboxes of %v were archived", activation, s.retired)
 			}
 		})
 	}

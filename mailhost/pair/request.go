@@ -81,7 +81,7 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	}
 	wanted := pending.Wanted
 
-	// The end of a stop puts the passive mailbox aside, so the boundary must first know that it is incomplete. scheduleRefill ends
+	// The end of a stop archives the passive mailbox, so the boundary must first know that it is incomplete. scheduleRefill ends
 	// this job and leaves the request pending. A later job, for which mayRefill shows that the report was made, carries it out.
 	isDecision := wanted == recoverMissing || wanted == acceptLoss
 	endsStop := a.isSuspended() && isDecision
@@ -167,13 +167,13 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 	return len(doubts) + len(missing), err
 }
 
-// endStop puts the passive mailbox aside. That must follow the last comparison at once, because the checkpoint is from before the
+// endStop archives the passive mailbox. That must follow the last comparison at once, because the checkpoint is from before the
 // damage, and cannot tell whether a later change is a deletion or another loss. f is the status of that comparison.
 func (a *account) endStop(ctx context.Context, f folders) error {
 	// The passive mailbox goes away, so its earlier use needs no merge, and no longer counts towards the next stop.
 	a.noteMergeDue(false)
 	a.StrayUses = 0
-	return a.putAside(ctx, f[a.active])
+	return a.archivePassive(ctx, f[a.active])
 }
 
 // listMissing describes the mail that the other requests concern.

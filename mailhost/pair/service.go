@@ -235,7 +235,7 @@ func (a *account) confirmRoles(ctx context.Context) error {
 }
 
 // synchronize runs a round, and reports it. A damaged mailbox is filled again in a later round. So the boundary knows of the
-// damage before a mailbox is put aside, and learns of an empty server before its long filling.
+// damage before a mailbox is archived, and learns of an empty server before its long filling.
 // After length, the round starts no more jobs. With a length of zero, it waits for all of them.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
 	roundErr := p.runRound(ctx, roles, length)

@@ -18,7 +18,7 @@ import (
 //  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one. If it only lacks a few messages,
 //     keep them aside on the passive server (aside.go), and continue with rule 4.
 //  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
-//  3. The passive mailbox is damaged: put it aside, and fill it again (refill.go).
+//  3. The passive mailbox is damaged: archive it, and fill it again (refill.go).
 //  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
 //  5. Copy the changes of the active mailbox, in one direction (push.go).
 //
@@ -276,7 +276,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		// Each merge passes the raised UIDs on to the active server, which would soon have none left.
 		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
 	case isPassiveDamaged && !a.needsReseed():
-		// The boundary must learn of the damage first, so a later job puts the mailbox aside.
+		// The boundary must learn of the damage first, so a later job archives the mailbox.
 		a.logPassiveDamage(found)
 		return f, a.scheduleRefill(SetBack)
 	}
@@ -305,7 +305,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 
 	switch {
 	case isPassiveDamaged:
-		err = a.putAside(ctx, f[active])
+		err = a.archivePassive(ctx, f[active])
 	case isUsed:
 		err = a.merge(ctx, f)
 	default:
