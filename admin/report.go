@@ -51,23 +51,23 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	record := d.ReplicationOf(c.Name)
 	hadFailures := record.Failures > 0 || record.Exceptions != nil // the report clears them
 	hasFailures := len(order.Failed) > 0 || order.Exceptions != nil || hadFailures
-	hasDoubts := order.Doubts != nil || d.Doubts != nil
+	hasQuarantine := order.Quarantine != nil || d.Quarantine != nil
 	switch {
 	case c.Name == d.Active:
 		item = skipItem(item, "it is the active copy; if it was restored, activate it with data-through")
-	case through == c.DataThrough && !hasFailures && !hasDoubts && order.RunState == (api.RunState{}):
+	case through == c.DataThrough && !hasFailures && !hasQuarantine && order.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
 	p.add(item)
 
 	change := command.DatabaseChange{
-		Op:       ops.Report,
-		Name:     d.Name,
-		Copies:   []api.Copy{{Name: c.Name, DataThrough: through}},
-		From:     order.From,
-		Failures: len(order.Failed),
-		Run:      order.RunState,
-		Doubts:   order.Doubts.Shorten(),
+		Op:         ops.Report,
+		Name:       d.Name,
+		Copies:     []api.Copy{{Name: c.Name, DataThrough: through}},
+		From:       order.From,
+		Failures:   len(order.Failed),
+		Run:        order.RunState,
+		Quarantine: order.Quarantine.Shorten(),
 	}
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})

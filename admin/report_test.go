@@ -254,18 +254,20 @@ func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) 
 	}
 }
 
-func TestWarningOfMailInDoubtOutlastsAFailoverAndAFailedRun(t *testing.T) {
+func TestWarningOfQuarantinedMailOutlastsAFailoverAndAFailedRun(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
-	isWarned := func() bool { return strings.Contains(statusSeenBy(b, tables.RoleReader), "aside: 1; anna: 3 messages") }
+	isWarned := func() bool {
+		return strings.Contains(statusSeenBy(b, tables.RoleReader), "quarantined: 1; anna: 3 messages")
+	}
 
-	doubts := &api.Doubts{Count: 1, Named: []api.Doubt{{Mailbox: "anna", Messages: 3}}}
-	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), Doubts: doubts})
+	quarantine := &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "anna", Messages: 3}}}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), Quarantine: quarantine})
 	if r := replicationOf(t, c); !isWarned() || r.Failures > 0 || r.Exceptions != nil {
 		t.Errorf("a reader sees %s", statusSeenBy(b, tables.RoleReader))
 	}
-	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, `"doubts":{"count":1`) {
+	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, `"quarantine":{"count":1`) {
 		t.Errorf("a monitor sees %s", s)
 	}
 
@@ -279,6 +281,6 @@ func TestWarningOfMailInDoubtOutlastsAFailoverAndAFailedRun(t *testing.T) {
 	b.Pass(time.Minute)
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", DataThrough: at(b.Now)})
 	if isWarned() {
-		t.Error("the warning stays after a report without doubts")
+		t.Error("the warning stays after a report without quarantined mail")
 	}
 }

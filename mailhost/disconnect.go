@@ -129,7 +129,8 @@ func (h *host) removeCopy() error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(checkDoubts(h.Database.Doubts), checkDisabledAccounts(h.Database.Name, h.Database.FindCopy(own))); err != nil {
+	disabledErr := checkDisabledAccounts(h.Database.Name, h.Database.FindCopy(own))
+	if err := errors.Join(checkQuarantine(h.Database.Quarantine), disabledErr); err != nil {
 		return err
 	}
 
@@ -137,12 +138,12 @@ func (h *host) removeCopy() error {
 	return h.runMailraft("", "database", "copy", "remove", h.Database.Name, own)
 }
 
-// checkDoubts returns an error if mail is kept aside. That is its last copy, and only the service can return it to the user.
-func checkDoubts(d *api.Doubts) error {
-	if d == nil {
+// checkQuarantine returns an error if mail is quarantined. That is its last copy, and only the service can return it to the user.
+func checkQuarantine(q *api.Quarantine) error {
+	if q == nil {
 		return nil
 	}
-	return fmt.Errorf("first decide about the %s; then repeat this command", api.DescribeDoubts(d))
+	return fmt.Errorf("first decide about the %s; then repeat this command", api.DescribeQuarantine(q))
 }
 
 // checkDisabledAccounts returns an error if the passive copy may be the only one with some mail of a disabled account. No

@@ -19,13 +19,13 @@ func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
 	}
 }
 
-func TestDisconnectNamesMailThatIsKeptAside(t *testing.T) {
-	if err := checkDoubts(nil); err != nil {
-		t.Errorf("a database without doubts is refused: %v", err)
+func TestDisconnectNamesQuarantinedMail(t *testing.T) {
+	if err := checkQuarantine(nil); err != nil {
+		t.Errorf("a database without quarantined mail is refused: %v", err)
 	}
 
-	doubts := &api.Doubts{Count: 1, Named: []api.Doubt{{Mailbox: "carl", Messages: 2}}}
-	if err := checkDoubts(doubts); err == nil || !strings.Contains(err.Error(), "carl") {
+	quarantine := &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "carl", Messages: 2}}}
+	if err := checkQuarantine(quarantine); err == nil || !strings.Contains(err.Error(), "carl") {
 		t.Errorf("want a refusal that names the mailbox, got %v", err)
 	}
 }

@@ -30,8 +30,8 @@ type Database struct {
 	// a planned activation waits for the replication, and users and mail wait with it, until this time at the latest
 	Switchover mail.Time `json:"switchover,omitzero"`
 
-	// mail that the replication keeps aside until an administrator decides; missing if there is none
-	Doubts *Doubts `json:"doubts,omitempty"`
+	// mail that the replication keeps in quarantine until an administrator decides; missing if there is none
+	Quarantine *Quarantine `json:"quarantine,omitempty"`
 }
 
 // DatabaseCopy is a copy of a database and its health.
@@ -219,8 +219,8 @@ type CopyReport struct {
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// with exceptions: the mailboxes for which data_through holds, as the first eight bytes of the SHA-256 of each name, sorted
 	Healthy tables.NameSet `json:"healthy,omitempty"`
-	// mailboxes with mail that is kept aside; a report with a time that lacks this ends the warning
-	Doubts *Doubts `json:"doubts,omitempty"`
+	// mailboxes with quarantined mail; a report with a time that lacks this ends the warning
+	Quarantine *Quarantine `json:"quarantine,omitempty"`
 	// for each copy, the mailboxes that only it has; a copy that is left out keeps its last entry
 	Unreplicated []Unreplicated `json:"unreplicated,omitempty"`
 	RunState
@@ -229,11 +229,11 @@ type CopyReport struct {
 // Unreplicated describes the mailboxes that only one copy has.
 type Unreplicated = tables.Unreplicated
 
-// Doubts describes the mail that the replication keeps aside until an administrator decides.
-type Doubts = tables.Doubts
+// Quarantine describes the mail that the replication keeps in quarantine until an administrator decides.
+type Quarantine = tables.Quarantine
 
-// Doubt is a mailbox with mail that is kept aside.
-type Doubt = tables.Doubt
+// QuarantinedMail counts the messages of one mailbox that are quarantined.
+type QuarantinedMail = tables.QuarantinedMail
 
 // Exceptions describes the mailboxes of a copy that are behind the others.
 type Exceptions = tables.Exceptions

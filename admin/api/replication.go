@@ -65,14 +65,14 @@ func DescribeExceptions(x *Exceptions) string {
 	return b.String()
 }
 
-// DescribeDoubts returns the number of mailboxes with mail in doubt, the names that are known, and the remedy.
-func DescribeDoubts(d *Doubts) string {
+// DescribeQuarantine returns the number of mailboxes with quarantined mail, the names that are known, and the remedy.
+func DescribeQuarantine(q *Quarantine) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "mailboxes with mail that may have been lost, and is kept aside: %d", d.Count)
-	for _, m := range d.Named {
+	fmt.Fprintf(&b, "mailboxes with mail that may have been lost, and is quarantined: %d", q.Count)
+	for _, m := range q.Named {
 		fmt.Fprintf(&b, "; %s: %s", m.Mailbox, english.Plural(m.Messages, "message", ""))
 	}
-	b.WriteString(`; on the host of the service, "mailraft dovecot aside" lists it, "mailraft dovecot recover USER" restores it, ` +
+	b.WriteString(`; on the host of the service, "mailraft dovecot quarantine" lists it, "mailraft dovecot recover USER" restores it, ` +
 		`and "mailraft dovecot accept USER" says that the active server is right`)
 	return b.String()
 }

@@ -92,8 +92,8 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if c.Unreplicated != nil {
 			l.Warnings = append(l.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
 		}
-		if l.Active && d.Doubts != nil { // its users miss that mail
-			l.Warnings = append(l.Warnings, "In doubt: "+api.DescribeDoubts(d.Doubts))
+		if l.Active && d.Quarantine != nil { // its users miss that mail
+			l.Warnings = append(l.Warnings, "Quarantine: "+api.DescribeQuarantine(d.Quarantine))
 		}
 
 		switch {

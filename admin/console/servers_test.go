@@ -54,16 +54,16 @@ func TestOverviewOfOtherBoundariesHasNothingOfASite(t *testing.T) {
 	}
 }
 
-func TestMailInDoubtIsShownAtTheActiveCopy(t *testing.T) {
+func TestQuarantinedMailIsShownAtTheActiveCopy(t *testing.T) {
 	st := newStatus()
-	st.Databases[0].Doubts = &api.Doubts{Count: 1, Named: []api.Doubt{{Mailbox: "bob@example.test", Messages: 4}}}
+	st.Databases[0].Quarantine = &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "bob@example.test", Messages: 4}}}
 	member := newFakeMember()
 	member.set("GET /v1/status", st)
 	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}})
 
 	_, page := c.get(c.base + "/databases")
 	active, passive, _ := strings.Cut(page, "mbx-b.test")
-	if !strings.Contains(active, "bob@example.test: 4 messages") || strings.Contains(passive, "In doubt") {
-		t.Errorf("the page does not show the mail in doubt at copy a only:\n%s", page)
+	if !strings.Contains(active, "bob@example.test: 4 messages") || strings.Contains(passive, "Quarantine") {
+		t.Errorf("the page does not show the quarantined mail at copy a only:\n%s", page)
 	}
 }

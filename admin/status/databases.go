@@ -37,7 +37,7 @@ func (j *judgement) judgeDatabases() {
 		j.judgeSuspectedCopy(d)
 		j.judgeCopies(d)
 		j.judgeActivation(d)
-		j.judgeMailKeptAside(d)
+		j.judgeQuarantinedMail(d)
 
 		for _, c := range d.Copies {
 			j.judgeReplication(d, c)

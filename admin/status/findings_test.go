@@ -56,13 +56,13 @@ func TestSilentServerHasNoOtherMetrics(t *testing.T) {
 	}
 }
 
-func TestMetricCountsMailboxesInDoubt(t *testing.T) {
+func TestMetricCountsMailboxesWithQuarantinedMail(t *testing.T) {
 	b := admintest.NewSite(t)
-	for doubts, count := range map[*api.Doubts]string{{Count: 2}: "2", nil: "0"} {
-		b.ReportReplication(command.DatabaseChange{Doubts: doubts})
+	for quarantine, count := range map[*api.Quarantine]string{{Count: 2}: "2", nil: "0"} {
+		b.ReportReplication(command.DatabaseChange{Quarantine: quarantine})
 
 		_, metrics := fetch(newReporter(b).Health(), "/metrics")
-		if want := `mailraft_database_mailboxes_in_doubt{database="DB1"} ` + count; !hasSeries(metrics, want) {
+		if want := `mailraft_database_mailboxes_with_quarantined_mail{database="DB1"} ` + count; !hasSeries(metrics, want) {
 			t.Errorf("no %s", want)
 		}
 	}

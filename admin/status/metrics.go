@@ -152,12 +152,13 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 		w.Gauge("activation_suspended", "1 if the automatic activation of a database is suspended.",
 			metric.Bool(d.Suspended != nil), "database", d.Name)
 
-		doubts := 0
-		if d.Doubts != nil {
-			doubts = d.Doubts.Count
+		quarantine := 0
+		if d.Quarantine != nil {
+			quarantine = d.Quarantine.Count
 		}
-		w.Gauge("database_mailboxes_in_doubt", "Mailboxes with mail that the replication keeps aside until an administrator decides.",
-			float64(doubts), "database", d.Name)
+		w.Gauge("database_mailboxes_with_quarantined_mail",
+			"Mailboxes with mail that the replication keeps in quarantine until an administrator decides.",
+			float64(quarantine), "database", d.Name)
 
 		for _, c := range d.Copies {
 			w.Gauge("copy_active", "1 for the active copy of a database.",

@@ -122,23 +122,23 @@ func (j *judgement) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 	j.add(p)
 }
 
-// judgeMailKeptAside reports mail that has vanished from one mailbox server. Only an administrator can know whether it was lost
-// or deleted on purpose. Until then the mail is in doubt, and the replication keeps it aside.
-func (j *judgement) judgeMailKeptAside(d *api.Database) {
-	if d.Doubts == nil {
+// judgeQuarantinedMail reports mail that has vanished from one mailbox server. Only an administrator can know whether it was lost
+// or deleted on purpose. Until then the replication keeps it in quarantine.
+func (j *judgement) judgeQuarantinedMail(d *api.Database) {
+	if d.Quarantine == nil {
 		return
 	}
 
 	user := "USER"
-	if len(d.Doubts.Named) > 0 {
-		user = d.Doubts.Named[0].Mailbox
+	if len(d.Quarantine.Named) > 0 {
+		user = d.Quarantine.Named[0].Mailbox
 	}
 	j.add(problem{
-		key:      fmt.Sprintf("database %s: mail is kept aside", d.Name),
-		text:     fmt.Sprintf("database %s: %s", d.Name, api.DescribeDoubts(d.Doubts)),
-		headline: fmt.Sprintf("Mailboxes of %s may have lost mail. It is kept aside until you decide, and copying goes on.", d.Name),
+		key:      fmt.Sprintf("database %s: mail is quarantined", d.Name),
+		text:     fmt.Sprintf("database %s: %s", d.Name, api.DescribeQuarantine(d.Quarantine)),
+		headline: fmt.Sprintf("Mailboxes of %s may have lost mail. It is quarantined until you decide, and copying goes on.", d.Name),
 		remedies: []remedy{
-			advise("List this mail, on the host of the service mailraft-dovecot", "mailraft dovecot aside"),
+			advise("List this mail, on the host of the service mailraft-dovecot", "mailraft dovecot quarantine"),
 			advise("If it was lost, restore it there", "mailraft dovecot recover", user),
 			advise("If it was deleted on purpose, say there that the active server is right", "mailraft dovecot accept", user),
 		},

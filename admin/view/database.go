@@ -39,7 +39,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Request:     RequestID(d.Request),
 		TestMailbox: d.TestMailbox,
 		Switchover:  d.PendingSwitchover(v.Tables.Applied().Time),
-		Doubts:      d.Doubts,
+		Quarantine:  d.Quarantine,
 		Copies:      []api.DatabaseCopy{},
 	}
 

@@ -265,8 +265,8 @@ func showDatabase(s *session) error {
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}
-	if d.Doubts != nil {
-		s.println(api.DescribeDoubts(d.Doubts))
+	if d.Quarantine != nil {
+		s.println(api.DescribeQuarantine(d.Quarantine))
 	}
 
 	for _, c := range d.Copies {

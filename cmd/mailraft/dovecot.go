@@ -6,7 +6,7 @@ import "github.com/urfave/cli/v2"
 // and keep a pair of servers synchronized, so that either server can take over. The folder mailhost does the work.
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "prepare the Dovecot of this host for failovers",
-		dovecotSetupCommand(), dovecotAsideCommand(), dovecotRecoverCommand(), dovecotAcceptCommand(), dovecotCleanedCommand(),
+		dovecotSetupCommand(), dovecotQuarantineCommand(), dovecotRecoverCommand(), dovecotAcceptCommand(), dovecotCleanedCommand(),
 		dovecotSyncCommand(), dovecotAgentCommand())
 }
 

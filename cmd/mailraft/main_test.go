@@ -53,7 +53,7 @@ func TestMain(m *testing.M) {
 //	                     shared: a message to three recipients arrives
 //	                     known ADDRESS: a mailbox server has accepted a recipient
 //	                     reported DATABASE/COPY=FINDING: the server of copy a (m1) or b (m2) reports a finding, or none
-//	                     doubted DATABASE: the replication keeps mail of a mailbox aside
+//	                     quarantined DATABASE: the replication has quarantined mail of a mailbox
 //	                     poisoned: two members crash while they deliver the deferred messages
 func TestScripts(t *testing.T) {
 	dir, err := filepath.Abs("../../testdata/cli") // because commands change the working directory
@@ -188,10 +188,10 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 		case "reported":
 			b.reportServer(args[0])
 			args = args[1:]
-		case "doubted":
-			doubts := &tables.Doubts{Count: 1, Named: []tables.Doubt{{Mailbox: "bob@example.test", Messages: 4}}}
+		case "quarantined":
+			quarantine := &tables.Quarantine{Count: 1, Named: []tables.QuarantinedMail{{Mailbox: "bob@example.test", Messages: 4}}}
 			copies := []tables.Copy{{Name: "b", DataThrough: b.now}}
-			b.must(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: args[0], Copies: copies, Doubts: doubts})
+			b.must(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: args[0], Copies: copies, Quarantine: quarantine})
 			args = args[1:]
 		default:
 			ts.Fatalf("happens %s: unknown", what)

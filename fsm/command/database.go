@@ -27,11 +27,11 @@ type DatabaseChange struct {
 
 	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
 	// the copies that the run has filled, with the time at which it began as DataThrough.
-	From     string                 `cbor:"13,keyasint,omitempty"` // the source; empty: the active copy
-	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
-	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
-	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
-	Doubts   *tables.Doubts         `cbor:"25,keyasint,omitempty"`
+	From       string                 `cbor:"13,keyasint,omitempty"` // the source; empty: the active copy
+	Failures   int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
+	Failed     []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
+	Run        tables.RunState        `cbor:"20,keyasint,omitempty"`
+	Quarantine *tables.Quarantine     `cbor:"25,keyasint,omitempty"`
 	// A copy without an entry keeps its last one.
 	Unreplicated []tables.Unreplicated `cbor:"26,keyasint,omitempty"`
 	// With Exceptions, DataThrough holds only for the mailboxes of Healthy. That set is left out if it is stored already.

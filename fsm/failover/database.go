@@ -37,7 +37,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 		return command.Answer{Refused: r}
 	}
 	if len(e.Copies) < 2 { // no report could end the warnings any more
-		e.Doubts, e.ReplicationOf(e.Active).Unreplicated = nil, nil
+		e.Quarantine, e.ReplicationOf(e.Active).Unreplicated = nil, nil
 	}
 
 	recordProgress(t, &e.Database)

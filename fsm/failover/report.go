@@ -80,7 +80,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			r.Exceptions = nil
 		}
 		recordReport(t, &e.Database, n, source.Name, c)
-		recordDoubts(&e.Database, n, c)
+		recordQuarantine(&e.Database, n, c)
 	}
 
 	for _, u := range c.Unreplicated {
@@ -159,13 +159,13 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	}
 }
 
-// recordDoubts stores the mail in doubt that a report names. A report that names none ends the warning, unless it cannot know.
+// recordQuarantine stores the quarantined mail that a report names. A report that names none ends the warning, unless it cannot know.
 // A run without a time may have read no mailbox, and a report by hand about one of many copies may be about another replication.
-func recordDoubts(d *tables.Database, reported tables.Copy, c command.DatabaseChange) {
+func recordQuarantine(d *tables.Database, reported tables.Copy, c command.DatabaseChange) {
 	isByHand := c.Run == tables.RunState{}
 	mayBeUnrelated := isByHand && len(d.Copies) > 2
-	if c.Doubts != nil || reported.DataThrough != 0 && !mayBeUnrelated {
-		d.Doubts = c.Doubts.Shorten()
+	if c.Quarantine != nil || reported.DataThrough != 0 && !mayBeUnrelated {
+		d.Quarantine = c.Quarantine.Shorten()
 	}
 }
 

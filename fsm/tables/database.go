@@ -50,8 +50,8 @@ type Database struct {
 	// leader asks for them all the time while a copy is dead, and an import can cause thousands of events.
 	Failovers []mail.Time `cbor:"21,keyasint,omitempty"`
 
-	// Doubts comes from the reports of the replication. It belongs to no single copy, so that it outlasts a failover.
-	Doubts *Doubts `cbor:"22,keyasint,omitempty"`
+	// Quarantine comes from the reports of the replication. It belongs to no single copy, so that it outlasts a failover.
+	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
 
 	// UnservedAt is the time of the last failover from a copy that answered, but served no user.
 	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`

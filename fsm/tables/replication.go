@@ -88,30 +88,30 @@ type FailedMailbox struct {
 	Error   string `cbor:"2,keyasint,omitempty" json:"error,omitempty"`
 }
 
-// Doubts describes the mail that the replication keeps aside, because it cannot tell whether that mail was lost or deleted.
+// Quarantine describes the mail that the replication keeps in quarantine, because it cannot tell whether that mail was lost or deleted.
 // The mailboxes are replicated nevertheless.
-type Doubts struct {
+type Quarantine struct {
 	// number of mailboxes that have such mail
 	Count int `cbor:"1,keyasint,omitempty" json:"count"`
 	// the first ones of these mailboxes; not for the role monitor
-	Named []Doubt `cbor:"2,keyasint,omitempty" json:"named,omitempty"`
+	Named []QuarantinedMail `cbor:"2,keyasint,omitempty" json:"named,omitempty"`
 }
 
-// Doubt is a mailbox with mail that is kept aside until an administrator decides.
-type Doubt struct {
+// QuarantinedMail counts the messages of one mailbox that are quarantined until an administrator decides.
+type QuarantinedMail struct {
 	Mailbox  string `cbor:"1,keyasint" json:"mailbox"`
 	Messages int    `cbor:"2,keyasint" json:"messages"`
 }
 
-// Shorten returns the doubts with no more names than the state keeps. It returns nil if there are no doubts.
-func (d *Doubts) Shorten() *Doubts {
-	if d == nil || d.Count <= 0 {
+// Shorten returns the quarantine with no more names than the state keeps. It returns nil if the quarantine is empty.
+func (q *Quarantine) Shorten() *Quarantine {
+	if q == nil || q.Count <= 0 {
 		return nil
 	}
 
-	short := &Doubts{Count: d.Count}
-	for _, m := range d.Named[:min(len(d.Named), NamedMax)] {
-		short.Named = append(short.Named, Doubt{Mailbox: Short(m.Mailbox), Messages: m.Messages})
+	short := &Quarantine{Count: q.Count}
+	for _, m := range q.Named[:min(len(q.Named), NamedMax)] {
+		short.Named = append(short.Named, QuarantinedMail{Mailbox: Short(m.Mailbox), Messages: m.Messages})
 	}
 	return short
 }

@@ -50,7 +50,7 @@ var controls = []control{
 		[]string{"TestClassifyTellsLossFromDeletion"}, "a lost file passes for a deletion"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: " && !a.isMassLoss(len(lost))", New: ""},
 		[]string{"TestMassLossStopsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.keepDoubts(ctx, lost)", New: "error(nil)"},
+	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.quarantine(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is archived"},

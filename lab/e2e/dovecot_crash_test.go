@@ -13,7 +13,7 @@ import (
 const killAfterSync = `case " $* " in *" sync "*) /usr/bin/doveadm "$@"; kill -9 $PPID; exit;; esac`
 
 // A round has copied messages 2 and 3, and left no checkpoint. Then one server loses message 2, which must not count as deleted.
-// Server a is active. The service may repair the mailbox, keep the message aside, or stop.
+// Server a is active. The service may repair the mailbox, quarantine the message, or stop.
 func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 	t.Parallel()
 	for name, crash := range map[string]func(a, b syncPeer) (intact syncPeer){
@@ -53,7 +53,7 @@ func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 			a.mustSync(b)
 			intact := crash(a, b)
 			t.Log(a.sync(b, ""))
-			if len(a.listAside()) > 0 {
+			if len(a.listQuarantine()) > 0 {
 				a.decideWithService(b, "recover", "ann")
 			}
 			intact.expectVisible("1 INBOX", "2 INBOX", "3 INBOX")
@@ -96,8 +96,8 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 			a.save("INBOX", 3, firstDelivery, "\ntext\n")
 			const loseOnce = `case " $* " in *" sync "*) mkdir %s/once && rm $(grep -rlx 'Subject: 1' %s/Maildir/new %[2]s/Maildir/cur);; esac`
 			out, err := a.sync(b, fmt.Sprintf(loseOnce, t.TempDir(), map[string]syncPeer{"active": a, "passive": b}[loser].home("ann")))
-			if isInDoubt := strings.Contains(out, doubtWarning); err != nil || isInDoubt != (loser == "active") {
-				t.Fatalf("the message is in doubt: %t; %v: %s", isInDoubt, err, out)
+			if isQuarantined := strings.Contains(out, quarantineWarning); err != nil || isQuarantined != (loser == "active") {
+				t.Fatalf("the message is quarantined: %t; %v: %s", isQuarantined, err, out)
 			}
 			if loser == "active" {
 				a.decideWithService(b, "recover", "ann")
@@ -127,7 +127,7 @@ func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 			}
 			a.loseFile("ann", "1")
 			a.imap("SELECT Filed")
-			a.expectDoubt(b)
+			a.expectSmallLoss(b)
 			a.decideWithService(b, "recover", "ann")
 			b.expectVisible("1 Filed")
 		})

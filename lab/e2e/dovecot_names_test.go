@@ -33,7 +33,7 @@ func TestDovecotSyncTakesAnyNameOfAFolder(t *testing.T) {
 
 			a.loseFile("ann", "2")
 			a.doveadm("", "force-resync", "-u", "ann", "*")
-			a.expectDoubt(b)
+			a.expectSmallLoss(b)
 			a.decideWithService(b, "recover", "ann")
 			b.expectVisible("2 "+c.folder, "3 "+c.folder)
 		})

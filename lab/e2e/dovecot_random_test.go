@@ -28,7 +28,7 @@ var (
 )
 
 // Users work on a pair of real Dovecots while the service runs, and faults hit either server. After each fault, the test does
-// only recover the mailboxes that "mailraft dovecot aside" lists. Then it checks the promises of docs/failover.md:
+// only recover the mailboxes that "mailraft dovecot quarantine" lists. Then it checks the promises of docs/failover.md:
 //
 //   - Each message that no user has deleted, and that an undamaged server or the Safety Net had, is in a folder on both servers.
 //   - Damage on the passive server has changed nothing on the active one.
@@ -492,7 +492,7 @@ func (p *randomPair) settle() (recovered int) {
 	now := mail.At(time.Now())
 	p.eventually("the passive server is complete", func() error {
 		c := p.readCopy("DB2", p.names[passive])
-		for _, row := range host.listAside() {
+		for _, row := range host.listQuarantine() {
 			// The list may be older than a recovery, and then the command refuses.
 			out, err := host.decide("recover", strings.Fields(row)[0])
 			p.t.Logf("%s: %s: %v; the report has %+v", row, out, err, c.Replication.Failed)

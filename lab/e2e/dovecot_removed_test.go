@@ -39,7 +39,7 @@ func (s *exceptionSite) runOnService(subcommand string, args ...string) string {
 func (s *exceptionSite) awaitListed() (path string) {
 	s.t.Helper()
 	s.eventually("the mailbox is listed", func() error {
-		found := regexp.MustCompile(bobAddress + ` .* (/\S+)`).FindStringSubmatch(s.runOnService("aside"))
+		found := regexp.MustCompile(bobAddress + ` .* (/\S+)`).FindStringSubmatch(s.runOnService("quarantine"))
 		if found == nil {
 			return errNotYet
 		}
@@ -137,7 +137,7 @@ func (s *exceptionSite) expireRemoved() {
 
 	s.service = s.a.startService(s.command)
 	s.eventually("the list is empty", func() error {
-		return errorUnless(!strings.Contains(s.runOnService("aside"), bobAddress))
+		return errorUnless(!strings.Contains(s.runOnService("quarantine"), bobAddress))
 	})
 }
 

@@ -65,16 +65,16 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	all := []string{"1 Old", "2 INBOX", "3 INBOX"}
 	withStray := append(slices.Clone(all), "9 INBOX")
 	for name, c := range map[string]struct {
-		damage    func(a, b syncPeer)
-		isStopped bool
-		isInDoubt bool
-		want      []string
+		damage        func(a, b syncPeer)
+		isStopped     bool
+		isQuarantined bool
+		want          []string
 	}{
 		"passive loses a file":    {damage: func(_, b syncPeer) { b.loseFile("ann", "2") }, want: all},
 		"passive loses its disk":  {damage: func(_, b syncPeer) { os.RemoveAll(b.home("ann")) }, want: all},
 		"passive is changed":      {damage: func(_, b syncPeer) { b.doveadm("", "flags", "add", "-u", "ann", `\Seen`, "all") }, want: all},
 		"active loses its disk":   {damage: func(a, _ syncPeer) { os.RemoveAll(a.home("ann")) }, isStopped: true, want: all},
-		"active loses filed mail": {damage: func(a, _ syncPeer) { a.loseFile("ann", "1") }, isInDoubt: true, want: all},
+		"active loses filed mail": {damage: func(a, _ syncPeer) { a.loseFile("ann", "1") }, isQuarantined: true, want: all},
 		"unused passive has mail": {damage: func(_, b syncPeer) { b.save("INBOX", 9, "", "\ntext\n") }, isStopped: true, want: withStray},
 		"used passive is damaged": {isStopped: true, want: withStray, damage: func(_, b syncPeer) {
 			b.markUsed()
@@ -146,17 +146,17 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 				a.expectStop(b)
 				b.expectVisible(onB...)
 			}
-			if c.isInDoubt {
-				a.expectDoubt(b)
+			if c.isQuarantined {
+				a.expectSmallLoss(b)
 			}
-			if c.isStopped || c.isInDoubt {
+			if c.isStopped || c.isQuarantined {
 				a.expectVisible(onA...)
 				service := a.startService(a.syncCommand(b))
 				a.followGuide("recover")
 				service.kill()
 			}
 			a.mustSync(b)
-			a.expectAside()
+			a.expectQuarantine()
 			a.expectVisible(c.want...)
 			b.expectVisible(c.want...)
 		})
@@ -171,10 +171,10 @@ func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	a.mustSync(b)
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
 	loser := fmt.Sprintf(`case " $* " in *" sync "*) rm -f $(grep -rlx 'Subject: 1' %s/Maildir/new %[1]s/Maildir/cur);; esac`, a.home("ann"))
-	if out, err := a.sync(b, loser); err != nil || !strings.Contains(out, doubtWarning) {
+	if out, err := a.sync(b, loser); err != nil || !strings.Contains(out, quarantineWarning) {
 		t.Fatalf("want a warning, got %v:\n%s", err, out)
 	}
-	a.expectAside("ann goes on 1 0")
+	a.expectQuarantine("ann goes on 1 0")
 	a.decideWithService(b, "recover", "ann")
 	a.expectVisible("1 INBOX", "2 INBOX")
 }
@@ -333,7 +333,7 @@ func TestDovecotSyncKeepsTheMailOfALostParentFolder(t *testing.T) {
 	a.mustSync(b)
 
 	runCommand(t, "rm", "-r", filepath.Join(a.home("ann"), "Maildir", ".Work"))
-	a.expectDoubt(b)
+	a.expectSmallLoss(b)
 	a.decideWithService(b, "recover", "ann")
 	b.expectVisible("1 Work", "2 Work.Sub")
 }

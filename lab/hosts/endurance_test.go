@@ -209,11 +209,11 @@ func (e *endurance) damageIndexOfPassiveMailbox() {
 	e.damage("a passive mailbox lost its index", servers[1-e.active].host, "rm "+maildir+"dovecot.index.log && rm -f "+maildir+"dovecot.index")
 }
 
-// loseFileOfActiveMailbox also recovers the message, which the passive server keeps aside.
+// loseFileOfActiveMailbox also recovers the message, which the passive server keeps in quarantine.
 func (e *endurance) loseFileOfActiveMailbox() {
 	u := e.users.all[2]
 	e.damage("an active mailbox lost a file and was recovered", servers[e.active].host, e.removeFile(u))
-	e.await("the message is kept aside", "host1", "mailraft dovecot aside | grep '^"+u.address+" '")
+	e.await("the message is quarantined", "host1", "mailraft dovecot quarantine | grep '^"+u.address+" '")
 	e.typeCommand("host1", "mailraft dovecot recover "+u.address)
 }
 

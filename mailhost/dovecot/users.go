@@ -120,7 +120,7 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 }
 
 // checkHomes returns an error if two users of a sample have the same home, but different mailboxes. The home has the mail that
-// is kept aside, and the marker of raised UIDs. Two names for one mailbox may share it.
+// is quarantined, and the marker of raised UIDs. Two names for one mailbox may share it.
 func (a *additions) checkHomes(ctx context.Context, users []string) error {
 	ask := func(args ...string) string {
 		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home, and the service reports other failures

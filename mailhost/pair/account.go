@@ -48,7 +48,7 @@ type account struct {
 	user       string
 	checkedAt  time.Time // when both servers were last asked where they keep the mailbox; see locate
 	subscribed string    // the active server's subscriptions, read early in each call of attempt
-	hidden     folders   // the status of RemovedFolder and of the mail aside, read first in each call of attempt
+	hidden     folders   // the status of RemovedFolder and of the quarantine, read first in each call of attempt
 }
 
 // folders has the status of both sides.

@@ -17,7 +17,7 @@ import (
 //  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
 //  2. Deleted mail stays deleted.
 //  3. The passive server has all that a report claims.
-//  4. The mailbox is stopped, or has mail in doubt, only after damage that can have cost mail.
+//  4. The mailbox is stopped, or has quarantined mail, only after damage that can have cost mail.
 //  5. A UID never names two messages.
 //  6. The passive server keeps no needless tombstones.
 //
@@ -172,7 +172,7 @@ func (h *history) noteDamage(s side, before []shown) {
 	}
 }
 
-func (a *audit) noteDoubt() { a.noteRecovery(errors.New("it has mail in doubt")) }
+func (a *audit) noteQuarantine() { a.noteRecovery(errors.New("it has quarantined mail")) }
 
 func (a *audit) noteRecovery(reason error) {
 	if !a.mayStop {

@@ -72,7 +72,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
 	}
-	report.Doubts = describeDoubts(r.Doubts)
+	report.Quarantine = describeQuarantine(r.Quarantined)
 	if r.Err == nil && r.Mailboxes > 0 { // otherwise the boundary keeps what the last whole round has found
 		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
 			users := r.Unreplicated[s]
@@ -90,12 +90,12 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	return b.ask(ctx, "report", report, new(api.Change))
 }
 
-// describeDoubts lists, for a report, the mailboxes with vanished mail that is kept aside until an administrator decides. It returns
+// describeQuarantine lists, for a report, the mailboxes whose vanished mail is quarantined until an administrator decides. It returns
 // nil if there are none.
-func describeDoubts(all []Doubt) *api.Doubts {
-	described := &api.Doubts{Count: len(all)}
+func describeQuarantine(all []QuarantinedMail) *api.Quarantine {
+	described := &api.Quarantine{Count: len(all)}
 	for _, d := range all {
-		described.Named = append(described.Named, api.Doubt(d))
+		described.Named = append(described.Named, api.QuarantinedMail(d))
 	}
 	return described.Shorten()
 }

@@ -63,9 +63,9 @@ type checkpoint struct {
 	Removal   *removal  // the user was removed, and the passive mailbox is not archived yet
 	IsRemoved bool      // that mailbox was archived, and both servers have denied the name ever since
 
-	// These fields count mail that has vanished from the active server (aside.go).
-	Doubts   int // messages that the servers keep aside until an administrator decides
-	Accepted int // messages that they still keep aside after their loss was accepted
+	// These fields count mail that has vanished from the active server (quarantine.go).
+	Quarantined int // messages that the servers keep in quarantine until an administrator decides
+	Accepted    int // messages that they still keep in quarantine after their loss was accepted
 
 	// These fields decide when needless tombstones are destroyed (limit.go, tidy.go).
 	Limited  [2]number // the UIDNext of each server's RemovedFolder when it was last limited to the quota

@@ -17,7 +17,7 @@ import (
 
 // This file is the side of the administrator's commands. They reach the service through its files; request.go has the other side.
 //
-// The commands concern a mailbox that is stopped, which the service no longer copies because it is damaged, and mail that is aside,
+// The commands concern a mailbox that is stopped, which the service no longer copies because it is damaged, and quarantined mail,
 // which has vanished from the active server and is kept in a hidden folder.
 
 // Control is the way to the service that runs on this host. Its methods that take a context wait for the service's next round.
@@ -37,29 +37,29 @@ func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 	return Control{files: files}, nil
 }
 
-// AsideMailbox is a mailbox with mail that its user does not have.
-type AsideMailbox struct {
-	User      string
-	IsStopped bool
-	Doubts    int // messages that are kept until an administrator decides
-	Accepted  int // messages whose loss was accepted, and that have not expired yet
+// AffectedMailbox is a mailbox with mail that its user does not have.
+type AffectedMailbox struct {
+	User        string
+	IsStopped   bool
+	Quarantined int // messages that are kept until an administrator decides
+	Accepted    int // messages whose loss was accepted, and that have not expired yet
 }
 
-// ListMailboxes returns the mailboxes that are stopped or have mail aside, as of their last round.
-func (c Control) ListMailboxes() (list []AsideMailbox, err error) {
+// ListMailboxes returns the mailboxes that are stopped or have quarantined mail, as of their last round.
+func (c Control) ListMailboxes() (list []AffectedMailbox, err error) {
 	entries, err := os.ReadDir(string(c.files))
 	for _, e := range entries {
 		name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix)
 		user, _ := url.PathUnescape(name) // nameFile has made it
 		if r := load[checkpoint](c.files, e.Name()); isCheckpoint && r.awaitsDecision() {
-			list = append(list, AsideMailbox{User: user, IsStopped: r.isSuspended(), Doubts: r.Doubts, Accepted: r.Accepted})
+			list = append(list, AffectedMailbox{User: user, IsStopped: r.isSuspended(), Quarantined: r.Quarantined, Accepted: r.Accepted})
 		}
 	}
 	return list, err
 }
 
-// ListMessages returns the messages that a mailbox has aside, and those that only its passive side has if it is stopped.
-func (c Control) ListMessages(ctx context.Context, user string) ([]AsideMessage, error) {
+// ListMessages returns the quarantined messages of a mailbox, and those that only its passive side has if it is stopped.
+func (c Control) ListMessages(ctx context.Context, user string) ([]MissingMessage, error) {
 	result, err := c.ask(ctx, user, listMissing)
 	return result.Messages, err
 }
@@ -90,7 +90,7 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 		return r.awaitsDecision()
 	}
 	if !awaitsDecision() {
-		return answer{}, fmt.Errorf(`no mailbox %s is stopped or has mail aside; use a name that "mailraft dovecot aside" shows`, user)
+		return answer{}, fmt.Errorf(`no mailbox %s is stopped or has quarantined mail; "mailraft dovecot quarantine" lists them`, user)
 	}
 
 	id := rand.Text()
@@ -116,7 +116,7 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 		}
 
 		if !await.Sleep(ctx, time.Second/2) {
-			return answer{}, errors.New(`interrupted; "mailraft dovecot aside" shows what is left to do`)
+			return answer{}, errors.New(`interrupted; "mailraft dovecot quarantine" shows what is left to do`)
 		}
 	}
 }

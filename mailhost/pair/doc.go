@@ -31,7 +31,7 @@
 //
 // The trouble:
 //
-//   - A message is in doubt if it has left the active server without a tombstone. The passive server keeps it aside (aside.go).
+//   - The passive server quarantines a message that has left the active one without a tombstone (quarantine.go).
 //   - A stop leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
 //   - A refill archives a damaged passive mailbox, and copies everything again (refill.go).
 //   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).

@@ -292,20 +292,20 @@ func TestDamageIsNotNewAfterARestart(t *testing.T) {
 	})
 }
 
-func TestMailboxWithMailInDoubtIsNamedButHealthy(t *testing.T) {
+func TestMailboxWithQuarantinedMailIsNamedButHealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(api.NamedMax + 2)
 		p.files = stateDir(t.TempDir())
 		for _, j := range jobs[1:] {
-			j.account.pair, j.account.Doubts = p, 3
+			j.account.pair, j.account.Quarantined = p, 3
 		}
 
 		r := playRounds(t, p, jobs, testRound, findEqual)
 		if len(r.Healthy) != len(jobs) || len(r.Failed) > 0 {
 			t.Errorf("the result is %+v", r)
 		}
-		d := describeDoubts(r.Doubts)
-		if d.Count != len(jobs)-1 || len(d.Named) != api.NamedMax || d.Named[0] != (api.Doubt{Mailbox: "user01", Messages: 3}) {
+		d := describeQuarantine(r.Quarantined)
+		if d.Count != len(jobs)-1 || len(d.Named) != api.NamedMax || d.Named[0] != (api.QuarantinedMail{Mailbox: "user01", Messages: 3}) {
 			t.Errorf("the report has %+v", d)
 		}
 	})

@@ -374,10 +374,10 @@ func (h *history) settle() {
 		last := load[checkpoint](h, nameFile(modelUser, checkpointSuffix))
 
 		switch {
-		case isComplete && last.Doubts == 0:
+		case isComplete && last.Quarantined == 0:
 			return
 		case isComplete:
-			h.noteDoubt()
+			h.noteQuarantine()
 			h.decide()
 		case len(r.Failed) > 0 && errors.As(r.Failed[0].Err, new(stoppedError)):
 			h.noteRecovery(r.Failed[0].Err)

@@ -133,9 +133,9 @@ type Result struct {
 	// Through is the time before which the passive server has all mail of the Healthy mailboxes. It is zero if there are none.
 	Through      time.Time
 	Healthy      []string
-	Exceptions   []Exception // the mailboxes for which Through does not hold
-	Naming       mail.Naming // how the names of the mailboxes follow from addresses
-	Doubts       []Doubt     // these mailboxes may be healthy nevertheless
+	Exceptions   []Exception       // the mailboxes for which Through does not hold
+	Naming       mail.Naming       // how the names of the mailboxes follow from addresses
+	Quarantined  []QuarantinedMail // these mailboxes may be healthy nevertheless
 	Damage       Damage
 	Unreplicated [2][]string // by server: the mailboxes that the other one lacks as a whole
 	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
@@ -154,8 +154,8 @@ type Failure struct {
 	Err     error
 }
 
-// Doubt is a mailbox with mail that the servers keep aside until an administrator decides.
-type Doubt struct {
+// QuarantinedMail counts the messages of one mailbox that the servers keep in quarantine until an administrator decides.
+type QuarantinedMail struct {
 	Mailbox  string
 	Messages int
 }
@@ -421,8 +421,8 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	isFilling, loss := false, p.findMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
-		if j.last.Doubts > 0 {
-			r.Doubts = append(r.Doubts, Doubt{Mailbox: user, Messages: j.last.Doubts})
+		if j.last.Quarantined > 0 {
+			r.Quarantined = append(r.Quarantined, QuarantinedMail{Mailbox: user, Messages: j.last.Quarantined})
 		}
 		if j.isDisabled() { // it cannot be copied, and no user misses it in a failover
 			continue

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// An administrator decides about two things. Doubts are messages that have vanished from the active server, and that the passive
-// one keeps aside (aside.go). A stopped mailbox has worse damage, so the service no longer copies it (sync.go).
+// An administrator decides about two things. Quarantined messages have vanished from the active server, and the passive
+// one keeps them (quarantine.go). A stopped mailbox has worse damage, so the service no longer copies it (sync.go).
 //
 // The command creates a file with a request (command.go), and the service adds a file with the answer. So only one process
 // changes mailboxes.
@@ -18,7 +18,7 @@ const requestSuffix, answerSuffix = ".request", ".answer"
 type request int
 
 const (
-	recoverMissing  request = iota // copy the doubts, and all that only the passive side of a stopped mailbox has, to the active server
+	recoverMissing  request = iota // return quarantined mail, and all that only the passive side of a stopped mailbox has
 	recoverAccepted                // copy the mail to the active server whose loss was accepted
 	acceptLoss                     // the active server is right
 	listMissing
@@ -39,13 +39,13 @@ func loadRequest(files fileStore, user string) pendingRequest {
 // answer is the result of a request.
 type answer struct {
 	ID       string
-	Count    int            // of the messages that it concerns
-	Messages []AsideMessage // only for listMissing
+	Count    int              // of the messages that it concerns
+	Messages []MissingMessage // only for listMissing
 	Failure  string
 }
 
-// AsideMessage is a message that the user does not have.
-type AsideMessage struct {
+// MissingMessage is a message that the user does not have.
+type MissingMessage struct {
 	Folder     string // to which it would return
 	Received   time.Time
 	From       string
@@ -54,7 +54,9 @@ type AsideMessage struct {
 }
 
 // awaitsDecision reports whether a request can have any effect.
-func (r *checkpoint) awaitsDecision() bool { return r.isSuspended() || r.Doubts > 0 || r.Accepted > 0 }
+func (r *checkpoint) awaitsDecision() bool {
+	return r.isSuspended() || r.Quarantined > 0 || r.Accepted > 0
+}
 
 // findRequest returns the request that has no answer yet, and reports whether there is one.
 func (a *account) findRequest() (pendingRequest, bool) {
@@ -102,7 +104,7 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	case recoverMissing:
 		result.Count, err = a.recoverMail(ctx)
 	case recoverAccepted:
-		result.Count, err = a.restoreAside(ctx, acceptedPrefix)
+		result.Count, err = a.restoreQuarantined(ctx, acceptedPrefix)
 	case acceptLoss:
 		result.Count, err = a.acceptLoss(ctx)
 	case listMissing:
@@ -132,9 +134,9 @@ func (a *account) storeAnswer(ctx context.Context, result answer, err error) err
 	return errors.Join(err, store(a.pair.files, nameFile(a.user, answerSuffix), result))
 }
 
-// recoverMail gives the user all mail that is in doubt, or that only the passive side of a stopped mailbox has.
+// recoverMail gives the user all mail that is quarantined, or that only the passive side of a stopped mailbox has.
 func (a *account) recoverMail(ctx context.Context) (int, error) {
-	restored, err := a.restoreAside(ctx, doubtPrefix)
+	restored, err := a.restoreQuarantined(ctx, quarantinePrefix)
 	if err != nil || !a.isSuspended() {
 		return restored, err
 	}
@@ -148,23 +150,23 @@ func (a *account) recoverMail(ctx context.Context) (int, error) {
 
 // acceptLoss lets the mail expire that recoverMail would give to the user.
 func (a *account) acceptLoss(ctx context.Context) (int, error) {
-	doubts, err := a.fetchAside(ctx, doubtPrefix)
+	quarantined, err := a.fetchQuarantined(ctx, quarantinePrefix)
 	if err == nil {
-		err = a.keepAside(ctx, "move", acceptedPrefix, doubts)
+		err = a.hideMessages(ctx, "move", acceptedPrefix, quarantined)
 	}
 	if err != nil || !a.isSuspended() {
-		return len(doubts), err
+		return len(quarantined), err
 	}
 
 	// Copies leave the passive mailbox as it is, so that the administrator can still recover it after a failure.
 	missing, f, err := a.findMissing(ctx)
 	if err == nil {
-		err = a.keepAside(ctx, "copy", acceptedPrefix, missing)
+		err = a.hideMessages(ctx, "copy", acceptedPrefix, missing)
 	}
 	if err == nil {
 		err = a.endStop(ctx, f)
 	}
-	return len(doubts) + len(missing), err
+	return len(quarantined) + len(missing), err
 }
 
 // endStop archives the passive mailbox. That must follow the last comparison at once, because the checkpoint is from before the
@@ -177,19 +179,19 @@ func (a *account) endStop(ctx context.Context, f folders) error {
 }
 
 // listMissing describes the mail that the other requests concern.
-func (a *account) listMissing(ctx context.Context) (list []AsideMessage, err error) {
-	doubts, doubtsErr := a.fetchAside(ctx, doubtPrefix)
-	accepted, acceptedErr := a.fetchAside(ctx, acceptedPrefix)
+func (a *account) listMissing(ctx context.Context) (list []MissingMessage, err error) {
+	quarantined, quarantineErr := a.fetchQuarantined(ctx, quarantinePrefix)
+	accepted, acceptedErr := a.fetchQuarantined(ctx, acceptedPrefix)
 	f, err := a.readFolders(ctx)
 	var missing copies
 	if a.isSuspended() {
 		missing, f, err = a.findMissing(ctx)
 	}
-	if err := errors.Join(doubtsErr, acceptedErr, err); err != nil {
+	if err := errors.Join(quarantineErr, acceptedErr, err); err != nil {
 		return nil, err
 	}
 
-	list, err = a.describeMessages(ctx, slices.Concat(missing, doubts), f)
+	list, err = a.describeMessages(ctx, slices.Concat(missing, quarantined), f)
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +203,7 @@ func (a *account) listMissing(ctx context.Context) (list []AsideMessage, err err
 	return list, err
 }
 
-func (a *account) describeMessages(ctx context.Context, messages copies, now folders) (list []AsideMessage, err error) {
+func (a *account) describeMessages(ctx context.Context, messages copies, now folders) (list []MissingMessage, err error) {
 	type row struct {
 		Received number `json:"date.received.unixtime"`
 		From     string `json:"hdr.from"`
@@ -216,7 +218,7 @@ func (a *account) describeMessages(ctx context.Context, messages copies, now fol
 			}
 			for _, r := range rows {
 				received := time.Unix(int64(r.Received), 0)
-				list = append(list, AsideMessage{Folder: target, Received: received, From: r.From, Subject: r.Subject})
+				list = append(list, MissingMessage{Folder: target, Received: received, From: r.From, Subject: r.Subject})
 			}
 		}
 	}

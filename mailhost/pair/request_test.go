@@ -40,7 +40,7 @@ func TestUnreadableRequestRecoversNothing(t *testing.T) {
 func TestCommandTakesOnlyTheAnswerToItsOwnRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRemovalSite(t)
-		s.storeCheckpoint("kim", func(r *checkpoint) { r.Doubts = 1 })
+		s.storeCheckpoint("kim", func(r *checkpoint) { r.Quarantined = 1 })
 		control := Control{files: s.files.(stateDir)}
 
 		accepted := make(chan error, 1)
@@ -66,7 +66,7 @@ func TestRequestAboutADisabledAccountGetsAnAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRemovalSite(t)
 		s.missing = nil
-		s.storeCheckpoint("kim", func(r *checkpoint) { r.Doubts = 1 })
+		s.storeCheckpoint("kim", func(r *checkpoint) { r.Quarantined = 1 })
 		s.mustStore(nameFile("kim", requestSuffix), pendingRequest{ID: "first", Wanted: listMissing})
 
 		s.play(time.Minute)

@@ -16,7 +16,7 @@ import (
 // This file makes the passive mailbox of one user equal to the active one. The first of these rules that applies decides:
 //
 //  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one. If it only lacks a few messages,
-//     keep them aside on the passive server (aside.go), and continue with rule 4.
+//     quarantine them on the passive server (quarantine.go), and continue with rule 4.
 //  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
 //  3. The passive mailbox is damaged: archive it, and fill it again (refill.go).
 //  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
@@ -222,7 +222,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 
 // noteHidden records the counters of the hidden folders. f is the status of the user's folders.
 func (a *account) noteHidden(f folders) {
-	a.Doubts, a.Accepted = a.hidden.countAside(doubtPrefix), a.hidden.countAside(acceptedPrefix)
+	a.Quarantined, a.Accepted = a.hidden.countQuarantined(quarantinePrefix), a.hidden.countQuarantined(acceptedPrefix)
 
 	// If no message has left the folders of a server, its new tombstones in RemovedFolder prove nothing. A backup has left them.
 	for _, s := range bothSides {
@@ -252,17 +252,17 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		a.markDamage(SetBack)
 	}
 
-	// A few lost messages of the active server are only a small doubt, and the copying can go on. Any other damage means that more
+	// A few lost messages of the active server are only quarantined, and the copying can go on. Any other damage means that more
 	// is wrong than a few files, and so does a stop that has not ended.
 	lost := found.lost[active]
 	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.isSuspended()
-	isSmallDoubt := isOnlyDamage && !a.isMassLoss(len(lost))
+	isSmallLoss := isOnlyDamage && !a.isMassLoss(len(lost))
 	hasRaisedUIDs := isUsed && marker.block > 0
 
 	a.noteCompared(active, len(lost) > 0 && number(len(lost)) >= f[passive].countShown())
 
 	switch {
-	case len(lost) > 0 && !isSmallDoubt:
+	case len(lost) > 0 && !isSmallLoss:
 		// A push would repeat the loss on the passive server, which has the last copies.
 		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(lost)))
 	case found.isSetBack[active] && f[passive].countMessages() > 0:
@@ -281,9 +281,9 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		return f, a.scheduleRefill(SetBack)
 	}
 
-	// Nothing stops the mailbox. Keep the lost mail aside before a run can remove it from the passive server too.
+	// Nothing stops the mailbox. Quarantine the lost mail before a run can remove it from the passive server too.
 	if len(lost) > 0 {
-		if err := a.keepDoubts(ctx, lost); err != nil {
+		if err := a.quarantine(ctx, lost); err != nil {
 			return f, err
 		}
 	}

@@ -59,7 +59,7 @@ func (r Result) hasStop() bool {
 	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return errors.As(f.Err, new(stoppedError)) })
 }
 
-func TestSmallDoubtIsKeptAsideWhileTheCopyingGoesOn(t *testing.T) {
+func TestSmallLossIsQuarantinedWhileTheCopyingGoesOn(t *testing.T) {
 	testFilledPair(t, 40, func(p filledPair) {
 		p.loseFiles(2)
 		p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
@@ -67,7 +67,7 @@ func TestSmallDoubtIsKeptAsideWhileTheCopyingGoesOn(t *testing.T) {
 		if r := p.runRounds(); len(r.Failed) > 0 {
 			p.t.Errorf("the mailbox fails: %v", r.Failed)
 		}
-		p.expect(peer, doubtPrefix+"*", 2)
+		p.expect(peer, quarantinePrefix+"*", 2)
 		p.expect(peer, "Sent", 1)
 	})
 }
@@ -90,7 +90,7 @@ func TestMassLossStopsTheMailbox(t *testing.T) {
 				}
 			}
 
-			kept := slices.Concat(p.listFolders(peer, "Work"), p.listFolders(peer, doubtPrefix+"*"))
+			kept := slices.Concat(p.listFolders(peer, "Work"), p.listFolders(peer, quarantinePrefix+"*"))
 			if len(kept) != c.letters {
 				p.t.Errorf("%s: the passive server has %d of %d messages", name, len(kept), c.letters)
 			}
@@ -109,18 +109,18 @@ func TestEmptyVolumeStopsEvenASmallMailbox(t *testing.T) {
 	})
 }
 
-func TestDoubtsNeverExpire(t *testing.T) {
+func TestQuarantineNeverExpires(t *testing.T) {
 	testFilledPair(t, 40, func(p filledPair) {
 		p.loseFiles(2)
 		p.runRounds()
 
 		time.Sleep(400 * 24 * time.Hour)
 		p.runRounds()
-		p.expect(peer, doubtPrefix+"*", 2)
+		p.expect(peer, quarantinePrefix+"*", 2)
 	})
 }
 
-func TestRecoveryReturnsDoubtsAndEndsAStop(t *testing.T) {
+func TestRecoveryReturnsQuarantinedMailAndEndsAStop(t *testing.T) {
 	testFilledPair(t, 40, func(p filledPair) {
 		p.loseFiles(2)
 		p.runRounds()
@@ -132,11 +132,11 @@ func TestRecoveryReturnsDoubtsAndEndsAStop(t *testing.T) {
 		}
 		p.expect(local, "Work", 40)
 		p.expect(peer, "Work", 40)
-		p.expect(peer, doubtPrefix+"*", 0)
+		p.expect(peer, quarantinePrefix+"*", 0)
 	})
 }
 
-func TestDoubtsAreRecoveredAfterAFailover(t *testing.T) {
+func TestQuarantinedMailIsRecoveredAfterAFailover(t *testing.T) {
 	testFilledPair(t, 5, func(p filledPair) {
 		p.loseFiles(2)
 		p.runRounds()
@@ -149,7 +149,7 @@ func TestDoubtsAreRecoveredAfterAFailover(t *testing.T) {
 	})
 }
 
-func TestDoubtReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
+func TestQuarantinedMailReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
 	testFilledPair(t, 5, func(p filledPair) {
 		p.loseFiles(1)
 		p.runRounds()
@@ -210,7 +210,7 @@ func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
 			if r := p.runRounds(); len(r.Failed) > 0 {
 				p.t.Errorf("step %d: the mailbox fails: %v", step, r.Failed)
 			}
-			p.expect(peer, doubtPrefix+"*", 0)
+			p.expect(peer, quarantinePrefix+"*", 0)
 		})
 	}
 }

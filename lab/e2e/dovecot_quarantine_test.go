@@ -17,9 +17,9 @@ import (
 
 // These tests let the active server lose mail, and use the commands with which an administrator decides about it.
 
-const doubtWarning = "the passive one keeps them aside"
+const quarantineWarning = "the passive one quarantines them"
 
-func TestDovecotSyncKeepsASmallLossAsideAndGoesOn(t *testing.T) {
+func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"maildir", "mdbox"} {
 		t.Run(format, func(t *testing.T) {
@@ -38,17 +38,17 @@ func TestDovecotSyncKeepsASmallLossAsideAndGoesOn(t *testing.T) {
 			a.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE")
 			a.loseFile("ann", "(1|4)")
 			a.doveadm("", "force-resync", "-u", "ann", "INBOX") // otherwise mdbox can hide the loss for a day
-			a.expectDoubt(b)
+			a.expectSmallLoss(b)
 
 			a.save("INBOX", 5, firstDelivery, body)
 			a.imap("RENAME Work Done")
 			a.mustSync(b)
 			b.expectVisible("2 INBOX", "5 INBOX")
-			a.expectAside("ann goes on 2 0")
+			a.expectQuarantine("ann goes on 2 0")
 
 			service := a.startService(a.syncCommand(b))
-			listed := a.followGuide("aside")
-			for _, line := range []string{`in doubt +"INBOX" .* "1"`, `in doubt +"Done" .* "4"`} {
+			listed := a.followGuide("quarantine")
+			for _, line := range []string{`quarantined +"INBOX" .* "1"`, `quarantined +"Done" .* "4"`} {
 				if !regexp.MustCompile(line).MatchString(listed) {
 					t.Errorf("the list lacks %s:\n%s", line, listed)
 				}
@@ -60,7 +60,7 @@ func TestDovecotSyncKeepsASmallLossAsideAndGoesOn(t *testing.T) {
 			for _, d := range []syncPeer{a, b} {
 				d.expectVisible("1 INBOX", "2 INBOX", `4 Done \Flagged`, "5 INBOX")
 			}
-			a.expectAside()
+			a.expectQuarantine()
 		})
 	}
 }
@@ -78,23 +78,23 @@ func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
 			for _, subjects := range []string{"1[0-4]", "1[5-9]"} {
 				a.loseFile("ann", subjects)
 				a.imap("SELECT INBOX")
-				a.expectDoubt(b)
+				a.expectSmallLoss(b)
 			}
 			a.loseFile("ann", "2[0-4]")
 			a.imap("SELECT INBOX")
 			a.expectStop(b)
-			a.expectAside("ann stopped 10 0")
+			a.expectQuarantine("ann stopped 10 0")
 			b.expectVisible(all[10:]...)
 
 			service := a.startService(a.syncCommand(b))
-			want, wantAside := all, []string(nil)
+			want, wantQuarantine := all, []string(nil)
 			if decision == "accept" {
 				if out, err := a.decide("accept", "ann"); err == nil || !strings.Contains(out, "lacks 15 messages") {
 					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
 				}
-				a.expectAside("ann stopped 10 0")
+				a.expectQuarantine("ann stopped 10 0")
 				a.followGuide("accept")
-				want, wantAside = all[15:], []string{"ann goes on 0 15"}
+				want, wantQuarantine = all[15:], []string{"ann goes on 0 15"}
 			} else {
 				a.mustDecide("recover", "ann")
 			}
@@ -103,7 +103,7 @@ func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
 			a.mustSync(b)
 			a.expectVisible(want...)
 			b.expectVisible(want...)
-			a.expectAside(wantAside...)
+			a.expectQuarantine(wantQuarantine...)
 		})
 	}
 }
@@ -218,8 +218,8 @@ func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
 	}
 }
 
-// More mail is in doubt than the quota allows, and it stays for longer than all other hidden mail.
-func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
+// More mail is quarantined than the quota allows, and it stays for longer than all other hidden mail.
+func TestDovecotSyncKeepsQuarantinedMailUntilThirtyDaysAfterADecision(t *testing.T) {
 	t.Parallel()
 	a, b := startPairWithQuota(t)
 	body := "\n" + strings.Repeat("30 kB of text\n", 2000)
@@ -230,18 +230,18 @@ func TestDovecotSyncKeepsMailAsideUntilThirtyDaysAfterADecision(t *testing.T) {
 		a.mustSync(b)
 		a.loseFile("ann", "[1-6]")
 		a.imap("SELECT INBOX")
-		a.expectDoubt(b)
+		a.expectSmallLoss(b)
 		a.doveadm("", "quota", "recalc", "-u", "ann")
 	}
 	a.syncAfterDays(b, 400)
-	a.expectAside("ann goes on 6 0")
+	a.expectQuarantine("ann goes on 6 0")
 
 	a.decideWithService(b, "accept", "--consent", "ann", "ann")
 	a.syncAfterDays(b, 29)
-	a.expectAside("ann goes on 0 6")
+	a.expectQuarantine("ann goes on 0 6")
 
 	a.syncAfterDays(b, 31)
-	a.expectAside()
+	a.expectQuarantine()
 	if kept := b.readTable("fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/*"); len(kept) > 0 {
 		t.Errorf("the passive server still has %q", kept)
 	}
@@ -262,11 +262,11 @@ func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 
 	a.decideWithService(b, "recover", "--accepted", "ann")
 	b.expectVisible("0 INBOX", "1 Work", "2 INBOX")
-	a.expectAside()
+	a.expectQuarantine()
 }
 
 // A refill renames the Maildir of the passive server, and deletes it after a week. Here that is the home, with the hidden folders.
-func TestDovecotSyncKeepsMailAsideOverARefillOfTheHome(t *testing.T) {
+func TestDovecotSyncKeepsQuarantinedMailOverARefillOfTheHome(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{settings: byVersion("mail_location = maildir:~/\n", "mail_path = ~/\n")})
 	for n := 1; n <= 3; n++ {
@@ -276,7 +276,7 @@ func TestDovecotSyncKeepsMailAsideOverARefillOfTheHome(t *testing.T) {
 	const lose = `rm $(grep -rlx "Subject: $1" "$0/new" "$0/cur")`
 	runCommand(t, "sh", "-c", lose, a.home("ann"), "1")
 	a.imap("SELECT INBOX")
-	a.expectDoubt(b)
+	a.expectSmallLoss(b)
 
 	runCommand(t, "sh", "-c", lose, b.home("ann"), "2")
 	b.doveadm("", "force-resync", "-u", "ann", "INBOX")
@@ -291,8 +291,8 @@ func TestDovecotSyncKeepsMailAsideOverARefillOfTheHome(t *testing.T) {
 	b.expectVisible("1 INBOX", "2 INBOX", "3 INBOX")
 }
 
-// The server that keeps the mail aside is the active one when the administrator decides.
-func TestDovecotSyncRecoversMailAsideAfterAFailover(t *testing.T) {
+// The server that has the quarantined mail is the active one when the administrator decides.
+func TestDovecotSyncRecoversQuarantinedMailAfterAFailover(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
 	a, user := syncPeer{p.servers[0]}, p.users[0]
@@ -304,7 +304,7 @@ func TestDovecotSyncRecoversMailAsideAfterAFailover(t *testing.T) {
 
 	a.loseFile(user, fmt.Sprintf("letter #%d", number))
 	a.runIMAP(user, "SELECT Filed")
-	p.awaitReport("DB2", "b") // a doubt does not hold the report back
+	p.awaitReport("DB2", "b") // a quarantine does not hold the report back
 	p.eventually("the status names the mailbox", func() error {
 		if out, _ := p.Ask(p.ctx, p.Members[0], "status"); !strings.Contains(out, user) { // its exit code depends on the health
 			return fmt.Errorf("%w: %s", errNotYet, out)
@@ -338,12 +338,12 @@ func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
 		t.Errorf("want no warning, got %v:\n%s", err, out)
 	}
 	b.expectVisible("10 INBOX", "11 INBOX")
-	a.expectAside()
+	a.expectQuarantine()
 
 	a.loseFile("ann", "10")
 	a.imap("SELECT INBOX")
-	a.expectDoubt(b)
-	a.expectAside("ann goes on 1 0")
+	a.expectSmallLoss(b)
+	a.expectQuarantine("ann goes on 1 0")
 }
 
 // appendMany stores messages with rising numbers in INBOX, and returns them as listVisible does.
@@ -359,10 +359,10 @@ func (d syncPeer) appendMany(first, count int) (visible []string) {
 	return visible
 }
 
-// expectDoubt runs a round, which must warn of a small loss, and succeed.
-func (d syncPeer) expectDoubt(peer syncPeer) {
+// expectSmallLoss runs a round, which must warn of a small loss, and succeed.
+func (d syncPeer) expectSmallLoss(peer syncPeer) {
 	d.t.Helper()
-	if out, err := d.sync(peer, ""); err != nil || !strings.Contains(out, doubtWarning) {
+	if out, err := d.sync(peer, ""); err != nil || !strings.Contains(out, quarantineWarning) {
 		d.t.Fatalf("want a warning, got %v:\n%s", err, out)
 	}
 }
@@ -415,20 +415,20 @@ func (d syncPeer) decideWithService(peer syncPeer, command string, args ...strin
 	d.mustSync(peer)
 }
 
-// listAside returns the rows of "mailraft dovecot aside", with single spaces.
-func (d syncPeer) listAside() (rows []string) {
+// listQuarantine returns the rows of "mailraft dovecot quarantine", with single spaces.
+func (d syncPeer) listQuarantine() (rows []string) {
 	d.t.Helper()
-	_, table, _ := strings.Cut(d.mustDecide("aside"), "\n")
+	_, table, _ := strings.Cut(d.mustDecide("quarantine"), "\n")
 	for line := range strings.Lines(table) {
 		rows = append(rows, strings.Join(strings.Fields(line), " "))
 	}
 	return rows
 }
 
-func (d syncPeer) expectAside(want ...string) {
+func (d syncPeer) expectQuarantine(want ...string) {
 	d.t.Helper()
-	if got := d.listAside(); !slices.Equal(got, want) {
-		d.t.Errorf("dovecot aside lists %q, want %q", got, want)
+	if got := d.listQuarantine(); !slices.Equal(got, want) {
+		d.t.Errorf("dovecot quarantine lists %q, want %q", got, want)
 	}
 }
 

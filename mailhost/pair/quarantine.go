@@ -8,52 +8,52 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// A message is in doubt if it has left the active server without a tombstone. Its file may be lost, or a script may have deleted it
-// on purpose. Only a person can know which. So the passive server keeps its copy aside, and the copying goes on. A wrong guess
+// A message can leave the active server without a tombstone. Its file may be lost, or a script may have deleted it
+// on purpose. Only a person can know which. So the passive server quarantines its copy, and the copying goes on. A wrong guess
 // then costs one warning. If many messages are missing, the mailbox stops instead: nothing is copied until an administrator decides.
 //
-// Mail is kept aside in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
+// Mail is quarantined in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
 // name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a checkpoint, and returns to
 // the right folder also after the user has renamed that.
 
 const (
-	doubtPrefix    = dovecot.RemovedPrefix + "doubt-"    // neither expires nor is trimmed
-	acceptedPrefix = dovecot.RemovedPrefix + "accepted-" // an administrator has accepted the loss; it expires after acceptedTime
+	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // neither expires nor is trimmed
+	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // an administrator has accepted the loss; it expires after acceptedTime
 
 	// unknownOrigin takes the place of the GUID if nothing shows the folder. Such mail returns to INBOX.
 	unknownOrigin = "unknown"
 )
 
-// A mass loss has more than doubtsMax messages, or more than doubtsMin that were most of the mailbox.
-const doubtsMin, doubtsMax = 10, 100
+// A mass loss has more than quarantineMax messages, or more than quarantineMin that were most of the mailbox.
+const quarantineMin, quarantineMax = 10, 100
 
-// isMassLoss reports whether too many messages are missing for a small doubt. The earlier doubts count too, because a
+// isMassLoss reports whether too many messages are missing to quarantine them. Earlier losses count too, because a
 // failing disk or a slow "rm -r" spreads its damage over many rounds.
 func (a *account) isMassLoss(lost int) bool {
-	// a.Folders is the status at the last push, which no longer includes the a.Doubts messages that are aside already.
-	had := int(a.Folders[a.active].countShown()) + a.Doubts
-	missing := a.Doubts + lost
-	isMost := missing > doubtsMin && missing > had/2
-	return missing > doubtsMax || isMost
+	// a.Folders is the status at the last push, which no longer includes the messages that are quarantined already.
+	had := int(a.Folders[a.active].countShown()) + a.Quarantined
+	missing := a.Quarantined + lost
+	isMost := missing > quarantineMin && missing > had/2
+	return missing > quarantineMax || isMost
 }
 
-// keepDoubts moves messages of the passive server aside, so that the next push cannot remove them.
-func (a *account) keepDoubts(ctx context.Context, lost copies) error {
+// quarantine hides messages of the passive server, so that the next push cannot remove them.
+func (a *account) quarantine(ctx context.Context, lost copies) error {
 	if err := a.confirmRoles(ctx); err != nil {
 		return err
 	}
 
-	a.pair.Logger.Warn("messages have vanished on the active server; the passive one keeps them aside",
+	a.pair.Logger.Warn("messages have vanished on the active server; the passive one quarantines them",
 		"mailbox", a.user, "messages", len(lost))
-	if err := a.keepAside(ctx, "move", doubtPrefix, lost); err != nil {
+	if err := a.hideMessages(ctx, "move", quarantinePrefix, lost); err != nil {
 		return err
 	}
-	a.Doubts += len(lost)
+	a.Quarantined += len(lost)
 	return nil
 }
 
-// keepAside runs "move" or "copy" for messages, into the hidden folders with a prefix on their own server.
-func (a *account) keepAside(ctx context.Context, command, prefix string, messages copies) error {
+// hideMessages runs "move" or "copy" for messages, into the hidden folders with a prefix on their own server.
+func (a *account) hideMessages(ctx context.Context, command, prefix string, messages copies) error {
 	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
 	for origin, some := range messages.sortInto(message.findOrigin) {
 		if err := a.transfer(ctx, options+command, prefix+origin, buildQueries(some)...); err != nil {
@@ -65,8 +65,8 @@ func (a *account) keepAside(ctx context.Context, command, prefix string, message
 
 // findOrigin returns the GUID of the user's folder to which a message belongs, or unknownOrigin.
 func (m message) findOrigin() string {
-	for _, prefix := range []string{doubtPrefix, acceptedPrefix} {
-		if origin, isAside := strings.CutPrefix(m.Folder, prefix); isAside {
+	for _, prefix := range []string{quarantinePrefix, acceptedPrefix} {
+		if origin, isQuarantined := strings.CutPrefix(m.Folder, prefix); isQuarantined {
 			return origin
 		}
 	}
@@ -98,8 +98,8 @@ func (a *account) nameOrigin(m message, now folders) string {
 	return "INBOX"
 }
 
-// countAside returns the number of messages that both servers have in the hidden folders with a prefix.
-func (hidden folders) countAside(prefix string) (count int) {
+// countQuarantined returns the number of messages that both servers have in the hidden folders with a prefix.
+func (hidden folders) countQuarantined(prefix string) (count int) {
 	for _, ofSide := range hidden {
 		for name, f := range ofSide {
 			if strings.HasPrefix(name, prefix) {
@@ -110,15 +110,15 @@ func (hidden folders) countAside(prefix string) (count int) {
 	return count
 }
 
-// fetchAside lists the hidden folders with a prefix. It asks both servers, because they may have changed their roles.
-func (a *account) fetchAside(ctx context.Context, prefix string) (copies, error) {
+// fetchQuarantined lists the hidden folders with a prefix. It asks both servers, because they may have changed their roles.
+func (a *account) fetchQuarantined(ctx context.Context, prefix string) (copies, error) {
 	return a.fetchFolders(ctx, bothSides, messageFields, prefix+"*")
 }
 
-// restoreAside returns the mail of the hidden folders with a prefix to the user, and returns the number of messages.
+// restoreQuarantined returns the mail of the hidden folders with a prefix to the user, and returns the number of messages.
 // It can be repeated after a failure, because it skips the messages that the user has already.
-func (a *account) restoreAside(ctx context.Context, prefix string) (count int, err error) {
-	kept, err := a.fetchAside(ctx, prefix)
+func (a *account) restoreQuarantined(ctx context.Context, prefix string) (count int, err error) {
+	kept, err := a.fetchQuarantined(ctx, prefix)
 	if err != nil || len(kept) == 0 {
 		return 0, err
 	}

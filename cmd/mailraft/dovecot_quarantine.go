@@ -17,24 +17,24 @@ import (
 
 // These commands decide about mail that has vanished on the active server of a pair, and that the other server still has.
 
-func dovecotAsideCommand() *cli.Command {
-	help := "list the mailboxes that are stopped or have mail aside, or the messages of one\n" +
+func dovecotQuarantineCommand() *cli.Command {
+	help := "list the mailboxes that are stopped or have quarantined mail, or the messages of one\n" +
 		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
 		"It also lists the mailboxes of removed users. Run it on the host of the service.\n\n" +
-		example("mailraft dovecot aside anna@example.org")
-	return newCommand("aside [USER]", help, controlService(func(c *cli.Context, service pair.Control) error {
+		example("mailraft dovecot quarantine anna@example.org")
+	return newCommand("quarantine [USER]", help, controlService(func(c *cli.Context, service pair.Control) error {
 		switch c.NArg() {
 		case 0:
-			return errors.Join(printAsideMailboxes(c, service), printRemovedMailboxes(c, service))
+			return errors.Join(printAffectedMailboxes(c, service), printRemovedMailboxes(c, service))
 		case 1:
-			return printAsideMessages(c, service, c.Args().First())
+			return printMissingMessages(c, service, c.Args().First())
 		}
 		return usageError("name at most one user")
 	}), dovecotConfigFlag)
 }
 
 func dovecotRecoverCommand() *cli.Command {
-	help := "give users the mail that was kept aside, or that only the passive server has\n" +
+	help := "give users the mail that was quarantined, or that only the passive server has\n" +
 		`Run it on the host of the service, for the mailboxes that "mailraft status" names. ` +
 		"The messages return to their folders, and a stopped mailbox is copied again. It deletes no mail.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
@@ -75,24 +75,24 @@ func printWaiting(c *cli.Context) {
 	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", mailhost.SyncService)
 }
 
-func printAsideMailboxes(c *cli.Context, service pair.Control) error {
+func printAffectedMailboxes(c *cli.Context, service pair.Control) error {
 	mailboxes, err := service.ListMailboxes()
 	if err != nil {
 		return err
 	}
 	if len(mailboxes) == 0 {
-		fmt.Fprintln(c.App.Writer, "No mailbox is stopped or has mail aside.")
+		fmt.Fprintln(c.App.Writer, "No mailbox is stopped or has quarantined mail.")
 		return nil
 	}
 
 	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "MAILBOX\tCOPYING\tIN DOUBT\tACCEPTED")
+	fmt.Fprintln(table, "MAILBOX\tCOPYING\tQUARANTINED\tACCEPTED")
 	for _, m := range mailboxes {
 		copying := "goes on"
 		if m.IsStopped {
 			copying = "stopped"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, copying, m.Doubts, m.Accepted)
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, copying, m.Quarantined, m.Accepted)
 	}
 	return table.Flush()
 }
@@ -111,7 +111,7 @@ func printRemovedMailboxes(c *cli.Context, service pair.Control) error {
 	return table.Flush()
 }
 
-func printAsideMessages(c *cli.Context, service pair.Control, user string) error {
+func printMissingMessages(c *cli.Context, service pair.Control, user string) error {
 	printWaiting(c)
 	messages, err := service.ListMessages(c.Context, user)
 	if err != nil {
@@ -121,7 +121,7 @@ func printAsideMessages(c *cli.Context, service pair.Control, user string) error
 	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "STATE\tFOLDER\tRECEIVED\tFROM\tSUBJECT")
 	for _, m := range messages {
-		state := "in doubt"
+		state := "quarantined"
 		if m.IsAccepted {
 			state = "accepted"
 		}
@@ -163,9 +163,9 @@ func acceptLoss(c *cli.Context, service pair.Control) error {
 		if err != nil {
 			return err
 		}
-		missing := slices.DeleteFunc(messages, func(m pair.AsideMessage) bool { return m.IsAccepted })
+		missing := slices.DeleteFunc(messages, func(m pair.MissingMessage) bool { return m.IsAccepted })
 		return fmt.Errorf("the mailbox %s on the active server lacks %d messages, which would be deleted after 30 days; to see them, run: %s; "+
-			"to accept their loss, run: %s", user, len(missing), mail.ShellCommand("mailraft dovecot aside", user),
+			"to accept their loss, run: %s", user, len(missing), mail.ShellCommand("mailraft dovecot quarantine", user),
 			mail.ShellCommand("mailraft dovecot accept --consent", user, user))
 	}
 
