@@ -86,8 +86,8 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	if !isKnownHealthy(c.v, d, order.Copy) {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
-	if d.ReplicationOf(order.Copy).Unfilled {
-		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
+	if d.ReplicationOf(order.Copy).Unseeded {
+		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not seeded yet, so users may not see their older mail there")
 	}
 	if order.Copy != d.Active && failover.MayBeEmpty(c.v.Tables, d, *d.Copy(order.Copy)) {
 		reply.Warnings = append(reply.Warnings, "the server of copy "+order.Copy+" may be empty, so users may miss their older mail")

@@ -105,13 +105,13 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	case p.isReady(d, c.Name):
 		p.activate(d, c)
 	default:
-		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet, or not filled; repeat the command later", d.Active, c.Name))
+		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet, or not seeded; repeat the command later", d.Active, c.Name))
 	}
 }
 
 // isReady reports whether a copy is healthy, and has the mail that is older than the Safety Net.
 func (p *hostPlan) isReady(d tables.Database, copy string) bool {
-	lacksMail := d.ReplicationOf(copy).Unfilled || failover.MayBeEmpty(p.v.Tables, d, *d.Copy(copy))
+	lacksMail := d.ReplicationOf(copy).Unseeded || failover.MayBeEmpty(p.v.Tables, d, *d.Copy(copy))
 	return isKnownHealthy(p.v, d, copy) && !lacksMail
 }
 

@@ -202,7 +202,7 @@ func TestDryRunOfAnActivationBeginsAtTheEarliestException(t *testing.T) {
 }
 
 func TestReportByHandCoversExceptionsOnlyIfItIsRepeated(t *testing.T) {
-	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Filled: true}: 0} {
+	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Seeded: true}: 0} {
 		b := admintest.New(t)
 		c := newClient(t, b)
 		addCopy(b, tables.Copy{Name: "b"})

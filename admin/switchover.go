@@ -74,7 +74,7 @@ func (c *call) prepareSwitchover(body any, isForced bool) error {
 // isWorking reports whether the service has just reported a round that can be expected to copy the last changes.
 func isWorking(r *tables.Replication, now mail.Time) bool {
 	hasFailedAsAWhole := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
-	return now.Sub(r.Reported) < forcedTime && !r.Unfilled && !hasFailedAsAWhole
+	return now.Sub(r.Reported) < forcedTime && !r.Unseeded && !hasFailedAsAWhole
 }
 
 // awaitLastRun waits for the report that answers a switchover. It returns why users would miss something on the new

@@ -124,7 +124,7 @@ func TestActivationDoesNotWaitForADeadServer(t *testing.T) {
 	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"})
 }
 
-func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasFilled(t *testing.T) {
+func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasSeeded(t *testing.T) {
 	b, c := newPair(t)
 	b.SetHealth("DB1", "a", false)
 	isAllowed := func(run api.RunState) bool {
@@ -139,10 +139,10 @@ func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasFilled(t *testing.T) {
 		t.Error("a copy that was set back keeps its time")
 	}
 	if isAllowed(api.RunState{Damage: api.Emptied}) || isAllowed(api.RunState{Damage: api.SetBack}) {
-		t.Error("an emptied copy can be activated before it is filled")
+		t.Error("an emptied copy can be activated before it is seeded")
 	}
-	if !isAllowed(api.RunState{Damage: api.SetBack, Filled: true}) {
-		t.Error("a filled copy cannot be activated")
+	if !isAllowed(api.RunState{Damage: api.SetBack, Seeded: true}) {
+		t.Error("a seeded copy cannot be activated")
 	}
 }
 

@@ -375,7 +375,7 @@ func (h *host) formatLMTP(s mailboxServer) string {
 	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
 }
 
-// reportEmpty keeps the boundary from activating a server by itself, until the synchronization has filled that server.
+// reportEmpty keeps the boundary from activating a server by itself, until the synchronization has seeded that server.
 func (h *host) reportEmpty(s mailboxServer) error {
 	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers[0].Copy, RunState: api.RunState{Damage: api.Emptied}}
 	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))

@@ -108,8 +108,8 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 	own, other := h.Servers[0], h.Database.FindCopy(h.Servers[1].Copy)
 
 	// The administrator repeats the command if the new server has joined, but has failed later.
-	isUnfilled := other.Replication != nil && other.Replication.Unfilled
-	hasJoined := hostOf(lost.Address) == addr && isUnfilled
+	isUnseeded := other.Replication != nil && other.Replication.Unseeded
+	hasJoined := hostOf(lost.Address) == addr && isUnseeded
 
 	var isRunning, isActive error
 	if lost.IsRunning() && !hasJoined {
@@ -181,7 +181,7 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	if err := h.runSystemctl("stop", SyncService); err != nil {
 		return err
 	}
-	if err := pair.ForgetFilling(h.setup.Layout); err != nil {
+	if err := pair.ForgetSeeding(h.setup.Layout); err != nil {
 		return err
 	}
 

@@ -41,7 +41,7 @@ type Copy struct {
 	Name       string
 	Addr       string
 	Suspended  bool // it is not activated automatically
-	Unfilled   bool // it is new or was emptied, so it is not activated automatically either
+	Unseeded   bool // it is new or was emptied, so it is not activated automatically either
 	MayBeEmpty bool // its server may be a new machine, or lacks its disk, which has the same effect
 	// The last Verdict, which is what a majority of the judges has found, as the state records it:
 	Judged        bool // there is a verdict; otherwise the next two fields mean nothing

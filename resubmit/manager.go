@@ -219,8 +219,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		case c.Name == d.Active, servesNobody && c.Name != d.Serving:
 		case c.Suspended:
 			obstacles = append(obstacles, c.Name+": automatic activation is suspended")
-		case c.Unfilled:
-			obstacles = append(obstacles, c.Name+": it is new or was emptied, and is not filled yet")
+		case c.Unseeded:
+			obstacles = append(obstacles, c.Name+": it is new or was emptied, and is not seeded yet")
 		case c.MayBeEmpty:
 			obstacles = append(obstacles, c.Name+": its server lacks a disk, or has not reported since it returned, and may be empty")
 		case !found.steady || !c.Healthy:

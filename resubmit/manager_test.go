@@ -55,10 +55,10 @@ var deadCopyTests = []failoverTest{
 		})
 		sleep(time.Minute)
 	}, "1m0s a>c", ""},
-	{"only an unfilled copy serves users", []Copy{{Name: "b", Unfilled: true}}, func(b *testBoundary) {
+	{"only an unseeded copy serves users", []Copy{{Name: "b", Unseeded: true}}, func(b *testBoundary) {
 		b.set(func(d *Database) { d.Serving = "b" })
 		sleep(time.Hour)
-	}, "", noOther + "b: it is new or was emptied, and is not filled yet"},
+	}, "", noOther + "b: it is new or was emptied, and is not seeded yet"},
 	{"the active copy gets another address", copies("b"), func(b *testBoundary) {
 		b.stop("a")
 		sleep(failoverAfter - 2*time.Second)

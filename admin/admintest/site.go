@@ -45,7 +45,7 @@ func (b *Boundary) ReportServer(copy string, r api.ServerReport) {
 	b.Must(command.KindServer, command.ServerReport{Database: "DB1", Copy: copy, Member: member, Report: r})
 }
 
-// ReportReplication reports a run that has filled the passive copy of a boundary from NewSite. c may have its failures.
+// ReportReplication reports a run that has seeded the passive copy of a boundary from NewSite. c may have its failures.
 func (b *Boundary) ReportReplication(c command.DatabaseChange) {
 	b.t.Helper()
 	v := b.View()

@@ -23,7 +23,7 @@ type Replication struct {
 	LossFrom mail.Time       `json:"loss_from,omitzero"`
 	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
-	Unfilled bool            `json:"unfilled,omitempty"` // it is new or was emptied, and is not activated automatically
+	Unseeded bool            `json:"unseeded,omitempty"` // it is new or was emptied, and is not activated automatically
 	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
 	// its server lacks the mail disk, or has not reported since it returned; it is not activated automatically
 	MayBeEmpty bool `json:"may_be_empty,omitempty"`

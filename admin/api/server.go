@@ -26,7 +26,7 @@ type Server struct {
 	Reported mail.Time `json:"reported,omitzero"` // time of its last report; missing if there was none
 	Silent   bool      `json:"silent,omitempty"`  // it has stopped reporting, so that its last report is left out
 	ServerReport
-	// how far the mailboxes of a passive server are behind; missing for the active server, and while it is not filled
+	// how far the mailboxes of a passive server are behind; missing for the active server, and while it is not seeded
 	Behind *mail.Duration `json:"behind,omitempty"`
 
 	Postfix Condition `json:"postfix"`

@@ -83,7 +83,7 @@ func judgeMailboxes(m moment, d *api.Database, s api.Server) api.Condition {
 	case s.Active:
 		return api.Condition{Value: markDot, Short: "users are here"}
 	case s.Behind == nil:
-		return api.Condition{Value: markWarn, Short: "not filled yet"}
+		return api.Condition{Value: markWarn, Short: "not seeded yet"}
 	}
 
 	behind := formatSpan(s.Behind.Std()) + " behind"

@@ -174,8 +174,8 @@ func (j *judgement) judgeCopies(d *api.Database) {
 func (j *judgement) judgeFailoverCost(d *api.Database, c api.DatabaseCopy) {
 	// Resends is set only if it is not known which mail the copy has, and the Safety Net has mail for the database.
 	wouldGetAllMail := c.Resends != nil
-	awaitsFirstFill := c.Replication != nil && c.Replication.Unfilled // it really lacks the mail, which judgeReplication reports
-	if !wouldGetAllMail || awaitsFirstFill || j.serverFaultStopsReplication(d) {
+	awaitsSeeding := c.Replication != nil && c.Replication.Unseeded // it really lacks the mail, which judgeReplication reports
+	if !wouldGetAllMail || awaitsSeeding || j.serverFaultStopsReplication(d) {
 		return
 	}
 

@@ -41,11 +41,11 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		})
 	}
 
-	// Mailboxes always wait while a new copy is filled for the first time, so that does not count as slow.
+	// Mailboxes always wait while a new copy is seeded, so that does not count as slow.
 	switch {
 	case isExplained:
-	case r.Unfilled:
-		j.reportUnfilledCopy(d, c)
+	case r.Unseeded:
+		j.reportUnseededCopy(d, c)
 	default:
 		j.judgeReplicationSpeed(d, c)
 	}
@@ -55,14 +55,14 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	}
 }
 
-// reportUnfilledCopy reports a new or emptied copy that has not got all mailboxes yet.
-func (j *judgement) reportUnfilledCopy(d *api.Database, c api.DatabaseCopy) {
+// reportUnseededCopy reports a new or emptied copy that has not got all mailboxes yet.
+func (j *judgement) reportUnseededCopy(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name)
+	key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not seeded yet", d.Name, c.Name)
 	j.add(problem{
 		key:      key,
 		text:     fmt.Sprintf("%s; mailboxes left: %d", key, r.Waiting+r.Failures),
-		headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not filled it yet.", d.Name, c.Name),
+		headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not seeded it yet.", d.Name, c.Name),
 		remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", replicationLog)},
 	})
 }

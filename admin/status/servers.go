@@ -377,7 +377,7 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 
 	// Suggest the other server only if it has the mailboxes, and is known to work.
 	canServe := func(srv *server) bool {
-		hasMailboxes := srv.Behind != nil // nil until the server is filled for the first time
+		hasMailboxes := srv.Behind != nil // nil until the server is seeded
 		works := !srv.Silent && !srv.stopsReplication()
 		return srv.isPassive() && hasMailboxes && works
 	}

@@ -118,7 +118,7 @@ func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables
 	}
 
 	// Behind stays nil for the active server, and for a passive server that has not got all mailboxes yet.
-	if replication := c.Replication; replication != nil && !replication.Unfilled {
+	if replication := c.Replication; replication != nil && !replication.Unseeded {
 		srv.Behind = &replication.Behind
 	}
 	return srv
@@ -262,7 +262,7 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 	case passive.Has(api.FindingUserList, api.FindingLookupSlow):
 		return "Dovecot" + on + " cannot list its users."
 	case passive.Behind == nil:
-		return "The mailboxes" + on + " are not filled yet."
+		return "The mailboxes" + on + " are not seeded yet."
 	case passive.copy.Replication.MayBeEmpty:
 		return passive.Name + " has not reported since its Dovecot returned, and may be a new, empty machine."
 	case s.Suspended != nil || passive.copy.Suspended != nil:
@@ -286,7 +286,7 @@ func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
 }
 
 // findFailoverWeakness returns a sentence about what some users may lack after a failover, or "". The caller has found no
-// obstacle, so the passive server is filled, and its Replication is not nil.
+// obstacle, so the passive server is seeded, and its Replication is not nil.
 func findFailoverWeakness(s *site, passive *server) string {
 	r := passive.copy.Replication
 	isCopyBehind := s.isSyncSilent || r.Stale

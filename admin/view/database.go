@@ -91,7 +91,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	now := v.Tables.Applied().Time
 	hold := v.Params().SafetyNetHoldTime
 	record := d.ReplicationOf(c.Name)
-	r := &api.Replication{Failures: record.Failures, Failed: record.Failed, Unfilled: record.Unfilled, Waiting: record.Waiting}
+	r := &api.Replication{Failures: record.Failures, Failed: record.Failed, Unseeded: record.Unseeded, Waiting: record.Waiting}
 	since := now               // the copy is behind since this time
 	limit := hold / staleShare // it is stale if it is further behind
 	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)

@@ -95,7 +95,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 			Name:          c.Name,
 			Addr:          c.Addr,
 			Suspended:     c.Suspended != nil,
-			Unfilled:      d.ReplicationOf(c.Name).Unfilled,
+			Unseeded:      d.ReplicationOf(c.Name).Unseeded,
 			MayBeEmpty:    failover.MayBeEmpty(v.Tables, d, c),
 			Judged:        judged,
 			Healthy:       record.Healthy,

@@ -149,7 +149,7 @@ func printServers(w screen, st api.Status) {
 			disk += ", " + formatSize(s.DiskFree) + " free"
 		}
 
-		role, behind := "passive", "not filled"
+		role, behind := "passive", "not seeded"
 		switch {
 		case s.Active:
 			role, behind = "active", "-"

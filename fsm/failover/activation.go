@@ -127,8 +127,8 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 			"no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
 	case d.Suspended != nil || d.Copy(c.Copy).Suspended != nil:
 		return mail.Replyf(450, "4.3.2", "automatic activation of copy %s of %s is suspended", c.Copy, d.Name)
-	case d.ReplicationOf(c.Copy).Unfilled:
-		return mail.Replyf(450, "4.3.2", "copy %s of %s is not filled yet", c.Copy, d.Name)
+	case d.ReplicationOf(c.Copy).Unseeded:
+		return mail.Replyf(450, "4.3.2", "copy %s of %s is not seeded yet", c.Copy, d.Name)
 	case MayBeEmpty(t.Tables, d, *d.Copy(c.Copy)):
 		return mail.Replyf(450, "4.3.2", "the server of copy %s of %s may be empty", c.Copy, d.Name)
 	case !t.HealthOf(d, c.Copy).Healthy:

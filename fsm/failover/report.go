@@ -147,8 +147,8 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	recordProgress(t, d) // so that the copy has a record
 	r := d.ReplicationOf(reported.Name)
 	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
-	isFilled := c.Run.Filled || reported.DataThrough != 0 && c.Exceptions == nil
-	r.Unfilled = c.Run.Damage == tables.Emptied || r.Unfilled && !isFilled
+	isSeeded := c.Run.Seeded || reported.DataThrough != 0 && c.Exceptions == nil
+	r.Unseeded = c.Run.Damage == tables.Emptied || r.Unseeded && !isSeeded
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
 	if c.Run.Prepares {
 		r.Partner = source
@@ -197,7 +197,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
-			r.Failures, r.Failed, r.Unfilled, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
+			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
 		}
 		records = append(records, r)
 	}

@@ -18,9 +18,9 @@ type Replication struct {
 	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // it names the first ones of these mailboxes
 	Progress []Progress      `cbor:"6,keyasint,omitempty"` // the last values of Copy.DataThrough, oldest first
 
-	// Unfilled means that the copy is new or was emptied, and that no run has filled it since. The Safety Net cannot
+	// Unseeded means that the copy is new or was emptied, and that no run has seeded it since. The Safety Net cannot
 	// make up for that, so the copy is not activated automatically.
-	Unfilled bool `cbor:"7,keyasint,omitempty"`
+	Unseeded bool `cbor:"7,keyasint,omitempty"`
 	// Partner is the source of the last report if the reporting program prepares switchovers, and otherwise empty.
 	Partner string `cbor:"8,keyasint,omitempty"`
 	// Switchover is the value of Database.Switchover that the last report has answered.
@@ -67,8 +67,8 @@ const (
 type RunState struct {
 	// any damage makes that time unknown, unless the report has exceptions; "emptied" also stops the automatic activation of the copy
 	Damage Damage `cbor:"1,keyasint,omitempty" json:"damage,omitempty"`
-	// the run has filled an emptied copy, except for single mailboxes; a report with a time and no exceptions says so too
-	Filled bool `cbor:"2,keyasint,omitempty" json:"filled,omitempty"`
+	// the run has seeded an emptied copy, except for single mailboxes; a report with a time and no exceptions says so too
+	Seeded bool `cbor:"2,keyasint,omitempty" json:"seeded,omitempty"`
 	// the reporting program prepares switchovers, so a planned activation waits for it
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
 	// the run has begun after the users' sessions were ended for the switchover with this deadline

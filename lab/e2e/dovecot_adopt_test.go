@@ -112,24 +112,24 @@ func TestDovecotCopyIsEmptyUntilTheListedUsersAreCopied(t *testing.T) {
 	members := startBoundary(t, slowTakeover)
 	members.cli("database", "add", "DB2", "--copy", "a=lmtp://"+a.lmtp, "--copy", "b=lmtp://"+b.lmtp)
 
-	isUnfilledAfterRound := func(list string) bool {
+	isUnseededAfterRound := func(list string) bool {
 		reports := []string{"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", members.Members[0].Socket}
 		out, _ := a.sync(b, `case " $* " in *" user * "*) `+list+`;; esac`, reports...)
 		t.Log(out)
-		return strings.Contains(members.cli("database", "show", "DB2", "-o", "json"), `"unfilled"`)
+		return strings.Contains(members.cli("database", "show", "DB2", "-o", "json"), `"unseeded"`)
 	}
 
-	if !isUnfilledAfterRound("exit 75") {
-		t.Error("the copy counts as filled without a list")
+	if !isUnseededAfterRound("exit 75") {
+		t.Error("the copy counts as seeded without a list")
 	}
-	if !isUnfilledAfterRound("echo disabled; exit") {
-		t.Error("the copy counts as filled, although Dovecot knows none of the listed users")
+	if !isUnseededAfterRound("echo disabled; exit") {
+		t.Error("the copy counts as seeded, although Dovecot knows none of the listed users")
 	}
-	if isUnfilledAfterRound("printf '%s\\n' ann disabled retired; exit") {
+	if isUnseededAfterRound("printf '%s\\n' ann disabled retired; exit") {
 		t.Error("the copy counts as empty, although only users are missing whom Dovecot denies")
 	}
-	if isUnfilledAfterRound("exit 75") {
-		t.Error("the filled copy counts as empty because the list has failed")
+	if isUnseededAfterRound("exit 75") {
+		t.Error("the seeded copy counts as empty because the list has failed")
 	}
 }
 

@@ -100,8 +100,8 @@ func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
 	s.disable(s.b, annAddress)
 	runCommand(t, "rm", "-r", s.a.home(annAddress), s.a.home(bobAddress), filepath.Join(s.a.dir, "run", "mailraft"))
 	s.service = s.a.startService(s.command)
-	s.eventually("the new server is filled, except for the account", func() error {
-		return errorUnless(isOnlyOnB() && !s.readCopy("DB2", "a").Replication.Unfilled)
+	s.eventually("the new server is seeded, except for the account", func() error {
+		return errorUnless(isOnlyOnB() && !s.readCopy("DB2", "a").Replication.Unseeded)
 	})
 	if status, _ := s.Ask(s.ctx, s.Members[0], "status"); !strings.Contains(status, "only copy b has") {
 		t.Errorf("the status does not count the mailbox:\n%s", status)
@@ -191,13 +191,13 @@ func startExceptionSiteWith(t *testing.T, site dovecotSite, flags ...string) *ex
 	roles := []string{"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", s.Members[0].Socket}
 	s.command = slices.Concat(s.a.syncCommand(s.b), roles, flags)
 	s.service = s.a.startService(s.command)
-	s.awaitReplication("the copy is filled", 0, hasOnlyTheAlias)
+	s.awaitReplication("the copy is seeded", 0, hasOnlyTheAlias)
 	return s
 }
 
 func hasOnlyTheAlias(r *api.Replication) bool {
 	isUser := func(m api.Exception) bool { return m.Mailbox != "at-alias.example" }
-	return r.Failures == 0 && !r.Unfilled && (r.Exceptions == nil || !slices.ContainsFunc(r.Exceptions.Named, isUser))
+	return r.Failures == 0 && !r.Unseeded && (r.Exceptions == nil || !slices.ContainsFunc(r.Exceptions.Named, isUser))
 }
 
 func errorUnless(isDone bool) error {

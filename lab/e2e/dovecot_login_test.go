@@ -152,7 +152,7 @@ func TestDovecotRunsRenewedScriptsWithoutAReload(t *testing.T) {
 	d.run("chmod", "a+r", d.dir+"/mailraft/private-bash")
 
 	if out := d.run(exe, "host", "renew", "--dovecot-config", d.config()); strings.Contains(out, "reloaded") {
-		t.Errorf("the renewal has ended the sessions of users:\n%s", out)
+		t.Errorf("the reseed has ended the sessions of users:\n%s", out)
 	}
 	d.imap("SELECT INBOX")
 	if mode := d.run("stat", "-c", "%a", d.dir+"/mailraft/private-bash"); mode != "711\n" {

@@ -265,8 +265,8 @@ func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 	a.expectQuarantine()
 }
 
-// A refill renames the Maildir of the passive server, and deletes it after a week. Here that is the home, with the hidden folders.
-func TestDovecotSyncKeepsQuarantinedMailOverARefillOfTheHome(t *testing.T) {
+// A reseed renames the Maildir of the passive server, and deletes it after a week. Here that is the home, with the hidden folders.
+func TestDovecotSyncKeepsQuarantinedMailOverAReseedOfTheHome(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{settings: byVersion("mail_location = maildir:~/\n", "mail_path = ~/\n")})
 	for n := 1; n <= 3; n++ {
@@ -283,7 +283,7 @@ func TestDovecotSyncKeepsQuarantinedMailOverARefillOfTheHome(t *testing.T) {
 	a.mustSync(b)
 	old, _ := filepath.Glob(b.home("ann") + ".mailraft-*")
 	if len(old) != 1 {
-		t.Fatalf("the refill has left %q, want one directory", old)
+		t.Fatalf("the reseed has left %q, want one directory", old)
 	}
 	os.RemoveAll(old[0])
 

@@ -499,7 +499,7 @@ func (p *randomPair) settle() (recovered int) {
 			recovered++
 			now = mail.At(time.Now())
 		}
-		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unfilled || c.Replication.Exceptions != nil {
+		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unseeded || c.Replication.Exceptions != nil {
 			return fmt.Errorf("%w: %+v", errNotYet, c.Replication)
 		}
 		return nil

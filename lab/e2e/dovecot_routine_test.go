@@ -16,7 +16,7 @@ import (
 var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")
 
 // Users and the jobs of administrators change mailboxes quickly while the service runs, and nothing fails. The service must
-// never stop or refill a mailbox, and may warn once at most. In the end, both servers must have the expected mail.
+// never stop or reseed a mailbox, and may warn once at most. In the end, both servers must have the expected mail.
 func TestPairInOrdinaryUse(t *testing.T) {
 	t.Parallel()
 	for n, format := range []string{"maildir", "mdbox"} {
@@ -56,9 +56,9 @@ func routineSettings() string {
 		"plugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=100M\n}\n", "quota user {\n storage_size = 100M\n}\n")
 }
 
-// hasIntervened reports whether a log of the service shows a stop or a refill.
+// hasIntervened reports whether a log of the service shows a stop or a reseed.
 func hasIntervened(log string) bool {
-	return strings.Contains(log, "the mailbox is left alone") || strings.Contains(log, "will be filled again")
+	return strings.Contains(log, "the mailbox is left alone") || strings.Contains(log, "will be reseeded")
 }
 
 // checkWarnings prints each different warning of the service with the actions before it.
@@ -89,7 +89,7 @@ func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 	}
 
 	if hasIntervened(log) {
-		t.Error("the service has stopped or refilled a mailbox")
+		t.Error("the service has stopped or reseeded a mailbox")
 	}
 	if len(warnings) > 1 {
 		t.Errorf("the service has warned %d times, want once at most", len(warnings))
@@ -227,7 +227,7 @@ func startPairBeforeFullPush(t *testing.T, folder string) (a, b syncPeer) {
 	return a, b
 }
 
-func TestDovecotSyncRenewsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
+func TestDovecotSyncReseedsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
 	t.Parallel()
 	for _, folder := range []string{"INBOX", "Work"} {
 		t.Run(folder, func(t *testing.T) {
@@ -235,15 +235,15 @@ func TestDovecotSyncRenewsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
 			a, b := startPairBeforeFullPush(t, folder)
 
 			out, err := a.sync(b, a.missDeletion(folder))
-			if err != nil || strings.Contains(out, "[WARN]") || !strings.Contains(out, "to the passive server anew") {
-				t.Errorf("want a renewed folder and no warning, got %v:\n%s", err, out)
+			if err != nil || strings.Contains(out, "[WARN]") || !strings.Contains(out, "reseeding a folder") {
+				t.Errorf("want a reseeded folder and no warning, got %v:\n%s", err, out)
 			}
 			b.expectVisible("1 "+folder, "3 "+folder, "4 Work/Plans")
 			if onA, onB := a.listState("ann"), b.listState("ann"); !slices.Equal(onA, onB) {
 				t.Errorf("the passive server has\n%q\ninstead of\n%q", onB, onA)
 			}
 
-			// A merge must not take the renewal for a deletion by the user.
+			// A merge must not take the reseed for a deletion by the user.
 			b.imap("SELECT "+folder, `STORE 1 +FLAGS \Seen`)
 			a.mustSync(b)
 			a.expectVisible("1 "+folder+` \Seen`, "3 "+folder, "4 Work/Plans")
@@ -251,9 +251,9 @@ func TestDovecotSyncRenewsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
 	}
 }
 
-// startPairInRenewal returns a pair whose passive server has deleted the folder Work, and has not got it again. By the last report,
+// startPairInFolderReseed returns a pair whose passive server has deleted the folder Work, and has not got it again. By the last report,
 // that server has the message 1, so a failover would not send it again.
-func startPairInRenewal(t *testing.T) (a, b syncPeer) {
+func startPairInFolderReseed(t *testing.T) (a, b syncPeer) {
 	a, b = startPairBeforeFullPush(t, "Work")
 	failLaterPushes := fmt.Sprintf(`case " $* " in *" sync "*) [ -d %s/once ] && exit 75;; esac`, a.dir)
 	if out, err := a.sync(b, failLaterPushes+"\n"+a.missDeletion("Work")); err == nil {
@@ -267,9 +267,9 @@ func startPairInRenewal(t *testing.T) (a, b syncPeer) {
 	return a, b
 }
 
-func TestDovecotSyncFinishesAnInterruptedRenewal(t *testing.T) {
+func TestDovecotSyncFinishesAnInterruptedFolderReseed(t *testing.T) {
 	t.Parallel()
-	a, b := startPairInRenewal(t)
+	a, b := startPairInFolderReseed(t)
 
 	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
 		t.Errorf("want no warning, got %v:\n%s", err, out)
@@ -277,9 +277,9 @@ func TestDovecotSyncFinishesAnInterruptedRenewal(t *testing.T) {
 	b.expectVisible("1 Work", "3 Work", "4 Work/Plans")
 }
 
-func TestDovecotSyncLosesNothingInAFailoverDuringARenewal(t *testing.T) {
+func TestDovecotSyncLosesNothingInAFailoverDuringAFolderReseed(t *testing.T) {
 	t.Parallel()
-	a, b := startPairInRenewal(t)
+	a, b := startPairInFolderReseed(t)
 
 	a.imap("SELECT INBOX") // leaves the marker of a server that was active
 	b.mustSync(a)

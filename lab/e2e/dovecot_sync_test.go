@@ -439,7 +439,7 @@ func TestDovecotSyncKeepsAReplacedFolderNew(t *testing.T) {
 	}
 }
 
-func TestDovecotSyncLimitsOnlyRefillsThatRepairNoKnownDamage(t *testing.T) {
+func TestDovecotSyncLimitsOnlyReseedsThatRepairNoKnownDamage(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
@@ -449,7 +449,7 @@ func TestDovecotSyncLimitsOnlyRefillsThatRepairNoKnownDamage(t *testing.T) {
 		a.mustSync(b)
 	}
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
-	isStopped := func() bool { // each call tries two refills
+	isStopped := func() bool { // each call tries two reseeds
 		out, _ := a.sync(b, `case " $* " in *" sync "*) exit 0;; esac`)
 		return strings.Contains(out, "mailraft dovecot recover ann")
 	}

@@ -142,7 +142,7 @@ func (m *mailboxes) goBack() {
 	}
 }
 
-// loseDisk removes the mail, the state and our settings from the passive server, and follows the page to fill it again.
+// loseDisk removes the mail, the state and our settings from the passive server, and follows the page to reseed it.
 func (m *mailboxes) loseDisk(host, copy string) {
 	m.t.Helper()
 	m.typeCommand(host, "systemctl stop dovecot mailraft-dovecot && sed -i /mailraft/d /etc/dovecot/dovecot.conf && "+
@@ -276,7 +276,7 @@ func (m *mailboxes) awaitComplete(name string) {
 
 func (m *mailboxes) hasOnlyKnownFailure(c api.DatabaseCopy) bool {
 	x := c.Replication.Exceptions
-	return x.Count == 1 && len(x.Named) == 1 && x.Named[0].Mailbox == m.failingUser && !c.Replication.Unfilled
+	return x.Count == 1 && len(x.Named) == 1 && x.Named[0].Mailbox == m.failingUser && !c.Replication.Unseeded
 }
 
 // awaitDelivery waits until mailraft has delivered all mail to anna, and has ended all resubmit requests.

@@ -156,7 +156,7 @@ func (e *endurance) loseServerForGood() {
 	e.play("host1", strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.12"))
 	e.play("host2", blocks[1])
 	e.typeCommand("host2", "ip route delete blackhole 192.0.2.1")
-	e.await("the new server is filled", "host1", "mailraft database show DB1 -o json >shown && ! grep '\"unfilled\"' shown")
+	e.await("the new server is seeded", "host1", "mailraft database show DB1 -o json >shown && ! grep '\"unseeded\"' shown")
 	e.chronicle.Damages = append(e.chronicle.Damages, "mbx2 was lost for good with "+waiting+" messages in its Postfix")
 }
 

@@ -157,7 +157,7 @@ func (s *site) replace(survivor, server, copy, packages string) {
 	if s.runScript(survivor, readPIDs) != pids {
 		s.t.Error("the survivor has restarted Dovecot or Postfix")
 	}
-	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.FindCopy(copy).Replication.Unfilled })
+	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.FindCopy(copy).Replication.Unseeded })
 	s.play(server, blocks[1])
 	if unused := s.runScript(survivor, "mailraft boundary tokens -o json"); strings.Contains(unused, `"member"`) {
 		s.t.Errorf("tokens for members are still valid:\n%s", unused)

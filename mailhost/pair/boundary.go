@@ -59,7 +59,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	}
 	report.RunState = api.RunState{
 		Damage:     map[Damage]api.Damage{SetBack: api.SetBack, Emptied: api.Emptied}[r.Damage],
-		Filled:     r.IsFilled,
+		Seeded:     r.IsSeeded,
 		Prepares:   !b.IsSingleRound,
 		Switchover: r.Switchover,
 	}

@@ -77,10 +77,10 @@ type checkpoint struct {
 	RemovedWhileActive folder
 	NotedIn            uint64
 
-	// These fields count the repairs of the passive mailbox (refill.go).
-	Refills    int       // number of mailboxes that were archived, and are not deleted yet
+	// These fields count the repairs of the passive mailbox (reseed.go).
+	Reseeds    int       // number of mailboxes that were archived, and are not deleted yet
 	Mismatches int       // how many of these had no known damage, but stayed different
-	RefilledAt time.Time // of the last refill
+	ReseededAt time.Time // of the last reseed
 
 	// These fields time the daily work.
 	ReadAt    time.Time // when all messages were last opened

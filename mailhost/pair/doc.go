@@ -33,6 +33,7 @@
 //
 //   - The passive server quarantines a message that has left the active one without a tombstone (quarantine.go).
 //   - A stop leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
-//   - A refill archives a damaged passive mailbox, and copies everything again (refill.go).
+//   - To seed a server is to copy all old mail to it (seed.go).
+//   - A reseed archives a damaged passive mailbox, and copies everything again (reseed.go).
 //   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).
 package pair

@@ -130,7 +130,7 @@ func (j *job) isUnchanged() bool {
 
 // hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
 func (j *job) hasVanished(passive side) bool {
-	wasJustSeen := j.hadFiles[passive] && !j.last.needsReseed() // a refill moves the files away
+	wasJustSeen := j.hadFiles[passive] && !j.last.needsReseed() // a reseed moves the files away
 	hadFiles := j.last.Fingerprints.isKnown() || wasJustSeen
 	hadMail := j.last.Folders[local].countMessages() > 0 && j.last.Removal == nil
 	isOnlyOnActive := j.seen[passive.other()] != 0 && j.seen[passive] == 0

@@ -115,7 +115,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 	for seen, isKept := range map[fingerprints]bool{{1, 1}: true, {0, 1}: true, {1, 0}: true, {0, 0}: false} {
 		p, jobs := newPairWithUsers(2)
 		p.attach(denyingServers{listed: []string{"user01"}}, stateDir(t.TempDir()))
-		p.looksAtFiles, p.filled = true, filledServers{true, true}
+		p.looksAtFiles, p.seeded = true, seededServers{true, true}
 		jobs[0].seen, jobs[0].err = seen, errDenied
 		jobs[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
@@ -138,7 +138,7 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 				time.Sleep(patience / 2)
 			}
 			a.markDamage(SetBack)
-			return errRefillPending
+			return errReseedPending
 		})
 		if want := []Exception{{Mailbox: "user00"}, {Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
 			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)

@@ -399,7 +399,7 @@ func (h *history) decide() {
 		return
 	}
 	ask(acceptLoss)
-	for range 3 { // a report of the damage, and the refill
+	for range 3 { // a report of the damage, and the reseed
 		h.runRound()
 	}
 	ask(recoverAccepted)

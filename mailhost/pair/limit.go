@@ -98,8 +98,8 @@ func (a *account) deleteExpired(ctx context.Context) error {
 		return nil
 	}
 
-	// Each refill has moved a damaged mailbox to another directory. The script's "prune" deletes these old directories.
-	isArchiveExpired := a.Refills > 0 && time.Since(a.RefilledAt) > keepTime
+	// Each reseed has moved a damaged mailbox to another directory. The script's "prune" deletes these old directories.
+	isArchiveExpired := a.Reseeds > 0 && time.Since(a.ReseededAt) > keepTime
 	for _, s := range bothSides {
 		var err error
 		if a.hidden[s][dovecot.RemovedFolder].Messages > 0 {
@@ -117,7 +117,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 	}
 
 	if isArchiveExpired {
-		a.Refills, a.Mismatches = 0, 0
+		a.Reseeds, a.Mismatches = 0, 0
 	}
 	a.ExpiredAt = time.Now()
 	return nil

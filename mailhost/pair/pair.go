@@ -63,7 +63,7 @@ type Pair struct {
 	files                fileStore
 	looksAtFiles         bool         // otherwise no mailbox has fingerprints
 	closedUntil          [2]time.Time // until when each server keeps users out
-	filled               filledServers
+	seeded               seededServers
 	wasClean             bool      // the last round had no failure, and no exception that needs repair
 	failingSince         time.Time // the end of the first round after the last clean one
 	running              sync.WaitGroup
@@ -92,12 +92,12 @@ type round struct {
 	length time.Duration
 
 	lacksMostMailboxes bool // the active server seems to have lost most mailboxes
-	isPassiveFilled    bool
+	isPassiveSeeded    bool
 	unmounted          [2][]string // by server: the mount points whose disk is missing
 
 	seen        fingerprints // of this mailbox, taken after began
 	hasVanished bool         // the files of the passive mailbox are missing
-	mayRefill   bool         // the boundary has got a report about the damage of this mailbox
+	mayReseed   bool         // the boundary has got a report about the damage of this mailbox
 	mustLocate  bool         // the name may lead to another mailbox by now
 	verifiedAt  time.Time    // when the name was last known to lead to this mailbox; the work advances it
 }
@@ -138,9 +138,9 @@ type Result struct {
 	Quarantined  []QuarantinedMail // these mailboxes may be healthy nevertheless
 	Damage       Damage
 	Unreplicated [2][]string // by server: the mailboxes that the other one lacks as a whole
-	// IsFilled means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
+	// IsSeeded means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
 	// knows, although single mailboxes may have failed.
-	IsFilled   bool
+	IsSeeded   bool
 	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
 	Failed     []Failure // without disabled accounts
 	Err        error     // why the round could not be completed; Failed is empty then
@@ -194,9 +194,9 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 		}
 		j.isUnlisted = !isListed[user]
 
-		// A server that is not filled lacks the files of many users, so missing files prove nothing there.
-		areBothFilled := p.filled[local] && p.filled[peer]
-		canSeeFiles := p.looksAtFiles && areBothFilled
+		// A server that is not seeded lacks the files of many users, so missing files prove nothing there.
+		areBothSeeded := p.seeded[local] && p.seeded[peer]
+		canSeeFiles := p.looksAtFiles && areBothSeeded
 		if canSeeFiles && j.isGone() {
 			delete(p.jobs, user)
 			_ = p.files.remove(nameFile(user, checkpointSuffix)) // a later user of this name is another one
@@ -356,7 +356,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 
 	// Give the work its facts about this mailbox now. It cannot read the job later, because it runs without the lock.
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
-	current.mayRefill = j.last.needsReseed() && j.endedAt.Before(p.reportedAt)
+	current.mayReseed = j.last.needsReseed() && j.endedAt.Before(p.reportedAt)
 	current.mustLocate, current.verifiedAt = j.mayHaveMoved() || j.err != nil, j.verifiedAt
 	j.account.round = current
 
@@ -418,7 +418,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 
 	// Count the mailboxes by their state.
 	var known, emptied, withMail, neverCopied int
-	isFilling, loss := false, p.findMassLoss(active)
+	isSeeding, loss := false, p.findMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
 		if j.last.Quarantined > 0 {
@@ -429,7 +429,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		}
 		known++
 
-		isNewUser := p.filled[passive] && time.Since(j.knownSince) < patience
+		isNewUser := p.seeded[passive] && time.Since(j.knownSince) < patience
 		switch {
 		case j.isRunning && time.Since(j.startedAt) > patience:
 			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: errSlow})
@@ -451,16 +451,16 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			withMail++
 		}
 
-		// The passive server is still being filled if a mailbox lacks its old mail, and its job has not failed.
-		hasError := j.err != nil && j.err != errRefillPending
+		// The passive server is still being seeded if a mailbox lacks its old mail, and its job has not failed.
+		hasError := j.err != nil && j.err != errReseedPending
 		hasFailed := hasError && !j.isRunning
 		lacksOldMail := damage == Emptied || j.last.Activation == 0
 		if lacksOldMail && !hasFailed {
-			isFilling = true
+			isSeeding = true
 		}
 	}
 
-	// A server that was filled is new again if the list had only a few of the users then.
+	// A server that was seeded is new again if the list had only a few of the users then.
 	isNew := neverCopied > known/2
 	hasNewSecret := errors.Is(roundErr, doveadm.ErrSecret) && !r.IsPeerActive // it was set up anew
 	lacksMost := emptied > withMail || isNew
@@ -468,13 +468,13 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		r.Damage = Emptied
 	}
 
-	// The boundary may fail over to a filled server. So a list with wrong names must not make an empty server look filled. Such a
+	// The boundary may fail over to a seeded server. So a list with wrong names must not make an empty server look seeded. Such a
 	// list looks like one with disabled accounts. If there are any, another user must have mail that was copied.
 	isListCredible := known == len(p.jobs) || withMail > 0
 	hasGoodList := known > 0 && isListCredible
-	hasTriedAll := roundErr == nil && !isFilling
+	hasTriedAll := roundErr == nil && !isSeeding
 	lacksFew := emptied+neverCopied <= max(1, known/100) && r.Damage != Emptied
-	r.IsFilled = hasGoodList && hasTriedAll && lacksFew
+	r.IsSeeded = hasGoodList && hasTriedAll && lacksFew
 
 	if roundErr != nil {
 		r.Failed, r.Waiting, r.Err = nil, 0, roundErr

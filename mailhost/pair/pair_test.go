@@ -121,7 +121,7 @@ func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 			return findEqual(a, ctx)
 		}
 		r := playRounds(t, p, jobs, time.Minute, copySlowly)
-		if r.Waiting != 98-jobsMax[background] || r.IsFilled || len(r.Exceptions) != r.Waiting {
+		if r.Waiting != 98-jobsMax[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
 		jobs[98].seen[local]++
@@ -184,48 +184,48 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 		failure     error // of each mailbox
 		err         error
 		damage      Damage
-		isFilled    bool
+		isSeeded    bool
 	}{
 		"new pair":               {checkpoints: []checkpoint{{}, {}, {}}, damage: Emptied},
 		"first copy has begun":   {checkpoints: []checkpoint{copied, {}, {}}, damage: Emptied},
-		"one mailbox fails":      {checkpoints: []checkpoint{copied, copied, {}}, failure: errDiffers, isFilled: true},
+		"one mailbox fails":      {checkpoints: []checkpoint{copied, copied, {}}, failure: errDiffers, isSeeded: true},
 		"one mailbox is left":    {checkpoints: []checkpoint{copied, copied, {}}},
-		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isFilled: true},
+		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isSeeded: true},
 		"most are emptied":       {checkpoints: []checkpoint{copied, emptied, emptied}, damage: Emptied},
-		"the other was emptied":  {checkpoints: []checkpoint{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isFilled: true},
+		"the other was emptied":  {checkpoints: []checkpoint{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isSeeded: true},
 		"peer has a new secret":  {checkpoints: []checkpoint{copied}, err: doveadm.ErrSecret, damage: Emptied},
 	} {
 		p, jobs := newPairWithUsers(len(c.checkpoints))
 		for i, r := range c.checkpoints {
 			jobs[i].last, jobs[i].err = r, c.failure
 		}
-		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsFilled != c.isFilled {
-			t.Errorf("%s: damage %d and filled %t, want %d and %t", name, r.Damage, r.IsFilled, c.damage, c.isFilled)
+		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsSeeded != c.isSeeded {
+			t.Errorf("%s: damage %d and seeded %t, want %d and %t", name, r.Damage, r.IsSeeded, c.damage, c.isSeeded)
 		}
 	}
 }
 
-func TestUsersWhomBothServersDenyDoNotKeepAServerUnfilled(t *testing.T) {
+func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
 	p, jobs := newPairWithUsers(5)
 	for _, j := range jobs {
 		j.err = errDenied
 	}
-	if p.summarize(Roles{}, nil).IsFilled {
-		t.Error("the server is filled, although no mailbox was copied")
+	if p.summarize(Roles{}, nil).IsSeeded {
+		t.Error("the server is seeded, although no mailbox was copied")
 	}
 
 	jobs[0].err, jobs[0].last = nil, checkpoint{Activation: 1}
-	if p.summarize(Roles{}, nil).IsFilled {
-		t.Error("the server is filled, although the only known user has no mail")
+	if p.summarize(Roles{}, nil).IsSeeded {
+		t.Error("the server is seeded, although the only known user has no mail")
 	}
 
 	jobs[0].last.Folders = folders{local: {"INBOX": {Messages: 1}}}
-	if !p.summarize(Roles{}, nil).IsFilled {
-		t.Error("the server is not filled, although the mail of the only known user was copied")
+	if !p.summarize(Roles{}, nil).IsSeeded {
+		t.Error("the server is not seeded, although the mail of the only known user was copied")
 	}
 }
 
-func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
+func TestServerCountsAsEmptyUntilARoundHasSeededIt(t *testing.T) {
 	files := stateDir(t.TempDir())
 	noList := Result{Err: errors.New("cannot list the users")}
 
@@ -241,14 +241,14 @@ func TestServerCountsAsEmptyUntilARoundHasFilledIt(t *testing.T) {
 		{name: "a server that was active", round: noList},
 		{name: "emptied", round: Result{Damage: Emptied}, want: Emptied},
 		{name: "emptied, and then without a list", round: noList, want: Emptied},
-		{name: "filled", round: Result{IsFilled: true}},
-		{name: "filled, and then without a list", round: noList},
+		{name: "seeded", round: Result{IsSeeded: true}},
+		{name: "seeded, and then without a list", round: noList},
 	} {
 		// The service is restarted before each round.
 		p := &Pair{Logger: hclog.NewNullLogger()}
 		p.attach(nil, files)
 
-		if got := p.recordFilling(Roles{Source: step.active}, step.round).Damage; got != step.want {
+		if got := p.recordSeeding(Roles{Source: step.active}, step.round).Damage; got != step.want {
 			t.Errorf("%s: the damage is %d, want %d", step.name, got, step.want)
 		}
 	}

@@ -165,13 +165,13 @@ func (a *account) verifyPush(ctx context.Context, before folders, isComparisonDu
 	}
 
 	// Look for harm that the run itself can have done.
-	if err := a.renewReplaced(ctx, before[active], after); err != nil {
+	if err := a.reseedReplaced(ctx, before[active], after); err != nil {
 		return after, err
 	}
 	if err := a.checkNothingVanished(ctx, before[active], after); err != nil {
 		return after, err
 	}
-	if err := a.renewOvertaking(ctx, after); err != nil {
+	if err := a.reseedOvertaking(ctx, after); err != nil {
 		return after, err
 	}
 
@@ -411,12 +411,12 @@ func (now status) findReplaced(was status) (replaced []folder) {
 	return replaced
 }
 
-// renewReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
+// reseedReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
 // direction then gives the old UIDVALIDITY to the new folder, whose UIDs begin at 1. So that folder gets a new identity.
 //
 // doveadm also gives the GUID of the new folder to a passive folder of that name, with all its old mail. The passive folder
 // has then used more UIDs than its source. This shows the case also if the user has renamed the old folder.
-func (a *account) renewReplaced(ctx context.Context, before status, after folders) (err error) {
+func (a *account) reseedReplaced(ctx context.Context, before status, after folders) (err error) {
 	existed, copied := before.byGUID(), after[a.passive].byGUID()
 	for _, name := range after[a.active].listNames() {
 		f := after[a.active][name]

@@ -11,15 +11,15 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// filledPair is a model of two servers that both have the same letters in the folder Work.
-type filledPair struct {
+// seededPair is a model of two servers that both have the same letters in the folder Work.
+type seededPair struct {
 	*history
 	t *testing.T
 }
 
-func testFilledPair(t *testing.T, letters int, test func(filledPair)) {
+func testSeededPair(t *testing.T, letters int, test func(seededPair)) {
 	synctest.Test(t, func(t *testing.T) {
-		p := filledPair{history: newModelHistory(1, time.Now), t: t}
+		p := seededPair{history: newModelHistory(1, time.Now), t: t}
 		p.runRound()
 		p.servers[local].logIn()
 		for range letters {
@@ -30,25 +30,25 @@ func testFilledPair(t *testing.T, letters int, test func(filledPair)) {
 	})
 }
 
-func (p filledPair) runRounds() Result {
+func (p seededPair) runRounds() Result {
 	p.runRound()
 	p.runRound()
 	return p.runRound()
 }
 
-func (p filledPair) loseFiles(count int) {
+func (p seededPair) loseFiles(count int) {
 	for _, m := range p.listFolders(p.active, "Work")[:count] {
 		p.servers[p.active].loseFile(m)
 	}
 }
 
-func (p filledPair) ask(wanted request) answer {
+func (p seededPair) ask(wanted request) answer {
 	p.storeRequest(wanted)
 	p.runRounds()
 	return load[answer](p, nameFile(modelUser, answerSuffix))
 }
 
-func (p filledPair) expect(s side, pattern string, want int) {
+func (p seededPair) expect(s side, pattern string, want int) {
 	p.t.Helper()
 	if got := p.listFolders(s, pattern); len(got) != want {
 		p.t.Errorf("server %d has %d messages in %s, want %d", s, len(got), pattern, want)
@@ -60,7 +60,7 @@ func (r Result) hasStop() bool {
 }
 
 func TestSmallLossIsQuarantinedWhileTheCopyingGoesOn(t *testing.T) {
-	testFilledPair(t, 40, func(p filledPair) {
+	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 
@@ -82,7 +82,7 @@ func TestMassLossStopsTheMailbox(t *testing.T) {
 		"more than a hundred in all": {letters: 300, losses: []int{100, 1}},
 		"eleven of a small mailbox":  {letters: 12, losses: []int{10, 1}},
 	} {
-		testFilledPair(t, c.letters, func(p filledPair) {
+		testSeededPair(t, c.letters, func(p seededPair) {
 			for i, count := range c.losses {
 				p.loseFiles(count)
 				if got, want := p.runRounds().hasStop(), i == len(c.losses)-1; got != want {
@@ -99,7 +99,7 @@ func TestMassLossStopsTheMailbox(t *testing.T) {
 }
 
 func TestEmptyVolumeStopsEvenASmallMailbox(t *testing.T) {
-	testFilledPair(t, 2, func(p filledPair) {
+	testSeededPair(t, 2, func(p seededPair) {
 		p.servers[local].loseVolume()
 
 		if r := p.runRounds(); !r.hasStop() {
@@ -110,7 +110,7 @@ func TestEmptyVolumeStopsEvenASmallMailbox(t *testing.T) {
 }
 
 func TestQuarantineNeverExpires(t *testing.T) {
-	testFilledPair(t, 40, func(p filledPair) {
+	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 
@@ -121,7 +121,7 @@ func TestQuarantineNeverExpires(t *testing.T) {
 }
 
 func TestRecoveryReturnsQuarantinedMailAndEndsAStop(t *testing.T) {
-	testFilledPair(t, 40, func(p filledPair) {
+	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 		p.loseFiles(30)
@@ -137,7 +137,7 @@ func TestRecoveryReturnsQuarantinedMailAndEndsAStop(t *testing.T) {
 }
 
 func TestQuarantinedMailIsRecoveredAfterAFailover(t *testing.T) {
-	testFilledPair(t, 5, func(p filledPair) {
+	testSeededPair(t, 5, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 		p.activate()
@@ -150,7 +150,7 @@ func TestQuarantinedMailIsRecoveredAfterAFailover(t *testing.T) {
 }
 
 func TestQuarantinedMailReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
-	testFilledPair(t, 5, func(p filledPair) {
+	testSeededPair(t, 5, func(p seededPair) {
 		p.loseFiles(1)
 		p.runRounds()
 		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
@@ -162,7 +162,7 @@ func TestQuarantinedMailReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
 }
 
 func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
-	testFilledPair(t, 5, func(p filledPair) {
+	testSeededPair(t, 5, func(p seededPair) {
 		n := p.addLetter()
 		p.letters[n].id = mail.NewID(mail.At(time.Now()), 1, 0)
 		p.send(n, false)
@@ -177,7 +177,7 @@ func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
 }
 
 func TestAcceptedLossEndsAStopAndIsKeptForThirtyDays(t *testing.T) {
-	testFilledPair(t, 40, func(p filledPair) {
+	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 		p.loseFiles(30)
@@ -202,7 +202,7 @@ func TestAcceptedLossEndsAStopAndIsKeptForThirtyDays(t *testing.T) {
 // Dovecot may notice the missing files at any step of a round.
 func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
 	for step := range 20 {
-		testFilledPair(t, 40, func(p filledPair) {
+		testSeededPair(t, 40, func(p seededPair) {
 			_ = store(p, cleanedFile, []string{"Work"}) // fails only in a round
 			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 			p.runRoundWith(step, func() { p.loseFiles(30) })
@@ -217,7 +217,7 @@ func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
 
 func TestFileThatIsLostDuringARoundReturnsToItsFolder(t *testing.T) {
 	for step := range 20 {
-		testFilledPair(t, 5, func(p filledPair) {
+		testSeededPair(t, 5, func(p seededPair) {
 			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 			p.runRoundWith(step, func() { p.loseFiles(1) })
 			p.runRounds()
@@ -229,7 +229,7 @@ func TestFileThatIsLostDuringARoundReturnsToItsFolder(t *testing.T) {
 }
 
 func TestCopyAndLaterDeletionLeaveOneMessageOnThePassiveServer(t *testing.T) {
-	testFilledPair(t, 1, func(p filledPair) {
+	testSeededPair(t, 1, func(p seededPair) {
 		p.mustExecute(local, doveadm.Command{Name: "copy", Args: []string{"INBOX", "mailbox", "Work"}})
 		p.runRounds()
 		p.servers[local].act(action{kind: deletes, folder: "Work", uid: p.listFolders(local, "Work")[0].UID})
@@ -241,7 +241,7 @@ func TestCopyAndLaterDeletionLeaveOneMessageOnThePassiveServer(t *testing.T) {
 }
 
 func TestExpiredMailLeavesThePassiveServer(t *testing.T) {
-	testFilledPair(t, 3, func(p filledPair) {
+	testSeededPair(t, 3, func(p seededPair) {
 		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
 		p.runRounds()
 		p.mustExecute(local, doveadm.Command{Name: keepNothing["2.3"] + "expunge", Args: []string{"mailbox", mail.ExpungedFolder}})

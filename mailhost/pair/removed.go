@@ -194,8 +194,8 @@ func (a *account) mayBeRemoved() bool {
 	}
 
 	// If the mailbox is not known to be complete, the active server may have lost the files, or never got them, while it was
-	// passive. And a passive server that is not filled may lack the volume that has the mailbox.
-	return !a.Through.IsZero() && a.isPassiveFilled
+	// passive. And a passive server that is not seeded may lack the volume that has the mailbox.
+	return !a.Through.IsZero() && a.isPassiveSeeded
 }
 
 // isMailGone reports whether the directory of the mailbox was deleted on a server. Our own commands create an empty one

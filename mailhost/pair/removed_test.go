@@ -37,7 +37,7 @@ func newRemovalSite(t *testing.T) *removalSite {
 	s.Pair = &Pair{files: stateDir(t.TempDir())}
 
 	s.mustStore(usersFile, s.users)
-	s.mustStore(filledFile, filledServers{true, true})
+	s.mustStore(seededFile, seededServers{true, true})
 	for _, user := range s.users {
 		s.storeCheckpoint(user, func(*checkpoint) {})
 	}
@@ -169,7 +169,7 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 			s.storeCheckpoint("kim", func(r *checkpoint) { r.Through = time.Time{} })
 		},
 		"the passive server lacks its volume": func(s *removalSite) {
-			s.mustStore(filledFile, filledServers{local: true})
+			s.mustStore(seededFile, seededServers{local: true})
 			for _, user := range []string{"ann", "bob"} {
 				s.storeCheckpoint(user, func(r *checkpoint) { r.Damage = Emptied })
 			}

@@ -83,13 +83,13 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	}
 	wanted := pending.Wanted
 
-	// The end of a stop archives the passive mailbox, so the boundary must first know that it is incomplete. scheduleRefill ends
-	// this job and leaves the request pending. A later job, for which mayRefill shows that the report was made, carries it out.
+	// The end of a stop archives the passive mailbox, so the boundary must first know that it is incomplete. scheduleReseed ends
+	// this job and leaves the request pending. A later job, for which mayReseed shows that the report was made, carries it out.
 	isDecision := wanted == recoverMissing || wanted == acceptLoss
 	endsStop := a.isSuspended() && isDecision
-	isDamageReported := a.needsReseed() && a.mayRefill
+	isDamageReported := a.needsReseed() && a.mayReseed
 	if endsStop && !isDamageReported {
-		return a.scheduleRefill(SetBack)
+		return a.scheduleReseed(SetBack)
 	}
 
 	// New mail must be seen in all folders, even if no mail returns to them.

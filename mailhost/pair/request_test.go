@@ -11,7 +11,7 @@ import (
 // The administrator interrupts a slow listing, and asks for a recovery.
 func TestRequestDuringTheWorkOnAnotherOneIsCarriedOut(t *testing.T) {
 	for step := range 20 {
-		testFilledPair(t, 5, func(p filledPair) {
+		testSeededPair(t, 5, func(p seededPair) {
 			p.loseFiles(2)
 			p.runRounds()
 
@@ -27,7 +27,7 @@ func TestRequestDuringTheWorkOnAnotherOneIsCarriedOut(t *testing.T) {
 }
 
 func TestUnreadableRequestRecoversNothing(t *testing.T) {
-	testFilledPair(t, 5, func(p filledPair) {
+	testSeededPair(t, 5, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 

@@ -146,9 +146,9 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	}
 	roles.Switchover = 0 // the next round would end it
 
-	// A damaged mailbox needs two rounds: the first one reports the damage, and the second one fills the mailbox again.
+	// A damaged mailbox needs two rounds: the first one reports the damage, and the second one reseeds the mailbox.
 	r, err := p.synchronize(ctx, roles, 0)
-	if err == nil && r.needsRefill() {
+	if err == nil && r.needsReseed() {
 		return p.synchronize(ctx, roles, 0)
 	}
 	return r, err
@@ -183,7 +183,7 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 func (p *Pair) attach(reached servers, files fileStore) {
 	p.servers, p.files = reached, files
 	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
-	p.filled = load[filledServers](files, filledFile)
+	p.seeded = load[seededServers](files, seededFile)
 	p.damage = load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
 }
@@ -234,15 +234,15 @@ func (a *account) confirmRoles(ctx context.Context) error {
 	return nil
 }
 
-// synchronize runs a round, and reports it. A damaged mailbox is filled again in a later round. So the boundary knows of the
-// damage before a mailbox is archived, and learns of an empty server before its long filling.
+// synchronize runs a round, and reports it. A damaged mailbox is reseeded in a later round. So the boundary knows of the
+// damage before a mailbox is archived, and learns of an empty server before its long seeding.
 // After length, the round starts no more jobs. With a length of zero, it waits for all of them.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
 	roundErr := p.runRound(ctx, roles, length)
-	r = p.recordFilling(roles, p.summarize(roles, roundErr))
+	r = p.recordSeeding(roles, p.summarize(roles, roundErr))
 
 	// Repeating the deadline shows the boundary that this round has run with the users locked out.
-	if !r.needsRefill() { // otherwise the next round answers
+	if !r.needsReseed() { // otherwise the next round answers
 		r.Switchover = roles.Switchover
 	}
 
@@ -250,7 +250,7 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 		return r, p.storeDamage()
 	}
 
-	// A refill ends the evidence of a damage, and may start once reportedAt has advanced. So reportedAt advances only if the damage
+	// A reseed ends the evidence of a damage, and may start once reportedAt has advanced. So reportedAt advances only if the damage
 	// is both on the disk and reported.
 	storeErr := p.storeDamage()
 	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
@@ -274,8 +274,8 @@ func (p *Pair) notePassingFailure(r Result) bool {
 	return hasFailed && isRecent && r.Damage == Undamaged
 }
 
-func (r Result) needsRefill() bool {
-	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errRefillPending })
+func (r Result) needsReseed() bool {
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errReseedPending })
 }
 
 // runRound returns an error only if the cause is not a single mailbox.
@@ -294,7 +294,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	}
 
 	// Report at once that the passive server lacks the old mail. After a failure, the end of the round repeats this.
-	if isFirst && !p.filled[current.passive] {
+	if isFirst && !p.seeded[current.passive] {
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
 	}
 
@@ -306,7 +306,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 			p.verifyLocations(ctx, jobs, current)
 		}
 
-		current.lacksMostMailboxes, current.isPassiveFilled = p.lacksMostMailboxes(jobs, current.active), p.filled[current.passive]
+		current.lacksMostMailboxes, current.isPassiveSeeded = p.lacksMostMailboxes(jobs, current.active), p.seeded[current.passive]
 		if time.Since(p.expiredAt) > checkInterval {
 			p.expiredAt = time.Now()
 			p.running.Go(func() { p.deleteRemoved(ctx) })

@@ -18,7 +18,7 @@ import (
 //  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one. If it only lacks a few messages,
 //     quarantine them on the passive server (quarantine.go), and continue with rule 4.
 //  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
-//  3. The passive mailbox is damaged: archive it, and fill it again (refill.go).
+//  3. The passive mailbox is damaged: archive it, and reseed it (reseed.go).
 //  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
 //  5. Copy the changes of the active mailbox, in one direction (push.go).
 //
@@ -32,8 +32,8 @@ const (
 	// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
 	syncAttempts = 4
 
-	// refillsMax limits the refills of a mailbox that stays different, because each keeps the whole mailbox for a week.
-	refillsMax = 3
+	// reseedsMax limits the reseeds of a mailbox that stays different, because each keeps the whole mailbox for a week.
+	reseedsMax = 3
 )
 
 // stoppedError means that the service leaves a mailbox alone until an administrator decides.
@@ -67,9 +67,9 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		return err
 	}
 
-	// A refill empties the passive mailbox, on which a failover may still rely. So it waits until the boundary knows of the damage.
-	if a.needsReseed() && !a.mayRefill {
-		return errRefillPending
+	// A reseed empties the passive mailbox, on which a failover may still rely. So it waits until the boundary knows of the damage.
+	if a.needsReseed() && !a.mayReseed {
+		return errReseedPending
 	}
 
 	mayHaveMoved := a.mustLocate || !a.seen.isKnown() || a.isCheckDue(a.began)
@@ -95,7 +95,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 }
 
 // attemptRepeatedly applies the rules until that succeeds, up to syncAttempts times. If the mailboxes stay different, it schedules
-// a refill.
+// a reseed.
 func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 	differences := 0
 	for attempt := 1; attempt <= syncAttempts; attempt++ {
@@ -118,17 +118,17 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 		return err
 	}
 
-	if a.Mismatches >= refillsMax {
+	if a.Mismatches >= reseedsMax {
 		return a.stop(err.Error())
 	}
 	a.Mismatches++
 	a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
-	return a.scheduleRefill(SetBack)
+	return a.scheduleReseed(SetBack)
 }
 
-// isAboutDamage reports whether an error only says that the mailbox waits for a refill, or is stopped.
+// isAboutDamage reports whether an error only says that the mailbox waits for a reseed, or is stopped.
 func isAboutDamage(err error) bool {
-	return err == errRefillPending || errors.As(err, new(stoppedError))
+	return err == errReseedPending || errors.As(err, new(stoppedError))
 }
 
 // noteRemoved sets RemovedWhileActive for a new activation. Otherwise the mail that the site has removed with "doveadm expunge"
@@ -198,9 +198,9 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 
 	// An emptied passive mailbox needs no listing, so the boundary soon learns of an empty server.
 	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0
-	canRefill := f[active].countMessages() > 0 && !a.needsReseed()
-	if isEmptied && canRefill {
-		return a.scheduleRefill(Emptied)
+	canReseed := f[active].countMessages() > 0 && !a.needsReseed()
+	if isEmptied && canReseed {
+		return a.scheduleReseed(Emptied)
 	}
 
 	// List all messages, and apply rules 1 to 4.
@@ -270,7 +270,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		return f, a.stop("the active server has an older state than before, or has lost an index")
 	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
 		// Only a merge brings this mail to the active server, and a merge needs a passive mailbox that is sound and was used.
-		// A push or a refill would discard the mail.
+		// A push or a reseed would discard the mail.
 		return f, a.stop(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
 	case hasRaisedUIDs && a.countStrayUse() > strayUsesMax:
 		// Each merge passes the raised UIDs on to the active server, which would soon have none left.
@@ -278,7 +278,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case isPassiveDamaged && !a.needsReseed():
 		// The boundary must learn of the damage first, so a later job archives the mailbox.
 		a.logPassiveDamage(found)
-		return f, a.scheduleRefill(SetBack)
+		return f, a.scheduleReseed(SetBack)
 	}
 
 	// Nothing stops the mailbox. Quarantine the lost mail before a run can remove it from the passive server too.

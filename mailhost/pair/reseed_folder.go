@@ -14,7 +14,7 @@ import (
 //
 // doveadm takes a message for new mail of the passive server if it has missed the deletion on the active one, and gives the message
 // a new UID. The passive folder has then overtaken its source, which will give that UID to another message. No push can undo that.
-// So the service renews the folder: it deletes the passive folder, and the next push copies the source anew.
+// So the service reseeds the folder: it deletes the passive folder, and the next push copies the source anew.
 //
 // Invariant: a spare folder on the passive server has all mail of the deleted one until that push was verified. So the last report
 // stays true for a failover, and the rules for damage still see each message that only the passive server has.
@@ -22,16 +22,16 @@ import (
 // spareName begins the name of each spare folder.
 const spareName = "Mailraft-spare-"
 
-// renewOvertaking renews the passive folders that have used more UIDs than their sources, and returns errDiffers if there are any.
+// reseedOvertaking reseeds the passive folders that have used more UIDs than their sources, and returns errDiffers if there are any.
 // f is the status after a push.
-func (a *account) renewOvertaking(ctx context.Context, f folders) error {
+func (a *account) reseedOvertaking(ctx context.Context, f folders) error {
 	sources := f[a.active].byGUID()
 	var overtaking []folder
 	for _, name := range f[a.passive].listNames() {
 		copied := f[a.passive][name]
 		source, exists := sources[copied.GUID]
 		hasOvertaken := exists && copied.UIDNext > source.UIDNext
-		if hasOvertaken && a.isRenewable(copied) {
+		if hasOvertaken && a.canReseedFolder(copied) {
 			overtaking = append(overtaking, copied)
 		}
 	}
@@ -47,24 +47,24 @@ func (a *account) renewOvertaking(ctx context.Context, f folders) error {
 
 	err := fmt.Errorf("%w: %s has used too many UIDs", errDiffers, overtaking[0].Name)
 	for _, copied := range overtaking {
-		err = errors.Join(err, a.renewFolder(ctx, copied))
+		err = errors.Join(err, a.reseedFolder(ctx, copied))
 	}
 	return err
 }
 
-// isRenewable reports whether a passive folder can be renewed. A spare folder would show deleted mail, and the inbox of a Maildir
+// canReseedFolder reports whether a passive folder can be reseeded. A spare folder would show deleted mail, and the inbox of a Maildir
 // cannot be deleted.
-func (a *account) isRenewable(f folder) bool {
+func (a *account) canReseedFolder(f folder) bool {
 	isRoot := f.Name == "INBOX" && a.pair.Format == "maildir"
 	return !f.IsExpunged && !isRoot
 }
 
-// renewFolder copies the mail of a passive folder to a spare one, and deletes the folder.
-func (a *account) renewFolder(ctx context.Context, f folder) error {
+// reseedFolder copies the mail of a passive folder to a spare one, and deletes the folder.
+func (a *account) reseedFolder(ctx context.Context, f folder) error {
 	if err := a.confirmRoles(ctx); err != nil {
 		return err
 	}
-	a.pair.Logger.Info("copying a folder to the passive server anew", "mailbox", a.user, "folder", f.Name)
+	a.pair.Logger.Info("reseeding a folder of the passive server", "mailbox", a.user, "folder", f.Name)
 
 	spare := a.pair.Prefix + spareName + rand.Text()[:8]
 	all := query{side: a.passive, terms: []string{"mailbox", f.Name, "mailbox-guid", f.GUID, "all"}}

@@ -9,9 +9,9 @@ import (
 )
 
 // This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
-// because a folder never gives out a UID below its UIDNext. So the mailbox gets a refill:
+// because a folder never gives out a UID below its UIDNext. So the mailbox gets a reseed:
 //
-//  1. A job finds the damage, and notes it in the checkpoint (scheduleRefill).
+//  1. A job finds the damage, and notes it in the checkpoint (scheduleReseed).
 //  2. The round, which is one pass over all mailboxes, reports the damage. The boundary then no longer relies on this mailbox.
 //  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (archivePassive).
 //  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
@@ -20,8 +20,8 @@ import (
 // administrator decides (request.go). A recovery then copies that mail to the active server before step 3 (copyMissing). It changes
 // the mailbox that the user sees, and only a person can know that this is right.
 
-// errRefillPending means that a damaged mailbox waits until the boundary has got a report about the damage.
-var errRefillPending = errors.New("the passive mailbox is damaged, and will be filled again")
+// errReseedPending means that a damaged mailbox waits until the boundary has got a report about the damage.
+var errReseedPending = errors.New("the passive mailbox is damaged, and will be reseeded")
 
 // markDamage records that the passive server lacks old mail, and so is complete up to no known time.
 func (a *account) markDamage(d Damage) {
@@ -29,7 +29,7 @@ func (a *account) markDamage(d Damage) {
 	a.Through = time.Time{}
 }
 
-// logPassiveDamage logs the damage of the passive mailbox, because its refill hides the damage.
+// logPassiveDamage logs the damage of the passive mailbox, because its reseed hides the damage.
 func (a *account) logPassiveDamage(found findings) {
 	lost := found.lost[a.passive]
 	fields := []any{"mailbox", a.user, "set_back", found.isSetBack[a.passive], "missing", len(lost)}
@@ -39,14 +39,14 @@ func (a *account) logPassiveDamage(found findings) {
 	a.pair.Logger.Info("found damage on the passive server", fields...)
 }
 
-// scheduleRefill records that the mailbox needs a refill. It returns errRefillPending, which ends the job.
-func (a *account) scheduleRefill(d Damage) error {
+// scheduleReseed records that the mailbox needs a reseed. It returns errReseedPending, which ends the job.
+func (a *account) scheduleReseed(d Damage) error {
 	a.markDamage(d)
 	a.advance(reseedScheduled)
 	if err := a.save(); err != nil {
 		return err
 	}
-	return errRefillPending
+	return errReseedPending
 }
 
 // archivePassive ends the sessions in the passive mailbox, and moves it away. remaining is the status of the active one.
@@ -58,7 +58,7 @@ func (a *account) archivePassive(ctx context.Context, remaining status) error {
 		return err
 	}
 
-	a.pair.Logger.Warn("archiving a damaged mailbox of the passive server, will fill it again", "mailbox", a.user)
+	a.pair.Logger.Warn("archiving a damaged mailbox of the passive server, will reseed it", "mailbox", a.user)
 	if _, err := a.runScript(ctx, a.passive, "archive"); err != nil {
 		return err
 	}
@@ -67,8 +67,8 @@ func (a *account) archivePassive(ctx context.Context, remaining status) error {
 	a.rememberFormer(folders{remaining})
 	a.Folders, a.Deleted, a.SyncState = folders{}, [2]folder{}, ""
 	a.advance(passiveReplaced)
-	a.RefilledAt = time.Now()
-	a.Refills++
+	a.ReseededAt = time.Now()
+	a.Reseeds++
 	return a.save()
 }
 
