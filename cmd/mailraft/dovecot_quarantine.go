@@ -18,7 +18,7 @@ import (
 // These commands decide about mail that has vanished on the active server of a pair, and that the other server still has.
 
 func dovecotQuarantineCommand() *cli.Command {
-	help := "list the mailboxes that are stopped or have quarantined mail, or the messages of one\n" +
+	help := "list the mailboxes that are suspended or have quarantined mail, or the messages of one\n" +
 		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
 		"It also lists the mailboxes of removed users. Run it on the host of the service.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
@@ -36,7 +36,7 @@ func dovecotQuarantineCommand() *cli.Command {
 func dovecotRecoverCommand() *cli.Command {
 	help := "give users the mail that was quarantined, or that only the passive server has\n" +
 		`Run it on the host of the service, for the mailboxes that "mailraft status" names. ` +
-		"The messages return to their folders, and a stopped mailbox is copied again. It deletes no mail.\n\n" +
+		"The messages return to their folders, and a suspended mailbox is copied again. It deletes no mail.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
 	return newCommand("recover USER...", help, controlService(recoverMail),
 		boolFlag("accepted", `recover the mail whose loss "mailraft dovecot accept" has accepted`), dovecotConfigFlag)
@@ -44,7 +44,7 @@ func dovecotRecoverCommand() *cli.Command {
 
 func dovecotAcceptCommand() *cli.Command {
 	help := "declare that the active server is right about a mailbox\n" +
-		"Run it on the host of the service. It ends the warning or the stop. " +
+		"Run it on the host of the service. It ends the warning or the suspension. " +
 		"The mail that the user does not have is kept for 30 days. Without --consent, it only counts that mail.\n\n" +
 		example("mailraft dovecot accept --consent anna@example.org anna@example.org")
 	return newCommand("accept USER", help, controlService(acceptLoss),
@@ -81,7 +81,7 @@ func printAffectedMailboxes(c *cli.Context, service pair.Control) error {
 		return err
 	}
 	if len(mailboxes) == 0 {
-		fmt.Fprintln(c.App.Writer, "No mailbox is stopped or has quarantined mail.")
+		fmt.Fprintln(c.App.Writer, "No mailbox is suspended or has quarantined mail.")
 		return nil
 	}
 
@@ -89,8 +89,8 @@ func printAffectedMailboxes(c *cli.Context, service pair.Control) error {
 	fmt.Fprintln(table, "MAILBOX\tCOPYING\tQUARANTINED\tACCEPTED")
 	for _, m := range mailboxes {
 		copying := "goes on"
-		if m.IsStopped {
-			copying = "stopped"
+		if m.IsSuspended {
+			copying = "suspended"
 		}
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, copying, m.Quarantined, m.Accepted)
 	}

@@ -49,7 +49,7 @@ var controls = []control{
 	{build.Edit{File: "mailhost/pair/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
 		[]string{"TestClassifyTellsLossFromDeletion"}, "a lost file passes for a deletion"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: " && !a.isMassLoss(len(lost))", New: ""},
-		[]string{"TestMassLossStopsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
+		[]string{"TestMassLossSuspendsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.quarantine(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
 	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},

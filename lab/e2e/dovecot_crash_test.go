@@ -13,7 +13,7 @@ import (
 const killAfterSync = `case " $* " in *" sync "*) /usr/bin/doveadm "$@"; kill -9 $PPID; exit;; esac`
 
 // A round has copied messages 2 and 3, and left no checkpoint. Then one server loses message 2, which must not count as deleted.
-// Server a is active. The service may repair the mailbox, quarantine the message, or stop.
+// Server a is active. The service may repair the mailbox, quarantine the message, or suspend replication.
 func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 	t.Parallel()
 	for name, crash := range map[string]func(a, b syncPeer) (intact syncPeer){

@@ -66,7 +66,7 @@ func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 }
 
 // Each round loses only a few of 24 messages, but the third loss makes them more than half.
-func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
+func TestDovecotSyncSuspendsAtAMassLossOverManyRounds(t *testing.T) {
 	t.Parallel()
 	for _, decision := range []string{"recover", "accept"} {
 		t.Run(decision, func(t *testing.T) {
@@ -82,8 +82,8 @@ func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
 			}
 			a.loseFile("ann", "2[0-4]")
 			a.imap("SELECT INBOX")
-			a.expectStop(b)
-			a.expectQuarantine("ann stopped 10 0")
+			a.expectSuspension(b)
+			a.expectQuarantine("ann suspended 10 0")
 			b.expectVisible(all[10:]...)
 
 			service := a.startService(a.syncCommand(b))
@@ -92,7 +92,7 @@ func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
 				if out, err := a.decide("accept", "ann"); err == nil || !strings.Contains(out, "lacks 15 messages") {
 					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
 				}
-				a.expectQuarantine("ann stopped 10 0")
+				a.expectQuarantine("ann suspended 10 0")
 				a.followGuide("accept")
 				want, wantQuarantine = all[15:], []string{"ann goes on 0 15"}
 			} else {
@@ -109,7 +109,7 @@ func TestDovecotSyncStopsAtAMassLossOverManyRounds(t *testing.T) {
 }
 
 // The loss is much less than half of the mailbox.
-func TestDovecotSyncStopsAtMoreThanAHundredLostMessages(t *testing.T) {
+func TestDovecotSyncSuspendsAtMoreThanAHundredLostMessages(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	all := a.appendMany(100, 250)
@@ -117,7 +117,7 @@ func TestDovecotSyncStopsAtMoreThanAHundredLostMessages(t *testing.T) {
 
 	a.loseFile("ann", "(1..|200)")
 	a.imap("SELECT INBOX")
-	a.expectStop(b)
+	a.expectSuspension(b)
 	b.expectVisible(all...)
 }
 
@@ -131,15 +131,15 @@ func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
 
 	a.loseFile("ann", "(1|[12].)")
 	a.imap("SELECT INBOX", "SELECT Team")
-	a.expectStop(b)
+	a.expectSuspension(b)
 
 	a.decideWithService(b, "recover", "ann")
 	a.expectVisible(append([]string{"1 Team"}, all...)...)
 }
 
-// stopWithSurvivingIndexes returns a pair whose active server has lost the files of an mdbox, but not its indexes. Dovecot 2.4 then
+// suspendWithSurvivingIndexes returns a pair whose active server has lost the files of an mdbox, but not its indexes. Dovecot 2.4 then
 // stores mail in the former folders, but does not list them. The lost message is "1 Work", and "2 INBOX" has come since.
-func stopWithSurvivingIndexes(t *testing.T) (a, b syncPeer) {
+func suspendWithSurvivingIndexes(t *testing.T) (a, b syncPeer) {
 	t.Helper()
 	a, b = startSyncPair(t, dovecotSite{format: "mdbox", hasOwnIndex: true})
 	a.save("Work", 1, firstDelivery, "\ntext\n")
@@ -150,13 +150,13 @@ func stopWithSurvivingIndexes(t *testing.T) (a, b syncPeer) {
 	runCommand(t, "mv", a.home("ann"), a.dir+"/lost") // rm would race with the end of the session
 	a.doveadm("", "force-resync", "-u", "ann", "INBOX")
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
-	a.expectStop(b)
+	a.expectSuspension(b)
 	return a, b
 }
 
 func TestDovecotSyncRecoversFoldersWhoseIndexesHaveSurvived(t *testing.T) {
 	t.Parallel()
-	a, b := stopWithSurvivingIndexes(t)
+	a, b := suspendWithSurvivingIndexes(t)
 
 	a.decideWithService(b, "recover", "ann")
 	a.expectVisible("1 Work", "2 INBOX")
@@ -165,7 +165,7 @@ func TestDovecotSyncRecoversFoldersWhoseIndexesHaveSurvived(t *testing.T) {
 
 func TestDovecotSyncRecoversAnAcceptedLossWhoseIndexesHaveSurvived(t *testing.T) {
 	t.Parallel()
-	a, b := stopWithSurvivingIndexes(t)
+	a, b := suspendWithSurvivingIndexes(t)
 
 	a.decideWithService(b, "accept", "--consent", "ann", "ann")
 	b.expectVisible("2 INBOX")
@@ -177,7 +177,7 @@ func TestDovecotSyncRecoversAnAcceptedLossWhoseIndexesHaveSurvived(t *testing.T)
 
 func TestDovecotSyncShowsNewMailInFoldersWhoseIndexesHaveSurvived(t *testing.T) {
 	t.Parallel()
-	a, b := stopWithSurvivingIndexes(t)
+	a, b := suspendWithSurvivingIndexes(t)
 	a.decideWithService(b, "accept", "--consent", "ann", "ann")
 
 	// File one message into each former folder as Sieve does: without creating it, and into the inbox if Dovecot refuses.
@@ -200,7 +200,7 @@ func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
 	a.mustSync(b)
 	os.RemoveAll(a.home("ann"))
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
-	a.expectStop(b)
+	a.expectSuspension(b)
 	a.decideWithService(b, "accept", "--consent", "ann", "ann")
 
 	// The Safety Net sends the lost message again, and that file is lost too. Dovecot 2.3 cannot notice it beside an unreadable one.
@@ -255,7 +255,7 @@ func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 	a.mustSync(b)
 	os.RemoveAll(a.home("ann"))
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
-	a.expectStop(b)
+	a.expectSuspension(b)
 
 	a.decideWithService(b, "accept", "--consent", "ann", "ann")
 	b.expectVisible("2 INBOX")
@@ -367,11 +367,11 @@ func (d syncPeer) expectSmallLoss(peer syncPeer) {
 	}
 }
 
-// expectStop runs a round, which must stop the mailbox.
-func (d syncPeer) expectStop(peer syncPeer) {
+// expectSuspension runs a round, which must suspend the mailbox.
+func (d syncPeer) expectSuspension(peer syncPeer) {
 	d.t.Helper()
 	if out, err := d.sync(peer, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
-		d.t.Fatalf("want a stop, got %v:\n%s", err, out)
+		d.t.Fatalf("want a suspension, got %v:\n%s", err, out)
 	}
 }
 

@@ -146,7 +146,7 @@ func TestDovecotNoticesARemovalThatBeganWithTheFiles(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
 	runCommand(t, "rm", "-r", s.a.home(bobAddress))
-	s.awaitReplication("the mailbox is stopped", 0, func(r *api.Replication) bool { return r.Failures == 1 })
+	s.awaitReplication("the mailbox is suspended", 0, func(r *api.Replication) bool { return r.Failures == 1 })
 	s.expectSubjects(s.b, bobAddress, "old")
 
 	s.disable(s.a, bobAddress)
@@ -163,7 +163,7 @@ func TestDovecotAcceptKeepsOldMailFromAnOwnerWhoCameUnnoticed(t *testing.T) {
 	s.send("welcome", bobAddress)
 
 	s.service = s.a.startService(s.command)
-	s.awaitReplication("the mailbox is stopped", 0, func(r *api.Replication) bool { return r.Failures == 1 })
+	s.awaitReplication("the mailbox is suspended", 0, func(r *api.Replication) bool { return r.Failures == 1 })
 	s.runOnService("accept", "--consent", bobAddress, bobAddress)
 	s.awaitReplication("the new mailbox is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.a, bobAddress, "welcome")

@@ -16,7 +16,7 @@ import (
 var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")
 
 // Users and the jobs of administrators change mailboxes quickly while the service runs, and nothing fails. The service must
-// never stop or reseed a mailbox, and may warn once at most. In the end, both servers must have the expected mail.
+// never suspend or reseed a mailbox, and may warn once at most. In the end, both servers must have the expected mail.
 func TestPairInOrdinaryUse(t *testing.T) {
 	t.Parallel()
 	for n, format := range []string{"maildir", "mdbox"} {
@@ -56,9 +56,9 @@ func routineSettings() string {
 		"plugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=100M\n}\n", "quota user {\n storage_size = 100M\n}\n")
 }
 
-// hasIntervened reports whether a log of the service shows a stop or a reseed.
+// hasIntervened reports whether a log of the service shows a suspension or a reseed.
 func hasIntervened(log string) bool {
-	return strings.Contains(log, "the mailbox is left alone") || strings.Contains(log, "will be reseeded")
+	return strings.Contains(log, "replication of the mailbox is suspended") || strings.Contains(log, "will be reseeded")
 }
 
 // checkWarnings prints each different warning of the service with the actions before it.
@@ -89,7 +89,7 @@ func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 	}
 
 	if hasIntervened(log) {
-		t.Error("the service has stopped or reseeded a mailbox")
+		t.Error("the service has suspended or reseeded a mailbox")
 	}
 	if len(warnings) > 1 {
 		t.Errorf("the service has warned %d times, want once at most", len(warnings))

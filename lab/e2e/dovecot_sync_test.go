@@ -66,17 +66,17 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	withStray := append(slices.Clone(all), "9 INBOX")
 	for name, c := range map[string]struct {
 		damage        func(a, b syncPeer)
-		isStopped     bool
+		isSuspended   bool
 		isQuarantined bool
 		want          []string
 	}{
 		"passive loses a file":    {damage: func(_, b syncPeer) { b.loseFile("ann", "2") }, want: all},
 		"passive loses its disk":  {damage: func(_, b syncPeer) { os.RemoveAll(b.home("ann")) }, want: all},
 		"passive is changed":      {damage: func(_, b syncPeer) { b.doveadm("", "flags", "add", "-u", "ann", `\Seen`, "all") }, want: all},
-		"active loses its disk":   {damage: func(a, _ syncPeer) { os.RemoveAll(a.home("ann")) }, isStopped: true, want: all},
+		"active loses its disk":   {damage: func(a, _ syncPeer) { os.RemoveAll(a.home("ann")) }, isSuspended: true, want: all},
 		"active loses filed mail": {damage: func(a, _ syncPeer) { a.loseFile("ann", "1") }, isQuarantined: true, want: all},
-		"unused passive has mail": {damage: func(_, b syncPeer) { b.save("INBOX", 9, "", "\ntext\n") }, isStopped: true, want: withStray},
-		"used passive is damaged": {isStopped: true, want: withStray, damage: func(_, b syncPeer) {
+		"unused passive has mail": {damage: func(_, b syncPeer) { b.save("INBOX", 9, "", "\ntext\n") }, isSuspended: true, want: withStray},
+		"used passive is damaged": {isSuspended: true, want: withStray, damage: func(_, b syncPeer) {
 			b.markUsed()
 			b.save("INBOX", 9, "", "\ntext\n")
 			b.loseFile("ann", "2")
@@ -84,21 +84,21 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 		"passive is set back to a deleted folder": {want: all[1:], damage: func(a, b syncPeer) {
 			b.restoreAfter(func() { a.imap("DELETE Old"); a.mustSync(b) })
 		}},
-		"passive is set back to deleted mail, and gets other mail": {isStopped: true, want: []string{"1 Old", "3 INBOX", "9 New"},
+		"passive is set back to deleted mail, and gets other mail": {isSuspended: true, want: []string{"1 Old", "3 INBOX", "9 New"},
 			damage: func(a, b syncPeer) {
 				b.restoreAfter(func() { a.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "CLOSE"); a.mustSync(b) })
 				b.save("New", 9, "", "\ntext\n")
 			}},
-		"active is set back": {isStopped: true, want: withStray, damage: func(a, b syncPeer) {
+		"active is set back": {isSuspended: true, want: withStray, damage: func(a, b syncPeer) {
 			a.restoreAfter(func() { a.save("INBOX", 9, "", "\ntext\n"); a.mustSync(b) })
 		}},
-		"active is set back, and gives old UIDs to new mail": {isStopped: true, want: append(slices.Clone(all), "7 INBOX", "9 INBOX"),
+		"active is set back, and gives old UIDs to new mail": {isSuspended: true, want: append(slices.Clone(all), "7 INBOX", "9 INBOX"),
 			damage: func(a, b syncPeer) {
 				a.imap()
 				a.mustSync(b)
 				a.restoreAfter(func() { a.save("INBOX", 9, "", "\ntext\n"); a.save("INBOX", 7, "", "\ntext\n"); a.mustSync(b) })
 			}},
-		"an earlier recovery has failed": {isStopped: true, want: all, damage: func(a, b syncPeer) {
+		"an earlier recovery has failed": {isSuspended: true, want: all, damage: func(a, b syncPeer) {
 			os.RemoveAll(a.home("ann"))
 			b.doveadm("", "mailbox", "create", "-u", "ann", "Recovered-X")
 			b.doveadm("", "copy", "-u", "ann", "Recovered-X", "mailbox", "INBOX", "all")
@@ -142,14 +142,14 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			a.mustSync(b)
 			c.damage(a, b)
 			onA, onB := a.listVisible(), b.listVisible()
-			if c.isStopped {
-				a.expectStop(b)
+			if c.isSuspended {
+				a.expectSuspension(b)
 				b.expectVisible(onB...)
 			}
 			if c.isQuarantined {
 				a.expectSmallLoss(b)
 			}
-			if c.isStopped || c.isQuarantined {
+			if c.isSuspended || c.isQuarantined {
 				a.expectVisible(onA...)
 				service := a.startService(a.syncCommand(b))
 				a.followGuide("recover")
@@ -197,7 +197,7 @@ func TestDovecotSyncRecoversMailBeyondTheQuota(t *testing.T) {
 	os.RemoveAll(a.home("ann"))
 	a.save("INBOX", 3, "", body)
 	a.save("INBOX", 4, "", body)
-	a.expectStop(b)
+	a.expectSuspension(b)
 	a.decideWithService(b, "recover", "ann")
 	for _, d := range []syncPeer{a, b} {
 		d.expectVisible("1 INBOX", "2 INBOX", "3 INBOX", "4 INBOX")
@@ -449,15 +449,15 @@ func TestDovecotSyncLimitsOnlyReseedsThatRepairNoKnownDamage(t *testing.T) {
 		a.mustSync(b)
 	}
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
-	isStopped := func() bool { // each call tries two reseeds
+	isSuspended := func() bool { // each call tries two reseeds
 		out, _ := a.sync(b, `case " $* " in *" sync "*) exit 0;; esac`)
 		return strings.Contains(out, "mailraft dovecot recover ann")
 	}
-	if isStopped() {
+	if isSuspended() {
 		t.Fatal("the mailbox needs an administrator the first time that it stays different")
 	}
 	for range 2 {
-		if isStopped() {
+		if isSuspended() {
 			return
 		}
 	}

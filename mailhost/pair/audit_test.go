@@ -17,7 +17,7 @@ import (
 //  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
 //  2. Deleted mail stays deleted.
 //  3. The passive server has all that a report claims.
-//  4. The mailbox is stopped, or has quarantined mail, only after damage that can have cost mail.
+//  4. The mailbox is suspended, or has quarantined mail, only after damage that can have cost mail.
 //  5. A UID never names two messages.
 //  6. The passive server keeps no needless tombstones.
 //
@@ -30,7 +30,7 @@ type audit struct {
 	settled []shown // the mail of both servers after the last round that was complete and undisturbed
 
 	// These fields describe the present episode.
-	mayStop     bool
+	maySuspend  bool
 	hidesDamage bool // the user's actions can hide that the active server was set back
 
 	recent
@@ -160,7 +160,7 @@ func (h *history) noteDamage(s side, before []shown) {
 		return
 	}
 
-	h.mayStop = true
+	h.maySuspend = true
 	clear(h.uids)
 	for n, l := range h.letters {
 		wasOnlyCopy := l.id.IsZero() && countVisible(before, n) > 0 && countVisible(survivors, n) == 0
@@ -175,7 +175,7 @@ func (h *history) noteDamage(s side, before []shown) {
 func (a *audit) noteQuarantine() { a.noteRecovery(errors.New("it has quarantined mail")) }
 
 func (a *audit) noteRecovery(reason error) {
-	if !a.mayStop {
+	if !a.maySuspend {
 		a.fail("the mailbox needs an administrator without a cause: %v", reason)
 	}
 	for _, l := range a.letters {
@@ -246,7 +246,7 @@ func (h *history) auditEpisode() {
 	all := h.list(h.active)
 	h.tell("the user has %v", all)
 	h.outcomes = append(h.outcomes, fmt.Sprint(slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !m.isVisible() })))
-	h.mayStop = false
+	h.maySuspend = false
 	h.checkCopies()
 
 	for n, l := range h.letters {

@@ -17,7 +17,7 @@ import (
 
 // This file is the side of the administrator's commands. They reach the service through its files; request.go has the other side.
 //
-// The commands concern a mailbox that is stopped, which the service no longer copies because it is damaged, and quarantined mail,
+// The commands concern a mailbox that is suspended, which the service no longer copies because it is damaged, and quarantined mail,
 // which has vanished from the active server and is kept in a hidden folder.
 
 // Control is the way to the service that runs on this host. Its methods that take a context wait for the service's next round.
@@ -40,37 +40,37 @@ func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 // AffectedMailbox is a mailbox with mail that its user does not have.
 type AffectedMailbox struct {
 	User        string
-	IsStopped   bool
+	IsSuspended bool
 	Quarantined int // messages that are kept until an administrator decides
 	Accepted    int // messages whose loss was accepted, and that have not expired yet
 }
 
-// ListMailboxes returns the mailboxes that are stopped or have quarantined mail, as of their last round.
+// ListMailboxes returns the mailboxes that are suspended or have quarantined mail, as of their last round.
 func (c Control) ListMailboxes() (list []AffectedMailbox, err error) {
 	entries, err := os.ReadDir(string(c.files))
 	for _, e := range entries {
 		name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix)
 		user, _ := url.PathUnescape(name) // nameFile has made it
 		if r := load[checkpoint](c.files, e.Name()); isCheckpoint && r.awaitsDecision() {
-			list = append(list, AffectedMailbox{User: user, IsStopped: r.isSuspended(), Quarantined: r.Quarantined, Accepted: r.Accepted})
+			list = append(list, AffectedMailbox{User: user, IsSuspended: r.isSuspended(), Quarantined: r.Quarantined, Accepted: r.Accepted})
 		}
 	}
 	return list, err
 }
 
-// ListMessages returns the quarantined messages of a mailbox, and those that only its passive side has if it is stopped.
+// ListMessages returns the quarantined messages of a mailbox, and those that only its passive side has if it is suspended.
 func (c Control) ListMessages(ctx context.Context, user string) ([]MissingMessage, error) {
 	result, err := c.ask(ctx, user, listMissing)
 	return result.Messages, err
 }
 
-// Recover gives a user the messages that ListMessages returns, except accepted ones, and ends a stop. It returns their number.
+// Recover gives a user the messages that ListMessages returns, except accepted ones, and ends a suspension. It returns their number.
 func (c Control) Recover(ctx context.Context, user string) (int, error) {
 	result, err := c.ask(ctx, user, recoverMissing)
 	return result.Count, err
 }
 
-// Accept declares that the active server is right, and ends a stop. The messages that Recover would give to the user stay hidden,
+// Accept declares that the active server is right, and ends a suspension. The messages that Recover would give to the user stay hidden,
 // and expire after 30 days. Accept returns their number.
 func (c Control) Accept(ctx context.Context, user string) (int, error) {
 	result, err := c.ask(ctx, user, acceptLoss)
@@ -90,7 +90,7 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 		return r.awaitsDecision()
 	}
 	if !awaitsDecision() {
-		return answer{}, fmt.Errorf(`no mailbox %s is stopped or has quarantined mail; "mailraft dovecot quarantine" lists them`, user)
+		return answer{}, fmt.Errorf(`no mailbox %s is suspended or has quarantined mail; "mailraft dovecot quarantine" lists them`, user)
 	}
 
 	id := rand.Text()
@@ -100,7 +100,7 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 	defer c.removeRequest(user, id)
 
 	for {
-		// The service writes the answer before it records the end of a stop, so the answer is read last.
+		// The service writes the answer before it records the end of a suspension, so the answer is read last.
 		isPending, isNeeded := loadRequest(c.files, user).ID == id, awaitsDecision()
 		result := load[answer](c.files, nameFile(user, answerSuffix))
 
@@ -111,7 +111,7 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (answer, 
 			return result, nil
 		case !isPending:
 			return answer{}, fmt.Errorf("another command about the mailbox %s has replaced this one; repeat it afterwards", user)
-		case !isNeeded: // a stop can also end by itself
+		case !isNeeded: // a suspension can also end by itself
 			return answer{}, nil
 		}
 

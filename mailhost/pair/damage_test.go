@@ -41,10 +41,10 @@ type judgeCase struct {
 // At the last run, both servers had y in INBOX, and x in Old. The move of x had left a tombstone in Expunged.
 const synced = "INBOX/2=y Old/1=x Expunged/1=x"
 
-func isStopped(r *checkpoint)  { r.Phase = suspended }
-func needsMerge(r *checkpoint) { r.NeedsMerge = true }
-func hasNoRun(r *checkpoint)   { *r = checkpoint{} }
-func hadGone(r *checkpoint)    { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
+func isSuspended(r *checkpoint) { r.Phase = suspended }
+func needsMerge(r *checkpoint)  { r.NeedsMerge = true }
+func hasNoRun(r *checkpoint)    { *r = checkpoint{} }
+func hadGone(r *checkpoint)     { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
 
 var judgeCases = map[string]judgeCase{
 	"new mail":            {active: synced + " INBOX/3=z", want: "||"},
@@ -59,20 +59,20 @@ var judgeCases = map[string]judgeCase{
 	"an emptied Expunged excuses nothing": {active: "Old/1=x Expunged>3", want: "y||"},
 	"nor does a missing one":              {active: "Old/1=x Expunged>0", want: "y||"},
 
-	"recovered with an old UID":        {active: "INBOX/1=y Old/1=x Expunged/1=x", edit: isStopped, want: "|y|"},
+	"recovered with an old UID":        {active: "INBOX/1=y Old/1=x Expunged/1=x", edit: isSuspended, want: "|y|"},
 	"the same without a recovery":      {active: "INBOX/1=y Old/1=x Expunged/1=x", want: "y|y|"},
-	"a second copy is no recovery":     {was: "INBOX/1=y INBOX/2=y", active: "INBOX/1=y", edit: isStopped, want: "y||"},
-	"set back to before a move":        {active: "INBOX/1=x INBOX/2=y Old>1 Expunged>1", edit: isStopped, want: "!x|x|"},
+	"a second copy is no recovery":     {was: "INBOX/1=y INBOX/2=y", active: "INBOX/1=y", edit: isSuspended, want: "y||"},
+	"set back to before a move":        {active: "INBOX/1=x INBOX/2=y Old>1 Expunged>1", edit: isSuspended, want: "!x|x|"},
 	"a backup has got other mail":      {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
 	"the active server has lost INBOX": {active: "INBOX>0 Old/1=x Expunged/1=x", want: "!y||"},
 
 	"lost during a run":             {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
 	"moved, and lost during a run":  {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/2=y Expunged/1=x Removed/1=x", want: "x||"},
 	"merged, and lost during a run": {active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
-	"lost during a run while stopped": {
-		was: "Old/1=x Expunged/1=z", active: "Old/1=x", passive: "Old/1=x Removed/1=z", edit: isStopped, want: "z||"},
+	"lost during a run while suspended": {
+		was: "Old/1=x Expunged/1=z", active: "Old/1=x", passive: "Old/1=x Removed/1=z", edit: isSuspended, want: "z||"},
 	"a removed copy is no recovery": {
-		active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", edit: isStopped, want: "y||"},
+		active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", edit: isSuspended, want: "y||"},
 	"doveadm has expunged it on the passive server": {passive: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
 	"removed before the last run":                   {passive: synced + " Removed/0=z", want: "||"},
 	"removed before the first run":                  {passive: synced + " Removed/1=z", edit: hasNoRun, want: "||"},

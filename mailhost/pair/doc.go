@@ -32,7 +32,7 @@
 // The trouble:
 //
 //   - The passive server quarantines a message that has left the active one without a tombstone (quarantine.go).
-//   - A stop leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
+//   - A suspension leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
 //   - To seed a server is to copy all old mail to it (seed.go).
 //   - A reseed archives a damaged passive mailbox, and copies everything again (reseed.go).
 //   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).

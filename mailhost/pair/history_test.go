@@ -379,7 +379,7 @@ func (h *history) settle() {
 		case isComplete:
 			h.noteQuarantine()
 			h.decide()
-		case len(r.Failed) > 0 && errors.As(r.Failed[0].Err, new(stoppedError)):
+		case len(r.Failed) > 0 && errors.As(r.Failed[0].Err, new(suspendedError)):
 			h.noteRecovery(r.Failed[0].Err)
 			h.decide()
 		}

@@ -92,7 +92,7 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 	return nil
 }
 
-// deleteExpired deletes, once a day, the hidden mail whose time is over, unless the mailbox is stopped.
+// deleteExpired deletes, once a day, the hidden mail whose time is over, unless the mailbox is suspended.
 func (a *account) deleteExpired(ctx context.Context) error {
 	if a.isSuspended() || time.Since(a.ExpiredAt) < 24*time.Hour {
 		return nil

@@ -85,7 +85,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 		return isMissing[m.GUID] && isKeptOnActive
 	})
 	if len(slipped) == 0 && a.Folders[a.active] == nil { // without a checkpoint, the next attempt would not find it
-		return f, a.stop("the active server has lost mail during a merge")
+		return f, a.suspend("the active server has lost mail during a merge")
 	}
 
 	// RemovedFolder can also have a tombstone of the same message.

@@ -61,7 +61,7 @@ func (p *Pair) findMassLoss(active side) (loss doveadm.MassLoss) {
 			continue
 		}
 
-		// If Dovecot may not create a new mailbox, the job fails before it can stop the mailbox.
+		// If Dovecot may not create a new mailbox, the job fails before it can suspend the mailbox.
 		hasFailed := !j.last.LostAt.IsZero() && !j.last.isSuspended()
 		if isEmptied || hasFailed {
 			tried++
@@ -88,9 +88,9 @@ func findCommonDir(a, b string) string {
 	return a
 }
 
-// blameMassLoss replaces the error of a stopped mailbox during a mass loss, because its advice would do harm.
+// blameMassLoss replaces the error of a suspended mailbox during a mass loss, because its advice would do harm.
 func blameMassLoss(loss doveadm.MassLoss, err error) error {
-	if loss.Dir == "" || !errors.As(err, new(stoppedError)) {
+	if loss.Dir == "" || !errors.As(err, new(suspendedError)) {
 		return err
 	}
 	return fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, diskRemedy)

@@ -10,7 +10,7 @@ import (
 
 // A message can leave the active server without a tombstone. Its file may be lost, or a script may have deleted it
 // on purpose. Only a person can know which. So the passive server quarantines its copy, and the copying goes on. A wrong guess
-// then costs one warning. If many messages are missing, the mailbox stops instead: nothing is copied until an administrator decides.
+// then costs one warning. If many messages are missing, the mailbox is suspended instead: nothing is copied until an administrator decides.
 //
 // Mail is quarantined in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
 // name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a checkpoint, and returns to
@@ -199,8 +199,8 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 	return lost
 }
 
-// isLossExpected reports whether mail may vanish from a folder without a tombstone. Sharing is no excuse in a stopped mailbox, because
-// the damage has probably hit that folder too, and the end of the stop archives the passive mailbox.
+// isLossExpected reports whether mail may vanish from a folder without a tombstone. Sharing is no excuse in a suspended mailbox, because
+// the damage has probably hit that folder too, and the end of the suspension archives the passive mailbox.
 func (a *account) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
 	if slices.Contains(cleaned, name) {
 		return true

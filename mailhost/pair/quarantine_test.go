@@ -55,8 +55,8 @@ func (p seededPair) expect(s side, pattern string, want int) {
 	}
 }
 
-func (r Result) hasStop() bool {
-	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return errors.As(f.Err, new(stoppedError)) })
+func (r Result) hasSuspension() bool {
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return errors.As(f.Err, new(suspendedError)) })
 }
 
 func TestSmallLossIsQuarantinedWhileTheCopyingGoesOn(t *testing.T) {
@@ -72,10 +72,10 @@ func TestSmallLossIsQuarantinedWhileTheCopyingGoesOn(t *testing.T) {
 	})
 }
 
-func TestMassLossStopsTheMailbox(t *testing.T) {
+func TestMassLossSuspendsTheMailbox(t *testing.T) {
 	for name, c := range map[string]struct {
 		letters int
-		losses  []int // only the last one stops the mailbox
+		losses  []int // only the last one suspends the mailbox
 	}{
 		"most of the mail":           {letters: 40, losses: []int{21}},
 		"most of it in three rounds": {letters: 40, losses: []int{10, 10, 1}},
@@ -85,8 +85,8 @@ func TestMassLossStopsTheMailbox(t *testing.T) {
 		testSeededPair(t, c.letters, func(p seededPair) {
 			for i, count := range c.losses {
 				p.loseFiles(count)
-				if got, want := p.runRounds().hasStop(), i == len(c.losses)-1; got != want {
-					p.t.Errorf("%s: after loss %d, stopped is %t, want %t", name, i, got, want)
+				if got, want := p.runRounds().hasSuspension(), i == len(c.losses)-1; got != want {
+					p.t.Errorf("%s: after loss %d, suspended is %t, want %t", name, i, got, want)
 				}
 			}
 
@@ -98,12 +98,12 @@ func TestMassLossStopsTheMailbox(t *testing.T) {
 	}
 }
 
-func TestEmptyVolumeStopsEvenASmallMailbox(t *testing.T) {
+func TestEmptyVolumeSuspendsEvenASmallMailbox(t *testing.T) {
 	testSeededPair(t, 2, func(p seededPair) {
 		p.servers[local].loseVolume()
 
-		if r := p.runRounds(); !r.hasStop() {
-			p.t.Errorf("the mailbox is not stopped: %v", r.Failed)
+		if r := p.runRounds(); !r.hasSuspension() {
+			p.t.Errorf("the mailbox is not suspended: %v", r.Failed)
 		}
 		p.expect(peer, "Work", 2)
 	})
@@ -120,7 +120,7 @@ func TestQuarantineNeverExpires(t *testing.T) {
 	})
 }
 
-func TestRecoveryReturnsQuarantinedMailAndEndsAStop(t *testing.T) {
+func TestRecoveryReturnsQuarantinedMailAndEndsASuspension(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
@@ -176,7 +176,7 @@ func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
 	})
 }
 
-func TestAcceptedLossEndsAStopAndIsKeptForThirtyDays(t *testing.T) {
+func TestAcceptedLossEndsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()

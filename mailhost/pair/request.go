@@ -8,7 +8,7 @@ import (
 )
 
 // An administrator decides about two things. Quarantined messages have vanished from the active server, and the passive
-// one keeps them (quarantine.go). A stopped mailbox has worse damage, so the service no longer copies it (sync.go).
+// one keeps them (quarantine.go). A suspended mailbox has worse damage, so the service no longer copies it (sync.go).
 //
 // The command creates a file with a request (command.go), and the service adds a file with the answer. So only one process
 // changes mailboxes.
@@ -18,7 +18,7 @@ const requestSuffix, answerSuffix = ".request", ".answer"
 type request int
 
 const (
-	recoverMissing  request = iota // return quarantined mail, and all that only the passive side of a stopped mailbox has
+	recoverMissing  request = iota // return quarantined mail, and all that only the passive side of a suspended mailbox has
 	recoverAccepted                // copy the mail to the active server whose loss was accepted
 	acceptLoss                     // the active server is right
 	listMissing
@@ -83,17 +83,17 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	}
 	wanted := pending.Wanted
 
-	// The end of a stop archives the passive mailbox, so the boundary must first know that it is incomplete. scheduleReseed ends
+	// The end of a suspension archives the passive mailbox, so the boundary must first know that it is incomplete. scheduleReseed ends
 	// this job and leaves the request pending. A later job, for which mayReseed shows that the report was made, carries it out.
 	isDecision := wanted == recoverMissing || wanted == acceptLoss
-	endsStop := a.isSuspended() && isDecision
+	endsSuspension := a.isSuspended() && isDecision
 	isDamageReported := a.needsReseed() && a.mayReseed
-	if endsStop && !isDamageReported {
+	if endsSuspension && !isDamageReported {
 		return a.scheduleReseed(SetBack)
 	}
 
 	// New mail must be seen in all folders, even if no mail returns to them.
-	if endsStop {
+	if endsSuspension {
 		if err := a.reviveUnlistedFolders(ctx); err != nil {
 			return a.refuseRequest(ctx, err)
 		}
@@ -134,7 +134,7 @@ func (a *account) storeAnswer(ctx context.Context, result answer, err error) err
 	return errors.Join(err, store(a.pair.files, nameFile(a.user, answerSuffix), result))
 }
 
-// recoverMail gives the user all mail that is quarantined, or that only the passive side of a stopped mailbox has.
+// recoverMail gives the user all mail that is quarantined, or that only the passive side of a suspended mailbox has.
 func (a *account) recoverMail(ctx context.Context) (int, error) {
 	restored, err := a.restoreQuarantined(ctx, quarantinePrefix)
 	if err != nil || !a.isSuspended() {
@@ -143,7 +143,7 @@ func (a *account) recoverMail(ctx context.Context) (int, error) {
 
 	copied, f, err := a.copyMissing(ctx)
 	if err == nil {
-		err = a.endStop(ctx, f)
+		err = a.endSuspension(ctx, f)
 	}
 	return restored + copied, err
 }
@@ -164,15 +164,15 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 		err = a.hideMessages(ctx, "copy", acceptedPrefix, missing)
 	}
 	if err == nil {
-		err = a.endStop(ctx, f)
+		err = a.endSuspension(ctx, f)
 	}
 	return len(quarantined) + len(missing), err
 }
 
-// endStop archives the passive mailbox. That must follow the last comparison at once, because the checkpoint is from before the
+// endSuspension archives the passive mailbox. That must follow the last comparison at once, because the checkpoint is from before the
 // damage, and cannot tell whether a later change is a deletion or another loss. f is the status of that comparison.
-func (a *account) endStop(ctx context.Context, f folders) error {
-	// The passive mailbox goes away, so its earlier use needs no merge, and no longer counts towards the next stop.
+func (a *account) endSuspension(ctx context.Context, f folders) error {
+	// The passive mailbox goes away, so its earlier use needs no merge, and no longer counts towards the next suspension.
 	a.noteMergeDue(false)
 	a.StrayUses = 0
 	return a.archivePassive(ctx, f[a.active])

@@ -16,7 +16,7 @@ import (
 //  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (archivePassive).
 //  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
 //
-// Step 3 would discard mail that only the passive mailbox has. So if there is such mail, the mailbox stops instead, until an
+// Step 3 would discard mail that only the passive mailbox has. So if there is such mail, the mailbox is suspended instead, until an
 // administrator decides (request.go). A recovery then copies that mail to the active server before step 3 (copyMissing). It changes
 // the mailbox that the user sees, and only a person can know that this is right.
 

@@ -15,9 +15,9 @@ import (
 
 // This file makes the passive mailbox of one user equal to the active one. The first of these rules that applies decides:
 //
-//  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one. If it only lacks a few messages,
-//     quarantine them on the passive server (quarantine.go), and continue with rule 4.
-//  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
+//  1. The active mailbox is damaged: suspend replication, so that the damage does not reach the passive one. If it only lacks a few
+//     messages, quarantine them on the passive server (quarantine.go), and continue with rule 4.
+//  2. The passive mailbox has mail of its own, and is damaged or was never used: suspend replication, so that this mail is not discarded.
 //  3. The passive mailbox is damaged: archive it, and reseed it (reseed.go).
 //  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
 //  5. Copy the changes of the active mailbox, in one direction (push.go).
@@ -25,7 +25,7 @@ import (
 // Rules 1 to 4 need a list of all messages (damage.go). That is costly, so it is made only if the counters of the folders
 // show something unusual.
 //
-// The rules compare the mailbox with its checkpoint, which has the state at the last verified push. A stop leaves the mailbox alone
+// The rules compare the mailbox with its checkpoint, which has the state at the last verified push. A suspension leaves the mailbox alone
 // until an administrator decides (request.go). doc.go defines the other words.
 
 const (
@@ -36,13 +36,13 @@ const (
 	reseedsMax = 3
 )
 
-// stoppedError means that the service leaves a mailbox alone until an administrator decides.
-type stoppedError struct{ user, reason string }
+// suspendedError means that the service leaves a mailbox alone until an administrator decides.
+type suspendedError struct{ user, reason string }
 
 // Error returns the reason and the remedy.
-func (e stoppedError) Error() string {
+func (e suspendedError) Error() string {
 	remedy := mail.ShellCommand("mailraft dovecot recover", e.user)
-	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + remedy +
+	return e.reason + "; replication of the mailbox is suspended; on the host of the service, run: " + remedy +
 		`; if the active server is right or the user is new, use "accept" instead`
 }
 
@@ -62,7 +62,7 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		a.FirstActivation = a.round.activation
 	}
 
-	// An administrator's request comes first, because it may end a stop.
+	// An administrator's request comes first, because it may end a suspension.
 	if err := a.answerRequest(ctx); err != nil {
 		return err
 	}
@@ -119,16 +119,16 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 	}
 
 	if a.Mismatches >= reseedsMax {
-		return a.stop(err.Error())
+		return a.suspend(err.Error())
 	}
 	a.Mismatches++
 	a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
 	return a.scheduleReseed(SetBack)
 }
 
-// isAboutDamage reports whether an error only says that the mailbox waits for a reseed, or is stopped.
+// isAboutDamage reports whether an error only says that the mailbox waits for a reseed, or is suspended.
 func isAboutDamage(err error) bool {
-	return err == errReseedPending || errors.As(err, new(stoppedError))
+	return err == errReseedPending || errors.As(err, new(suspendedError))
 }
 
 // noteRemoved sets RemovedWhileActive for a new activation. Otherwise the mail that the site has removed with "doveadm expunge"
@@ -253,7 +253,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	}
 
 	// A few lost messages of the active server are only quarantined, and the copying can go on. Any other damage means that more
-	// is wrong than a few files, and so does a stop that has not ended.
+	// is wrong than a few files, and so does a suspension that has not ended.
 	lost := found.lost[active]
 	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.isSuspended()
 	isSmallLoss := isOnlyDamage && !a.isMassLoss(len(lost))
@@ -264,24 +264,24 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	switch {
 	case len(lost) > 0 && !isSmallLoss:
 		// A push would repeat the loss on the passive server, which has the last copies.
-		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(lost)))
+		return f, a.suspend(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(lost)))
 	case found.isSetBack[active] && f[passive].countMessages() > 0:
 		// A push would set the passive server back too.
-		return f, a.stop("the active server has an older state than before, or has lost an index")
+		return f, a.suspend("the active server has an older state than before, or has lost an index")
 	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
 		// Only a merge brings this mail to the active server, and a merge needs a passive mailbox that is sound and was used.
 		// A push or a reseed would discard the mail.
-		return f, a.stop(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
+		return f, a.suspend(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
 	case hasRaisedUIDs && a.countStrayUse() > strayUsesMax:
 		// Each merge passes the raised UIDs on to the active server, which would soon have none left.
-		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
+		return f, a.suspend("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
 	case isPassiveDamaged && !a.needsReseed():
 		// The boundary must learn of the damage first, so a later job archives the mailbox.
 		a.logPassiveDamage(found)
 		return f, a.scheduleReseed(SetBack)
 	}
 
-	// Nothing stops the mailbox. Quarantine the lost mail before a run can remove it from the passive server too.
+	// Nothing suspends the mailbox. Quarantine the lost mail before a run can remove it from the passive server too.
 	if len(lost) > 0 {
 		if err := a.quarantine(ctx, lost); err != nil {
 			return f, err
@@ -317,13 +317,13 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	return a.readFolders(ctx)
 }
 
-// stop records that the mailbox must be left alone, and returns the error that says why.
-func (a *account) stop(reason string) error {
+// suspend records that the mailbox must not be replicated, and returns the error that says why.
+func (a *account) suspend(reason string) error {
 	a.advance(syncUnsafe)
 	if err := a.save(); err != nil {
 		return err
 	}
-	return stoppedError{user: a.user, reason: reason}
+	return suspendedError{user: a.user, reason: reason}
 }
 
 // These are the values for opensAll of examine.
