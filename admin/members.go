@@ -243,7 +243,7 @@ func (c *call) checkShadowServers(removed tables.Member) error {
 	n := tables.Count(status.Members(c.v, reports), func(m api.MemberInfo) bool {
 		report, hasReplied := reports.ByMember[m.ID]
 		hasJustFailed := !hasReplied && leader.Unreachable[m.ID] > 0
-		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.SetBack
+		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.RolledBack
 		return m.ID != removed.ID && isReliable && m.CanStore()
 	})
 	needsShadow := c.v.Params().ShadowRedundancyEnabled && c.v.Params().RejectMessageOnShadowFailure

@@ -28,8 +28,8 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	if order.DataThrough.IsZero() && len(order.Failed) == 0 && order.RunState == (api.RunState{}) {
 		return api.BadRequestf("data_through is missing: the time up to which the copy is complete")
 	}
-	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.SetBack, tables.Emptied}, order.Damage) {
-		return api.BadRequestf("damage must be %q or %q", tables.SetBack, tables.Emptied)
+	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.RolledBack, tables.Emptied}, order.Damage) {
+		return api.BadRequestf("damage must be %q or %q", tables.RolledBack, tables.Emptied)
 	}
 	if order.Healthy.Len() > tables.HealthyMax {
 		return api.BadRequestf("healthy has more than %d names; leave the others out", tables.HealthyMax)

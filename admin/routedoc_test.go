@@ -141,7 +141,7 @@ var routeDocs = map[string]routeDoc{
 	"POST /v1/members/{name}/set":  {summary: "Tell this member where another one is"},
 	"POST /v1/time/confirm":        {summary: "Confirm that the clocks are right after a jump"},
 	"POST /v1/upgrade/finish":      {summary: "Use the format of the new version now"},
-	"POST /v1/rollback/confirm":    {summary: "Confirm that mail may be missing after all members were set back"},
+	"POST /v1/rollback/confirm":    {summary: "Confirm that mail may be missing after all members were rolled back"},
 	"POST /v1/leader":              {summary: "Transfer the leadership"},
 	"POST /v1/tokens":              {summary: "Create a token with which a member or client can join"},
 	"GET /v1/tokens": {

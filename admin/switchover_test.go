@@ -132,16 +132,16 @@ func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasSeeded(t *testing.T) {
 		entry, _ := command.Encode(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
 		return b.Try([][]byte{entry})[0].Refused == nil
 	}
-	if !isAllowed(api.RunState{Damage: api.SetBack}) {
+	if !isAllowed(api.RunState{Damage: api.RolledBack}) {
 		t.Error("damaged mailboxes block a failover")
 	}
 	if replicationOf(t, c).LossFrom != 0 {
-		t.Error("a copy that was set back keeps its time")
+		t.Error("a copy that was rolled back keeps its time")
 	}
-	if isAllowed(api.RunState{Damage: api.Emptied}) || isAllowed(api.RunState{Damage: api.SetBack}) {
+	if isAllowed(api.RunState{Damage: api.Emptied}) || isAllowed(api.RunState{Damage: api.RolledBack}) {
 		t.Error("an emptied copy can be activated before it is seeded")
 	}
-	if !isAllowed(api.RunState{Damage: api.SetBack, Seeded: true}) {
+	if !isAllowed(api.RunState{Damage: api.RolledBack, Seeded: true}) {
 		t.Error("a seeded copy cannot be activated")
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// recordRollback applies Rollback. If a majority of the members was set back to older disks, for example
+// recordRollback applies Rollback. If a majority of the members was rolled back to older disks, for example
 // to snapshots of virtual machines, the mail since then may be missing. The state keeps this interval as a
 // warning until an operator confirms it.
 //

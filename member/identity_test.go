@@ -27,13 +27,13 @@ func TestUnusableDirectoryIsNotOpened(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stopped := id.MarkUnusable(fmt.Errorf("it was set back: %w", datadir.ErrUnusable))
+	stopped := id.MarkUnusable(fmt.Errorf("it was rolled back: %w", datadir.ErrUnusable))
 	if !errors.Is(stopped, datadir.ErrUnusable) || datadir.ExitCode(stopped) != 78 {
 		t.Errorf("stopped with %v", stopped)
 	}
 	for range 2 {
 		_, err = Start(c, hclog.NewNullLogger(), nil)
-		if !errors.Is(err, datadir.ErrUnusable) || !strings.Contains(err.Error(), "it was set back") || !strings.Contains(err.Error(), "boundary token --replace m1") {
+		if !errors.Is(err, datadir.ErrUnusable) || !strings.Contains(err.Error(), "it was rolled back") || !strings.Contains(err.Error(), "boundary token --replace m1") {
 			t.Errorf("started: %v", err)
 		}
 	}

@@ -49,9 +49,9 @@ func (h *testBoundary) neverLeads(d time.Duration) {
 	}
 }
 
-// The disk of one member is set back while another one is behind. Together they are a
+// The disk of one member is rolled back while another one is behind. Together they are a
 // majority, but must not elect a leader without the mail that only the third one has.
-func TestSetBackMemberAndSlowMember(t *testing.T) {
+func TestRolledBackMemberAndSlowMember(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(5)
 	id := h.members[0].id.ID
@@ -82,8 +82,8 @@ func TestSetBackMemberAndSlowMember(t *testing.T) {
 	h.start(1)
 	h.ready()
 	h.until("the member votes again", func() bool {
-		_, isSetBack := h.members[0].id.Mark(datadir.MarkSetBack)
-		return !isSetBack
+		_, isRolledBack := h.members[0].id.Mark(datadir.MarkRolledBack)
+		return !isRolledBack
 	})
 	h.propose(command.KindQueue, command.QueueChange{})
 	h.until("all accepted mail is delivered", func() bool {

@@ -98,7 +98,7 @@ func (m *Member) report() api.MemberReport {
 
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
 	why, _ := m.greeter.Limits()
-	r.SetBack = why != ""
+	r.RolledBack = why != ""
 	if !m.id.Witness {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}

@@ -255,8 +255,8 @@ type Damage = tables.Damage
 
 // The degrees of damage.
 const (
-	SetBack = tables.SetBack
-	Emptied = tables.Emptied
+	RolledBack = tables.RolledBack
+	Emptied    = tables.Emptied
 )
 
 // Roles is the reply to GET /v1/databases/{name}/roles. It tells the replication in which direction to copy.

@@ -65,7 +65,7 @@ type MemberInfo struct {
 	Drained           mail.Time       `json:"drained,omitzero"`             // when a member that is being drained had no more messages
 	Leaving           bool            `json:"leaving,omitempty"`            // the member is removed when it is drained
 	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages that still belong to a draining or retired member
-	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a disk that was set back
+	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a disk that was rolled back
 	Gap               *Gap            `json:"gap,omitempty"`                // time whose deliveries it has lost with its disk
 	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
 	Shortages []string `json:"shortages,omitempty"`

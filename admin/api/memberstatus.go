@@ -101,7 +101,7 @@ type MemberReport struct {
 	// the other members to which it is connected
 	Connected []mail.MemberID `json:"connected,omitempty"`
 	// it does not vote, because its data is outdated
-	SetBack bool `json:"set_back,omitempty"`
+	RolledBack bool `json:"rolled_back,omitempty"`
 	// the latest hashes of its replicated state
 	Hashes []MarkHash `json:"hashes,omitempty"`
 	// how long other members have not answered its requests for their reports; set only in the asked member's own report

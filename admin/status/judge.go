@@ -121,7 +121,7 @@ func judge(st *api.Status, f facts) {
 		j.judgeQuorum()
 		j.judgeAcceptance()
 		j.limitToOwnView()
-	case f.reports[st.Member.ID].SetBack:
+	case f.reports[st.Member.ID].RolledBack:
 		// The boundary only looks new, because this member has put its damaged state aside and waits for a fresh one.
 		text := st.Member.Name + " accepts and delivers no mail until it has the state again. Ask another member."
 		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}

@@ -322,7 +322,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 // countOutdatedVoters counts the voters whose data is outdated, for example because they were restored from an old disk image.
 // They do not vote until they have caught up.
 func countOutdatedVoters(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
-	return tables.Count(members, func(m api.MemberInfo) bool { return isVoter(m.Role) && reports[m.ID].SetBack })
+	return tables.Count(members, func(m api.MemberInfo) bool { return isVoter(m.Role) && reports[m.ID].RolledBack })
 }
 
 // reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within

@@ -164,7 +164,7 @@ func TestImpossibleElectionIsNotPromised(t *testing.T) {
 	b := admintest.NewShape(t, 1, 1, admintest.Witness)
 	b.Member.Leader = 0
 	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000}
-	b.Reported = byMember{admintest.M1: {SetBack: true}, admintest.M3: {}}
+	b.Reported = byMember{admintest.M1: {RolledBack: true}, admintest.M3: {}}
 	st := currentStatus(t, b)
 	if !strings.Contains(st.Headline.Text, "cannot reach m2, and needs it") || st.Answers.Protected.Value == api.ValueOK {
 		t.Errorf("%s Protected: %s", st.Headline.Text, st.Answers.Protected.Short)
@@ -173,7 +173,7 @@ func TestImpossibleElectionIsNotPromised(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	b.Member.Leader, b.Unreachable = admintest.M1, nil
-	b.Reported = byMember{admintest.M2: {SetBack: true}}
+	b.Reported = byMember{admintest.M2: {RolledBack: true}}
 	if n := currentStatus(t, b).Boundary.Tolerance; n != 0 {
 		t.Errorf("%d members may fail while m2 does not vote", n)
 	}

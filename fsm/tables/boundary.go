@@ -135,7 +135,7 @@ type Recovery struct {
 	Config       []byte        `cbor:"8,keyasint,omitempty" json:"-"` // encoded raft.Configuration before the recovery
 }
 
-// Rollback describes the time whose mail may be missing, because a majority of the members was set
+// Rollback describes the time whose mail may be missing, because a majority of the members was rolled
 // back to older disks.
 type Rollback struct {
 	From      mail.Time `cbor:"1,keyasint" json:"from"`

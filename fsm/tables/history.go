@@ -122,7 +122,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	hasTerm := own.Term != 0
 	hasLater := next.Term != 0
 	switch {
-	case p.Last.Term < oldest.Term: // too old to compare; the member may have been set back
+	case p.Last.Term < oldest.Term: // too old to compare; the member may have been rolled back
 		return 0, true
 	case hasTerm && own != p.Last: // the term began differently
 		return min(own.Begin, p.Last.Begin), true

@@ -58,9 +58,9 @@ type Damage string
 
 // The degrees of damage.
 const (
-	Undamaged Damage = ""
-	SetBack   Damage = "set-back" // some mailboxes lack old mail
-	Emptied   Damage = "emptied"  // the copy is new, or most mailboxes are empty
+	Undamaged  Damage = ""
+	RolledBack Damage = "rolled-back" // some mailboxes lack old mail
+	Emptied    Damage = "emptied"     // the copy is new, or most mailboxes are empty
 )
 
 // RunState is what the replication knows about a copy, besides the time up to which the copy is complete.

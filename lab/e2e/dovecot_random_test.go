@@ -150,7 +150,7 @@ func (p *randomPair) listFaults() []fault {
 	}{
 		{"loses a file", func(int) func(int) { return p.loseFile }},
 		{"loses its volume", func(int) func(int) { return p.loseVolume }},
-		{"is set back", p.takeSnapshot},
+		{"is rolled back", p.takeSnapshot},
 	} {
 		faults = append(faults,
 			fault{name: "the passive server " + d.name, happen: func() { p.damagePassive(d.prepare(1 - p.active)) }},

@@ -81,18 +81,18 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			b.save("INBOX", 9, "", "\ntext\n")
 			b.loseFile("ann", "2")
 		}},
-		"passive is set back to a deleted folder": {want: all[1:], damage: func(a, b syncPeer) {
+		"passive is rolled back to a deleted folder": {want: all[1:], damage: func(a, b syncPeer) {
 			b.restoreAfter(func() { a.imap("DELETE Old"); a.mustSync(b) })
 		}},
-		"passive is set back to deleted mail, and gets other mail": {isSuspended: true, want: []string{"1 Old", "3 INBOX", "9 New"},
+		"passive is rolled back to deleted mail, and gets other mail": {isSuspended: true, want: []string{"1 Old", "3 INBOX", "9 New"},
 			damage: func(a, b syncPeer) {
 				b.restoreAfter(func() { a.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "CLOSE"); a.mustSync(b) })
 				b.save("New", 9, "", "\ntext\n")
 			}},
-		"active is set back": {isSuspended: true, want: withStray, damage: func(a, b syncPeer) {
+		"active is rolled back": {isSuspended: true, want: withStray, damage: func(a, b syncPeer) {
 			a.restoreAfter(func() { a.save("INBOX", 9, "", "\ntext\n"); a.mustSync(b) })
 		}},
-		"active is set back, and gives old UIDs to new mail": {isSuspended: true, want: append(slices.Clone(all), "7 INBOX", "9 INBOX"),
+		"active is rolled back, and gives old UIDs to new mail": {isSuspended: true, want: append(slices.Clone(all), "7 INBOX", "9 INBOX"),
 			damage: func(a, b syncPeer) {
 				a.imap()
 				a.mustSync(b)

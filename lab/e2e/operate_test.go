@@ -28,7 +28,7 @@ func startGuide(t *testing.T, n int) (*guide, *hosts) {
 	return g, net
 }
 
-// The sections of docs/operate.md and docs/repair.md about members that are drained, disconnected, moved and set back.
+// The sections of docs/operate.md and docs/repair.md about members that are drained, disconnected, moved and rolled back.
 func TestOperateMembers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -91,7 +91,7 @@ func TestOperateMembers(t *testing.T) {
 }
 
 // copyDisksInTurn returns an image of each running member. It repeats each copy until its state shows that
-// the members before it had more log entries than their images. Only then can they notice that they were set back.
+// the members before it had more log entries than their images. Only then can they notice that they were rolled back.
 func (g *guide) copyDisksInTurn() (images []string) {
 	g.at.t.Helper()
 	ends := map[mail.MemberID]uint64{} // the last log index in the image of each member

@@ -143,7 +143,7 @@ func (c *clinic) tryHealing(m *machine) error {
 // passAWeek lets a member that has caught up heal itself again.
 func (m *machine) passAWeek() {
 	id := m.device().identity
-	if _, isSetBack := id.Mark(datadir.MarkSetBack); !isSetBack {
+	if _, isRolledBack := id.Mark(datadir.MarkRolledBack); !isRolledBack {
 		_ = id.ClearMark("healed")
 	}
 }

@@ -188,7 +188,7 @@ func (m *machine) start() error {
 		_ = p.log.Close()
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
-	if w.episode == "" { // episodes set disks back
+	if w.episode == "" { // episodes roll disks back
 		p.checkLogEnd(had)
 	}
 	m.mu.Lock()

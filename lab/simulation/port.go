@@ -136,7 +136,7 @@ func (c *clusterPort) start(id *datadir.Identity) (err error) {
 		Isolate:   func() { w.net.breakConns(m.i, -1) },
 		Fatal:     p.fatal,
 		ReportRollback: func(context.Context, mail.Time) error {
-			w.violate("%s reports that mail may be missing, although no majority was set back", m.name)
+			w.violate("%s reports that mail may be missing, although no majority was rolled back", m.name)
 			return nil
 		},
 		Logger: log,

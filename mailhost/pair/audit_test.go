@@ -31,7 +31,7 @@ type audit struct {
 
 	// These fields describe the present episode.
 	maySuspend  bool
-	hidesDamage bool // the user's actions can hide that the active server was set back
+	hidesDamage bool // the user's actions can hide that the active server was rolled back
 
 	recent
 

@@ -58,7 +58,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.Copy, report.From = report.From, report.Copy
 	}
 	report.RunState = api.RunState{
-		Damage:     map[Damage]api.Damage{SetBack: api.SetBack, Emptied: api.Emptied}[r.Damage],
+		Damage:     map[Damage]api.Damage{RolledBack: api.RolledBack, Emptied: api.Emptied}[r.Damage],
 		Seeded:     r.IsSeeded,
 		Prepares:   !b.IsSingleRound,
 		Switchover: r.Switchover,

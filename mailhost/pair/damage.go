@@ -14,12 +14,12 @@ import (
 
 // findings is the result of comparing a mailbox with its checkpoint.
 type findings struct {
-	lost      [2]copies // by the server that has lost them: the copies that the other server still has
-	isSetBack [2]bool   // by server: a counter has fallen, so a backup was restored, or an index was lost
-	own       copies    // new mail of the passive server that the active one has never had
+	lost         [2]copies // by the server that has lost them: the copies that the other server still has
+	isRolledBack [2]bool   // by server: a counter has fallen, so a backup was restored, or an index was lost
+	own          copies    // new mail of the passive server that the active one has never had
 }
 
-func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isSetBack[s] }
+func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isRolledBack[s] }
 
 // judge compares all messages of both servers with the checkpoint. now must have been read after the messages, so that
 // its counters include all that the listing shows.
@@ -34,8 +34,8 @@ func (r *checkpoint) judge(now folders, all copies, active side) (f findings) {
 		ActiveAddsUp:    r.addsUp(now[active], all, active),
 		Entries:         r.describeEntries(now[passive], all, passive),
 	}
-	verdicts, isPassiveSetBack := mailbox.Classify()
-	f.isSetBack[active], f.isSetBack[passive] = mailbox.IsActiveBehind, isPassiveSetBack
+	verdicts, isPassiveRolledBack := mailbox.Classify()
+	f.isRolledBack[active], f.isRolledBack[passive] = mailbox.IsActiveBehind, isPassiveRolledBack
 
 	// RemovedFolder does not say where a message was. But if only one passive folder has lost messages, it came from there.
 	origin := now[passive].findOnlyShrunk(r.Folders[passive])

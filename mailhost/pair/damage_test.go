@@ -35,7 +35,7 @@ type judgeCase struct {
 	was             string // on both servers; empty: synced
 	active, passive string // empty: as it was
 	edit            func(*checkpoint)
-	want            string // what the active server has lost, what the passive one has lost, its own mail; "!" marks a server that is set back
+	want            string // what the active server has lost, what the passive one has lost, its own mail; "!" marks a server that is rolled back
 }
 
 // At the last run, both servers had y in INBOX, and x in Old. The move of x had left a tombstone in Expunged.
@@ -62,7 +62,7 @@ var judgeCases = map[string]judgeCase{
 	"recovered with an old UID":        {active: "INBOX/1=y Old/1=x Expunged/1=x", edit: isSuspended, want: "|y|"},
 	"the same without a recovery":      {active: "INBOX/1=y Old/1=x Expunged/1=x", want: "y|y|"},
 	"a second copy is no recovery":     {was: "INBOX/1=y INBOX/2=y", active: "INBOX/1=y", edit: isSuspended, want: "y||"},
-	"set back to before a move":        {active: "INBOX/1=x INBOX/2=y Old>1 Expunged>1", edit: isSuspended, want: "!x|x|"},
+	"rolled back to before a move":     {active: "INBOX/1=x INBOX/2=y Old>1 Expunged>1", edit: isSuspended, want: "!x|x|"},
 	"a backup has got other mail":      {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
 	"the active server has lost INBOX": {active: "INBOX>0 Old/1=x Expunged/1=x", want: "!y||"},
 
@@ -95,9 +95,9 @@ var judgeCases = map[string]judgeCase{
 	"passive has own mail":                       {passive: synced + " INBOX/3=z", want: "||z"},
 	"own mail was sent again":                    {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
 	"passive has moved a message":                {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
-	"passive is set back":                        {passive: "INBOX/1=x INBOX>2 Old>1 Expunged>1", want: "|!yx|"},
+	"passive is rolled back":                     {passive: "INBOX/1=x INBOX>2 Old>1 Expunged>1", want: "|!yx|"},
 	"both are damaged":                           {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/1=z INBOX>2 Old/1=x", want: "zx|!y|"},
-	"both are set back":                          {was: "INBOX/1=x INBOX>4", active: "INBOX/1=x INBOX>2", passive: "INBOX/1=x INBOX/2=y INBOX>3", want: "!y|!|"},
+	"both are rolled back":                       {was: "INBOX/1=x INBOX>4", active: "INBOX/1=x INBOX>2", passive: "INBOX/1=x INBOX/2=y INBOX>3", want: "!y|!|"},
 	"a backup has a deleted folder":              {passive: synced + " Gone/1=v Gone/2=z", edit: hadGone, want: "|!|z"},
 	"a folder returns to the active one":         {active: synced + " Gone/1=v", edit: hadGone, want: "||"},
 	"own mail has a removed duplicate":           {active: synced + " Expunged/2=z*$", passive: synced + " INBOX/3=z", want: "||z"},
@@ -149,8 +149,8 @@ func (c judgeCase) judge() string {
 	}
 	f := r.judge(now, all, local)
 
-	describe := func(isSetBack bool, list copies) (text string) {
-		if isSetBack {
+	describe := func(isRolledBack bool, list copies) (text string) {
+		if isRolledBack {
 			text = "!"
 		}
 		for _, m := range list {
@@ -158,7 +158,7 @@ func (c judgeCase) judge() string {
 		}
 		return text
 	}
-	return describe(f.isSetBack[local], f.lost[local]) + "|" + describe(f.isSetBack[peer], f.lost[peer]) + "|" + describe(false, f.own)
+	return describe(f.isRolledBack[local], f.lost[local]) + "|" + describe(f.isRolledBack[peer], f.lost[peer]) + "|" + describe(false, f.own)
 }
 
 // parseStatus returns the counters of a mailbox that had the status was. A UIDNext of 0 removes a folder.
@@ -187,7 +187,7 @@ func parseStatus(was status, text string) status {
 	return now
 }
 
-func TestCountersShowAServerThatWasSetBack(t *testing.T) {
+func TestCountersShowAServerThatWasRolledBack(t *testing.T) {
 	inbox := func(guid string, next, modSeq number) status {
 		return status{"INBOX": {Name: "INBOX", GUID: guid, UIDNext: next, HighestModSeq: modSeq}}
 	}
@@ -199,7 +199,7 @@ func TestCountersShowAServerThatWasSetBack(t *testing.T) {
 	}
 }
 
-func TestOnlyUIDsShowThatExpungedWasSetBack(t *testing.T) {
+func TestOnlyUIDsShowThatExpungedWasRolledBack(t *testing.T) {
 	expunged := func(next, modSeq number) status {
 		return status{"Expunged": {Name: "Expunged", GUID: "1", IsExpunged: true, UIDNext: next, HighestModSeq: modSeq}}
 	}

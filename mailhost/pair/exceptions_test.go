@@ -137,7 +137,7 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 			if a.user == "user01" {
 				time.Sleep(patience / 2)
 			}
-			a.markDamage(SetBack)
+			a.markDamage(RolledBack)
 			return errReseedPending
 		})
 		if want := []Exception{{Mailbox: "user00"}, {Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
@@ -272,7 +272,7 @@ func summarizeAfterRestart(t *testing.T, files fileStore, first, second checkpoi
 func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files, old := stateDir(t.TempDir()), checkpoint{Through: time.Now()}
-		summarizeAfterRestart(t, files, checkpoint{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}, old)
+		summarizeAfterRestart(t, files, checkpoint{mailboxState: mailboxState{Passive: peer, Damage: RolledBack}}, old)
 
 		r := summarizeAfterRestart(t, files, checkpoint{Through: time.Now()}, old)
 		if want := []Exception{{Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
@@ -283,7 +283,7 @@ func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
 
 func TestDamageIsNotNewAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		files, damaged := stateDir(t.TempDir()), checkpoint{mailboxState: mailboxState{Passive: peer, Damage: SetBack}}
+		files, damaged := stateDir(t.TempDir()), checkpoint{mailboxState: mailboxState{Passive: peer, Damage: RolledBack}}
 		summarizeAfterRestart(t, files, damaged, checkpoint{})
 
 		if r := summarizeAfterRestart(t, files, damaged, checkpoint{Through: time.Now()}); len(r.Healthy) != 1 {

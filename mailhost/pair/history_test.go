@@ -136,14 +136,14 @@ var faults = []struct {
 	{name: "two failovers without a merge", happen: func(h *history) { h.failOver(); h.failOver(); h.goOn() }},
 	{name: "the passive server loses a file", happen: func(h *history) { h.damagePassive(h.loseFile) }},
 	{name: "the passive server loses its volume", happen: func(h *history) { h.damagePassive(h.loseVolume) }},
-	{name: "the passive server is set back", happen: func(h *history) { h.damagePassive(h.prepareSnapshot(h.active.other())) }},
+	{name: "the passive server is rolled back", happen: func(h *history) { h.damagePassive(h.prepareSnapshot(h.active.other())) }},
 	{name: "the active server loses a file", happen: func(h *history) { h.damageActive(h.loseFile) }},
 	{name: "the active server loses its volume", happen: func(h *history) { h.damageActive(h.loseVolume) }},
-	{name: "the active server is set back", happen: (*history).setActiveBack},
+	{name: "the active server is rolled back", happen: (*history).rollActiveBack},
 	{name: "the active server loses a file during a round", happen: (*history).loseFileDuringRound},
 	{name: "failover, and the old server loses a file", happen: func(h *history) { h.damageOld(h.loseFile) }},
 	{name: "failover, and the old server loses its volume", happen: func(h *history) { h.damageOld(h.loseVolume) }},
-	{name: "failover, and the old server is set back", happen: func(h *history) { h.damageOld(h.prepareSnapshot(h.active)) }},
+	{name: "failover, and the old server is rolled back", happen: func(h *history) { h.damageOld(h.prepareSnapshot(h.active)) }},
 }
 
 // goOn lets the user work while the service runs. The service may be killed after any step, and the user may act between two.
@@ -303,8 +303,8 @@ func (h *history) goOnAfterDamage() {
 	h.resubmit(time.Time{})
 }
 
-// setActiveBack lets the user work before the repair only half of the time, because that work can hide the damage.
-func (h *history) setActiveBack() {
+// rollActiveBack lets the user work before the repair only half of the time, because that work can hide the damage.
+func (h *history) rollActiveBack() {
 	h.damage(h.active, h.prepareSnapshot(h.active))
 	if h.random.IntN(2) == 0 {
 		h.hidesDamage = true
@@ -359,7 +359,7 @@ func (h *history) prepareSnapshot(s side) damage {
 	h.work()
 
 	return func(side) {
-		h.tell("server %d is set back", s)
+		h.tell("server %d is rolled back", s)
 		h.servers[s].restoreSnapshot()
 	}
 }

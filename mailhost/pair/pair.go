@@ -439,9 +439,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			r.Waiting++
 		}
 
-		// A single emptied mailbox makes the server only SetBack. Whether the whole server is Emptied is decided after the loop.
+		// A single emptied mailbox makes the server only RolledBack. Whether the whole server is Emptied is decided after the loop.
 		damage := j.findDamage(passive)
-		r.Damage = max(r.Damage, min(damage, SetBack))
+		r.Damage = max(r.Damage, min(damage, RolledBack))
 		switch {
 		case damage == Emptied:
 			emptied++

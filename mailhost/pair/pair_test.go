@@ -190,7 +190,7 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 		"first copy has begun":   {checkpoints: []checkpoint{copied, {}, {}}, damage: Emptied},
 		"one mailbox fails":      {checkpoints: []checkpoint{copied, copied, {}}, failure: errDiffers, isSeeded: true},
 		"one mailbox is left":    {checkpoints: []checkpoint{copied, copied, {}}},
-		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isSeeded: true},
+		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: RolledBack, isSeeded: true},
 		"most are emptied":       {checkpoints: []checkpoint{copied, emptied, emptied}, damage: Emptied},
 		"the other was emptied":  {checkpoints: []checkpoint{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isSeeded: true},
 		"peer has a new secret":  {checkpoints: []checkpoint{copied}, err: doveadm.ErrSecret, damage: Emptied},
@@ -267,7 +267,7 @@ func TestOnlyUnrelatedFoldersOfOneNameAreMerged(t *testing.T) {
 func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var p Pair
 	clean, failed := Result{}, Result{Err: errors.New("the agent has ended")}
-	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: SetBack}
+	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: RolledBack}
 
 	var omitted []int
 	began := time.Now()

@@ -89,7 +89,7 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	endsSuspension := a.isSuspended() && isDecision
 	isDamageReported := a.needsReseed() && a.mayReseed
 	if endsSuspension && !isDamageReported {
-		return a.scheduleReseed(SetBack)
+		return a.scheduleReseed(RolledBack)
 	}
 
 	// New mail must be seen in all folders, even if no mail returns to them.

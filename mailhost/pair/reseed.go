@@ -32,7 +32,7 @@ func (a *account) markDamage(d Damage) {
 // logPassiveDamage logs the damage of the passive mailbox, because its reseed hides the damage.
 func (a *account) logPassiveDamage(found findings) {
 	lost := found.lost[a.passive]
-	fields := []any{"mailbox", a.user, "set_back", found.isSetBack[a.passive], "missing", len(lost)}
+	fields := []any{"mailbox", a.user, "rolled_back", found.isRolledBack[a.passive], "missing", len(lost)}
 	if len(lost) > 0 {
 		fields = append(fields, "first_folder", lost[0].Folder, "first_uid", lost[0].UID)
 	}

@@ -31,9 +31,9 @@ type Damage int
 
 // The degrees of damage.
 const (
-	Undamaged Damage = iota
-	SetBack          // it lacks some
-	Emptied          // it lacks all, or it is new
+	Undamaged  Damage = iota
+	RolledBack        // it lacks some
+	Emptied           // it lacks all, or it is new
 )
 
 func (s *mailboxState) isSuspended() bool { return s.Phase == suspended || s.Phase == resuming }

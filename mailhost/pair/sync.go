@@ -123,7 +123,7 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 	}
 	a.Mismatches++
 	a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
-	return a.scheduleReseed(SetBack)
+	return a.scheduleReseed(RolledBack)
 }
 
 // isAboutDamage reports whether an error only says that the mailbox waits for a reseed, or is suspended.
@@ -249,13 +249,13 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	isUsed := a.NeedsMerge || isJustUsed
 	isPassiveDamaged := found.isDamaged(passive) || a.needsReseed()
 	if isPassiveDamaged {
-		a.markDamage(SetBack)
+		a.markDamage(RolledBack)
 	}
 
 	// A few lost messages of the active server are only quarantined, and the copying can go on. Any other damage means that more
 	// is wrong than a few files, and so does a suspension that has not ended.
 	lost := found.lost[active]
-	isOnlyDamage := !found.isSetBack[active] && !isPassiveDamaged && !a.isSuspended()
+	isOnlyDamage := !found.isRolledBack[active] && !isPassiveDamaged && !a.isSuspended()
 	isSmallLoss := isOnlyDamage && !a.isMassLoss(len(lost))
 	hasRaisedUIDs := isUsed && marker.block > 0
 
@@ -265,8 +265,8 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case len(lost) > 0 && !isSmallLoss:
 		// A push would repeat the loss on the passive server, which has the last copies.
 		return f, a.suspend(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(lost)))
-	case found.isSetBack[active] && f[passive].countMessages() > 0:
-		// A push would set the passive server back too.
+	case found.isRolledBack[active] && f[passive].countMessages() > 0:
+		// A push would roll the passive server back too.
 		return f, a.suspend("the active server has an older state than before, or has lost an index")
 	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
 		// Only a merge brings this mail to the active server, and a merge needs a passive mailbox that is sound and was used.
@@ -278,7 +278,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case isPassiveDamaged && !a.needsReseed():
 		// The boundary must learn of the damage first, so a later job archives the mailbox.
 		a.logPassiveDamage(found)
-		return f, a.scheduleReseed(SetBack)
+		return f, a.scheduleReseed(RolledBack)
 	}
 
 	// Nothing suspends the mailbox. Quarantine the lost mail before a run can remove it from the passive server too.
@@ -359,7 +359,7 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 		found = a.judge(now, all, a.active)
 	}
 
-	if !found.isSetBack[a.active] {
+	if !found.isRolledBack[a.active] {
 		found.lost[a.active] = a.leaveOutExpected(ctx, now, found.lost[a.active])
 	}
 	return found, nil

@@ -17,7 +17,7 @@ import (
 //
 // So each call that stores copies has a mark, which the spool records before the call, and the set records with the copies.
 // The mark includes the random token of the session, which only one running sender ever gets. Therefore a spool that has the mark
-// of a set has also had each message of that set. Any other spool is called "set back", and counts as lost.
+// of a set has also had each message of that set. Any other spool is called "rolled back", and counts as lost.
 
 // sessionsMax is the number of sessions that a spool remembers. The earlier sessions are needed only if the other server is
 // restored from a snapshot, and has an old mark again.
@@ -96,8 +96,8 @@ func (st store) writeMark(dir string, mark Mark) error {
 	return st.replace(path.Join(dir, setMark), encoded)
 }
 
-// detachIfSetBack renames the set of a spool that lacks the mark of that set, so that its sender cannot drop the copies.
-func (st store) detachIfSetBack(origin Origin) error {
+// detachIfRolledBack renames the set of a spool that lacks the mark of that set, so that its sender cannot drop the copies.
+func (st store) detachIfRolledBack(origin Origin) error {
 	dir := path.Join(copiesDir, origin.Spool)
 	mark, err := st.readMark(dir)
 	if err != nil || origin.History.includes(mark) {

@@ -42,7 +42,7 @@ func TestCloneThatHasStoredMoreDoesNotPassForTheOriginal(t *testing.T) {
 	})
 }
 
-func TestSpoolThatIsSetBackUnderTheServiceIsTakenOver(t *testing.T) {
+func TestSpoolThatIsRolledBackUnderTheServiceIsTakenOver(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "older")
 		a.pass(agePromised)
@@ -100,7 +100,7 @@ func TestManyFailedCallsCauseNoTakeover(t *testing.T) {
 	})
 }
 
-func TestRetireOfASpoolThatWasSetBackKeepsTheLastCopies(t *testing.T) {
+func TestRetireOfASpoolThatWasRolledBackKeepsTheLastCopies(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "newer")
 		a.pass(agePromised)

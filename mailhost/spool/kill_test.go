@@ -47,7 +47,7 @@ type chaos struct {
 	isSafe    map[string]bool // by recipient: it had a confirmed copy, or its disk was never lost
 	accepted  map[*server][]string
 	unsynced  map[*server][]change
-	lostPower map[*server]bool // and its disk is not set back yet
+	lostPower map[*server]bool // and its disk is not rolled back yet
 }
 
 // change is a change of a directory that is not durable yet.

@@ -549,7 +549,7 @@ func (s *sender) recordNextMark(sp *spool) error {
 	return sp.writeHistory(append(s.earlier, s.mark))
 }
 
-// checkSpool returns an error if the spool was replaced or set back during the session. The files that have vanished with it
+// checkSpool returns an error if the spool was replaced or rolled back during the session. The files that have vanished with it
 // were not delivered, so the other server must get a new greeting instead of an order to drop their copies.
 func (s *sender) checkSpool(sp *spool) error {
 	if id, err := os.Readlink(path.Join(sp.Name(), idFile)); id != sp.id {
@@ -558,7 +558,7 @@ func (s *sender) checkSpool(sp *spool) error {
 
 	origin, err := sp.readOrigin()
 	if err == nil && !origin.History.includes(s.mark) {
-		return errors.New("the spool was set back")
+		return errors.New("the spool was rolled back")
 	}
 	return err
 }

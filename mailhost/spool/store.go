@@ -262,7 +262,7 @@ func (r *receiver) EndRound(end RoundEnd, room *int64) error {
 			}
 		}
 
-		// An administrator may have taken over the copies from before the spool was set back. The spool can have some of that
+		// An administrator may have taken over the copies from before the spool was rolled back. The spool can have some of that
 		// mail too. Ending the session makes the sender greet again, and so fetch the notes.
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
@@ -301,7 +301,7 @@ func (m *Mirror) forgetPeer(peer Origin) error {
 		st.session, st.peerSpool = "", peer.Spool
 
 		// A spool that was restored from an older state may lack some of the mail. Its set gets another name first, and so stays.
-		if err := st.detachIfSetBack(peer); err != nil {
+		if err := st.detachIfRolledBack(peer); err != nil {
 			return err
 		}
 		return errors.Join(st.remove(path.Join(copiesDir, peer.Spool)), st.sync(copiesDir))

@@ -126,11 +126,11 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return false, nil
 	}
 
-	// The server has greeted with another spool, or with an older state of this one, for which detachIfSetBack has added a dot and a
+	// The server has greeted with another spool, or with an older state of this one, for which detachIfRolledBack has added a dot and a
 	// suffix to the name of the set. takeReplaced has left this set, because it may be stale.
-	wasSetBack := strings.Contains(s.name, ".")
+	wasRolledBack := strings.Contains(s.name, ".")
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
-	if wasSetBack || isReplaced {
+	if wasRolledBack || isReplaced {
 		return true, nil
 	}
 
@@ -175,7 +175,7 @@ func (st store) noteWatched(s set) error {
 
 // takeReplaced takes over the sets of the spools that the other server has lost. Stale ones are left to the administrator.
 func (st store) takeReplaced(g Greeting) error {
-	if err := st.detachIfSetBack(g.Origin); err != nil {
+	if err := st.detachIfRolledBack(g.Origin); err != nil {
 		return err
 	}
 

@@ -17,7 +17,7 @@ import (
 )
 
 // The other members have all that is in the log and the state. So a member heals damage in either: it puts both aside,
-// keeps its identity and its content, and returns like a member whose disk was set back. This file changes the
+// keeps its identity and its content, and returns like a member whose disk was rolled back. This file changes the
 // directory. Package peering decides whether that is safe.
 
 // Healing records that the log and the state were put aside.
@@ -86,7 +86,7 @@ func (id *Identity) MayHeal() error {
 		return errors.New("it waits for an operator")
 	}
 	h, err := id.LastHealing()
-	if _, isSetBack := id.Mark(MarkSetBack); h.isRecent(healPause) || h.At != 0 && isSetBack {
+	if _, isRolledBack := id.Mark(MarkRolledBack); h.isRecent(healPause) || h.At != 0 && isRolledBack {
 		return fmt.Errorf("it has repaired other damage at %s, so its disk is unreliable", h.At)
 	}
 	return err
@@ -113,7 +113,7 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 		return err
 	}
 	// The state of an earlier healing is of no use, because MayHeal has shown that the member has caught up since.
-	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkSetBack, "its log or its state was damaged")); err != nil {
+	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkRolledBack, "its log or its state was damaged")); err != nil {
 		return err
 	}
 	if err := linkContent(c, fs); err != nil {

@@ -33,10 +33,10 @@ func (id *Identity) MarkUnusable(why error) error {
 // A mark is a small file beside the identity. It limits what a member may do, also after a restart.
 // See package peering.
 const (
-	MarkSetBack = "set-back" // the disk was restored from an old image, so the member does not vote
-	MarkWaiting = "waiting"  // the boundary was recovered without the member, so it connects to no other member
-	// MarkRollback has the time from which a restored disk may lack mail. It is removed when that time is in the log.
-	MarkRollback = "rollback"
+	MarkRolledBack = "rolled-back" // the disk was restored from an old image, so the member does not vote
+	MarkWaiting    = "waiting"     // the boundary was recovered without the member, so it connects to no other member
+	// MarkMissingFrom has the time from which a restored disk may lack mail. It is removed when that time is in the log.
+	MarkMissingFrom = "missing-from"
 )
 
 // SetMark sets a mark, with its reason.
@@ -67,7 +67,7 @@ func (id *Identity) ClearMark(mark string) error {
 // ClearLimits removes the marks that keep a member from voting. It is for a recovery, in which an operator
 // makes this member the only one, because a majority was lost. Its log is then the complete one by definition.
 func (id *Identity) ClearLimits() error {
-	return errors.Join(id.ClearMark(MarkSetBack), id.ClearMark(MarkWaiting))
+	return errors.Join(id.ClearMark(MarkRolledBack), id.ClearMark(MarkWaiting))
 }
 
 // Reinstate lets a data directory be used again that its member has put out of use, because the other members had

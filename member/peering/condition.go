@@ -24,7 +24,7 @@ import (
 // without it. So it surveys the other voters: it exchanges a greeting with each of them (greeter.go). This file runs
 // the surveys, and concludes from the answers whether the member may vote. It uses these terms:
 //
-//   - A member is set back if its disk was restored from an old image. Otherwise it is intact.
+//   - A member is rolled back if its disk was restored from an old image. Otherwise it is intact.
 //   - A clone is a second process that runs on a copy of a member's disk.
 //   - A member is serving while it has a lease from the leader, which shows that it belongs to a working majority.
 //     It has served if it is serving, or was within the last two minutes.
@@ -44,9 +44,9 @@ type kind int
 
 const (
 	normal kind = iota
-	// setBack means that the disk was set back to an older image. The member receives entries,
+	// rolledBack means that the disk was rolled back to an older image. The member receives entries,
 	// but does not vote until it has caught up. See vote.go.
-	setBack
+	rolledBack
 	// waiting means that the boundary was recovered without this member. It connects to no
 	// other member until an operator decides.
 	waiting
@@ -66,8 +66,8 @@ func readCondition(id *datadir.Identity) condition {
 	if text, ok := id.Mark(datadir.MarkWaiting); ok {
 		return condition{kind: waiting, reason: text}
 	}
-	if text, ok := id.Mark(datadir.MarkSetBack); ok {
-		return condition{kind: setBack, reason: text}
+	if text, ok := id.Mark(datadir.MarkRolledBack); ok {
+		return condition{kind: rolledBack, reason: text}
 	}
 	return condition{}
 }
@@ -130,8 +130,8 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 	}
 	if len(informants) > 0 {
 		slices.Sort(informants)
-		reason := "its disk was set back to an older image, as " + strings.Join(informants, " and ") + " can tell"
-		return condition{kind: setBack, reason: reason}
+		reason := "its disk was rolled back to an older image, as " + strings.Join(informants, " and ") + " can tell"
+		return condition{kind: rolledBack, reason: reason}
 	}
 
 	return condition{}
@@ -177,7 +177,7 @@ func (p peer) isRecent() bool { return time.Since(p.at) < greetingLife }
 
 // enter changes the condition, stores it, and closes the connections to all members. The caller must hold mu.
 func (g *Greeter) enter(next condition) {
-	if next.kind != setBack {
+	if next.kind != rolledBack {
 		next.reason += "; this data directory has " + g.countUndelivered()
 	}
 	g.condition = next
@@ -192,10 +192,10 @@ func (g *Greeter) enter(next condition) {
 			"help", "stop this member, then list its undelivered messages with: "+
 				mail.ShellCommand("mailraft salvage", g.Identity.DataDir()))
 		err = g.Identity.SetMark(datadir.MarkWaiting, next.reason)
-	case setBack:
-		g.wasSetBack = true
+	case rolledBack:
+		g.wasRolledBack = true
 		g.Logger.Warn("this member does not vote until it has caught up", "reason", next.reason)
-		err = g.Identity.SetMark(datadir.MarkSetBack, next.reason)
+		err = g.Identity.SetMark(datadir.MarkRolledBack, next.reason)
 	}
 
 	if err != nil {
@@ -318,7 +318,7 @@ func (g *Greeter) survey(ctx context.Context) {
 
 	// A member that has given up a damaged log (heal.go) applies the log from its beginning. Until it reaches
 	// healing.Index, its state names the voters of long ago, and their answers must not let it vote.
-	if g.condition.kind == setBack && applied >= g.healing.Index {
+	if g.condition.kind == rolledBack && applied >= g.healing.Index {
 		g.reviewVotes(voters, began, own)
 	}
 }
@@ -347,7 +347,7 @@ const (
 )
 
 // hasAsked reports whether this member has asked enough voters since its start, so that it may begin to vote. The danger
-// is that its disk was set back while it was down, which only other voters can know. Only answers since the
+// is that its disk was rolled back while it was down, which only other voters can know. Only answers since the
 // survey began count. own is the greeting of this member. The caller must hold mu.
 func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting) bool {
 	answers := 0
@@ -382,20 +382,20 @@ func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting
 // overlapsEveryMajority reports whether each majority of the voters includes at least one of any n voters.
 func overlapsEveryMajority(n, voters int) bool { return n >= voters-voters/2 }
 
-// Abstains reports whether another member does not vote now, because its disk was set back or it
-// waits for an operator. If too many disks were set back, their members vote all the same.
+// Abstains reports whether another member does not vote now, because its disk was rolled back or it
+// waits for an operator. If too many disks were rolled back, their members vote all the same.
 func (g *Greeter) Abstains(id mail.MemberID) bool {
 	voters, _ := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
 	intact := len(voters)
-	if g.condition.kind == setBack {
+	if g.condition.kind == rolledBack {
 		intact--
 	}
 	for _, p := range g.peers {
 		isTrusted := p.agrees() && p.isRecent()
-		if isTrusted && p.SetBack {
+		if isTrusted && p.RolledBack {
 			intact--
 		}
 	}
@@ -407,7 +407,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 		return true
 	default:
 		canElectWithoutIt := intact > len(voters)/2
-		return p.SetBack && canElectWithoutIt
+		return p.RolledBack && canElectWithoutIt
 	}
 }
 
@@ -417,7 +417,7 @@ func (g *Greeter) MayMove() bool {
 	const returnTime = 5 * time.Minute
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.wasSetBack || time.Since(g.started) > returnTime
+	return !g.wasRolledBack || time.Since(g.started) > returnTime
 }
 
 // greetAll greets members at the same time, and waits for surveyTime at most.

@@ -40,7 +40,7 @@ func TestDecide(t *testing.T) {
 		{"a majority without a quorum denies it", member{id: m1, voters: three}, peers{m2: denies, m3: powerless}, normal, ""},
 		{"two of five deny it", member{id: m1, voters: five}, peers{m2: denies, m3: denies, m4: accepts}, normal, ""},
 		{"members that are no voters deny it", member{id: m1, voters: three}, peers{m2: denies, m4: denies, m5: denies}, normal, ""},
-		{"one member knows that it had more", member{id: m1, voters: three}, peers{m2: knows, m3: accepts}, setBack, "as m2 can tell"},
+		{"one member knows that it had more", member{id: m1, voters: three}, peers{m2: knows, m3: accepts}, rolledBack, "as m2 can tell"},
 		{"the boundary was recovered without it", member{id: m1, generation: 1, voters: three}, peers{m2: recovered(1)}, waiting, "recovered on m2"},
 		{"its majority works beside a recovered member", member{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
 		{"it was restarted while its majority works", member{id: m1, voters: three}, peers{m2: recovered(1), m3: atWork}, normal, ""},
@@ -75,7 +75,7 @@ func TestOnePeerCannotStopAMajority(t *testing.T) {
 	}
 }
 
-// Members that were set back together elect the one with the newest log.
+// Members that were rolled back together elect the one with the newest log.
 func TestFindNewest(t *testing.T) {
 	for _, c := range []struct {
 		name    string

@@ -53,7 +53,7 @@ type Node interface {
 	Lease() *cluster.Lease
 }
 
-// Greeter protects the boundary from members whose disks were restored from an old image (set back), or copied (clones).
+// Greeter protects the boundary from members whose disks were restored from an old image (rolled back), or copied (clones).
 // Such a member may have forgotten entries, or may have another history: other entries at the same log indexes.
 //
 // Before each Raft connection, the two members have a conversation of three messages:
@@ -76,13 +76,13 @@ type Greeter struct {
 
 	// greeted is set when enough voters were asked since the start of this process; see hasAsked.
 	//
-	// Invariant: the member gives no vote before, because its disk may have been set back without its knowledge.
-	greeted    bool
-	condition  condition       // whether this member takes part in its boundary
-	votes      voteRule        // when it may vote again, while it is set back
-	wasSetBack bool            // the disk was set back when this process started, or later
-	healing    datadir.Healing // when it last gave up a damaged log and state; zero if it never did
-	rollback   mail.Time       // mail from after this time may be missing, and that is not reported yet; see markRollback
+	// Invariant: the member gives no vote before, because its disk may have been rolled back without its knowledge.
+	greeted       bool
+	condition     condition       // whether this member takes part in its boundary
+	votes         voteRule        // when it may vote again, while it is rolled back
+	wasRolledBack bool            // the disk was rolled back when this process started, or later
+	healing       datadir.Healing // when it last gave up a damaged log and state; zero if it never did
+	rollback      mail.Time       // mail from after this time may be missing, and that is not reported yet; see markRollback
 }
 
 // peer is what the last conversation with a member has shown.
@@ -94,7 +94,7 @@ type peer struct {
 	refused string // Denied of our verdict: why this member does not accept the peer, or empty
 	waits   string // why the peer waits for an operator, or empty
 	// knowsMore means that the peer has the same history, and knows that this member once had more
-	// log entries than it has now. So the disk of this member was set back.
+	// log entries than it has now. So the disk of this member was rolled back.
 	knowsMore bool
 	// isSuspect means that the peer may be a thief: it was removed or replaced, or it is unknown and its CA may be stolen.
 	isSuspect bool
@@ -122,7 +122,7 @@ func New(c Config) *Greeter {
 	_, _ = rand.Read(g.process[:])
 	g.condition = readCondition(c.Identity)
 	g.rollback = readRollback(c.Identity)
-	g.wasSetBack = g.condition.kind == setBack
+	g.wasRolledBack = g.condition.kind == rolledBack
 	g.healing, _ = c.Identity.LastHealing() // the engine does not open after an error
 	return g
 }
@@ -228,7 +228,7 @@ func (g *Greeter) newGreeting() greeting {
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	own.SetBack = g.condition.kind == setBack
+	own.RolledBack = g.condition.kind == rolledBack
 	return own
 }
 
@@ -296,7 +296,7 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	defer v.Close()
 	b, _ := v.Boundary()
 	row, _ := v.Member(who.Member)
-	mine.Commit = row.Commit // lets the other member find out whether it was set back
+	mine.Commit = row.Commit // lets the other member find out whether it was rolled back
 
 	// The fork is the first log index at which the two histories differ, or zero. known says whether we could compare them. It is
 	// false if the other member is ahead, so that only that member can.

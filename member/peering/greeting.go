@@ -31,11 +31,11 @@ type greeting struct {
 	Last     uint64 `cbor:"9,keyasint"` // index of its last log entry
 
 	// The present role of the sender.
-	Serving  bool `cbor:"10,keyasint"` // it has contact with a majority of its voters
-	Served   bool `cbor:"14,keyasint"` // it has had contact with a majority lately
-	Leads    bool `cbor:"11,keyasint"` // it is the leader
-	SetBack  bool `cbor:"12,keyasint"` // its disk has lost entries or votes, so it does not vote
-	Question bool `cbor:"13,keyasint"` // it only wants an answer, and no connection
+	Serving    bool `cbor:"10,keyasint"` // it has contact with a majority of its voters
+	Served     bool `cbor:"14,keyasint"` // it has had contact with a majority lately
+	Leads      bool `cbor:"11,keyasint"` // it is the leader
+	RolledBack bool `cbor:"12,keyasint"` // its disk has lost entries or votes, so it does not vote
+	Question   bool `cbor:"13,keyasint"` // it only wants an answer, and no connection
 
 	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
 	// Unapplied has the terms that begin in its log after History. After a crash, the log is ahead of the state.
@@ -55,7 +55,7 @@ type verdict struct {
 	// receiver can compare their histories.
 	Behind bool `cbor:"2,keyasint,omitempty"`
 	// Commit is the highest log index that the receiver has reported as committed, according to the
-	// state of the sender. If the receiver's log ends before that index, its disk was set back.
+	// state of the sender. If the receiver's log ends before that index, its disk was rolled back.
 	Commit uint64 `cbor:"3,keyasint,omitempty"`
 	// Waiting is the reason why the sender connects to no member, or empty.
 	Waiting string `cbor:"4,keyasint,omitempty"`

@@ -20,12 +20,12 @@ import (
 )
 
 // A member whose log or state is damaged heals itself: it puts both aside, and fetches them from the other members.
-// That erases its entries and its votes, which Raft assumes never to happen. The member is then set back, like one whose
+// That erases its entries and its votes, which Raft assumes never to happen. The member is then rolled back, like one whose
 // disk was restored from an old image, and does not vote until it has caught up (vote.go).
 //
 // So a member may heal only if the others can do without it. This file finds that out, by polling the other members
 // for their greetings, which describe their logs. The member cannot read the voters from its damaged state, so it asks
-// at the addresses that it has reached last. A voter is intact if it is not set back. DESIGN.md has the whole proof.
+// at the addresses that it has reached last. A voter is intact if it is not rolled back. DESIGN.md has the whole proof.
 
 // Heal puts the damaged log and state in fs aside, or returns why that is not safe now. The member must not
 // answer at its cluster port meanwhile, so that another damaged member does not count on it.
@@ -116,7 +116,7 @@ func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []s
 type poll struct {
 	newest  greeting // an answer from the highest term; that of its leader, if the leader has answered
 	voters  []string // addresses of all voters, including the damaged one
-	intact  int      // voters that have answered, and are not set back
+	intact  int      // voters that have answered, and are not rolled back
 	serving int      // intact voters that have a lease, and so have caught up
 }
 
@@ -138,7 +138,7 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 	}
 
 	for _, a := range answers {
-		if !slices.Contains(p.voters, a.Address) || a.SetBack {
+		if !slices.Contains(p.voters, a.Address) || a.RolledBack {
 			continue
 		}
 		p.intact++

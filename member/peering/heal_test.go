@@ -70,7 +70,7 @@ func TestDamagedMemberRestartsOnlyIfTheOthersCanDoWithoutIt(t *testing.T) {
 		"both follow it":           {others: map[mail.MemberID]greeting{2: serving, 3: serving}, want: true},
 		"one is down":              {others: map[mail.MemberID]greeting{2: serving}},
 		"one has not caught up":    {others: map[mail.MemberID]greeting{2: serving, 3: {}}},
-		"one is set back":          {others: map[mail.MemberID]greeting{2: serving, 3: {Serving: true, SetBack: true}}},
+		"one is rolled back":       {others: map[mail.MemberID]greeting{2: serving, 3: {Serving: true, RolledBack: true}}},
 		"it waits for an operator": {others: map[mail.MemberID]greeting{2: serving, 3: serving}, mark: datadir.MarkWaiting},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 //
 // Members learn these reasons when they greet each other before a Raft connection. A member can be:
 //
-//   - set back: its disk was restored from an older image, so it does not vote until it has caught up;
+//   - rolled back: its disk was restored from an older image, so it does not vote until it has caught up;
 //   - waiting: the cluster was recovered without it, and an operator must decide what becomes of it;
 //   - refused: this member does not connect to it (p.refused), or it does not connect to this member (p.denies).
 //
@@ -86,8 +86,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 			add(g.Identity.ID, g.Identity.Name, "is refused by "+p.name+": "+p.denies)
 		case isRecent && p.waits != "":
 			add(id, p.name, describe(waiting, p.waits))
-		case isRecent && p.SetBack:
-			add(id, p.name, describe(setBack, "its disk was set back to an older image, or was damaged"))
+		case isRecent && p.RolledBack:
+			add(id, p.name, describe(rolledBack, "its disk was rolled back to an older image, or was damaged"))
 		case isMember && namesOtherAddress:
 			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; "+
 				"if this does not change, check advertise in [cluster] of its configuration")
@@ -105,7 +105,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 // describe returns the text for a condition of a member, with the reason, or "".
 func describe(k kind, reason string) string {
 	switch k {
-	case setBack:
+	case rolledBack:
 		return "does not vote until it has caught up: " + reason
 	case waiting:
 		return "waits for an operator: " + reason + "; see: mailraft boundary reinstate --help"

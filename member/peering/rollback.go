@@ -18,7 +18,7 @@ func (g *Greeter) markRollback(from mail.Time) {
 	if g.rollback != 0 {
 		return
 	}
-	if err := g.Identity.SetMark(datadir.MarkRollback, strconv.FormatInt(int64(from), 10)); err != nil {
+	if err := g.Identity.SetMark(datadir.MarkMissingFrom, strconv.FormatInt(int64(from), 10)); err != nil {
 		g.Fatal(err)
 		return
 	}
@@ -27,7 +27,7 @@ func (g *Greeter) markRollback(from mail.Time) {
 
 // readRollback returns the time that markRollback has recorded, or zero.
 func readRollback(id *datadir.Identity) mail.Time {
-	text, isSet := id.Mark(datadir.MarkRollback)
+	text, isSet := id.Mark(datadir.MarkMissingFrom)
 	from, err := strconv.ParseInt(text, 10, 64)
 	if isSet && err != nil {
 		const earliest = 1
@@ -50,7 +50,7 @@ func (g *Greeter) reportRollback(ctx context.Context) {
 	defer cancel()
 	err := g.ReportRollback(ctx, from)
 	if err == nil {
-		err = g.Identity.ClearMark(datadir.MarkRollback)
+		err = g.Identity.ClearMark(datadir.MarkMissingFrom)
 	}
 	if err != nil {
 		g.Logger.Debug("cannot report that mail may be missing, will retry", "error", err)

@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides when a member may vote whose disk was set back, that is, restored from an old image. A voter that is
-// not set back is intact.
+// This file decides when a member may vote whose disk was rolled back, that is, restored from an old image. A voter that is
+// not rolled back is intact.
 //
 // Such a member has forgotten entries that it acknowledged, and votes that it gave. Its vote could elect a leader that
 // lacks committed entries, or a second leader of the same term. So it greets the other voters every second, and their
@@ -26,7 +26,7 @@ import (
 //
 // DESIGN.md has the proof.
 
-// voteRule has the progress of a member that is set back towards its next vote.
+// voteRule has the progress of a member that is rolled back towards its next vote.
 type voteRule struct {
 	// The member has caught up when it has applied the entry catchUp, which was the last entry of the
 	// leader of this term.
@@ -57,13 +57,13 @@ func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 		return errors.New("this member has not asked the others yet whether it may vote")
 	case g.condition.kind == normal:
 		return nil
-	case g.condition.kind == setBack && g.votes.allows(term, candidate):
+	case g.condition.kind == rolledBack && g.votes.allows(term, candidate):
 		return nil
 	}
 	return fmt.Errorf("this member does not vote: %s", g.condition.reason)
 }
 
-// allows reports whether a member whose disk was set back may give this vote, although it has not caught up.
+// allows reports whether a member whose disk was rolled back may give this vote, although it has not caught up.
 func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 	id, _ := mail.SplitContact(string(candidate))
 	isStillValid := time.Now().Before(r.until)
@@ -84,7 +84,7 @@ func (g *Greeter) reviewVotes(voters []mail.MemberID, began time.Time, own greet
 			continue
 		}
 		answers = append(answers, p.greeting)
-		if !p.SetBack {
+		if !p.RolledBack {
 			intact++
 		}
 	}
@@ -149,20 +149,20 @@ func findLatestTerm(answers iter.Seq[greeting]) (latest greeting) {
 func (g *Greeter) reviewHealing() {
 	applied, _ := g.State.Applied()
 	hasThisProcessHealed := g.healing.At != 0 && g.healing.Start == g.Identity.Starts
-	isHealing := g.condition.kind == setBack && hasThisProcessHealed
+	isHealing := g.condition.kind == rolledBack && hasThisProcessHealed
 	if isHealing && applied >= g.healing.Index {
 		g.resumeVoting()
 	}
 }
 
-// resumeVoting ends the condition setBack. The caller must hold mu.
+// resumeVoting ends the condition rolledBack. The caller must hold mu.
 func (g *Greeter) resumeVoting() {
-	if err := g.Identity.ClearMark(datadir.MarkSetBack); err != nil {
+	if err := g.Identity.ClearMark(datadir.MarkRolledBack); err != nil {
 		g.Fatal(err)
 		return
 	}
 
-	// The last conversations are about the old log, and must not set the member back again.
+	// The last conversations are about the old log, and must not roll the member back again.
 	g.condition, g.votes = condition{}, voteRule{}
 	for id, p := range g.peers {
 		p.knowsMore = false

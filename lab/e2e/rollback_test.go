@@ -36,8 +36,8 @@ func TestOldDiskImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.startMember(m)
-	mark := filepath.Join(m.Dir, "identity", datadir.MarkSetBack)
-	b.eventually("the member knows that its disk was set back", func() error { _, err := os.Stat(mark); return err })
+	mark := filepath.Join(m.Dir, "identity", datadir.MarkRolledBack)
+	b.eventually("the member knows that its disk was rolled back", func() error { _, err := os.Stat(mark); return err })
 	b.eventually("the member may vote again", func() error {
 		if _, err := os.Stat(mark); err == nil {
 			return errNotYet
