@@ -1,16 +1,15 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 
-	"github.com/urfave/cli/v2"
-
 	"mailraft/admin/api"
 	"mailraft/internal/files"
+
+	"github.com/urfave/cli/v2"
 )
 
 // messageExportCommand saves messages as files, so that an administrator can examine them, or keep them before removing them
@@ -75,17 +74,5 @@ func writeFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	return commitFile(f, name, write(f))
-}
-
-// commitFile closes a temporary file, and gives it its name. The file is durable afterwards, because the user may remove the
-// original next. If writing the file has failed with err, or if a step fails, commitFile removes the temporary file.
-func commitFile(f *os.File, name string, err error) error {
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), name)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	return files.SyncDir(filepath.Dir(name))
+	return files.Commit(f, name, write(f))
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/files"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
 	"mailraft/store/backup"
@@ -108,7 +109,7 @@ func saveFile(s *session, body io.Reader, file string) (head backup.Head, tail b
 		return head, tail, fmt.Errorf("save: %w", err)
 	}
 	head, tail, err = copyBackup(s, body, f)
-	return head, tail, commitFile(f, file, err)
+	return head, tail, files.Commit(f, file, err)
 }
 
 // openBackup opens a file, or standard input.

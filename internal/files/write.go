@@ -8,20 +8,41 @@ import (
 	"path/filepath"
 )
 
-// WriteFile replaces a small file, so that a power failure leaves either the old or the new contents.
-// The new contents are durable when it returns.
+// TemporaryPrefix begins the names of the temporary files of WriteOwned.
+const TemporaryPrefix = ".mailraft"
+
+// WriteFile atomically replaces a small private file. The temporary file has a fixed name, so that crashes leave at most one.
 func WriteFile(path string, b []byte) error {
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err == nil {
+		_, err = f.Write(b)
+		err = Commit(f, path, err)
+	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
+	return nil
+}
+
+// WriteOwned atomically replaces a small file, and gives it an owner and a mode. The temporary file has a random name, because
+// other users may be able to write to the directory.
+func WriteOwned(path string, b []byte, uid, gid int, mode os.FileMode) error {
+	f, err := os.CreateTemp(filepath.Dir(path), TemporaryPrefix)
+	if err != nil {
+		return err
 	}
-	if err := os.Rename(tmp, path); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
+	_, err = f.Write(b)
+	return Commit(f, path, errors.Join(err, f.Chown(uid, gid), f.Chmod(mode)))
+}
+
+// Commit closes a temporary file, and renames it to path, so that a power failure leaves either the old or the new contents.
+// The new contents are durable when it returns. If writing has failed with err, or if a step fails, it removes the temporary file.
+func Commit(f *os.File, path string, err error) error {
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return SyncDir(filepath.Dir(path))
 }

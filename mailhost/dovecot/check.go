@@ -16,6 +16,7 @@ import (
 	"strings"
 	"syscall"
 
+	"mailraft/internal/files"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -153,7 +154,7 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	fmt.Fprintln(digest, effective)
 	err = fs.WalkDir(os.DirFS(filepath.Dir(config)), ".", func(name string, _ fs.DirEntry, _ error) error {
 		info, err := os.Stat(filepath.Join(filepath.Dir(config), name))
-		if err != nil || strings.HasPrefix(info.Name(), temporaryPrefix) {
+		if err != nil || strings.HasPrefix(info.Name(), files.TemporaryPrefix) {
 			return nil // a file that is missing changes the digest too
 		}
 

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"mailraft/internal/files"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -185,22 +186,10 @@ func (f File) write(text string) error {
 		path = target
 	}
 
-	// Write a temporary file beside it, and rename that.
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	temporary, err := os.CreateTemp(filepath.Dir(path), temporaryPrefix)
-	if err != nil {
-		return err
-	}
-	defer os.Remove(temporary.Name())
-
-	_, err = temporary.WriteString(text)
-	err = errors.Join(err, temporary.Chown(uid, gid), temporary.Chmod(mode), temporary.Sync(), temporary.Close())
-	if err != nil {
-		return err
-	}
-	return os.Rename(temporary.Name(), path)
+	return files.WriteOwned(path, []byte(text), uid, gid, mode)
 }
 
 // Reload lets Dovecot use the new settings. It returns false if Dovecot is not running.

@@ -18,6 +18,7 @@ import (
 	"strings"
 	"text/template"
 
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 )
@@ -38,9 +39,6 @@ const includeLine = "!include_try mailraft/mailraft.conf # keep this line last; 
 
 // includePattern matches includeLine, also if an editor has changed its comment.
 var includePattern = regexp.MustCompile(`(?m)^[ \t]*!include_try mailraft/mailraft\.conf\b.*\n?`)
-
-// temporaryPrefix begins the names of our temporary files.
-const temporaryPrefix = ".mailraft"
 
 // Options are the choices of the administrator. Setup remembers them for its next run.
 type Options struct {
@@ -170,7 +168,7 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 
 // withConfig calls read with a temporary main file that has a text. It is beside the real one, because includes are relative.
 func (s *Setup) withConfig(text string, read func(path string) error) error {
-	f, err := os.CreateTemp(filepath.Dir(s.Config), temporaryPrefix)
+	f, err := os.CreateTemp(filepath.Dir(s.Config), files.TemporaryPrefix)
 	if err != nil {
 		return err
 	}

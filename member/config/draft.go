@@ -115,20 +115,6 @@ func replaceFile(path, text string) error {
 		return err
 	}
 
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.new")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) // fails after the file was renamed
 	owner := info.Sys().(*syscall.Stat_t)
-	_, err = f.WriteString(text)
-	err = errors.Join(err, f.Chown(int(owner.Uid), int(owner.Gid)), f.Chmod(info.Mode().Perm()), f.Sync(), f.Close())
-	if err != nil {
-		return err
-	}
-
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return files.SyncDir(filepath.Dir(path))
+	return files.WriteOwned(path, []byte(text), int(owner.Uid), int(owner.Gid), info.Mode().Perm())
 }

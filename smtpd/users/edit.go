@@ -140,46 +140,26 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	for _, l := range lines {
 		text = append(text, l+"\n"...)
 	}
-	if err := replaceFile(path, text); err != nil {
+	uid, gid, mode := fileOwner(path)
+	if err := files.WriteOwned(path, text, uid, gid, mode); err != nil {
 		return fmt.Errorf("write users: %w", err)
 	}
 	return nil
-}
-
-// replaceFile replaces a file atomically, and syncs it to disk.
-func replaceFile(path string, text []byte) error {
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*") // with the mode 0600
-	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp.Name()) // after the renaming, there is no such file
-	uid, gid, mode := fileOwner(path)
-	if uid != os.Geteuid() || gid != os.Getegid() {
-		err = tmp.Chown(uid, gid)
-	}
-	_, werr := tmp.Write(text)
-	if err = errors.Join(err, werr, tmp.Chmod(mode), tmp.Sync(), tmp.Close()); err != nil {
-		return err
-	}
-	if err = os.Rename(tmp.Name(), path); err != nil {
-		return err
-	}
-	return files.SyncDir(filepath.Dir(path))
 }
 
 // fileOwner returns the owner and the mode for the new file. They are those of the old file
 // if there is one. If root creates the file, the group of the directory may read it, because
 // the server does not run as root.
 func fileOwner(path string) (uid, gid int, mode os.FileMode) {
-	uid, gid, mode = os.Geteuid(), os.Getegid(), 0o600
+	const asCreated = -1 // see chown(2)
 	if info, err := os.Stat(path); err == nil {
 		s := info.Sys().(*syscall.Stat_t)
 		return int(s.Uid), int(s.Gid), info.Mode().Perm()
 	}
-	if info, err := os.Stat(filepath.Dir(path)); err == nil && uid == 0 {
+	if info, err := os.Stat(filepath.Dir(path)); err == nil && os.Geteuid() == 0 {
 		if s := info.Sys().(*syscall.Stat_t); s.Gid != 0 {
-			return uid, int(s.Gid), 0o640
+			return asCreated, int(s.Gid), 0o640
 		}
 	}
-	return uid, gid, mode
+	return asCreated, asCreated, 0o600
 }
