@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -313,8 +312,8 @@ func (o SetupOptions) startSyncService(ctx context.Context) error {
 		return err
 	}
 	for _, verb := range []string{"enable", "restart"} {
-		if out, err := exec.CommandContext(ctx, "systemctl", verb, SyncService).CombinedOutput(); err != nil {
-			return fmt.Errorf("systemctl %s %s: %w: %s", verb, SyncService, err, out)
+		if _, err := program.Run(ctx, "", "systemctl", verb, SyncService); err != nil {
+			return err
 		}
 	}
 

@@ -4,6 +4,7 @@ package program
 import (
 	"context"
 	"fmt"
+	"io"
 	"os/exec"
 	"strings"
 )
@@ -11,12 +12,18 @@ import (
 // Run runs a command with the given standard input, and returns its standard output, also after a failure.
 // An error names the command, and contains its messages.
 func Run(ctx context.Context, input string, words ...string) (string, error) {
-	var messages strings.Builder
-	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &messages
-	out, err := cmd.Output()
+	out, messages, err := Capture(ctx, strings.NewReader(input), words[0], words[1:]...)
 	if err != nil {
-		err = fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, strings.TrimSpace(messages.String()))
+		err = fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, messages)
 	}
-	return string(out), err
+	return out, err
+}
+
+// Capture runs a program, and returns its standard output and its messages. input may be nil.
+func Capture(ctx context.Context, input io.Reader, name string, args ...string) (out, messages string, err error) {
+	var stdout, stderr strings.Builder
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &stdout, &stderr
+	err = cmd.Run()
+	return stdout.String(), strings.TrimSpace(stderr.String()), err
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"mailraft/internal/program"
 )
 
 // Server is the Dovecot of this host. The zero value has its usual settings.
@@ -185,13 +187,11 @@ func (s Server) ReadSetting(ctx context.Context, name string) (string, error) {
 }
 
 // RunProgram runs a program from PATH, and returns its standard output. An error contains the program's messages.
+// Unlike that of program.Run, it omits the arguments, because findings quote it, and must not vary with temporary names.
 func RunProgram(ctx context.Context, name string, args ...string) (string, error) {
-	var messages bytes.Buffer
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Stderr = &messages
-	out, err := cmd.Output()
+	out, messages, err := program.Capture(ctx, nil, name, args...)
 	if err != nil {
-		return "", fmt.Errorf("%s failed (%w): %s", name, err, strings.TrimSpace(messages.String()))
+		return "", fmt.Errorf("%s failed (%w): %s", name, err, messages)
 	}
-	return string(out), nil
+	return out, nil
 }
