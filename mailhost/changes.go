@@ -3,31 +3,29 @@ package mailhost
 import (
 	"fmt"
 	"io"
-	"slices"
+	"regexp"
 	"strings"
 
 	"mailraft/mailhost/dovecot"
 
 	"github.com/dustin/go-humanize/english"
+	"github.com/rogpeppe/go-internal/diff"
 )
 
 // The commands rewrite files of other programs as root. They print each change, so that the administrator can check it first.
 
-// printFileChanges prints the lines that are removed from each file and added to it.
+// printFileChanges prints the diff of each file that other users may read.
 func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
 	fmt.Fprintf(w, "Dovecot %s with %s: %s to change.\n", setup.Version, setup.Config, english.Plural(len(plan.Files), "file", ""))
 	for _, f := range plan.Files {
-		fmt.Fprintf(w, "\n%s\n", f.Path)
-		if f.IsBinary {
-			fmt.Fprintln(w, "  (a copy of a program; only root can read it)")
-			continue
+		switch isSecret := f.Mode&0o004 == 0; { // other users may not read the file
+		case f.IsBinary:
+			fmt.Fprintf(w, "\n%s\n  (a copy of a program; only root can read it)\n", f.Path)
+		case isSecret:
+			fmt.Fprintf(w, "\n%s\n  (the secret; only root can read it)\n", f.Path)
+		default:
+			printDiff(w, f.Path, f.Old, f.New)
 		}
-		if isSecret := f.Mode&0o004 == 0; isSecret { // other users may not read the file
-			fmt.Fprintln(w, "  (the secret; only root can read it)")
-			continue
-		}
-		printMissingLines(w, "- ", f.Old, f.New)
-		printMissingLines(w, "+ ", f.New, f.Old)
 	}
 	fmt.Fprintln(w)
 }
@@ -39,12 +37,13 @@ func printNotes(w io.Writer, plan *dovecot.Plan) {
 	}
 }
 
-// printMissingLines prints the lines of text that other lacks.
-func printMissingLines(w io.Writer, mark, text, other string) {
-	others := strings.Split(other, "\n")
-	for _, line := range strings.Split(text, "\n") {
-		if !slices.Contains(others, line) {
-			fmt.Fprintln(w, mark+line)
-		}
+// printDiff prints the change of a file as a unified diff, or nothing if the texts are equal. It hides the values in the lines
+// of context, because the administrator's settings may have a password there.
+func printDiff(w io.Writer, path, old, text string) {
+	unified := diff.Diff(path, []byte(old), path, []byte(text))
+	if _, lines, differs := strings.Cut(string(unified), "\n"); differs { // the first line only repeats the path
+		fmt.Fprint(w, "\n", unchangedSetting.ReplaceAllString(lines, "$1 ..."))
 	}
 }
+
+var unchangedSetting = regexp.MustCompile(`(?m)^( .*?=).+`)

@@ -219,7 +219,7 @@ func (h *host) connectMember() error {
 		return ConfigError{cmp.Or(err, invalid)}
 	}
 
-	h.showChange(config.DefaultPath, old, h.member.Text())
+	printDiff(h.Out, config.DefaultPath, old, h.member.Text())
 	if !h.IsDryRun {
 		if err := h.member.Save(); err != nil {
 			return err

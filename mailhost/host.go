@@ -273,7 +273,7 @@ func (h *host) render(path string) string {
 func (h *host) writeTemplate(path string, checker ...string) error {
 	text := h.render(path)
 	old, _ := os.ReadFile(path) // it may not exist yet
-	h.showChange(path, string(old), text)
+	printDiff(h.Out, path, string(old), text)
 	if h.IsDryRun {
 		return nil
 	}
@@ -287,14 +287,6 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 		return err
 	}
 	return os.Rename(path+".new", path)
-}
-
-func (h *host) showChange(name, old, text string) {
-	if old != text {
-		fmt.Fprintf(h.Out, "\n%s\n", name)
-		printMissingLines(h.Out, "- ", old, text)
-		printMissingLines(h.Out, "+ ", text, old)
-	}
 }
 
 func (h *host) save() error {

@@ -135,7 +135,7 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 	d := startWithSettings(t, ownSettings)
 	_, port, _ := net.SplitHostPort(d.sync)
 	before := d.readSettings()
-	if out := d.mustSetUp("--dry-run", "--doveadm-port", port); !strings.Contains(out, "+ !include_try") || d.readSettings() != before {
+	if out := d.mustSetUp("--dry-run", "--doveadm-port", port); !strings.Contains(out, "+!include_try") || d.readSettings() != before {
 		t.Fatalf("the dry run has changed the settings, or does not show the change:\n%s", out)
 	}
 	if out := d.mustSetUp("--doveadm-port", port); strings.Contains(out, "their-own-long-secret") {
