@@ -7,6 +7,7 @@ import (
 	"slices"
 	"text/tabwriter"
 
+	"mailraft/internal/system"
 	"mailraft/mailhost/drift"
 
 	"github.com/dustin/go-humanize/english"
@@ -31,7 +32,7 @@ func (h *host) compare() error {
 		return errors.New("no database has one copy on this host and one on that of another member")
 	}
 
-	server := drift.NewServer(h.setup.Server(), acceptedFile)
+	server := drift.NewServer(h.setup.Server(), system.Path(acceptedFile))
 	differences, err := server.ListDifferences(h.ctx, h.describePeer())
 	if err != nil {
 		return fmt.Errorf("cannot compare the servers: %w", err)

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/member/config"
@@ -230,7 +231,7 @@ func (h *host) connectMember() error {
 
 // connectUsers gives the ports for mail programs to HAProxy. If that fails, both programs get their old settings back.
 func (h *host) connectUsers() error {
-	oldProxy, _ := os.ReadFile(haproxyFile) // there is none at the first run
+	oldProxy, _ := system.ReadFile(haproxyFile) // there is none at the first run
 	h.setup.Proxies, h.setup.Moved = h.listOwnAddresses(), h.Ports
 	plan, err := h.setup.Plan(h.ctx)
 	if err != nil {
@@ -255,11 +256,12 @@ func (h *host) connectUsers() error {
 		// Users have no server now, so return to the ports that have worked.
 		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
-			return errors.Join(err, os.WriteFile(haproxyFile, oldProxy, 0o600), h.runSystemctl("restart", "dovecot", haproxyService))
+			err = errors.Join(err, os.WriteFile(system.Path(haproxyFile), oldProxy, 0o600))
+			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
 		}
 
 		// This was the first run, so Dovecot gets the ports back.
-		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(haproxyFile))
+		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(haproxyFile)))
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/config"
 )
@@ -71,8 +71,8 @@ This host no longer uses mailraft. These data are left:
   in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
-	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(acceptedFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile),
-		os.RemoveAll(hostStateDir))
+	return errors.Join(system.RemoveAll(hostFile), system.RemoveAll(acceptedFile), system.RemoveAll(firewallFile),
+		system.RemoveAll(haproxyFile), system.RemoveAll(hostStateDir))
 }
 
 // resumeService lets the service watch a server that stays connected because the command has failed.

@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"os/user"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"mailraft/internal/files"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/config"
@@ -67,7 +67,7 @@ type programUsers struct{ member, postfix, haproxy int }
 // checkFirewall returns all obstacles to protect. It changes nothing, and needs no member.
 func (h *host) checkFirewall() error {
 	_, err := h.findProgramUsers()
-	if _, missing := exec.LookPath("nft"); missing != nil {
+	if _, missing := system.LookPath("nft"); missing != nil {
 		return errors.Join(err, fmt.Errorf("%w; on Debian, run: apt install nftables", missing))
 	}
 	return err
@@ -75,7 +75,7 @@ func (h *host) checkFirewall() error {
 
 func (h *host) findProgramUsers() (users programUsers, err error) {
 	findUID := func(name string) int {
-		found, failure := user.Lookup(cmp.Or(strings.TrimSpace(name), "root"))
+		found, failure := system.LookupUser(cmp.Or(strings.TrimSpace(name), "root"))
 		if failure != nil {
 			err = errors.Join(err, fmt.Errorf("the firewall needs a system user: %w; create it with: useradd --system %s",
 				failure, strings.TrimSpace(name)))
@@ -89,7 +89,7 @@ func (h *host) findProgramUsers() (users programUsers, err error) {
 	ofMember, _ := program.Run(h.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
 	ofPostfix, _ := program.Run(h.ctx, "", "postconf", "-xh", "mail_owner")
 	users.member, users.postfix = findUID(ofMember), findUID(ofPostfix)
-	if _, missing := exec.LookPath("haproxy"); missing == nil {
+	if _, missing := system.LookPath("haproxy"); missing == nil {
 		users.haproxy = findUID("haproxy") // files/haproxy.cfg names it
 	}
 	return users, err
@@ -141,7 +141,7 @@ func (h *host) findHosts() error {
 	h.Firewall.MailHosts = slices.Compact(slices.Sorted(slices.Values(servers)))
 	h.Firewall.Hosts = slices.Compact(slices.Sorted(slices.Values(all)))
 
-	local, err := net.InterfaceAddrs()
+	local, err := system.InterfaceAddrs()
 	for _, network := range local {
 		if addr, _, _ := strings.Cut(network.String(), "/"); slices.Contains(all, addr) {
 			h.Firewall.OwnAddresses = append(h.Firewall.OwnAddresses, addr)
@@ -197,7 +197,7 @@ func (h *host) findInnerPorts() error {
 
 // tryRules writes and loads the rules. If they cut a path of the mail that has worked, it restores the old ones.
 func (h *host) tryRules() error {
-	old, _ := os.ReadFile(firewallFile) // there is none at the first run
+	old, _ := system.ReadFile(firewallFile) // there is none at the first run
 	if err := h.writeTemplate(firewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
@@ -217,9 +217,9 @@ func (h *host) tryRules() error {
 	case err == nil:
 		return nil
 	case len(old) == 0:
-		return errors.Join(err, os.Remove(firewallFile), h.runProgram("nft", deleteTable))
+		return errors.Join(err, os.Remove(system.Path(firewallFile)), h.runProgram("nft", deleteTable))
 	}
-	return errors.Join(err, files.WriteFile(firewallFile, old), h.runProgram("nft", "-f", firewallFile))
+	return errors.Join(err, files.WriteFile(system.Path(firewallFile), old), h.runProgram("nft", "-f", firewallFile))
 }
 
 // mailPath is a connection that a system user must be able to open.
@@ -248,7 +248,7 @@ func (p mailPath) works(ctx context.Context) bool {
 	cmd := exec.CommandContext(ctx, "bash", "-c", `exec 3<>"/dev/tcp/$0/$1"`, p.addr, strconv.Itoa(p.port))
 	cmd.Env, cmd.Dir = []string{}, "/" // the user can attach to the process, so it gets neither root's variables nor the terminal
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
-	return cmd.Run() == nil
+	return system.Run(cmd) == nil
 }
 
 // nameFamily returns the word of nftables for the family of an address or network.

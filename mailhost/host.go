@@ -20,6 +20,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
@@ -139,7 +140,7 @@ type savedHost struct {
 
 // readSavedHost returns what earlier commands have saved, or the zero value if there were none.
 func readSavedHost() (saved savedHost, err error) {
-	text, err := os.ReadFile(hostFile)
+	text, err := system.ReadFile(hostFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return saved, nil
 	}
@@ -175,7 +176,7 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 
 // newHost reads the files of mailraft on this host.
 func newHost(ctx context.Context, o Options) (h *host, err error) {
-	if os.Geteuid() != 0 || !program.HasUnit(firewallService) {
+	if system.Geteuid() != 0 || !program.HasUnit(firewallService) {
 		return nil, errors.New("this command needs root, systemd and the package of mailraft")
 	}
 
@@ -187,7 +188,7 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 }
 
 func (h *host) readMember() (err error) {
-	if h.member, err = config.LoadDraft(config.DefaultPath); err != nil {
+	if h.member, err = config.LoadDraft(system.Path(config.DefaultPath)); err != nil {
 		return ConfigError{err}
 	}
 
@@ -272,13 +273,14 @@ func (h *host) render(path string) string {
 // writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.
 func (h *host) writeTemplate(path string, checker ...string) error {
 	text := h.render(path)
-	old, _ := os.ReadFile(path) // it may not exist yet
+	old, _ := system.ReadFile(path) // it may not exist yet
 	printDiff(h.Out, path, string(old), text)
 	if h.IsDryRun {
 		return nil
 	}
 
 	// A file that its program refuses must not replace a working one, because the next boot would use it.
+	path = system.Path(path)
 	defer os.Remove(path + ".new")
 	if err := files.WriteFile(path+".new", []byte(text)); err != nil {
 		return err
@@ -294,7 +296,7 @@ func (h *host) save() error {
 		return nil
 	}
 	text, _ := json.Marshal(h.saved) // strings cannot fail
-	return files.WriteFile(hostFile, text)
+	return files.WriteFile(system.Path(hostFile), text)
 }
 
 // runSystemctl shows a command of systemd, and runs it.

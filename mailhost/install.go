@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
@@ -258,7 +258,7 @@ func (h *host) joinAsServer(invited invitation, own string, obstacles error) err
 	}
 
 	// If this server was taken for lost, the boundary has removed the certificate of its synchronization.
-	if err := errors.Join(os.RemoveAll(SyncIdentityDir), h.save()); err != nil {
+	if err := errors.Join(system.RemoveAll(SyncIdentityDir), h.save()); err != nil {
 		return err
 	}
 	if err := h.createMember(invited.Token, "join", invited.Member, "--address", own, "--smtp-listen", ":"+h.SMTPPort); err != nil {
@@ -425,7 +425,7 @@ func findOwnAddress(other string) (string, error) {
 		return "", UsageError{fmt.Errorf("%q is not the IP address of another host, such as 192.0.2.12 or 2001:db8::12", other)}
 	}
 
-	route, err := net.Dial("udp", net.JoinHostPort(other, usualClusterPort))
+	route, err := system.DialWith(new(net.Dialer), context.Background(), "udp", net.JoinHostPort(other, usualClusterPort))
 	if err != nil {
 		return "", fmt.Errorf("this host has no route to %s: %w", other, err)
 	}
@@ -440,7 +440,7 @@ func findOwnAddress(other string) (string, error) {
 
 // isConnected reports whether "host connect" has succeeded on this host.
 func (h *host) isConnected() bool {
-	_, err := os.Stat(haproxyFile)
+	_, err := system.Stat(haproxyFile)
 	return err == nil
 }
 

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/rpc"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +15,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/spool"
@@ -58,7 +58,7 @@ func (s savedHost) newMirror(server *drift.Server, log hclog.Logger) *spool.Mirr
 	}
 
 	return &spool.Mirror{
-		Dir:       copiesDir,
+		Dir:       system.Path(copiesDir),
 		IsOff:     !s.hasMirror(),
 		Logger:    log,
 		FindQueue: findQueue,
@@ -73,7 +73,7 @@ func (s savedHost) newMirror(server *drift.Server, log hclog.Logger) *spool.Mirr
 			return link.Dial(ctx, s.Servers[1].Addr)
 		},
 		AnswersSMTP: func(ctx context.Context) bool {
-			conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(s.Servers[1].Addr, "25"))
+			conn, err := system.Dial(ctx, net.JoinHostPort(s.Servers[1].Addr, "25"), probeTimeout)
 			if err == nil {
 				conn.Close()
 			}
@@ -105,8 +105,8 @@ func (q *queueFinder) find(ctx context.Context) (string, error) {
 		return "", err
 	}
 
-	q.dir, q.found = dir, time.Now()
-	return dir, nil
+	q.dir, q.found = system.Path(dir), time.Now()
+	return q.dir, nil
 }
 
 // askQuorum returns the state of the member that has been at an address since a time. A member that has joined later is on a
@@ -164,7 +164,7 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 	defer cancel()
 
 	// If both servers boot, each must answer the other before its own service runs.
-	server, methods := drift.NewServer(doveadm.Server{}, acceptedFile), rpc.NewServer()
+	server, methods := drift.NewServer(doveadm.Server{}, system.Path(acceptedFile)), rpc.NewServer()
 	mirror := saved.newMirror(server, log)
 	mirror.Register(ctx, methods)
 	go server.Serve(ctx, log, methods)
@@ -182,7 +182,7 @@ func awaitRoute(ctx context.Context, addr string) error {
 	defer cancel()
 
 	for {
-		conn, err := new(net.Dialer).DialContext(ctx, "udp", net.JoinHostPort(addr, "25")) // sends no packet
+		conn, err := system.DialWith(new(net.Dialer), ctx, "udp", net.JoinHostPort(addr, "25")) // sends no packet
 		if err == nil {
 			return conn.Close()
 		}
@@ -195,12 +195,12 @@ func awaitRoute(ctx context.Context, addr string) error {
 // openMirror returns the mirror for a command.
 func (h *host) openMirror() *spool.Mirror {
 	log := hclog.New(&hclog.LoggerOptions{Output: h.Screen, Level: hclog.Error, DisableTime: true})
-	return h.saved.newMirror(drift.NewServer(doveadm.Server{}, acceptedFile), log)
+	return h.saved.newMirror(drift.NewServer(doveadm.Server{}, system.Path(acceptedFile)), log)
 }
 
 // onMirror calls run for a command that needs neither a member nor Dovecot.
 func onMirror(ctx context.Context, o Options, run func(*host) error) (err error) {
-	if os.Geteuid() != 0 {
+	if system.Geteuid() != 0 {
 		return errors.New("this command needs root")
 	}
 	h := &host{Options: o, ctx: ctx}

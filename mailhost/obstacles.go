@@ -3,15 +3,14 @@ package mailhost
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/postfix"
 
@@ -66,7 +65,7 @@ func describeObstacles(texts []string, err error) []string {
 // checkServer returns all that keeps Postfix, Dovecot and the firewall of this server from being connected. It needs no member.
 func (h *host) checkServer() error {
 	var noProxy, noPostfix error
-	if _, err := exec.LookPath("haproxy"); err != nil {
+	if _, err := system.LookPath("haproxy"); err != nil {
 		noProxy = errors.New("HAProxy is missing; on Debian, run: apt install haproxy")
 	}
 	mustAskPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has saved its way to Dovecot
@@ -182,17 +181,11 @@ func (h *host) checkMemberPorts() (err error) {
 	return err
 }
 
-func isPortFree(port string) bool {
-	l, err := net.Listen("tcp", ":"+port)
-	if err == nil {
-		l.Close()
-	}
-	return err == nil
-}
+func isPortFree(port string) bool { return system.CheckPortFree(":"+port) == nil }
 
 // checkReachable returns an obstacle unless a port of another host accepts a connection.
 func (h *host) checkReachable(addr string) error {
-	c, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(h.ctx, "tcp", addr)
+	c, err := system.Dial(h.ctx, addr, 5*time.Second)
 	if err != nil {
 		return fmt.Errorf("this host cannot reach %s: %w; if the hosts have a firewall, let all three reach each other", addr, err)
 	}

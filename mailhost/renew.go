@@ -16,6 +16,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/watchdog"
@@ -38,7 +39,7 @@ func Renew(ctx context.Context, server doveadm.Server, screen io.Writer) error {
 	failure := renewDovecot(ctx, screen, setup)
 
 	// A host that only "dovecot setup" has prepared has no further files.
-	if _, err := os.Stat(firewallFile); err != nil || server.Config != "" {
+	if _, err := system.Stat(firewallFile); err != nil || server.Config != "" {
 		return failure
 	}
 	h, err := loadHost(ctx, setup)
@@ -106,7 +107,7 @@ func (h *host) renewProxy() error {
 		return nil
 	}
 
-	old, _ := os.ReadFile(haproxyFile) // HAProxy could not start without it
+	old, _ := system.ReadFile(haproxyFile) // HAProxy could not start without it
 	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
 		return err
 	}
@@ -123,7 +124,7 @@ func (h *host) renewProxy() error {
 	for began := time.Now(); isOld(); time.Sleep(time.Second) {
 		if time.Since(began) > proxyReloadTimeout {
 			err := fmt.Errorf("HAProxy keeps its old settings, because its reload has failed; see: journalctl -u %s", haproxyService)
-			return errors.Join(err, files.WriteFile(haproxyFile, old))
+			return errors.Join(err, files.WriteFile(system.Path(haproxyFile), old))
 		}
 	}
 	h.println("HAProxy was reloaded.")
@@ -192,7 +193,7 @@ func listOldFiles(ctx context.Context) (names []string, err error) {
 
 // isOutdated reports whether a file exists, but with another text than this version would write.
 func (h *host) isOutdated(path string) bool {
-	text, err := os.ReadFile(path)
+	text, err := system.ReadFile(path)
 	return err == nil && string(text) != h.render(path)
 }
 
@@ -200,7 +201,7 @@ var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
 
 // runsOldProxyFile reports whether HAProxy runs, but has read another text than this version would write.
 func (h *host) runsOldProxyFile() bool {
-	info, err := watchdog.AskProxy(h.ctx, proxySocket, "show info")
+	info, err := watchdog.AskProxy(h.ctx, system.Path(proxySocket), "show info")
 	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket of a stopped HAProxy
 		return false
 	}

@@ -11,6 +11,8 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/pair"
 )
 
@@ -181,7 +183,7 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	if err := h.runSystemctl("stop", SyncService); err != nil {
 		return err
 	}
-	if err := pair.ForgetSeeding(h.setup.Layout); err != nil {
+	if err := pair.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.setup.StateDir)}); err != nil {
 		return err
 	}
 

@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/rehearsal"
@@ -43,18 +44,18 @@ type ServiceOptions struct {
 
 // Serve runs the service of this server until the context ends.
 func Serve(ctx context.Context, o ServiceOptions) error {
-	if os.Geteuid() != 0 {
+	if system.Geteuid() != 0 {
 		return errors.New("this command needs root")
 	}
 	saved, err := readSavedHost()
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(haproxyFile); err != nil {
+	if _, err := system.Stat(haproxyFile); err != nil {
 		return ConfigError{errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)}
 	}
 
-	server, methods := drift.NewServer(doveadm.Server{}, acceptedFile), rpc.NewServer()
+	server, methods := drift.NewServer(doveadm.Server{}, system.Path(acceptedFile)), rpc.NewServer()
 	mirror := saved.newMirror(server, o.Logger)
 	mirror.LostAfter = o.LostAfter
 	mirror.AskQuorum = func(ctx context.Context, at time.Time) spool.MemberState {

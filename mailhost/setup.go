@@ -15,6 +15,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
@@ -279,7 +280,7 @@ func printPorts(w io.Writer, setup *dovecot.Setup) {
 
 // enrollSyncService gets a certificate unless the service has one. The service renews it.
 func (o SetupOptions) enrollSyncService(ctx context.Context) error {
-	dir := o.Sync.IdentityDir
+	dir := system.Path(o.Sync.IdentityDir)
 	if _, err := boundary.DialAPI(dir); err == nil {
 		fmt.Fprintf(o.Out, "The certificate in %s is kept. "+
 			"To get a new one, delete this directory, and run this command again.\n", dir)
@@ -308,7 +309,7 @@ func (o SetupOptions) startSyncService(ctx context.Context) error {
 		return nil
 	}
 
-	if err := os.WriteFile(syncOptionsFile, []byte("OPTIONS="+strings.Join(o.Sync.Flags, " ")+"\n"), 0o644); err != nil {
+	if err := os.WriteFile(system.Path(syncOptionsFile), []byte("OPTIONS="+strings.Join(o.Sync.Flags, " ")+"\n"), 0o644); err != nil {
 		return err
 	}
 	for _, verb := range []string{"enable", "restart"} {

@@ -2,13 +2,12 @@ package mailhost
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
 	"net/url"
-	"os"
-	"os/user"
 	"regexp"
 	"slices"
 	"strconv"
@@ -17,6 +16,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
 )
@@ -98,7 +98,8 @@ func (h *host) findTransports() error {
 
 // reachLMTP returns an error unless Dovecot has opened the port for the members.
 func (h *host) reachLMTP() error {
-	c, err := net.Dial("tcp", net.JoinHostPort(h.Servers[0].Addr, strconv.Itoa(h.setup.LMTPPort)))
+	addr := net.JoinHostPort(h.Servers[0].Addr, strconv.Itoa(h.setup.LMTPPort))
+	c, err := system.DialWith(new(net.Dialer), context.Background(), "tcp", addr)
 	if err != nil {
 		return fmt.Errorf("connect to Dovecot: %w; start it, and let its LMTP listen on that address", err)
 	}
@@ -177,7 +178,7 @@ func (h *host) findListeningUsers(port string) []int {
 	var users []int
 	listeners, _ := program.Run(h.ctx, "", "ss", "-Hltnp", "sport = :"+port)
 	for _, match := range listeningProcess.FindAllStringSubmatch(listeners, -1) {
-		if info, err := os.Stat("/proc/" + match[1]); err == nil {
+		if info, err := system.Stat("/proc/" + match[1]); err == nil {
 			users = append(users, int(info.Sys().(*syscall.Stat_t).Uid))
 		}
 	}
@@ -189,7 +190,7 @@ func nameUsers(uids []int) string {
 	var names []string
 	for _, uid := range uids {
 		name := strconv.Itoa(uid)
-		if found, err := user.LookupId(name); err == nil {
+		if found, err := system.LookupUserID(name); err == nil {
 			name = found.Username
 		}
 		names = append(names, name)

@@ -7,6 +7,8 @@ import (
 	"io"
 	"os/exec"
 	"strings"
+
+	"mailraft/internal/system"
 )
 
 // Run runs a command with the given standard input, and returns its standard output, also after a failure.
@@ -24,6 +26,6 @@ func Capture(ctx context.Context, input io.Reader, name string, args ...string) 
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &stdout, &stderr
-	err = cmd.Run()
+	err = system.Run(cmd)
 	return stdout.String(), strings.TrimSpace(stderr.String()), err
 }

@@ -5,14 +5,16 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+
+	"mailraft/internal/system"
 )
 
 // HasUnit reports whether systemd runs on this host and has a unit.
 func HasUnit(name string) bool {
-	if _, err := os.Stat("/run/systemd/system"); err != nil { // see sd_booted(3)
+	if _, err := system.Stat("/run/systemd/system"); err != nil { // see sd_booted(3)
 		return false
 	}
-	return exec.Command("systemctl", "cat", name).Run() == nil
+	return system.Run(exec.Command("systemctl", "cat", name)) == nil
 }
 
 // IsUnitStale reports whether a unit runs a program whose file an update has replaced. It returns false if the unit does not run.

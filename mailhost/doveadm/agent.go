@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 )
 
 // The service runs on one server of a pair, but needs the files of both. So the other server has an agent, which runs
@@ -124,7 +125,7 @@ func Dial(ctx context.Context, peer, secret string, own Port) (*Peer, error) {
 
 	host, port, _ := net.SplitHostPort(peer)
 	number, _ := strconv.Atoi(port)
-	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(number+1)))
+	conn, err := system.Dial(ctx, net.JoinHostPort(host, strconv.Itoa(number+1)), peerTimeout)
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 )
 
 // Server is the Dovecot of this host. The zero value has its usual settings.
@@ -140,7 +141,7 @@ func (s Server) startProgram(ctx context.Context, c Command) *Outcome {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 5 * time.Second
 
-	err := cmd.Run()
+	err := system.Run(cmd)
 	o := &Outcome{Output: output.Bytes(), ExitCode: cmd.ProcessState.ExitCode()}
 
 	// Judge the result by the messages too, and not only by the exit code.

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/internal/system"
+
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/crypto/ssh"
 )
@@ -155,7 +157,7 @@ func (l Link) Dial(ctx context.Context, host string) (_ *LinkConn, err error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, err := (&net.Dialer{Timeout: peerTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(l.Port.LinkNumber())))
+	conn, err := system.Dial(ctx, net.JoinHostPort(host, strconv.Itoa(l.Port.LinkNumber())), peerTimeout)
 	if err != nil {
 		return nil, err
 	}

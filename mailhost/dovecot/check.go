@@ -17,6 +17,7 @@ import (
 	"syscall"
 
 	"mailraft/internal/files"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -60,7 +61,7 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 
 // checkIncluded returns an error unless Dovecot uses the files of an earlier setup.
 func (s *Setup) checkIncluded() error {
-	text, _ := os.ReadFile(s.Config) // NewSetup has read it
+	text, _ := system.ReadFile(s.Config) // NewSetup has read it
 	if !includePattern.Match(text) {
 		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
 	}
@@ -152,8 +153,8 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 
 	digest := sha256.New()
 	fmt.Fprintln(digest, effective)
-	err = fs.WalkDir(os.DirFS(filepath.Dir(config)), ".", func(name string, _ fs.DirEntry, _ error) error {
-		info, err := os.Stat(filepath.Join(filepath.Dir(config), name))
+	err = fs.WalkDir(os.DirFS(system.Path(filepath.Dir(config))), ".", func(name string, _ fs.DirEntry, _ error) error {
+		info, err := system.Stat(filepath.Join(filepath.Dir(config), name))
 		if err != nil || strings.HasPrefix(info.Name(), files.TemporaryPrefix) {
 			return nil // a file that is missing changes the digest too
 		}
@@ -201,14 +202,14 @@ func FindInstance(ctx context.Context, s doveadm.Server) (i Instance, err error)
 // ListMovedPorts returns the ports that HAProxy has taken over.
 func (i Instance) ListMovedPorts() []UserPort {
 	var o Options
-	text, _ := os.ReadFile(filepath.Join(i.ownDir, optionsFile)) // CheckSetup reports a missing file
+	text, _ := system.ReadFile(filepath.Join(i.ownDir, optionsFile)) // CheckSetup reports a missing file
 	_ = json.Unmarshal(text, &o)
 	return o.Moved
 }
 
 // IsRunning reports whether the master process of Dovecot exists.
 func (i Instance) IsRunning() bool {
-	text, _ := os.ReadFile(filepath.Join(i.baseDir, "master.pid"))
+	text, _ := system.ReadFile(filepath.Join(i.baseDir, "master.pid"))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	return err == nil && syscall.Kill(pid, 0) == nil
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
 )
 
 // The folder for deleted mail is the evidence that a message was deleted and not lost, and it does not count for the quota.
@@ -313,7 +314,7 @@ func (g globalACL) readRules() (string, error) {
 	if strings.Contains(g.path, "%") {
 		return "", fmt.Errorf("%s differs by user", g.path)
 	}
-	text, err := os.ReadFile(g.path)
+	text, err := system.ReadFile(g.path)
 	return ourRules.ReplaceAllString(string(text), ""), err
 }
 
@@ -327,7 +328,7 @@ const createdRemark = "# mailraft has created this file. You can add rules of yo
 func (s *Setup) listFilesWithoutRules() (files []File) {
 	for _, protocol := range lockedProtocols {
 		path := s.findGlobalACL(protocol).path
-		text, _ := os.ReadFile(path) // most sites have none
+		text, _ := system.ReadFile(path) // most sites have none
 		isListed := slices.ContainsFunc(files, func(f File) bool { return f.Path == path })
 		if ourRules.Match(text) && !isListed {
 			files = append(files, File{Path: path, New: ourRules.ReplaceAllString(string(text), "")})
@@ -341,7 +342,7 @@ func (s *Setup) removeRules() error {
 	for _, f := range s.listFilesWithoutRules() {
 		var err error
 		if f.New == createdRemark {
-			err = os.Remove(f.Path)
+			err = os.Remove(system.Path(f.Path))
 		} else {
 			err = f.write(f.New)
 		}

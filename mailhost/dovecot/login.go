@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -116,7 +116,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	}
 
 	// Only root can act first as the owner of the mailbox, and then as the user of the site's service.
-	chroot, err := exec.LookPath("chroot")
+	chroot, err := system.LookPath("chroot")
 	owner := strings.TrimSuffix(cmp.Or(get("user"), "root")+":"+get("group"), ":")
 	l.Command = fmt.Sprintf("script-login %s %s --userspec=%s --groups=%s --skip-chdir / %s",
 		ours, chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))

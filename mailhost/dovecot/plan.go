@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"mailraft/internal/files"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -46,10 +46,10 @@ func (p *Plan) addFile(path, text string, mode fs.FileMode) {
 
 // add adds a change, unless the file has the new text already.
 func (p *Plan) add(f File) {
-	old, err := os.ReadFile(f.Path)
+	old, err := system.ReadFile(f.Path)
 	f.Old, f.exists = string(old), !errors.Is(err, fs.ErrNotExist)
 
-	info, err := os.Stat(f.Path)
+	info, err := system.Stat(f.Path)
 	isExposed := f.IsBinary && err == nil && info.Mode()&0o044 != 0
 	if f.Old != f.New || isExposed {
 		p.Files = append(p.Files, f)
@@ -65,7 +65,7 @@ func (p *Plan) CheckExpungedUnused(ctx context.Context) error {
 
 	// Skip the mail that users have deleted during a failed setup. They may have filed other mail there since.
 	query := []string{"-f", "flow", "fetch", "-A", "uid", "mailbox", p.folder}
-	if marker, err := os.Stat(p.rollbackMarker()); err == nil {
+	if marker, err := system.Stat(p.rollbackMarker()); err == nil {
 		query = append(query, "savedsince", fmt.Sprint(marker.ModTime().Add(reloadGrace).Unix()))
 	}
 
@@ -96,7 +96,7 @@ func (p *Plan) Undo(err error) error {
 	for _, f := range slices.Backward(p.Files) {
 		if f.exists {
 			failed = errors.Join(failed, f.write(f.Old))
-		} else if err := os.Remove(f.Path); !errors.Is(err, fs.ErrNotExist) {
+		} else if err := os.Remove(system.Path(f.Path)); !errors.Is(err, fs.ErrNotExist) {
 			failed = errors.Join(failed, err)
 		}
 	}
@@ -140,7 +140,7 @@ func (p *Plan) restoreCompiledScript() error {
 		_ = p.compileScript(context.Background()) // after a failure, Dovecot compiles the script for each delivery
 		return nil
 	default:
-		return os.RemoveAll(filepath.Join(p.setup.Dir, "mailraft.svbin"))
+		return system.RemoveAll(filepath.Join(p.setup.Dir, "mailraft.svbin"))
 	}
 }
 
@@ -175,9 +175,9 @@ func (f File) write(text string) error {
 	defer syscall.Umask(syscall.Umask(0o022)) // mail users must be able to read the files
 
 	// Take the owner and the mode from the old file, and write to the target of a symbolic link.
-	path, mode := f.Path, f.Mode
+	path, mode := system.Path(f.Path), f.Mode
 	uid, gid := os.Getuid(), os.Getgid()
-	if info, err := os.Stat(cmp.Or(f.original, path)); err == nil && !f.IsBinary {
+	if info, err := system.Stat(cmp.Or(f.original, f.Path)); err == nil && !f.IsBinary {
 		owner := info.Sys().(*syscall.Stat_t)
 		mode = info.Mode()
 		uid, gid = int(owner.Uid), int(owner.Gid)
@@ -207,15 +207,6 @@ func (s *Setup) isRunning(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	_, err = os.Stat(filepath.Join(dir, "master.pid"))
+	_, err = system.Stat(filepath.Join(dir, "master.pid"))
 	return !errors.Is(err, fs.ErrNotExist), nil
-}
-
-// checkPortFree returns an error if another program uses a port. Dovecot would only log this when it reloads.
-func checkPortFree(address, port string) error {
-	l, err := net.Listen("tcp", net.JoinHostPort(address, port))
-	if err != nil {
-		return err
-	}
-	return l.Close()
 }

@@ -8,8 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
-	"os/exec"
 	"os/user"
 	"path/filepath"
 	"regexp"
@@ -20,6 +20,7 @@ import (
 
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -68,7 +69,7 @@ const optionsFile = "options.json"
 // ReadPort returns the doveadm port that the setup has opened on a server. Its number is 0 if there is none.
 func ReadPort(s doveadm.Server) doveadm.Port {
 	var o Options
-	text, _ := os.ReadFile(filepath.Join(s.OwnDir(), optionsFile))
+	text, _ := system.ReadFile(filepath.Join(s.OwnDir(), optionsFile))
 	if json.Unmarshal(text, &o) != nil {
 		return doveadm.Port{}
 	}
@@ -104,7 +105,7 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 	// Begin with the default options, and replace them by those of an earlier setup.
 	setup := &Setup{Layout: l, Dir: l.Server().OwnDir(), current: current}
 	setup.Options = Options{LMTPPort: usualLMTPPort, KeepDeletedDays: 7}
-	options, err := os.ReadFile(filepath.Join(setup.Dir, optionsFile))
+	options, err := system.ReadFile(filepath.Join(setup.Dir, optionsFile))
 	setup.isFirstRun = errors.Is(err, fs.ErrNotExist)
 	if !setup.isFirstRun {
 		if err := cmp.Or(err, json.Unmarshal(options, &setup.Options)); err != nil {
@@ -120,7 +121,7 @@ func NewSetup(ctx context.Context, s doveadm.Server) (*Setup, error) {
 	}
 
 	// The administrator's own secret has precedence over ours.
-	secret, _ := os.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
+	secret, _ := system.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
 	setup.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
 	if own := setup.own.get("doveadm", "doveadm_password"); own != "" {
 		setup.HasOwnSecret = true
@@ -152,7 +153,7 @@ var emptyListener = regexp.MustCompile(`(unix_listener (\S+) \{\n)\s*}`)
 
 // readOwnSettings reads the settings without includeLine.
 func (s *Setup) readOwnSettings(ctx context.Context) error {
-	text, err := os.ReadFile(s.Config)
+	text, err := system.ReadFile(s.Config)
 	if err != nil {
 		return err
 	}
@@ -168,7 +169,7 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 
 // withConfig calls read with a temporary main file that has a text. It is beside the real one, because includes are relative.
 func (s *Setup) withConfig(text string, read func(path string) error) error {
-	f, err := os.CreateTemp(filepath.Dir(s.Config), files.TemporaryPrefix)
+	f, err := os.CreateTemp(system.Path(filepath.Dir(s.Config)), files.TemporaryPrefix)
 	if err != nil {
 		return err
 	}
@@ -280,11 +281,11 @@ func (s *Setup) Remove() error {
 	}
 
 	for _, dir := range s.listProgramDirs() {
-		if err := os.RemoveAll(filepath.Join(dir, sieveProgram)); err != nil {
+		if err := system.RemoveAll(filepath.Join(dir, sieveProgram)); err != nil {
 			return err
 		}
 	}
-	return os.RemoveAll(s.Dir)
+	return system.RemoveAll(s.Dir)
 }
 
 // Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
@@ -334,13 +335,13 @@ func (a *additions) findPrograms(ctx context.Context) error {
 		return err
 	}
 
-	_, noLMTP := os.Stat(filepath.Join(dir, "lmtp"))
-	_, noSieve := exec.LookPath("sievec")
+	_, noLMTP := system.Stat(filepath.Join(dir, "lmtp"))
+	_, noSieve := system.LookPath("sievec")
 	if err := cmp.Or(noLMTP, noSieve); err != nil {
 		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
 	}
 
-	a.Doveadm, err = exec.LookPath("doveadm")
+	a.Doveadm, err = system.LookPath("doveadm")
 	return err
 }
 
@@ -348,7 +349,7 @@ func (a *additions) findPrograms(ctx context.Context) error {
 func (a *additions) addLookup(ctx context.Context) error {
 	a.MailUser = a.own.get("imap", "mail_uid")
 	if _, err := strconv.Atoi(a.MailUser); err == nil {
-		owner, err := user.LookupId(a.MailUser)
+		owner, err := system.LookupUserID(a.MailUser)
 		if err != nil {
 			a.addNote("mail_uid has no name, so the scripts of mailraft may be unable to look up users. "+
 				"Run \"useradd --system --uid %s vmail\", and this command again.", a.MailUser)
@@ -390,11 +391,11 @@ func (a *additions) addListeners() (obstacles error) {
 // checkPort returns an error if a port is in use, unless by a listener of Dovecot that matches a pattern.
 func (a *additions) checkPort(pattern string, port int) error {
 	// If includeLine was removed, Dovecot keeps our ports until it reloads.
-	ours, _ := os.ReadFile(filepath.Join(a.Dir, "mailraft.conf")) // there is none before the first run
+	ours, _ := system.ReadFile(filepath.Join(a.Dir, "mailraft.conf")) // there is none before the first run
 	if _, isOpen := slices.Concat(a.current, parseSettings(string(ours))).findWith(pattern, strconv.Itoa(port)); isOpen {
 		return nil
 	}
-	return checkPortFree(a.Listen, strconv.Itoa(port))
+	return system.CheckPortFree(net.JoinHostPort(a.Listen, strconv.Itoa(port))) // a reload would only log the failure
 }
 
 // addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge

@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"crypto/rand"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"mailraft/internal/system"
 )
 
 // Our Sieve script checks for duplicates and raises UIDs, by running programs. This file adds it to a site that may have
@@ -85,7 +86,7 @@ func (s *Setup) PrivateShell() string { return filepath.Join(s.Dir, "private-bas
 
 // readShell reads the original of PrivateShell. Debian's sh cannot close a descriptor above 9.
 func (a *additions) readShell() error {
-	content, err := os.ReadFile("/bin/bash")
+	content, err := system.ReadFile("/bin/bash")
 	if err != nil {
 		return fmt.Errorf("our Sieve script needs bash: %w; install it", err)
 	}

@@ -6,12 +6,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -48,7 +48,7 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 	s.MailUID, s.MailGID = all.get("lmtp", "mail_uid"), all.get("lmtp", "mail_gid")
 
 	var options Options
-	text, err := os.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
+	text, err := system.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
 	if err := cmp.Or(err, json.Unmarshal(text, &options)); err != nil {
 		return nil, fmt.Errorf("read the options of the last setup: %w", err)
 	}
@@ -73,7 +73,7 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 		s.ExtraGroups = append(s.ExtraGroups, expand(group.name))
 	}
 
-	_, err = os.Stat(filepath.Join(values.get("", "base_dir"), "master.pid"))
+	_, err = system.Stat(filepath.Join(values.get("", "base_dir"), "master.pid"))
 	s.IsRunning = err == nil
 	s.LockFile = filepath.Join(values.get("", "base_dir"), "mailraft-rehearsal.lock")
 	return s, nil

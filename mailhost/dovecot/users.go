@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"os/user"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 )
 
@@ -74,13 +73,13 @@ func (a *additions) checkSystemAccounts(users []string) error {
 	}
 
 	for _, name := range users {
-		account, err := user.Lookup(name)
+		account, err := system.LookupUser(name)
 		if err != nil {
 			continue // it is a user of another database
 		}
 
 		uid, _ := strconv.Atoi(account.Uid) // it is a number on each system with Dovecot
-		home, err := os.Stat(account.HomeDir)
+		home, err := system.Stat(account.HomeDir)
 		ownsHome := err == nil && int(home.Sys().(*syscall.Stat_t).Uid) == uid
 		isProgram := uid < firstUID || uid > lastUID
 		if isProgram && !ownsHome {

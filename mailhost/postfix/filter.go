@@ -6,6 +6,8 @@ import (
 	"net/textproto"
 	"strings"
 	"time"
+
+	"mailraft/internal/system"
 )
 
 // Some sites have a filter such as spampd between Postfix and Dovecot, which passes each command on. The filter stays in the
@@ -45,7 +47,7 @@ const (
 
 // AskFilter finds out where the filter at an address delivers. It sends no message.
 func AskFilter(address string) Backend {
-	c, err := net.DialTimeout("tcp", address, filterTimeout)
+	c, err := system.Dial(context.Background(), address, filterTimeout)
 	if err != nil {
 		return NoBackend
 	}

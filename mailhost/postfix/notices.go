@@ -3,10 +3,10 @@ package postfix
 import (
 	"context"
 	"fmt"
-	"net"
 	"strconv"
 
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 )
 
 // The members write bounces, and only Postfix knows the way to their recipients. Its restrictions on port 25 may refuse such
@@ -43,11 +43,10 @@ func CheckNoticePort(ctx context.Context) error {
 		return fmt.Errorf("bounces need %s, but Postfix uses only IPv6; run: postconf -e inet_protocols=all", noticeAddress)
 	}
 
-	l, err := net.Listen("tcp", noticeAddress)
-	if err != nil {
+	if err := system.CheckPortFree(noticeAddress); err != nil {
 		return fmt.Errorf("bounces need port %d: %w; give the program that has it another port", NoticePort, err)
 	}
-	return l.Close()
+	return nil
 }
 
 // CloseNoticePort removes the listener that Connect has added. The caller must reload Postfix.

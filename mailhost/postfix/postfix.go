@@ -10,12 +10,12 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"os/user"
 	"regexp"
 	"slices"
 	"strings"
 
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 )
 
 // service is the line for master.cf. Its options keep the site's rules for outgoing mail away from this hop. Because of
@@ -132,7 +132,7 @@ func (s *search) searchLocalAgent() {
 	s.addParameter("mailbox_transport", a)
 
 	i := slices.IndexFunc(s.users, func(name string) bool {
-		_, err := user.Lookup(name)
+		_, err := system.LookupUser(name)
 		return err == nil
 	})
 	if a == otherAgent && i >= 0 {
