@@ -95,7 +95,13 @@ func unquote(text string) string {
 
 // find returns the settings that match a pattern such as "service lmtp/inet_listener */port".
 func (all settings) find(pattern string) (found settings) {
+	// A plan searches a thousand settings hundreds of times. Most of them already differ in their last word.
+	ending := pattern[strings.LastIndexAny(pattern, `/*?]\`)+1:]
 	for _, s := range all {
+		if !strings.HasSuffix(s.name, ending) {
+			continue
+		}
+
 		// parseSettings leaves a space after a section without a name, such as "plugin ", which patterns do not have.
 		full := strings.ReplaceAll(strings.Join(append(slices.Clone(s.sections), s.name), "/"), " /", "/")
 		if matches, _ := path.Match(pattern, full); matches {
