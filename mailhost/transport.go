@@ -228,8 +228,8 @@ func (h *host) disconnectPostfix() error {
 	}
 
 	h.println("Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
-	for name, value := range h.saved.Postfix {
-		h.printf("+ %s = %s\n", name, cmp.Or(value, "(default)"))
+	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
+		h.printf("+ %s = %s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"))
 	}
 	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
 		return err
