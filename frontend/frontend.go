@@ -1,6 +1,6 @@
-// Package frontend gives SMTP clients one address for all members. It passes the bytes of each connection to a member
-// that accepts mail, after a PROXY header with the address of the client. It has no key, and neither parses nor stores
-// anything. So a client gets 250 only from a member, which also does TLS, logins, limits and timeouts.
+// Package frontend is a TCP load balancer that gives SMTP clients one address for all members. It passes the bytes of each
+// connection to a member that accepts mail, after a PROXY header with the address of the client. It has no key, and neither
+// parses nor stores anything. So a client gets 250 only from a member, which also does TLS, logins, limits and timeouts.
 package frontend
 
 import (

@@ -1,9 +1,8 @@
-// Package leader has the background work that only the Raft leader does, and that needs the
-// replicated state. The state machine changes only through log entries, so some member must notice
-// that work is due and propose the entry. Up to five times a second, the leader lets time pass, declares
-// silent members down and has their messages taken over, changes the voters, moves messages away
-// from drained members, and deletes expired mail. Package resubmit manages mailbox databases and
-// resubmit requests, through a Term.
+// Package leader is a control loop. It has the background work that only the Raft leader does, and that needs the replicated
+// state. The state machine changes only through log entries, so some member must notice that work is due and propose the
+// entry. Up to five times a second, the leader lets time pass, declares silent members down and has their messages taken
+// over, changes the voters, moves messages away from drained members, and deletes expired mail. Package resubmit manages
+// mailbox databases and resubmit requests, through a Term.
 //
 // The package only reads the state and proposes log entries. It stores nothing
 // that the next leader would need.

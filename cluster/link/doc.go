@@ -1,5 +1,5 @@
-// Package link carries requests and answers between two members over one connection of
-// the cluster port. Many requests can be pending at once, and are answered in any order.
+// Package link is multiplexed RPC: it carries requests and answers between two members over one connection of the cluster
+// port. Many requests can be pending at once, and are answered in any order.
 //
 // After a failure, a caller must know whether the other member may have acted. So there
 // are two errors for a broken connection: with ErrUnreachable the request was not sent,

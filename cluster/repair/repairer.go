@@ -1,7 +1,7 @@
-// Package repair keeps the content on one member complete and intact. A content is the
-// bytes of a message. It is not in the Raft log, and mail is accepted as soon as enough members
-// have it, so a member that was slow or away lacks some. A member keeps the content of its own
-// shard, and the content for which it has stood in (tables.Member.Keeps).
+// Package repair keeps the content on one member complete and intact, by anti-entropy repair. A content is the bytes of a
+// message. It is not in the Raft log, and mail is accepted as soon as enough members have it, so a member that was slow or
+// away lacks some. A member keeps the content of its own shard, and the content for which it has stood in
+// (tables.Member.Keeps).
 //
 // The package finds content that the member should have but does not, and fetches it from other
 // members. It regularly checks all stored content, and replaces damaged contents. If

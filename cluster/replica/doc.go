@@ -1,5 +1,6 @@
-// Package replica copies content to the other members of the cluster, and fetches content that is missing here. Content
-// is too large for the Raft log, so it needs this way of its own to reach enough disks before the message is accepted.
+// Package replica does quorum writes: it copies content to the other members of the cluster, and fetches content that is
+// missing here. Content is too large for the Raft log, so it needs this way of its own to reach enough disks before the
+// message is accepted.
 //
 // An Upload writes to the own disk and sends to the peers of its shard while the client is
 // still sending. It succeeds when enough voters, including this member, have synced the whole

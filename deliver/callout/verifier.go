@@ -1,6 +1,6 @@
-// Package callout asks mailbox servers whether recipients exist that the directory does not list, as
-// the address verification of Postfix does. So mail for an unknown recipient is rejected at RCPT,
-// instead of being accepted and then bounced to a sender who may be forged.
+// Package callout asks mailbox servers whether recipients exist that the directory does not list, as the address
+// verification of Postfix does, and keeps the answers in a cache with a TTL. So mail for an unknown recipient is rejected at
+// RCPT, instead of being accepted and then bounced to a sender who may be forged.
 //
 // A Verifier asks with RCPT when mail for a recipient arrives, and remembers the answer. If a
 // recipient exists, the state machine stores this for all members. The state machine also decides when

@@ -1,6 +1,5 @@
-// Package mx finds the mail servers of a domain (RFC 5321 §5.1): the hosts in its MX
-// records, or the domain's own addresses if there are none. It also finds out that a domain
-// accepts no mail (RFC 7505).
+// Package mx is a caching stub resolver that finds the mail servers of a domain (RFC 5321 §5.1): the hosts in its MX
+// records, or the domain's own addresses if there are none. It also finds out that a domain accepts no mail (RFC 7505).
 //
 // It queries the DNS resolvers itself, because the standard library does not distinguish
 // between a missing name, a missing record and a resolver that fails. It caches the answers.

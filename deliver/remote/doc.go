@@ -1,5 +1,5 @@
-// Package remote delivers messages to mailbox servers by LMTP (RFC 2033) and to other mail
-// systems by SMTP (RFC 5321). It keeps connections for the next message.
+// Package remote delivers messages to mailbox servers by LMTP (RFC 2033) and to other mail systems by SMTP (RFC 5321). A
+// connection pool keeps sessions open for the next message.
 //
 // The dialogue with a server is in two files: session.go from the greeting to the login,
 // and delivery.go from MAIL to the replies after the final dot. pipeline.go sends several

@@ -1,5 +1,5 @@
-// Package coverage sums up the deliveries in the Safety Net by database and time. So a member can tell an operator at
-// any moment how much mail a failover would send again, without reading all of it.
+// Package coverage is a materialized view that sums up the deliveries in the Safety Net by database and time. So a member
+// can tell an operator at any moment how much mail a failover would send again, without reading all of it.
 //
 // Each member has its own sums in memory. Count reads the deliveries once, after the start of the
 // member or after it has installed a snapshot. From then on, the sums follow the log entries. They

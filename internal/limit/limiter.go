@@ -1,7 +1,6 @@
-// Package limit limits how often clients may do something. It has a token bucket for
-// each client network, and its memory is bounded for any number of networks. The caller
-// decides which events are limited, and how to reply to a client. A Meter measures how often
-// something happens.
+// Package limit is a rate limiter: it limits how often clients may do something. It has a token bucket for each client
+// network, and its memory is bounded for any number of networks. The caller decides which events are limited, and how to
+// reply to a client. A Meter measures how often something happens.
 package limit
 
 import (

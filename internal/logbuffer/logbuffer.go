@@ -1,5 +1,5 @@
-// Package logbuffer keeps a process working while the reader of its log stalls. A write to a full
-// pipe blocks, and so would every goroutine that logs a line. So the lines wait in memory, another
+// Package logbuffer is an asynchronous writer with a bounded buffer. It keeps a process working while the reader of its log
+// stalls. A write to a full pipe blocks, and so would every goroutine that logs a line. So the lines wait in memory, another
 // goroutine writes them, and lines that do not fit are dropped and counted.
 package logbuffer
 

@@ -1,4 +1,5 @@
-// Package drift finds the differences between the two servers of a pair, which would otherwise show only in a failover.
+// Package drift detects configuration drift: the differences between the two servers of a pair, which would otherwise show
+// only in a failover.
 //
 // Each server takes an inventory: the settings of Postfix and Dovecot, the users with their quotas, and the names in the
 // certificates. The servers exchange their inventories over their own link, so no member sees one. The package changes nothing.

@@ -1,4 +1,5 @@
-// Package spool gives the mail that waits in Postfix a copy on the other server, which sends it if this server is lost.
+// Package spool replicates the queue of Postfix asynchronously. It gives the mail that waits in Postfix a copy on the other
+// server, which sends it if this server is lost.
 //
 // It never parses a queue file, and Postfix never waits for it. DESIGN.md has the reasons for the order of its steps.
 //

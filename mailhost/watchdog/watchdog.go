@@ -1,5 +1,5 @@
-// Package watchdog tries what users use on one server: Postfix, HAProxy, Dovecot, the firewall and the disk. It reports its
-// findings to the member of this host, which judges them.
+// Package watchdog runs synthetic health checks. It tries what users use on one server: Postfix, HAProxy, Dovecot, the
+// firewall and the disk. It reports its findings to the member of this host, which judges them.
 //
 // It changes nothing but our own table of the firewall. It never logs in, opens no user's mailbox, and sends no mail.
 package watchdog

@@ -1,5 +1,5 @@
-// Package rates provides the numbers for charts: accepted, delivered, deferred and rejected mail for
-// each minute of the last seven days.
+// Package rates stores the time series for charts: accepted, delivered, deferred and rejected mail for each minute of the
+// last seven days.
 //
 // Each member counts its own mail, and proposes the counts once a minute. So every member has the
 // history of all members in the replicated state. A minute without mail gets a row too, because a

@@ -1,6 +1,6 @@
-// Package statehash has the members hash their replicated state, regularly and at an administrator's request, to
-// show whether the states are equal. The state changes all the time, so the hashes must be taken at
-// the same point of the log. For that, the log gets a special entry (a mark), and each member hashes its state there.
+// Package statehash detects diverged replicas. It has the members hash their replicated state, regularly and at an
+// administrator's request, to show whether the states are equal. The state changes all the time, so the hashes must be taken
+// at the same point of the log. For that, the log gets a special entry (a mark), and each member hashes its state there.
 package statehash
 
 import (

@@ -1,5 +1,5 @@
-// Package content stores the content of messages, the bytes as received, in the append-only
-// segment files of one member.
+// Package content is a log-structured blob store with group commit. It keeps the content of messages, the bytes as received,
+// in the append-only segment files of one member.
 //
 // Many sessions write at the same time. One goroutine, the appender, writes their records
 // and syncs many of them together. After the sync the content exists, until Sweep learns

@@ -1,4 +1,4 @@
-// Package raftlog stores a member's Raft log and vote on disk. It uses raft-boltdb and adds
+// Package raftlog is a member's write-ahead log: it stores the Raft log and the vote on disk. It uses raft-boltdb and adds
 // what Raft relies on:
 //
 //   - A failed write stops the process. It is never repeated, because the kernel may have
