@@ -82,6 +82,7 @@ check: lint test
 generate:
 	go test ./docs ./cmd/mailraft -rewrite
 	go test ./admin ./fsm -run 'TestOpenAPIDocument|TestScripts' -rewrite
+	go test $(dir $(shell find ./mailhost -name golden_test.go)) -run TestGolden -rewrite
 
 # The tests of the lab that need only Go, and the tests that run whole members in real time. The latter
 # are in package member with the tag e2e, because they look inside of the members.

@@ -1,0 +1,105 @@
+package dovecot
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"mailraft/internal/system"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hosttest"
+)
+
+// planPair plans the setup of a server of a pair behind HAProxy.
+func planPair(t *testing.T, h *hosttest.Host) (*Plan, error) {
+	s, err := NewSetup(t.Context(), doveadm.Server{})
+	h.Must(err)
+	s.DoveadmPort, s.Secret, s.Proxies = 12345, "the secret of the pair", []string{"127.0.0.1", hosttest.Addr}
+	s.Moved, err = s.ListUserPorts(t.Context())
+
+	plan, obstacles := s.Plan(t.Context())
+	return plan, errors.Join(err, obstacles, s.CheckPublicFolders(), s.CheckDeliveredTo())
+}
+
+func TestGoldenPlans(t *testing.T) {
+	hosttest.CompareSites(t, "plans", func(t *testing.T, h *hosttest.Host) (string, error) {
+		before := h.DescribeFiles("/etc")
+		plan, err := planPair(t, h)
+		if err != nil {
+			return "", err
+		}
+
+		h.Must(plan.CheckExpungedUnused(t.Context()))
+		h.Must(plan.Apply(t.Context()))
+		h.Must(CheckSetup(t.Context(), doveadm.Server{}))
+		result := h.DescribeFiles("/etc") + "== notes\n" + strings.Join(append(plan.Notes, ""), "\n")
+
+		again, err := plan.setup.Plan(t.Context())
+		h.Must(err)
+		for _, f := range again.Files {
+			t.Errorf("a second setup changes %s", f.Path)
+		}
+
+		h.Must(plan.setup.Remove())
+		if left := hosttest.Diff(before, h.DescribeFiles("/etc")); left != "" {
+			t.Errorf("the way back leaves:\n%s", left)
+		}
+		return result, nil
+	})
+}
+
+func TestGoldenRefusals(t *testing.T) {
+	const settings, fields = "doveconf -aP", "doveadm -f tab user -- anna@example.org"
+	var all string
+	for _, c := range []struct{ site, command, lines string }{
+		{"dovecot-2.3", settings, "plugin {; mail_replica = tcp:mbx2; }; doveadm_port = 12345"},
+		{"dovecot-2.3", settings, "plugin {; lazy_expunge = Trash; }"},
+		{"dovecot-2.3", settings, "plugin {; sieve_execute_bin_dir = ~/bin; }"},
+		{"dovecot-2.3", settings, "protocol !imap {; plugin {; sieve_before = /etc/spam.sieve; acl = vfile; }; }"},
+		{"dovecot-2.3", settings, "namespace old {; prefix = mail/; }"},
+		{"dovecot-2.3", settings, "namespace inbox {; prefix = Mail/; }"},
+		{"dovecot-2.3", settings, "userdb {; driver = static; }"},
+		{"dovecot-2.3", settings, "mail_full_filesystem_access = yes; lmtp_hdr_delivery_address = none"},
+		{"dovecot-2.3", fields, "sieve_before\t/etc/spam.sieve; acl\tvfile"},
+		{"dovecot-2.4", settings, "namespace archive {; prefix = Archive/; mail_path = /srv/archive; }"},
+		{"dovecot-2.4", settings, "namespace news {; type = public; prefix = News/; }"},
+		{"dovecot-2.4", settings, "acl anyone {; rights = lr; }"},
+		{"dovecot-2.4", fields, "quota/User/storage_size\t1G"},
+		{"iRedMail", settings, "namespace shared {; hidden = yes; }"},
+		{"iRedMail", settings, "plugin {; acl = vfile:/etc/acl/%d; }"},
+		{"Modoboa", settings, "service postlogin {; chroot = empty; }"},
+	} {
+		h := hosttest.New(t, c.site)
+		h.Answers[c.command] = strings.ReplaceAll(c.lines, "; ", "\n") + "\n" + h.Answers[c.command] // the first value counts
+		_, err := planPair(t, h)
+		all += fmt.Sprintf("==== %s with %s\n%v\n", c.site, c.lines, err)
+	}
+	hosttest.Compare(t, "refusals", all)
+}
+
+func TestRejectedSettingsAreUndone(t *testing.T) {
+	h := hosttest.New(t, hosttest.BaseSite)
+	before := h.DescribeFiles("/etc")
+	plan, err := planPair(t, h)
+	h.Must(err)
+
+	h.Answers["doveconf -n"] = "exit status 89\n"
+	err = plan.Apply(t.Context())
+	if left := hosttest.Diff(before, h.DescribeFiles("/etc")); err == nil || left != "" {
+		t.Errorf("the setup returns %v, and leaves:\n%s", err, left)
+	}
+}
+
+func TestLinkedFileKeepsItsPlaceAndMode(t *testing.T) {
+	h := hosttest.New(t, hosttest.BaseSite)
+	h.WriteFile("/srv/dovecot.conf", "old\n")
+	link, target := system.Path(hosttest.DovecotConfig), system.Path("/srv/dovecot.conf")
+	h.Must(errors.Join(os.Chmod(target, 0o640), os.Remove(link), os.Symlink(target, link)))
+
+	h.Must(File{Path: hosttest.DovecotConfig, Mode: 0o644}.write("new\n"))
+	if got := h.DescribeFiles("/srv"); got != "== /srv/dovecot.conf -rw-r-----\nnew\n" {
+		t.Error(got)
+	}
+}

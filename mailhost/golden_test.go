@@ -1,0 +1,182 @@
+package mailhost
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hosttest"
+)
+
+// These tests run whole commands on a fake host. The packages dovecot and postfix have the golden files for those programs.
+
+const spareAddr = "192.0.2.14"
+
+// testServer is a fake host with the package of mailraft.
+type testServer struct {
+	*hosttest.Host
+	member  *hosttest.Member
+	options Options
+	screen  strings.Builder
+	invited invitation // as the second server
+}
+
+func newTestServer(h *hosttest.Host) *testServer {
+	s := &testServer{Host: h, member: h.InstallPackage()}
+	s.invited = invitation{
+		Token: "token", Member: net.JoinHostPort(hosttest.PeerAddr, "8025"), Boundary: s.member.Status.Boundary.ID,
+		SMTPPort: "2525", Database: "DB1",
+		Servers: []mailboxServer{{Copy: "b", Addr: hosttest.Addr}, {Copy: "a", Addr: hosttest.PeerAddr}},
+		Pairing: pairing{Secret: "the secret of the pair", LMTPPort: 24, DoveadmPort: 12345, KeepDeletedDays: 7},
+	}
+	readToken := func() (string, error) { return s.invited.String(), nil }
+	s.options = Options{Screen: &s.screen, Out: io.Discard, Member: s.member.Client, ReadToken: readToken}
+	return s
+}
+
+// newJoinedServer returns the server of copy b after the installation.
+func newJoinedServer(t *testing.T, active string) *testServer {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.Must(Join(t.Context(), s.options))
+	s.member.AddDatabase(active)
+	s.describeRun()
+	return s
+}
+
+// describeRun returns what was printed and run since its last call.
+func (s *testServer) describeRun() string {
+	defer s.screen.Reset()
+	return "== screen\n" + s.screen.String() + s.DescribeChanges()
+}
+
+func (s *testServer) describeSettings() string { return s.DescribeFiles("/etc") + s.DescribePostfix() }
+
+// expectNoChange runs a command that must leave the host and the boundary alone, and returns its error.
+func (s *testServer) expectNoChange(t *testing.T, command func() error) error {
+	t.Helper()
+	before := s.describeSettings()
+	err := command()
+	if changed := hosttest.Diff(before, s.describeSettings()); changed != "" || len(s.Changes) > 0 {
+		t.Errorf("the command returns %v, but has run %q, and changed:\n%s", err, s.Changes, changed)
+	}
+	return err
+}
+
+func TestGoldenInit(t *testing.T) {
+	hosttest.CompareSites(t, "init", func(t *testing.T, h *hosttest.Host) (string, error) {
+		s := newTestServer(h)
+		err := Init(t.Context(), s.options, hosttest.PeerAddr)
+		return s.describeRun() + s.DescribeFiles("/etc"), err
+	})
+}
+
+func TestGoldenJoin(t *testing.T) {
+	hosttest.CompareSites(t, "join", func(t *testing.T, h *hosttest.Host) (string, error) {
+		s := newTestServer(h)
+		first, err := dovecot.NewSetup(t.Context(), doveadm.Server{}) // the first server has the same settings
+		s.Must(err)
+		s.invited.Pairing.LMTPPort = first.LMTPPort
+
+		err = Join(t.Context(), s.options)
+		return s.describeRun() + s.DescribeFiles("/etc/mailraft"), err
+	})
+}
+
+func TestGoldenLaterCommands(t *testing.T) {
+	ctx, s := t.Context(), newJoinedServer(t, "b")
+	var all string
+	before := s.describeSettings()
+	record := func(title string, err error) {
+		t.Helper()
+		s.Must(err)
+		after := s.describeSettings()
+		all += fmt.Sprintf("==== %s\n%s== changed settings\n%s\n", title, s.describeRun(), hosttest.Diff(before, after))
+		before = after
+	}
+
+	s.WriteFile(hosttest.DovecotConfig, "!include_try local.conf\n")
+	s.Postconf("-e", "virtual_transport=lmtp:unix:private/dovecot-lmtp")
+	record("connect, after a panel has restored its settings", Connect(ctx, s.options))
+
+	for _, name := range []string{firewallFile, haproxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
+		s.WriteFile(name, "# of an older version\n")
+	}
+	record("renew", Renew(ctx, doveadm.Server{}, &s.screen))
+
+	s.options.Allow = []string{"198.51.100.0/24"}
+	record("protect --allow", Protect(ctx, s.options))
+	record("take-over", TakeOver(ctx, s.options))
+
+	s.member.Status.Members[1].State = api.MemberDown
+	record("replace", Replace(ctx, s.options, spareAddr))
+	record("mirror off", SetMirror(ctx, s.options, false))
+	hosttest.Compare(t, "later", all)
+}
+
+func TestGoldenDisconnect(t *testing.T) {
+	original := hosttest.New(t, hosttest.BaseSite).DescribePostfix()
+	s := newJoinedServer(t, "a")
+	own := &s.member.Status.Databases[0].Copies[1]
+	own.Replication, own.DataThrough = &api.Replication{}, mail.At(time.Now().Add(time.Hour))
+
+	s.Must(Disconnect(t.Context(), s.options))
+	if left := hosttest.Diff(original, s.DescribePostfix()); left != "" {
+		t.Errorf("Postfix keeps:\n%s", left)
+	}
+	hosttest.Compare(t, "disconnect", s.describeRun()+s.DescribeFiles("/etc"))
+}
+
+func TestGoldenRefusals(t *testing.T) {
+	ctx, s := t.Context(), newTestServer(hosttest.New(t, hosttest.BaseSite))
+	var all string
+	refuse := func(title string, command func() error) {
+		t.Helper()
+		all += fmt.Sprintf("==== %s\n%v\n\n", title, s.expectNoChange(t, command))
+	}
+	join := func() error { return Join(ctx, s.options) }
+	connect := func() error { return Connect(ctx, s.options) }
+
+	refuse("connect before init", connect)
+	refuse("init with a name", func() error { return Init(ctx, s.options, "mbx2") })
+	refuse("init with the own address", func() error { return Init(ctx, s.options, hosttest.Addr) })
+
+	s.Answers["doveadm -f flow mailbox status -A messages INBOX"] = "anna@example.org INBOX messages=3\n"
+	s.Answers["doveadm -f flow fetch -A uid mailbox Expunged"] = "anna@example.org uid=1\n"
+	refuse("join on the server with the mail", join)
+	s.invited.Servers[0].Addr = spareAddr
+	refuse("join on another host", join)
+
+	s.MissingPrograms, s.BusyPorts = []string{"haproxy", "nft", "sievec"}, []string{"24", "8025"}
+	s.Answers["postfix status"] = "exit status 1\n"
+	refuse("init on an unprepared host", func() error { return Init(ctx, s.options, hosttest.PeerAddr) })
+
+	s = newJoinedServer(t, "a")
+	refuse("init on an installed server", func() error { return Init(ctx, s.options, hosttest.PeerAddr) })
+	refuse("replace the active server by the witness", func() error { return Replace(ctx, s.options, hosttest.WitnessAddr) })
+
+	s.member.AddDatabase("b")
+	refuse("disconnect the active server first", func() error { return Disconnect(ctx, s.options) })
+
+	s.member.Status.Members[1].Address = net.JoinHostPort(spareAddr, "8025")
+	s.member.Status.Databases[0].Copies[0].Addr = "lmtp://" + net.JoinHostPort(spareAddr, "24")
+	refuse("connect after the boundary has moved the other server", connect)
+	hosttest.Compare(t, "refusals", all)
+}
+
+func TestDryRunChangesNothing(t *testing.T) {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.options.IsDryRun = true
+	s.Must(s.expectNoChange(t, func() error { return Init(t.Context(), s.options, hosttest.PeerAddr) }))
+	s.Must(s.expectNoChange(t, func() error { return Join(t.Context(), s.options) }))
+
+	s = newJoinedServer(t, "b")
+	s.options.IsDryRun, s.options.Allow = true, []string{"198.51.100.1"}
+	s.Must(s.expectNoChange(t, func() error { return Connect(t.Context(), s.options) }))
+}

@@ -1,0 +1,61 @@
+package postfix
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"mailraft/mailhost/hosttest"
+)
+
+var recordedLMTPPorts = []string{"24"}
+
+func listRecordedUsers(h *hosttest.Host) []string { return strings.Fields(h.Answers["doveadm user *"]) }
+
+func TestGoldenPlans(t *testing.T) {
+	hosttest.CompareSites(t, "plans", func(t *testing.T, h *hosttest.Host) (string, error) {
+		ctx, users, before := t.Context(), listRecordedUsers(h), h.DescribePostfix()
+		ways, err := FindWays(ctx, users, recordedLMTPPorts)
+		if err := errors.Join(err, CheckNoticePort(ctx)); err != nil {
+			return "", err
+		}
+		if CheckConnected(ctx, ways.Settings, users, recordedLMTPPorts) == nil {
+			t.Error("Postfix counts as connected before it is")
+		}
+
+		h.Must(ways.Connect(ctx, ways.Plan(ways.Settings, members)))
+		h.Must(CheckConnected(ctx, ways.Settings, users, recordedLMTPPorts))
+		lifetime, err := ReadLifetime(ctx)
+		h.Must(err)
+
+		result := fmt.Sprintf("lifetime: %v\nfilter: %q\nsamples for LMTP: %q\n", lifetime, ways.Filter, ways.Samples)
+		for line := range strings.Lines(hosttest.Diff(before, h.DescribePostfix())) {
+			if !strings.HasPrefix(line, "-") { // the recording has the old values
+				result += line[len("+ "):]
+			}
+		}
+
+		h.Must(errors.Join(Disconnect(ctx, ways.Settings), CloseNoticePort(ctx)))
+		if left := hosttest.Diff(before, h.DescribePostfix()); left != "" {
+			t.Errorf("the way back leaves:\n%s", left)
+		}
+		return result, nil
+	})
+}
+
+func TestGoldenRefusals(t *testing.T) {
+	var all string
+	for _, c := range []struct{ site, flag, setting string }{
+		{hosttest.BaseSite, "-e", "inet_protocols=ipv6"},
+		{"Debian", "-e", "mailbox_command=spamc -e /usr/lib/dovecot/dovecot-lda"},
+		{"Mail-in-a-Box", "-e", "relay_transport=lmtp:[127.0.0.1]:10025"},
+		{"iRedMail", "-M", "dovecot/unix=dovecot unix - n n - - pipe argv=spamc -e /usr/lib/dovecot/deliver"},
+	} {
+		h := hosttest.New(t, c.site)
+		h.Postconf(c.flag, c.setting)
+		_, err := FindWays(t.Context(), listRecordedUsers(h), recordedLMTPPorts)
+		all += fmt.Sprintf("==== %s with %s\n%v\n", c.site, c.setting, errors.Join(err, CheckNoticePort(t.Context())))
+	}
+	hosttest.Compare(t, "refusals", all)
+}
