@@ -48,6 +48,39 @@ func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 	}
 }
 
+// The user of the service imap reaches the socket of our script, and can send any fields, which become variables such as LD_PRELOAD.
+func TestDovecotRunsNothingAsRootForTheUserOfAService(t *testing.T) {
+	t.Parallel()
+	const postLogin = "executable = imap theirs\n}\n" +
+		"service theirs {\nexecutable = script-login /usr/bin/env\nunix_listener theirs {\nuser = nobody\n}\n"
+
+	for name, site := range map[string]struct {
+		settings string
+		isLocked bool
+	}{
+		"no script":                 {isLocked: true},
+		"a script of the same user": {settings: postLogin + "user = nobody\n", isLocked: true},
+		"a script of another user":  {settings: postLogin + "user = mail\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := startLoginSite(t, "service imap {\nuser = nobody\n"+site.settings+"}\n", "userdb_remark=none")
+			d.setUpAndRestart()
+
+			// With these variables, each program leaves a file.
+			traces := d.dir + "/traces"
+			runCommand(t, "install", "-d", "-m", "777", traces)
+			d.editFile("users", "userdb_remark=none", "userdb_ld_debug=libs userdb_ld_debug_output="+traces+"/pid")
+
+			if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; site.isLocked && isOK(reply) {
+				t.Error("the script has not created the folder")
+			}
+			if owners := d.run("find", traces, "-type", "f", "-printf", "%u "); owners == "" || strings.Contains(owners, "root") {
+				t.Errorf("the fields have reached programs of the users %q", owners)
+			}
+		})
+	}
+}
+
 // robDuring stalls our script in a use of Ann's mailbox, and returns what she can then take from the processes of her uid.
 func (d syncPeer) robDuring(use func(), uid int) (loot []string) {
 	var running sync.WaitGroup

@@ -19,6 +19,9 @@ import (
 //
 // A post-login script has the socket on which Dovecot, still root, waits for the name and the uid of the session. A user who
 // could attach to the script could choose both. So ours runs as root, and only a child without that socket acts as the user.
+//
+// If the service imap or pop3 has a user, that user reaches our socket, and can send any variables for the script, such as
+// LD_PRELOAD. Ours then runs as that user, unless the site's own script was root already.
 
 // login is a service that runs our script after each login.
 type login struct {
@@ -26,7 +29,8 @@ type login struct {
 	EndsAfterSession          bool // the site reuses the processes, and we turn that off
 
 	// These describe the service that runs our script, and then the site's own post-login scripts.
-	Command, ExtraGroups string
+	Command, ExtraGroups    string
+	ScriptUser, ScriptGroup string // empty for root
 }
 
 // addLogins lets Dovecot run our script after each login.
@@ -51,6 +55,8 @@ func (a *additions) addLogin(ctx context.Context, service string) (obstacles err
 	if _, socket, hasOwn := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasOwn {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
 		obstacles = a.continueWithOwnScripts(ctx, &l, socket)
+	} else if l.User != "" {
+		l.ScriptUser, l.ScriptGroup = l.User, get("group")
 	}
 
 	// A process that began as root cannot reach our script in a second session, so it must end after the first. Dovecot 2.3 calls
@@ -106,8 +112,20 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		groups = append(groups, expandSettings(group.name, read))
 	}
 
-	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
+	// If neither of the site's services is root, ours must not be.
 	ours := filepath.Join(a.Dir, doveadm.MailboxScript)
+	caller, user := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
+	if caller != "root" && user != "root" {
+		if caller != user {
+			return fmt.Errorf("%s runs as %s, and its post-login service %s as %s; set user = %[2]s in both",
+				l.Service, caller, socket, user)
+		}
+		l.Command, l.ExtraGroups = "script-login "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
+		l.ScriptUser, l.ScriptGroup = user, get("group")
+		return nil
+	}
+
+	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
 	if runsAsMailUser := words[1] == "-d"; runsAsMailUser {
 		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
 		a.addNote(`Your post-login service %s runs "script-login -d", by which a mail user with a shell can become root. `+
@@ -117,7 +135,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 
 	// Only root can act first as the owner of the mailbox, and then as the user of the site's service.
 	chroot, err := system.LookPath("chroot")
-	owner := strings.TrimSuffix(cmp.Or(get("user"), "root")+":"+get("group"), ":")
+	owner := strings.TrimSuffix(user+":"+get("group"), ":")
 	l.Command = fmt.Sprintf("script-login %s %s --userspec=%s --groups=%s --skip-chdir / %s",
 		ours, chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
 	return err
