@@ -44,8 +44,8 @@ func (p *Pair) look(ctx context.Context, jobs []*job, current *round) error {
 		j := jobs[i]
 		for _, s := range bothSides {
 			j.seen[s] = seen[s][i]
-			isUnmounted := j.last.Locations[s].FindMount(current.unmounted[s]) != ""
-			j.hadFiles[s] = j.hadFiles[s] || j.seen[s] != 0 || isUnmounted
+			j.isUnmounted[s] = j.last.Locations[s].FindMount(current.unmounted[s]) != ""
+			j.hadFiles[s] = j.hadFiles[s] || j.seen[s] != 0 || j.isUnmounted[s]
 		}
 	}
 	return nil

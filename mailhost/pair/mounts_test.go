@@ -38,3 +38,21 @@ func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
 		}
 	}
 }
+
+func TestDisabledAccountOnAMissingDiskIsNotForgotten(t *testing.T) {
+	_, jobs := newPairWithUsers(1)
+	j := jobs[0]
+	j.isUnlisted, j.err, j.seen = true, errDenied, fingerprints{}
+	j.last.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
+	if !j.isGone() {
+		t.Fatal("an account without files is kept")
+	}
+
+	j.isUnmounted[peer] = true
+	if !j.isOnlyOn(peer) {
+		t.Error("giving up that server needs no consent")
+	}
+	if j.isGone() {
+		t.Error("the account is forgotten, although the disk may have its last copy")
+	}
+}

@@ -107,15 +107,16 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 
 // job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
-	account   account
-	seen      fingerprints // in the present round
-	hadFiles  [2]bool      // a look since the last successful job has found the mailbox on that server
-	isRunning bool
-	startedAt time.Time
-	endedAt   time.Time
-	pause     time.Duration // before the next job that no change of the fingerprints has caused
-	last      checkpoint    // that of the account when its last work ended
-	err       error
+	account     account
+	seen        fingerprints // in the present round
+	hadFiles    [2]bool      // a look since the last successful job has found the mailbox on that server
+	isUnmounted [2]bool      // a disk of the mailbox is missing on that server, and may have its files
+	isRunning   bool
+	startedAt   time.Time
+	endedAt     time.Time
+	pause       time.Duration // before the next job that no change of the fingerprints has caused
+	last        checkpoint    // that of the account when its last work ended
+	err         error
 
 	verifiedAt time.Time // the name led to last.Locations on the active server at this time
 	doubtedAt  time.Time // when that server last gave another answer, or none
@@ -248,7 +249,7 @@ func (j *job) isGone() bool {
 		return true
 	}
 
-	hasNoFiles := j.wasLocated() && j.seen == fingerprints{}
+	hasNoFiles := j.wasLocated() && j.seen == fingerprints{} && j.isUnmounted == [2]bool{}
 	wasInspected := j.account.seen == j.seen // a job has looked for remaining files since they vanished
 	return hasNoFiles && wasInspected
 }

@@ -25,11 +25,12 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 
 func (j *job) isOnlyOn(s side) bool {
 	isEmpty := j.last.Folders[s] != nil && j.last.Folders[s].countMessages() == 0
+	hasFiles := j.seen[s] != 0 || j.isUnmounted[s]
 
 	switch {
 	case isEmpty || j.last.IsRemoved:
 		return false
-	case j.seen[s] != 0 && j.seen[s.other()] == 0:
+	case hasFiles && j.seen[s.other()] == 0:
 		return true
 	case j.isDisabled() && (j.wasLocated() || j.isUnlisted):
 		// The files are on both servers, perhaps by rsync, or on neither. Or the name was dropped before it has ever worked.

@@ -30,9 +30,8 @@ func (j *job) mayHaveMoved() bool { return j.verifiedAt.Before(j.doubtedAt) }
 func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
 	p.mu.Lock()
 	needsJob := func(j *job) bool {
-		l := j.last.Locations[current.active]
-		isUnmounted := l.FindMount(current.unmounted[current.active]) != "" // the question would create directories
-		return j.mayHaveMoved() || l.Mail == "" || isUnmounted
+		isUnmounted := j.isUnmounted[current.active] // the question would create directories
+		return j.mayHaveMoved() || j.last.Locations[current.active].Mail == "" || isUnmounted
 	}
 	due := slices.DeleteFunc(slices.Clone(all), needsJob)
 	slices.SortStableFunc(due, func(a, b *job) int { return a.verifiedAt.Compare(b.verifiedAt) })
