@@ -372,8 +372,12 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 		return // Dovecot still stores mail
 	}
 
-	p.stoppedDatabases = []string{s.Name}
-	p.stoppedSince = p.mailAccess.Since
+	if s.find((*server).isActive).Has(api.FindingDiskMissing) {
+		p.delivery = answerDegraded(unknownSince, "New mail may be stored below the mount point, and will be sent again.")
+	} else {
+		p.stoppedDatabases = []string{s.Name}
+		p.stoppedSince = p.mailAccess.Since
+	}
 
 	// Suggest the other server only if it has the mailboxes, and is known to work.
 	canServe := func(srv *server) bool {
