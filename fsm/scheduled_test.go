@@ -17,8 +17,11 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 		to mail.QueueKey
 		tables.Waiting
 	}
+
+	// Some histories have few attempts, so take further seeds until there are enough.
+	const announcedMin, seedsMax = 50, 30
 	announced := 0
-	for _, seed := range []uint64{11, 12, 13} {
+	for seed := uint64(1); seed <= seedsMax && announced < announcedMin; seed++ {
 		w, known := newWorld(t, seed), map[attempt]bool{}
 		primary := w.f.Settings().Members[0].ID
 		for range 1000 {
@@ -42,7 +45,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 			known = present
 		}
 	}
-	if announced < 50 {
+	if announced < announcedMin {
 		t.Errorf("%d attempts were announced: the test sees too little", announced)
 	}
 }
