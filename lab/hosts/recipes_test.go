@@ -289,13 +289,12 @@ func (r *recipes) separateServers() {
 	r.awaitHealthy()
 	r.moveAddressTo("host1")
 
-	r.typeCommand("host2", "nft 'table ip apart { chain in { type filter hook input priority 0; ip saddr 192.0.2.11 drop; }; "+
-		"chain out { type filter hook output priority 0; ip daddr 192.0.2.11 drop; }; }'")
+	heal := r.cutLink("host2", "host1")
 	r.awaitActive("b")
 	r.awaitHolder("host2")
 	r.awaitReadingAndSending()
 
-	r.typeCommand("host2", "nft delete table ip apart")
+	heal()
 	r.awaitHealthy()
 	r.play("host1", r.Section("Test a failover")[1])
 }
@@ -308,7 +307,7 @@ func (r *recipes) loseActiveServer() {
 	r.writeAsPrograms("host1")
 	r.awaitComplete("b")
 
-	r.timeMailPrograms(r.cutPowerOfFirst)
+	r.timeMailPrograms(func() { r.cutPower("host1") })
 	r.awaitReadingAndSending()
 	r.renewCertificate("host2")
 	r.awaitCertificate("host2", readIMAPCertificate)
@@ -329,12 +328,6 @@ func (r *recipes) loseActiveServer() {
 	}
 	r.awaitSQL("host1", "select bytes from mail.quota", "110")
 	r.awaitSQL("host2", "select bytes from mail.quota", "10")
-}
-
-// cutPowerOfFirst also pulls the cable, because the kernel that all machines share would go on answering for a while.
-func (r *recipes) cutPowerOfFirst() {
-	debianHosts(r.t, "", "cut", "host1")
-	debianHosts(r.t, "", "kill", "host1")
 }
 
 // boot starts a server. No program may fail because the tunnel's address is still missing, and MariaDB must not be public.
