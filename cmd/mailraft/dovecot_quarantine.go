@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost"
+	"mailraft/mailhost/install"
 	"mailraft/mailhost/pair"
 
 	"github.com/urfave/cli/v2"
@@ -72,7 +72,7 @@ func controlService(run func(*cli.Context, pair.Control) error) cli.ActionFunc {
 }
 
 func printWaiting(c *cli.Context) {
-	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", mailhost.SyncService)
+	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", install.SyncService)
 }
 
 func printAffectedMailboxes(c *cli.Context, service pair.Control) error {

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mailhost"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/install"
 
 	"github.com/urfave/cli/v2"
 )
@@ -43,7 +43,7 @@ func dovecotSetupCommand() *cli.Command {
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
 		stringFlag("addr", "`HOST:PORT` of the members' cluster ports, separated by commas"),
-		presetFlag("identity", mailhost.SyncIdentityDir, "`DIR` for the certificate of the service"),
+		presetFlag("identity", install.SyncIdentityDir, "`DIR` for the certificate of the service"),
 		boolFlag("dry-run", "show the changes without making them"),
 		dovecotConfigFlag,
 	)
@@ -56,7 +56,7 @@ func setUpDovecot(c *cli.Context) error {
 		return err
 	}
 
-	options := mailhost.SetupOptions{
+	options := install.SetupOptions{
 		Dovecot:         localDovecot(c),
 		IsOtherInstance: c.IsSet("dovecot-config"),
 		Consents:        listConsents(c),
@@ -72,7 +72,7 @@ func setUpDovecot(c *cli.Context) error {
 	}
 	if syncFlags != nil {
 		member, _, _ := strings.Cut(c.String("addr"), ",")
-		options.Sync = &mailhost.SyncOptions{
+		options.Sync = &install.SyncOptions{
 			Peer:        c.String("peer"),
 			Member:      member,
 			IdentityDir: c.String("identity"),
@@ -80,7 +80,7 @@ func setUpDovecot(c *cli.Context) error {
 			ReadToken:   s.readToken,
 		}
 	}
-	return mailhost.SetUpDovecot(s.ctx, options)
+	return install.SetUpDovecot(s.ctx, options)
 }
 
 // listConsents returns the values of --consent, which commas separate.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mailhost"
+	"mailraft/mailhost/install"
 
 	"github.com/urfave/cli/v2"
 )
@@ -71,9 +71,9 @@ func exitCode(err error) int {
 		return 0
 	case errors.As(err, &coder):
 		return coder.ExitCode()
-	case errors.As(err, new(mailhost.ConfigError)):
+	case errors.As(err, new(install.ConfigError)):
 		return exitConfig
-	case errors.As(err, new(mailhost.UsageError)):
+	case errors.As(err, new(install.UsageError)):
 		return exitUsage
 	case strings.HasPrefix(err.Error(), "Required flag"): // package cli exports no type for this error
 		return exitUsage

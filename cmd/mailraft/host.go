@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mailhost"
+	"mailraft/mailhost/install"
 
 	"github.com/urfave/cli/v2"
 )
@@ -25,27 +25,27 @@ func hostCommand() *cli.Command {
 				"ADDRESS is the IP address of the second server. The command lists all that is in the way. Then it creates the boundary, "+
 				"and prints a token for each other host. It does not change Postfix or Dovecot. If the tokens have expired, repeat it.\n\n"+
 				example("mailraft host init 192.0.2.12"),
-			onHostWithAddress(mailhost.Init), consent, dryRun, verbose),
+			onHostWithAddress(install.Init), consent, dryRun, verbose),
 		newCommand("join",
 			"make this host the witness or the second server\n"+
 				"It asks for a token of \"host init\" or \"host replace\", or reads it from standard input. "+
 				"On a server, it also sets up Dovecot, and does what \"host connect\" does.\n\n"+
 				example("mailraft host join"),
-			onHost(mailhost.Join), consent, dryRun, verbose, tokenFlag),
+			onHost(install.Join), consent, dryRun, verbose, tokenFlag),
 		newCommand("replace ADDRESS",
 			"give up the other server, and prepare this one for a new server\n"+
 				"ADDRESS is the IP address of the new server, which may be that of the lost one. The command changes the firewall, HAProxy, "+
 				"Postfix, and the secret of the pair unless that is your doveadm_password. It prints a token for \"host join\". "+
 				"Mail programs lose their connections once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
-			onHostWithAddress(mailhost.Replace), consent, dryRun, verbose),
+			onHostWithAddress(install.Replace), consent, dryRun, verbose),
 		newCommand("protect",
 			"close the ports that only members may use\n"+
 				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports, "+
 				"which also keeps local users away from them. "+
 				"Your own rules stay. Run it again after a member has got another address.\n\n"+
 				example("mailraft host protect --allow 192.0.2.50"),
-			onHost(mailhost.Protect),
+			onHost(install.Protect),
 			listFlag("allow", "`ADDRESS` or network of your monitoring, which may use the HTTP port"), consent, dryRun, verbose),
 		newCommand("connect",
 			"let mail and mail programs reach the active Dovecot\n"+
@@ -53,13 +53,13 @@ func hostCommand() *cli.Command {
 				"and ManageSieve. It restarts the member, Postfix and Dovecot, and starts a service that checks them. "+
 				"It finishes what \"host init\" has begun, and restores settings that were lost.\n\n"+
 				example("mailraft host connect --dry-run"),
-			onHost(mailhost.Connect), consent, dryRun, verbose),
+			onHost(install.Connect), consent, dryRun, verbose),
 		newCommand("renew",
 			"bring mailraft's files for Dovecot, HAProxy and nftables up to date\n"+
 				"The package runs it in each update, also on a host that only \"dovecot setup\" has prepared. It uses the saved settings, "+
 				"and keeps the old files of a program that rejects the new ones. Mail programs may lose their connections once.\n\n"+
 				example("mailraft host renew"),
-			expect(noArguments, func(s *session) error { return mailhost.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
+			expect(noArguments, func(s *session) error { return install.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
 			dovecotConfigFlag),
 		newCommand("compare",
 			"show the differences between the two servers\n"+
@@ -67,7 +67,7 @@ func hostCommand() *cli.Command {
 				"It does not compare passwords, aliases, other contents of tables, DKIM keys or filters. "+
 				"The exit code is 0 only if each difference is accepted.\n\n"+
 				example("mailraft host compare --accept 'Postfix relayhost'"),
-			onHost(mailhost.Compare),
+			onHost(install.Compare),
 			listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
 			boolFlag("accept-all", "accept all differences that the servers have now")),
 		newCommand("take-over",
@@ -75,7 +75,7 @@ func hostCommand() *cli.Command {
 				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
 				"Copies that may be stale need consent, and the command then says how old they are.\n\n"+
 				example("mailraft host take-over"),
-			onHost(mailhost.TakeOver),
+			onHost(install.TakeOver),
 			consentFlag("choice, send-stale or discard-copies", "copies that may be stale are sent or deleted")),
 		newCommand("mirror on|off",
 			"turn the copying of the mail that waits in Postfix on or off\n"+
@@ -87,13 +87,13 @@ func hostCommand() *cli.Command {
 				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
 				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n"+
 				example("mailraft host disconnect"),
-			onHost(mailhost.Disconnect),
+			onHost(install.Disconnect),
 			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere"), verbose),
 		hide(newCommand("fence",
 			"move the mail aside that the other server has taken over\n"+
 				"It runs at boot as mailraft-fence.service, before Postfix, and waits at most 30 seconds for the other server.\n\n"+
 				example("mailraft host fence"),
-			expect(noArguments, func(s *session) error { return mailhost.Fence(s.ctx, newLogger("host", "info", false)) }))),
+			expect(noArguments, func(s *session) error { return install.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("serve",
 			"try what users use on this server, and report to its member\n"+
 				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+
@@ -110,7 +110,7 @@ func setMirror(c *cli.Context) error {
 	if c.NArg() != 1 || (choice != "on" && choice != "off") {
 		return usageError("the argument must be on or off")
 	}
-	return mailhost.SetMirror(c.Context, mailhost.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
+	return install.SetMirror(c.Context, install.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
 }
 
 func serveHost(c *cli.Context) error {
@@ -132,7 +132,7 @@ func serveHost(c *cli.Context) error {
 	member.Administrator = "mailraft-host.service"
 	defer member.Close()
 
-	return mailhost.Serve(c.Context, mailhost.ServiceOptions{
+	return install.Serve(c.Context, install.ServiceOptions{
 		Every:     c.Duration("every"),
 		LostAfter: c.Duration("lost-after"),
 		Member:    member,
@@ -142,22 +142,22 @@ func serveHost(c *cli.Context) error {
 }
 
 // onHost returns an action that calls run with the flags, and with a way to ask the member.
-func onHost(run func(context.Context, mailhost.Options) error) cli.ActionFunc {
+func onHost(run func(context.Context, install.Options) error) cli.ActionFunc {
 	return askMember(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) })
 }
 
 // onHostWithAddress is onHost for a command whose argument is the address of another host.
-func onHostWithAddress(run func(context.Context, mailhost.Options, string) error) cli.ActionFunc {
+func onHostWithAddress(run func(context.Context, install.Options, string) error) cli.ActionFunc {
 	return askMember(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) })
 }
 
-func (s *session) readHostOptions() mailhost.Options {
+func (s *session) readHostOptions() install.Options {
 	details := io.Discard
 	if s.isDryRun || s.Bool("verbose") {
 		details = s.out
 	}
 
-	return mailhost.Options{
+	return install.Options{
 		Allow:      s.StringSlice("allow"),
 		Consents:   listConsents(s.Context),
 		IsDryRun:   s.isDryRun,

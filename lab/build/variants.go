@@ -62,8 +62,8 @@ var (
 	OtherFiles = []Edit{
 		{"mailhost/dovecot/files/mailraft-has-message", "PATH=/usr/bin:/bin", "PATH=/usr/bin:/bin # renewed"},
 		{"mailhost/dovecot/files/proxy.conf", "{{- if .Moved}}", "login_greeting = renewed\n{{- if .Moved}}"},
-		{"mailhost/files/haproxy.cfg", "    noreuseport\n", "    noreuseport\n    node renewed\n"},
-		{"mailhost/files/firewall.nft", "iif lo accept", `iif lo accept comment "renewed"`},
+		{"mailhost/install/files/haproxy.cfg", "    noreuseport\n", "    noreuseport\n    node renewed\n"},
+		{"mailhost/install/files/firewall.nft", "iif lo accept", `iif lo accept comment "renewed"`},
 	}
 
 	// NextRelease is a mailraft that supports one more format of log entries. It tries

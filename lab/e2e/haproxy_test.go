@@ -61,7 +61,7 @@ func TestHAProxy(t *testing.T) {
 // A stranger could fill HAProxy with connections that the server has ended. A slow client looks the same for a while.
 func TestHAProxyDropsEndedConnectionsButNoData(t *testing.T) {
 	t.Parallel()
-	installed, err := os.ReadFile("../../mailhost/files/haproxy.cfg")
+	installed, err := os.ReadFile("../../mailhost/install/files/haproxy.cfg")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package mailhost
+package install
 
 // Scripts tell the causes of a failure apart by the exit code. The command line chooses that code by the types in this file.
 

@@ -1,4 +1,4 @@
-package mailhost
+package install
 
 import (
 	"fmt"
