@@ -11,6 +11,7 @@ import (
 
 	"mailraft/internal/program"
 	"mailraft/internal/system"
+	"mailraft/mailhost/link"
 )
 
 // The service runs on one server of a pair, but needs the files of both. So the other server has an agent, which runs
@@ -19,24 +20,24 @@ import (
 // much as the agent does. Then they speak net/rpc, in the first channel of a tunnel.
 
 const (
-	peerTimeout   = 20 * time.Second
-	lookTimeout   = 5 * time.Minute // after a start of the host, each file must be read from the disk
-	secretTimeout = 3 * time.Second // short, because Dovecot starts only ten agents at a time
+	peerTimeout = 20 * time.Second
+	lookTimeout = 5 * time.Minute // after a start of the host, each file must be read from the disk
 )
 
 // ServeAgent runs the commands that arrive on a connection. It ends them when the connection ends.
 // own is the doveadm port of this host.
-func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own Port) error {
+func (s Server) ServeAgent(ctx context.Context, conn net.Conn, own link.Port) error {
 	// Let the service prove that it has the secret.
 	secret, err := s.ReadSetting(ctx, "doveadm_password")
 	if err != nil {
 		return err
 	}
-	key, err := deriveKey(secret)
+	key, err := link.DeriveKey(secret)
 	if err != nil {
 		return err
 	}
-	t, channels, err := acceptTunnel(conn, key)
+	secured, channels, err := link.AcceptTunnel(conn, key)
+	t := tunnel{secured}
 	if err != nil {
 		return nil // a check of the port, or a client with another secret, which reports that itself
 	}
@@ -117,8 +118,8 @@ type Peer struct {
 
 // Dial connects to the agent of the server with this doveadm port. It returns ErrSecret if the agent has another secret.
 // The agent can then reach the doveadm port that own names.
-func Dial(ctx context.Context, peer, secret string, own Port) (*Peer, error) {
-	key, err := deriveKey(secret)
+func Dial(ctx context.Context, peer, secret string, own link.Port) (*Peer, error) {
+	key, err := link.DeriveKey(secret)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +133,8 @@ func Dial(ctx context.Context, peer, secret string, own Port) (*Peer, error) {
 
 	_ = conn.SetDeadline(time.Now().Add(peerTimeout))
 	defer conn.SetDeadline(time.Time{})
-	t, channels, err := openTunnel(conn, key)
+	secured, channels, err := link.OpenTunnel(conn, key)
+	t := tunnel{secured}
 	if err != nil {
 		return nil, err // the handshake has closed conn
 	}
@@ -148,7 +150,7 @@ func Dial(ctx context.Context, peer, secret string, own Port) (*Peer, error) {
 
 // CheckSecret logs in to the agent of the server with this doveadm port.
 func CheckSecret(ctx context.Context, peer, secret string) error {
-	c, err := Dial(ctx, peer, secret, Port{})
+	c, err := Dial(ctx, peer, secret, link.Port{})
 	if err == nil {
 		c.Close()
 	}

@@ -1,18 +1,15 @@
 package doveadm
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"strconv"
-	"time"
 
-	"golang.org/x/crypto/argon2"
+	"mailraft/mailhost/link"
+
 	"golang.org/x/crypto/ssh"
 )
 
@@ -23,60 +20,11 @@ import (
 // Dovecot's own TLS cannot replace this. It is off for all ports if a site has "ssl = no", its certificates must name the
 // addresses of the hosts, and doveadm has only one list of CAs for the peer and for all other servers.
 
-// ErrSecret means that the other server has another doveadm password.
-var ErrSecret = errors.New("the secret is wrong")
-
-// Port is the doveadm port of a server.
-type Port struct {
-	Listen string // its address; empty: all addresses
-	Number int
-}
-
 // tunnel is one end of the connection between the servers. It is safe for concurrent use.
 type tunnel struct{ ssh.Conn }
 
-// deriveKey returns the key of both servers. Each client can see its public half, so Argon2 slows down guesses of a weak secret.
-func deriveKey(secret string) (ssh.Signer, error) {
-	if secret == "" {
-		return nil, ErrSecret
-	}
-	const passes, kibibytes, threads = 2, 19 * 1024, 1
-	seed := argon2.IDKey([]byte(secret), []byte("mailraft dovecot agent"), passes, kibibytes, threads, ed25519.SeedSize)
-	return ssh.NewSignerFromKey(ed25519.NewKeyFromSeed(seed))
-}
-
-// checkKey returns ErrSecret unless the other server has the same key as this one.
-func checkKey(given ssh.PublicKey, own ssh.Signer) error {
-	if !bytes.Equal(given.Marshal(), own.PublicKey().Marshal()) {
-		return ErrSecret
-	}
-	return nil
-}
-
-// acceptTunnel is the agent's half of the handshake. It also returns the channels that the service opens.
-func acceptTunnel(conn net.Conn, key ssh.Signer) (tunnel, <-chan ssh.NewChannel, error) {
-	config := &ssh.ServerConfig{PublicKeyCallback: func(_ ssh.ConnMetadata, given ssh.PublicKey) (*ssh.Permissions, error) {
-		return nil, checkKey(given, key)
-	}}
-	config.AddHostKey(key)
-
-	_ = conn.SetDeadline(time.Now().Add(secretTimeout)) // fails only if conn is closed
-	defer conn.SetDeadline(time.Time{})
-	secured, channels, _, err := ssh.NewServerConn(conn, config)
-	return tunnel{secured}, channels, err
-}
-
-// openTunnel is the service's half of the handshake. It also returns the channels that the agent opens.
-func openTunnel(conn net.Conn, key ssh.Signer) (tunnel, <-chan ssh.NewChannel, error) {
-	secured, channels, _, err := ssh.NewClientConn(conn, "", &ssh.ClientConfig{
-		Auth:            []ssh.AuthMethod{ssh.PublicKeys(key)},
-		HostKeyCallback: func(_ string, _ net.Addr, given ssh.PublicKey) error { return checkKey(given, key) },
-	})
-	return tunnel{secured}, channels, err
-}
-
 // serve connects each channel to the doveadm port of this host. It returns when the tunnel has ended.
-func (t tunnel) serve(channels <-chan ssh.NewChannel, own Port) {
+func (t tunnel) serve(channels <-chan ssh.NewChannel, own link.Port) {
 	// If the port has no address of its own, connect to the address at which the tunnel ends on this host.
 	ownHost, _, _ := net.SplitHostPort(t.LocalAddr().String())
 	for request := range channels {

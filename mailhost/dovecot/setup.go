@@ -22,6 +22,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/link"
 )
 
 // This file works out what "mailraft dovecot setup" must add to the configuration of Dovecot: ports for
@@ -67,13 +68,13 @@ const usualLMTPPort, otherLMTPPort = 24, 924
 const optionsFile = "options.json"
 
 // ReadPort returns the doveadm port that the setup has opened on a server. Its number is 0 if there is none.
-func ReadPort(s doveadm.Server) doveadm.Port {
+func ReadPort(s doveadm.Server) link.Port {
 	var o Options
 	text, _ := system.ReadFile(filepath.Join(s.OwnDir(), optionsFile))
 	if json.Unmarshal(text, &o) != nil {
-		return doveadm.Port{}
+		return link.Port{}
 	}
-	return doveadm.Port{Listen: o.Listen, Number: o.DoveadmPort}
+	return link.Port{Listen: o.Listen, Number: o.DoveadmPort}
 }
 
 // Setup adds the settings that a failover needs to the Dovecot of this host.

@@ -18,6 +18,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/link"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -31,7 +32,7 @@ const inventoryTimeout = 3 * time.Minute
 // Server is this host. It is safe for concurrent use.
 type Server struct {
 	acceptedFile string
-	readLink     func(context.Context) (doveadm.Link, error)
+	readLink     func(context.Context) (link.Config, error)
 	readPrograms func(context.Context) (*Inventory, error)
 
 	mu      sync.Mutex
@@ -74,30 +75,30 @@ func (p *programs) findDovecot(ctx context.Context) (doveadm.Server, error) {
 	return p.dovecot, nil
 }
 
-func (p *programs) readLink(ctx context.Context) (doveadm.Link, error) {
+func (p *programs) readLink(ctx context.Context) (link.Config, error) {
 	d, err := p.findDovecot(ctx)
 	if err != nil {
-		return doveadm.Link{}, err
+		return link.Config{}, err
 	}
 	secret, err := d.ReadSetting(ctx, "doveadm_password")
 	if err != nil {
-		return doveadm.Link{}, explainFailure("doveconf -n")
+		return link.Config{}, explainFailure("doveconf -n")
 	}
 
-	link := doveadm.Link{Port: dovecot.ReadPort(d), Secret: secret}
-	if link.Port.Number == 0 || secret == "" {
-		return link, errors.New(`this Dovecot lacks the port or the secret of a pair; run "mailraft dovecot setup"`)
+	end := link.Config{Port: dovecot.ReadPort(d), Secret: secret}
+	if end.Port.Number == 0 || secret == "" {
+		return end, errors.New(`this Dovecot lacks the port or the secret of a pair; run "mailraft dovecot setup"`)
 	}
-	return link, nil
+	return end, nil
 }
 
 // ReadLink returns the present port and secret of the pair.
-func (s *Server) ReadLink(ctx context.Context) (doveadm.Link, error) { return s.readLink(ctx) }
+func (s *Server) ReadLink(ctx context.Context) (link.Config, error) { return s.readLink(ctx) }
 
 // Serve offers the inventory to the other server, beside the given methods, until ctx ends.
 func (s *Server) Serve(ctx context.Context, log hclog.Logger, methods *rpc.Server) {
 	_ = methods.RegisterName("Drift", &offer{ctx: ctx, server: s}) // fails only for a type without methods
-	doveadm.ServeLink(ctx, log, s.readLink, methods)
+	link.Serve(ctx, log, s.readLink, methods)
 }
 
 // offer has the method that net/rpc calls.
@@ -147,7 +148,7 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 
 // ListDifferences returns all differences that the servers have now, also the accepted ones, in the order of their names.
 func (s *Server) ListDifferences(ctx context.Context, peer Peer) ([]Difference, error) {
-	link, err := s.readLink(ctx)
+	end, err := s.readLink(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +156,7 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) ([]Difference, 
 	call, cancel := context.WithTimeout(ctx, inventoryTimeout+time.Minute)
 	defer cancel()
 	var other Inventory
-	if err := link.Call(call, peer.Addr, "Drift.TakeInventory", struct{}{}, &other); err != nil {
+	if err := end.Call(call, peer.Addr, "Drift.TakeInventory", struct{}{}, &other); err != nil {
 		return nil, fmt.Errorf("ask the service mailraft-host on %s: %w", peer.Addr, err)
 	}
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/link"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -30,31 +31,31 @@ type testServer struct {
 }
 
 // startPair starts two servers on two addresses of loopback, and returns them with their link.
-func startPair(t *testing.T) (a, b *testServer, link doveadm.Link) {
+func startPair(t *testing.T) (a, b *testServer, end link.Config) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	probe.Close()
-	link = doveadm.Link{Port: doveadm.Port{Number: probe.Addr().(*net.TCPAddr).Port - 2}, Secret: "ours"}
+	end = link.Config{Port: link.Port{Number: probe.Addr().(*net.TCPAddr).Port - 2}, Secret: "ours"}
 
 	start := func(addr string, peer Peer) *testServer {
-		s, own := &testServer{t: t, peer: peer, limit: "1"}, link
+		s, own := &testServer{t: t, peer: peer, limit: "1"}, end
 		own.Port.Listen = addr
 		s.Server = &Server{
 			acceptedFile: filepath.Join(t.TempDir(), "accepted.json"),
-			readLink:     func(context.Context) (doveadm.Link, error) { return own, nil },
+			readLink:     func(context.Context) (link.Config, error) { return own, nil },
 			readPrograms: s.readLimit,
 		}
 		go s.Serve(t.Context(), hclog.NewNullLogger(), rpc.NewServer())
 
-		for link.Call(t.Context(), addr, "Drift.TakeInventory", struct{}{}, new(Inventory)) != nil {
+		for end.Call(t.Context(), addr, "Drift.TakeInventory", struct{}{}, new(Inventory)) != nil {
 			time.Sleep(10 * time.Millisecond)
 		}
 		return s
 	}
-	return start("127.0.0.1", Peer{Addr: "127.0.0.2"}), start("127.0.0.2", Peer{Addr: "127.0.0.1", IsFirst: true}), link
+	return start("127.0.0.1", Peer{Addr: "127.0.0.2"}), start("127.0.0.2", Peer{Addr: "127.0.0.1", IsFirst: true}), end
 }
 
 func (s *testServer) readLimit(context.Context) (*Inventory, error) {
@@ -122,9 +123,9 @@ func TestUnreadablePartOfThePeerIsAnError(t *testing.T) {
 }
 
 func TestStrangersGetNoInventoryAndKeepNoPeerOut(t *testing.T) {
-	a, _, link := startPair(t)
+	a, _, end := startPair(t)
 	for range 100 {
-		idle, err := net.Dial("tcp", net.JoinHostPort(a.peer.Addr, strconv.Itoa(link.Port.LinkNumber())))
+		idle, err := net.Dial("tcp", net.JoinHostPort(a.peer.Addr, strconv.Itoa(end.Port.LinkNumber())))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -132,9 +133,9 @@ func TestStrangersGetNoInventoryAndKeepNoPeerOut(t *testing.T) {
 	}
 	a.expect(true)
 
-	link.Secret = "theirs"
-	if err := link.Call(t.Context(), a.peer.Addr, "Drift.TakeInventory", struct{}{}, new(Inventory)); !errors.Is(err, doveadm.ErrSecret) {
-		t.Errorf("a stranger gets %v, want %v", err, doveadm.ErrSecret)
+	end.Secret = "theirs"
+	if err := end.Call(t.Context(), a.peer.Addr, "Drift.TakeInventory", struct{}{}, new(Inventory)); !errors.Is(err, link.ErrSecret) {
+		t.Errorf("a stranger gets %v, want %v", err, link.ErrSecret)
 	}
 }
 

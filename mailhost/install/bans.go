@@ -76,11 +76,11 @@ func sendBans(ctx context.Context, server *drift.Server, bans []netip.Addr) erro
 	if err != nil || len(saved.Servers) != 2 {
 		return err
 	}
-	link, err := server.ReadLink(ctx)
+	end, err := server.ReadLink(ctx)
 	if err != nil {
 		return err
 	}
-	return link.Call(ctx, saved.Servers[1].Addr, "Bans.Replace", bans, new(struct{}))
+	return end.Call(ctx, saved.Servers[1].Addr, "Bans.Replace", bans, new(struct{}))
 }
 
 // readBans returns the addresses that fail2ban keeps from logging in, and none if it does not run. It ends the bans of loopback

@@ -17,7 +17,7 @@ import (
 	"mailraft/internal/files"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
-	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/link"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/config"
 )
@@ -158,7 +158,7 @@ func (h *host) findInnerPorts() error {
 	}
 	member, haproxy := []int{users.member}, []int{users.haproxy}
 
-	pair := doveadm.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
+	pair := link.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
 	inner := []innerPort{
 		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
 		{Number: pair.Number},       // Dovecot's doveadm server

@@ -66,11 +66,11 @@ func (s savedHost) newMirror(server *drift.Server, log hclog.Logger) *spool.Mirr
 			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // a stopped Postfix finds the mail when it starts
 		},
 		Dial: func(ctx context.Context) (spool.Conn, error) {
-			link, err := server.ReadLink(ctx)
+			end, err := server.ReadLink(ctx)
 			if err != nil {
 				return nil, err
 			}
-			return link.Dial(ctx, s.Servers[1].Addr)
+			return end.Dial(ctx, s.Servers[1].Addr)
 		},
 		AnswersSMTP: func(ctx context.Context) bool {
 			conn, err := system.Dial(ctx, net.JoinHostPort(s.Servers[1].Addr, "25"), probeTimeout)

@@ -12,6 +12,7 @@ import (
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/link"
 	"mailraft/mailhost/postfix"
 
 	"github.com/dustin/go-humanize/english"
@@ -123,13 +124,13 @@ func (h *host) checkMember(invited invitation, own string) error {
 // checkCurrent returns an obstacle if the inviting server has changed its secret since it has printed the token.
 func (h *host) checkCurrent(invited invitation) error {
 	// Both servers have the link. A first server opens it only in "host connect", so a closed port proves nothing.
-	link := doveadm.Link{Port: doveadm.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
-	c, err := link.Dial(h.ctx, invited.Servers[1].Addr)
+	end := link.Config{Port: link.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
+	c, err := end.Dial(h.ctx, invited.Servers[1].Addr)
 	if err == nil {
 		c.Close()
 	}
 
-	if errors.Is(err, doveadm.ErrSecret) {
+	if errors.Is(err, link.ErrSecret) {
 		return errors.New(`the secret in this token is out of date; only the token of the last "mailraft host replace" is valid`)
 	}
 	return nil

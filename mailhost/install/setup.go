@@ -18,6 +18,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/link"
 	"mailraft/mailhost/postfix"
 	"mailraft/mailhost/rehearsal"
 	"mailraft/member/boundary"
@@ -212,11 +213,11 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 
 	// Ask only if the peer does not accept the present secret.
 	peer := o.Sync.Peer
-	err := doveadm.ErrSecret
+	err := link.ErrSecret
 	if setup.Secret != "" {
 		err = doveadm.CheckSecret(ctx, peer, setup.Secret)
 	}
-	if errors.Is(err, doveadm.ErrSecret) && !setup.HasOwnSecret {
+	if errors.Is(err, link.ErrSecret) && !setup.HasOwnSecret {
 		if setup.Secret, err = o.ReadSecret("Secret of " + peer + ": "); err != nil {
 			return fmt.Errorf("read the secret: %w", err)
 		}
@@ -225,7 +226,7 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 	}
 
 	switch {
-	case errors.Is(err, doveadm.ErrSecret) && setup.HasOwnSecret:
+	case errors.Is(err, link.ErrSecret) && setup.HasOwnSecret:
 		return fmt.Errorf("%s refuses the doveadm_password in your settings; set the same one on both servers", peer)
 	case err != nil:
 		return fmt.Errorf("log in to %s: %w; this command opens the port there, and prints the secret: "+

@@ -9,11 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/link"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // This file works on the mailboxes of two Dovecot servers, in rounds. It tells up to which time the passive server
@@ -463,7 +464,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 
 	// A server that was seeded is new again if the list had only a few of the users then.
 	isNew := neverCopied > known/2
-	hasNewSecret := errors.Is(roundErr, doveadm.ErrSecret) && !r.IsPeerActive // it was set up anew
+	hasNewSecret := errors.Is(roundErr, link.ErrSecret) && !r.IsPeerActive // it was set up anew
 	lacksMost := emptied > withMail || isNew
 	if lacksMost || hasNewSecret {
 		r.Damage = Emptied

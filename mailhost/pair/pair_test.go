@@ -10,9 +10,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/link"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 const testRound = 3 * time.Second
@@ -193,7 +194,7 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: RolledBack, isSeeded: true},
 		"most are emptied":       {checkpoints: []checkpoint{copied, emptied, emptied}, damage: Emptied},
 		"the other was emptied":  {checkpoints: []checkpoint{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isSeeded: true},
-		"peer has a new secret":  {checkpoints: []checkpoint{copied}, err: doveadm.ErrSecret, damage: Emptied},
+		"peer has a new secret":  {checkpoints: []checkpoint{copied}, err: link.ErrSecret, damage: Emptied},
 	} {
 		p, jobs := newPairWithUsers(len(c.checkpoints))
 		for i, r := range c.checkpoints {

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/link"
 )
 
 // servers is the only way in which the rules reach the two servers. So tests can put a model in their place.
@@ -22,7 +23,7 @@ type servers interface {
 // dovecots implements servers with the Dovecot of this host, and the agent of the other one.
 type dovecots struct {
 	local    doveadm.Server
-	port     doveadm.Port     // of local
+	port     link.Port        // of local
 	surveyor doveadm.Surveyor // of local
 	peerAddr string
 	secret   string

@@ -1,4 +1,5 @@
-package doveadm
+// Package link is the SSH connection between the two servers of a pair.
+package link
 
 import (
 	"cmp"
@@ -27,16 +28,16 @@ var linkCheckInterval = 15 * time.Second
 // LinkNumber returns the port of the link, which is the second one after the doveadm port.
 func (p Port) LinkNumber() int { return p.Number + 2 }
 
-// Link is what one end of the link must know. Both servers have the same port number.
-type Link struct {
+// Config is what one end of the link must know. Both servers have the same port number.
+type Config struct {
 	Port   Port // the doveadm port of this host
 	Secret string
 }
 
-// ServeLink lets the other server call the methods of a server of net/rpc, until ctx ends. It calls read regularly, and keeps
+// Serve lets the other server call the methods of a server of net/rpc, until ctx ends. It calls read regularly, and keeps
 // its last settings if that fails.
-func ServeLink(ctx context.Context, log hclog.Logger, read func(context.Context) (Link, error), methods *rpc.Server) {
-	var open Link
+func Serve(ctx context.Context, log hclog.Logger, read func(context.Context) (Config, error), methods *rpc.Server) {
+	var open Config
 	var hasWarned bool
 	stop := func() {}
 
@@ -46,7 +47,7 @@ func ServeLink(ctx context.Context, log hclog.Logger, read func(context.Context)
 		wanted, err := read(ctx)
 		if err == nil && wanted != open {
 			stop()
-			open = Link{}
+			open = Config{}
 			if stop, err = wanted.listen(methods); err == nil {
 				open = wanted
 			}
@@ -68,8 +69,8 @@ func ServeLink(ctx context.Context, log hclog.Logger, read func(context.Context)
 }
 
 // listen opens the port. The function that it returns, also with an error, closes the port and its connections.
-func (l Link) listen(methods *rpc.Server) (stop func(), err error) {
-	key, err := deriveKey(l.Secret)
+func (l Config) listen(methods *rpc.Server) (stop func(), err error) {
+	key, err := DeriveKey(l.Secret)
 	if err != nil {
 		return func() {}, err
 	}
@@ -102,7 +103,7 @@ func serveCalls(ctx context.Context, conn net.Conn, key ssh.Signer, methods *rpc
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
-	_, channels, err := acceptTunnel(conn, key)
+	_, channels, err := AcceptTunnel(conn, key)
 	if err != nil {
 		return // a check of the port, or a client with another secret, which reports that itself
 	}
@@ -115,7 +116,7 @@ func serveCalls(ctx context.Context, conn net.Conn, key ssh.Signer, methods *rpc
 }
 
 // Call calls a method on the other server, over a new connection. It returns ErrSecret if that server has another secret.
-func (l Link) Call(ctx context.Context, host, method string, request, reply any) error {
+func (l Config) Call(ctx context.Context, host, method string, request, reply any) error {
 	c, err := l.Dial(ctx, host)
 	if err != nil {
 		return err
@@ -131,12 +132,12 @@ var lastKey struct {
 	key    ssh.Signer
 }
 
-func (l Link) deriveKey() (ssh.Signer, error) {
+func (l Config) deriveKey() (ssh.Signer, error) {
 	lastKey.Lock()
 	defer lastKey.Unlock()
 
 	if lastKey.key == nil || lastKey.secret != l.Secret {
-		key, err := deriveKey(l.Secret)
+		key, err := DeriveKey(l.Secret)
 		if err != nil {
 			return nil, err
 		}
@@ -145,14 +146,14 @@ func (l Link) deriveKey() (ssh.Signer, error) {
 	return lastKey.key, nil
 }
 
-// LinkConn is a lasting connection to the other server.
-type LinkConn struct {
+// Conn is a lasting connection to the other server.
+type Conn struct {
 	conn   net.Conn
 	client *rpc.Client
 }
 
 // Dial connects to the other server. It returns ErrSecret if that server has another secret. ctx limits only the handshake.
-func (l Link) Dial(ctx context.Context, host string) (_ *LinkConn, err error) {
+func (l Config) Dial(ctx context.Context, host string) (_ *Conn, err error) {
 	key, err := l.deriveKey()
 	if err != nil {
 		return nil, err
@@ -169,7 +170,7 @@ func (l Link) Dial(ctx context.Context, host string) (_ *LinkConn, err error) {
 	}()
 
 	_ = conn.SetDeadline(time.Now().Add(peerTimeout)) // fails only if conn is closed
-	t, _, err := openTunnel(conn, key)
+	t, _, err := OpenTunnel(conn, key)
 	if err != nil {
 		return nil, err
 	}
@@ -178,11 +179,11 @@ func (l Link) Dial(ctx context.Context, host string) (_ *LinkConn, err error) {
 		return nil, err
 	}
 	_ = conn.SetDeadline(time.Time{})
-	return &LinkConn{conn: conn, client: rpc.NewClient(calls)}, nil
+	return &Conn{conn: conn, client: rpc.NewClient(calls)}, nil
 }
 
 // Call calls a method on the other server. If ctx ends meanwhile, the connection is closed.
-func (c *LinkConn) Call(ctx context.Context, method string, request, reply any) error {
+func (c *Conn) Call(ctx context.Context, method string, request, reply any) error {
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
 	err := c.client.Call(method, request, reply)
@@ -194,7 +195,7 @@ func (c *LinkConn) Call(ctx context.Context, method string, request, reply any) 
 
 // Close ends the connection and its calls. It discards a request that has not left this host yet. The kernel would otherwise
 // deliver it when a cut link heals, after the requests of a newer connection.
-func (c *LinkConn) Close() error {
+func (c *Conn) Close() error {
 	if tcp, isTCP := c.conn.(*net.TCPConn); isTCP {
 		_ = tcp.SetLinger(0) // fails only if the connection is closed already
 	}

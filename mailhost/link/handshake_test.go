@@ -1,4 +1,4 @@
-package doveadm
+package link
 
 import (
 	"errors"
@@ -10,7 +10,7 @@ import (
 
 func mustDeriveKey(t *testing.T, secret string) ssh.Signer {
 	t.Helper()
-	key, err := deriveKey(secret)
+	key, err := DeriveKey(secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestServiceRefusesAnAgentWithAnotherKey(t *testing.T) {
 	impostor.AddHostKey(mustDeriveKey(t, "theirs"))
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewServerConn(server, impostor) }()
-	if _, _, err := openTunnel(client, own); !errors.Is(err, ErrSecret) {
+	if _, _, err := OpenTunnel(client, own); !errors.Is(err, ErrSecret) {
 		t.Errorf("the handshake returns %v, want %v", err, ErrSecret)
 	}
 }
@@ -54,13 +54,13 @@ func TestAgentRefusesAClientWithAnotherKey(t *testing.T) {
 	}
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewClientConn(client, "", impostor) }()
-	if _, _, err := acceptTunnel(server, own); err == nil {
+	if _, _, err := AcceptTunnel(server, own); err == nil {
 		t.Error("the agent accepts the client")
 	}
 }
 
 func TestEmptySecretGivesNoKey(t *testing.T) {
-	if _, err := deriveKey(""); !errors.Is(err, ErrSecret) {
-		t.Errorf("deriveKey returns %v, want %v", err, ErrSecret)
+	if _, err := DeriveKey(""); !errors.Is(err, ErrSecret) {
+		t.Errorf("DeriveKey returns %v, want %v", err, ErrSecret)
 	}
 }

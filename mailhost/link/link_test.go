@@ -1,4 +1,4 @@
-package doveadm
+package link
 
 import (
 	"context"
@@ -25,20 +25,20 @@ func TestLinkWaitsForItsPortAndFollowsTheSecret(t *testing.T) {
 		t.Fatal(err)
 	}
 	port := Port{Listen: "127.0.0.1", Number: squatter.Addr().(*net.TCPAddr).Port - 2}
-	old, changed := Link{Port: port, Secret: "old"}, Link{Port: port, Secret: "new"}
+	old, changed := Config{Port: port, Secret: "old"}, Config{Port: port, Secret: "new"}
 
 	methods := rpc.NewServer()
 	_ = methods.RegisterName("Echo", echo{})
-	settings := make(chan Link)
+	settings := make(chan Config)
 	defer close(settings)
-	go ServeLink(t.Context(), hclog.NewNullLogger(), func(context.Context) (Link, error) { return <-settings, nil }, methods)
+	go Serve(t.Context(), hclog.NewNullLogger(), func(context.Context) (Config, error) { return <-settings, nil }, methods)
 
 	// The second reading begins only after the first one has had its effect.
-	use := func(l Link) {
+	use := func(l Config) {
 		settings <- l
 		settings <- l
 	}
-	call := func(l Link) error { return l.Call(t.Context(), port.Listen, "Echo.Repeat", "hello", new(string)) }
+	call := func(l Config) error { return l.Call(t.Context(), port.Listen, "Echo.Repeat", "hello", new(string)) }
 
 	use(old)
 	squatter.Close()
