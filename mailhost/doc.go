@@ -1,8 +1,8 @@
-// Package mailhost prepares a mailbox server for failovers. It does the work of the commands "mailraft dovecot setup" and
-// "mailraft host": it decides in which order Dovecot, Postfix, HAProxy, the firewall and the member of this host are changed,
-// shows each change, and restarts these programs. Each command first lists all obstacles, and can be repeated.
+// Package mailhost has the programs for a mailbox server, which let two servers with Postfix and Dovecot stand in for each other.
+// It has no code of its own.
 //
-// It does not read the command line, and changes neither mail nor another host's files. The packages below it know the
-// settings of Dovecot (dovecot) and of Postfix (postfix), run Dovecot's commands (doveadm), copy the mailboxes (pair), try
-// a delivery (rehearsal), try what users use (watchdog), and compare the two servers (drift).
+//   - install changes the settings of a server, with the help of dovecot and postfix, and tries them with rehearsal.
+//   - service is the daemon of each server. It runs watchdog, drift, spool and pair.
+//   - site is what a server knows about itself and its peer.
+//   - link is the SSH connection between the two, and doveadm runs Dovecot's commands on either.
 package mailhost

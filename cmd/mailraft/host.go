@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/mailhost/install"
+	"mailraft/mailhost/service"
 
 	"github.com/urfave/cli/v2"
 )
@@ -93,7 +94,7 @@ func hostCommand() *cli.Command {
 			"move the mail aside that the other server has taken over\n"+
 				"It runs at boot as mailraft-fence.service, before Postfix, and waits at most 30 seconds for the other server.\n\n"+
 				example("mailraft host fence"),
-			expect(noArguments, func(s *session) error { return install.Fence(s.ctx, newLogger("host", "info", false)) }))),
+			expect(noArguments, func(s *session) error { return service.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("serve",
 			"try what users use on this server, and report to its member\n"+
 				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+
@@ -132,7 +133,7 @@ func serveHost(c *cli.Context) error {
 	member.Administrator = "mailraft-host.service"
 	defer member.Close()
 
-	return install.Serve(c.Context, install.ServiceOptions{
+	return service.Serve(c.Context, service.Options{
 		Every:     c.Duration("every"),
 		LostAfter: c.Duration("lost-after"),
 		Member:    member,

@@ -53,6 +53,8 @@ var importTable = []struct {
 	{pkg: "resubmit", only: []string{"resubmit", "internal/await", "internal/mail"}, why: "needs only requests and a way to propose changes"},
 	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},
 	{pkg: "mailhost", not: []string{"github.com/urfave/cli"}, only: []string{"mailhost", "member/boundary", "member/config", "admin/api", "internal"}, why: "gets options instead of flags, and reaches a running member only as a client"},
+	{pkg: "mailhost/install", not: []string{Module + "/mailhost/service"}, why: "reaches the daemon only through systemd"},
+	{pkg: "mailhost/site", only: []string{"mailhost/link", "mailhost/doveadm", "mailhost/dovecot", "mailhost/drift", "mailhost/postfix", "mailhost/spool", "admin/api", "internal"}, why: "is shared by the installer and the daemon"},
 	{pkg: "mailhost/link", only: []string{"internal"}, why: "carries streams without interpreting them"},
 	{pkg: "mailhost/postfix", only: []string{"internal"}, why: "needs only the programs of Postfix"},
 	{pkg: "mailhost/doveadm", not: []string{"net/http"}, only: []string{"mailhost/link", "internal"}, why: "runs commands without interpreting them"},

@@ -9,15 +9,13 @@ import (
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/drift"
+	"mailraft/mailhost/site"
 
 	"github.com/dustin/go-humanize/english"
 )
 
 // "mailraft status" names only the first differences between the two servers, because the members must not learn their values.
 // This file has the command that shows them all to root, and accepts those that are wanted.
-
-// acceptedFile has the differences that were accepted on this server.
-const acceptedFile = "/etc/mailraft/accepted.json"
 
 const notCompared = `
 Not compared: passwords, aliases and all other contents of SQL, LDAP and map files, the files with their queries,
@@ -28,12 +26,12 @@ DKIM keys, and filters. Keep these equal yourself.
 func Compare(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).compare) }
 
 func (h *host) compare() error {
-	if h.findDatabase(); len(h.Servers) != 2 || !h.hasOwnCopy {
+	if h.findDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
 		return errors.New("no database has one copy on this host and one on that of another member")
 	}
 
-	server := drift.NewServer(h.setup.Server(), system.Path(acceptedFile))
-	differences, err := server.ListDifferences(h.ctx, h.describePeer())
+	server := drift.NewServer(h.setup.Server(), system.Path(site.AcceptedFile))
+	differences, err := server.ListDifferences(h.ctx, h.DescribePeer())
 	if err != nil {
 		return fmt.Errorf("cannot compare the servers: %w", err)
 	}
@@ -42,7 +40,7 @@ func (h *host) compare() error {
 	}
 
 	// The service compares at once, so that "mailraft status" follows. If it is stopped, that is a finding of its own.
-	_ = h.runProgram("systemctl", "reload", hostService)
+	_ = h.runProgram("systemctl", "reload", site.Service)
 
 	h.printDifferences(differences)
 	h.printf(notCompared)
@@ -53,12 +51,6 @@ func (h *host) compare() error {
 			english.Plural(len(open), "unaccepted difference", ""))
 	}
 	return nil
-}
-
-// describePeer returns the other server, after findDatabase has found both.
-func (h *host) describePeer() drift.Peer {
-	own, other := h.Servers[0], h.Servers[1]
-	return drift.Peer{Addr: other.Addr, IsFirst: other.Copy < own.Copy}
 }
 
 // acceptDifferences accepts the differences that the options name, and marks them in the list.
@@ -91,7 +83,7 @@ func (h *host) printDifferences(differences []drift.Difference) {
 
 	const tabWidth, padding = 8, 2
 	table := tabwriter.NewWriter(h.Screen, 0, tabWidth, padding, ' ', 0)
-	fmt.Fprintf(table, "NAME\tHERE\tON %s\tACCEPTED\n", h.Servers[1].Addr)
+	fmt.Fprintf(table, "NAME\tHERE\tON %s\tACCEPTED\n", h.Servers.Peer().Addr)
 	for _, d := range differences {
 		accepted := "no"
 		if d.IsAccepted {

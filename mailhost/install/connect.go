@@ -16,6 +16,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -74,10 +75,10 @@ func (h *host) endPairing() error {
 // consent, because the witness can change the boundary, and must not be able to lead users to a host of its choice.
 // After a success, h.Servers has exactly two entries: this host, and then the other server.
 func (h *host) findPair() error {
-	h.findDatabase() // sets h.Database, h.Servers and h.hasOwnCopy from the boundary
+	h.findDatabase() // sets h.Database, h.Servers and h.HasOwnCopy from the boundary
 
 	// isNamed means that the boundary names both servers: a database has a copy here, and one on another member's host.
-	isNamed, isSaved := h.hasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
+	isNamed, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
 	case !isNamed && !isSaved:
 		return errors.New("no database has one copy on this host and one on that of another member; " +
@@ -99,7 +100,7 @@ func (h *host) findPair() error {
 	return nil
 }
 
-func joinAddresses(servers []mailboxServer) string {
+func joinAddresses(servers site.Servers) string {
 	var addrs []string
 	for _, s := range servers {
 		addrs = append(addrs, s.Addr)
@@ -107,9 +108,9 @@ func joinAddresses(servers []mailboxServer) string {
 	return strings.Join(addrs, ",")
 }
 
-// findSavedPair sets the database and its servers from hostFile. The boundary may lack the database, or the other member.
+// findSavedPair sets the database and its servers from site.HostFile. The boundary may lack the database, or the other member.
 func (h *host) findSavedPair() {
-	h.Database, h.Servers, h.hasOwnCopy = api.Database{Name: h.saved.Database}, h.saved.Servers, true
+	h.Database, h.Servers, h.HasOwnCopy = api.Database{Name: h.saved.Database}, h.saved.Servers, true
 	if i := slices.IndexFunc(h.status.Databases, func(d api.Database) bool { return d.Name == h.saved.Database }); i >= 0 {
 		h.Database = h.status.Databases[i]
 	}
@@ -128,7 +129,7 @@ func (h *host) checkOtherHosts() error {
 	}
 
 	// "host init" sets AddsDatabase, and saves both servers with it.
-	other := net.JoinHostPort(h.saved.Servers[1].Addr, strconv.Itoa(todo.DoveadmPort))
+	other := net.JoinHostPort(h.saved.Servers.Peer().Addr, strconv.Itoa(todo.DoveadmPort))
 	if err := doveadm.CheckSecret(h.ctx, other, todo.Secret); err != nil {
 		return fmt.Errorf(`cannot log in to the second server: %w; let "mailraft host join" succeed there, `+
 			"and let its firewall admit this server", err)
@@ -137,13 +138,13 @@ func (h *host) checkOtherHosts() error {
 }
 
 // printSummary says what connect has changed, and what comes next. done is the pairing that it has finished, or nil.
-func (h *host) printSummary(done *pairing) {
+func (h *host) printSummary(done *site.Pairing) {
 	var ports []string
 	for _, p := range h.Ports {
 		ports = append(ports, strconv.Itoa(p.Port))
 	}
 
-	own, other := h.Servers[0], h.Servers[1]
+	own, other := h.Servers.Self(), h.Servers.Peer()
 	h.printf("This server is connected, as copy %s of %s. The other server is %s.\n\n", own.Copy, h.Database.Name, other.Addr)
 	if len(h.saved.Postfix) > 0 {
 		h.println("  Postfix   passes the mail for mailboxes to mailraft")
@@ -151,7 +152,7 @@ func (h *host) printSummary(done *pairing) {
 	h.printf("  HAProxy   has the ports %s, and leads users to the active Dovecot\n", strings.Join(ports, ", "))
 	h.printf("  Dovecot   has our settings in %s, and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
 	h.println("  nftables  closes the inner ports")
-	h.printf("  systemd   runs %s, which watches all these\n\n", hostService)
+	h.printf("  systemd   runs %s, which watches all these\n\n", site.Service)
 
 	switch {
 	case done == nil:
@@ -166,18 +167,18 @@ func (h *host) printSummary(done *pairing) {
 // pauseService runs steps while the service of this host is stopped, because it would report their restarts as faults. After
 // a failure, it starts the service only if an earlier run has enabled it.
 func (h *host) pauseService(steps ...func() error) error {
-	wasEnabled := h.runProgram("systemctl", "is-enabled", hostService) == nil
+	wasEnabled := h.runProgram("systemctl", "is-enabled", site.Service) == nil
 	if wasEnabled {
-		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", hostService) })
+		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", site.Service) })
 	}
 	err := runSteps(steps...)
 
 	h.ctx = context.WithoutCancel(h.ctx) // an interrupted command must not leave the server unwatched
 	switch {
 	case err == nil:
-		return errors.Join(h.enableFence(), h.runSystemctl("enable", hostService), h.runSystemctl("restart", hostService))
+		return errors.Join(h.enableFence(), h.runSystemctl("enable", site.Service), h.runSystemctl("restart", site.Service))
 	case wasEnabled:
-		return errors.Join(err, h.runSystemctl("start", hostService))
+		return errors.Join(err, h.runSystemctl("start", site.Service))
 	}
 	return err
 }
@@ -200,7 +201,7 @@ func (h *host) checkIMAPAddresses() error {
 
 // listOwnAddresses returns the addresses from which Postfix and HAProxy connect.
 func (h *host) listOwnAddresses() []string {
-	return []string{"127.0.0.1", "::1", h.Servers[0].Addr, h.Servers[1].Addr}
+	return []string{"127.0.0.1", "::1", h.Servers.Self().Addr, h.Servers.Peer().Addr}
 }
 
 // connectMember lets the member trust both Postfixes, and answer both HAProxies.
@@ -231,14 +232,14 @@ func (h *host) connectMember() error {
 
 // connectUsers gives the ports for mail programs to HAProxy. If that fails, both programs get their old settings back.
 func (h *host) connectUsers() error {
-	oldProxy, _ := system.ReadFile(haproxyFile) // there is none at the first run
+	oldProxy, _ := system.ReadFile(site.HAProxyFile) // there is none at the first run
 	h.setup.Proxies, h.setup.Moved = h.listOwnAddresses(), h.Ports
 	plan, err := h.setup.Plan(h.ctx)
 	if err != nil {
 		return ConfigError{err}
 	}
 
-	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil {
+	if err := h.writeTemplate(site.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
 	printFileChanges(h.Out, h.setup, plan)
@@ -256,12 +257,12 @@ func (h *host) connectUsers() error {
 		// Users have no server now, so return to the ports that have worked.
 		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
-			err = errors.Join(err, os.WriteFile(system.Path(haproxyFile), oldProxy, 0o600))
+			err = errors.Join(err, os.WriteFile(system.Path(site.HAProxyFile), oldProxy, 0o600))
 			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
 		}
 
 		// This was the first run, so Dovecot gets the ports back.
-		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(haproxyFile)))
+		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(site.HAProxyFile)))
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -18,7 +19,7 @@ import (
 // and has all mail that either has accepted.
 func (h *host) disconnect() error {
 	h.findDatabase()
-	isActive := h.hasOwnCopy && h.Database.Active == h.Servers[0].Copy
+	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
 	// The passive server must hand over all its mail. The active one only waits until the members have delivered theirs.
 	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
@@ -32,13 +33,13 @@ func (h *host) disconnect() error {
 			h.member.Values.Name)
 	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
 		return fmt.Errorf("this server is active, so first run this command on %s; if that server will never return, run: "+
-			"mailraft database copy remove %s %s", h.Servers[1].Addr, h.Database.Name, h.Servers[1].Copy)
+			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
 	case isActive:
 		steps = []func() error{h.disconnectPostfix, h.awaitDelivery}
 	}
 
 	// The service would report the next steps as faults, and would load the firewall again.
-	if err := h.runSystemctl("disable", "--now", hostService); err != nil {
+	if err := h.runSystemctl("disable", "--now", site.Service); err != nil {
 		return err
 	}
 	steps = slices.Insert(steps, 0, h.retireMirror)
@@ -71,17 +72,17 @@ This host no longer uses mailraft. These data are left:
   in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
-	return errors.Join(system.RemoveAll(hostFile), system.RemoveAll(acceptedFile), system.RemoveAll(firewallFile),
-		system.RemoveAll(haproxyFile), system.RemoveAll(hostStateDir))
+	return errors.Join(system.RemoveAll(site.HostFile), system.RemoveAll(site.AcceptedFile), system.RemoveAll(site.FirewallFile),
+		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir))
 }
 
 // resumeService lets the service watch a server that stays connected because the command has failed.
 func (h *host) resumeService() error {
-	if !h.isConnected() {
+	if !site.IsConnected() {
 		return nil
 	}
 	h.ctx = context.WithoutCancel(h.ctx)
-	return h.runSystemctl("enable", "--now", hostService)
+	return h.runSystemctl("enable", "--now", site.Service)
 }
 
 // retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.
@@ -111,11 +112,11 @@ func (h *host) retirePostfix() error {
 // removeCopy waits for a complete round, which also merges the mail that only the passive server had. Then it removes the copy
 // of this server from the database, so that no failover can activate it.
 func (h *host) removeCopy() error {
-	if !h.hasOwnCopy { // the command is repeated
+	if !h.HasOwnCopy { // the command is repeated
 		return nil
 	}
 
-	began, own := time.Now(), h.Servers[0].Copy
+	began, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
 		h.findDatabase()
 		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {

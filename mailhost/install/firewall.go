@@ -19,6 +19,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/link"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -38,18 +39,10 @@ const (
 
 // firewall has the values for files/firewall.nft.
 type firewall struct {
-	addresses
+	site.Addresses
 	Monitors  []string // addresses and networks that may use the HTTP port
 	MemberUID int
 	Inner     []innerPort
-}
-
-// addresses are those of the hosts of the boundary.
-type addresses struct {
-	Hosts []string `json:"hosts,omitempty"` // of the servers and of the witness
-	// MailHosts may use the inner ports. The witness is not among them, because it neither delivers mail nor checks a copy.
-	MailHosts    []string `json:"mail_hosts,omitempty"`
-	OwnAddresses []string `json:"own_addresses,omitempty"` // those that this host has; empty behind NAT
 }
 
 // innerPort names system users by their numbers, because a directory of users may not answer early in a boot.
@@ -115,7 +108,7 @@ func (h *host) protect() error {
 		return err
 	}
 
-	h.saved.addresses = h.Firewall.addresses
+	h.saved.Addresses = h.Firewall.Addresses
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
@@ -197,15 +190,15 @@ func (h *host) findInnerPorts() error {
 
 // tryRules writes and loads the rules. If they cut a path of the mail that has worked, it restores the old ones.
 func (h *host) tryRules() error {
-	old, _ := system.ReadFile(firewallFile) // there is none at the first run
-	if err := h.writeTemplate(firewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
+	old, _ := system.ReadFile(site.FirewallFile) // there is none at the first run
+	if err := h.writeTemplate(site.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
 
 	// The rules drop a SYN-ACK that does not come from the port's owner. A SYN cookie belongs to no user, so tcp_syncookies=2
 	// (always send cookies) cuts every path.
 	working := slices.DeleteFunc(h.listMailPaths(), func(p mailPath) bool { return !p.works(h.ctx) })
-	err := h.runProgram("nft", "-f", firewallFile)
+	err := h.runProgram("nft", "-f", site.FirewallFile)
 	for _, p := range working {
 		if !p.works(h.ctx) {
 			err = errors.Join(err, fmt.Errorf("the firewall would keep the user %d from port %d, so it is unchanged; check that the "+
@@ -217,9 +210,9 @@ func (h *host) tryRules() error {
 	case err == nil:
 		return nil
 	case len(old) == 0:
-		return errors.Join(err, os.Remove(system.Path(firewallFile)), h.runProgram("nft", deleteTable))
+		return errors.Join(err, os.Remove(system.Path(site.FirewallFile)), h.runProgram("nft", deleteTable))
 	}
-	return errors.Join(err, files.WriteFile(system.Path(firewallFile), old), h.runProgram("nft", "-f", firewallFile))
+	return errors.Join(err, files.WriteFile(system.Path(site.FirewallFile), old), h.runProgram("nft", "-f", site.FirewallFile))
 }
 
 // mailPath is a connection that a system user must be able to open.
@@ -249,12 +242,4 @@ func (p mailPath) works(ctx context.Context) bool {
 	cmd.Env, cmd.Dir = []string{}, "/" // the user can attach to the process, so it gets neither root's variables nor the terminal
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
 	return system.Run(cmd) == nil
-}
-
-// nameFamily returns the word of nftables for the family of an address or network.
-func nameFamily(addr string) string {
-	if strings.Contains(addr, ":") {
-		return "ip6"
-	}
-	return "ip"
 }

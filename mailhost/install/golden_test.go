@@ -13,6 +13,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hosttest"
+	"mailraft/mailhost/site"
 )
 
 // These tests run whole commands on a fake host. The packages dovecot and postfix have the golden files for those programs.
@@ -33,8 +34,8 @@ func newTestServer(h *hosttest.Host) *testServer {
 	s.invited = invitation{
 		Token: "token", Member: net.JoinHostPort(hosttest.PeerAddr, "8025"), Boundary: s.member.Status.Boundary.ID,
 		SMTPPort: "2525", Database: "DB1",
-		Servers: []mailboxServer{{Copy: "b", Addr: hosttest.Addr}, {Copy: "a", Addr: hosttest.PeerAddr}},
-		Pairing: pairing{Secret: "the secret of the pair", LMTPPort: 24, DoveadmPort: 12345, KeepDeletedDays: 7},
+		Servers: site.Servers{{Copy: "b", Addr: hosttest.Addr}, {Copy: "a", Addr: hosttest.PeerAddr}},
+		Pairing: site.Pairing{Secret: "the secret of the pair", LMTPPort: 24, DoveadmPort: 12345, KeepDeletedDays: 7},
 	}
 	readToken := func() (string, error) { return s.invited.String(), nil }
 	s.options = Options{Screen: &s.screen, Out: io.Discard, Member: s.member.Client, ReadToken: readToken}
@@ -105,7 +106,7 @@ func TestGoldenLaterCommands(t *testing.T) {
 	s.Postconf("-e", "virtual_transport=lmtp:unix:private/dovecot-lmtp")
 	record("connect, after a panel has restored its settings", Connect(ctx, s.options))
 
-	for _, name := range []string{firewallFile, haproxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
+	for _, name := range []string{site.FirewallFile, site.HAProxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
 		s.WriteFile(name, "# of an older version\n")
 	}
 	record("renew", Renew(ctx, doveadm.Server{}, &s.screen))

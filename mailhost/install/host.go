@@ -1,7 +1,6 @@
 package install
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"embed"
@@ -9,11 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
-	"net/url"
 	"os"
-	"slices"
 	"strings"
 	"text/template"
 
@@ -23,7 +19,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -31,10 +27,6 @@ import (
 // one server, and disconnect them. They show each change, and can be repeated. This file has their common code.
 
 const (
-	hostFile     = "/etc/mailraft/host.json"
-	firewallFile = "/etc/mailraft/firewall.nft"
-	haproxyFile  = "/etc/mailraft/haproxy.cfg"
-
 	firewallService = "mailraft-firewall"
 	haproxyService  = "mailraft-haproxy"
 
@@ -101,7 +93,7 @@ type host struct {
 	status api.Status
 	member *config.Draft
 	setup  *dovecot.Setup
-	saved  savedHost
+	saved  site.Host
 
 	portsError  error    // why Dovecot's ports for mail programs cannot be moved
 	formerAddrs []string // of a server that this command replaces
@@ -110,48 +102,10 @@ type host struct {
 	Ports              []dovecot.UserPort
 	Firewall           firewall
 
-	// findDatabase sets these.
-	Database   api.Database
-	Servers    []mailboxServer // this host comes first
-	hasOwnCopy bool
+	site.Place // findDatabase sets it
 
 	MovedBy int
 }
-
-// savedHost is the content of hostFile.
-type savedHost struct {
-	addresses
-	Allow   []string         `json:"allow,omitempty"`
-	Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
-	// AddsOriginalTo is set if a way that "host connect" has replaced added X-Original-To.
-	AddsOriginalTo bool `json:"original_to,omitempty"`
-	// FilterUsers are the system users of a filter between Postfix and the member.
-	FilterUsers []int `json:"filter_users,omitempty"`
-	HasFilter   bool  `json:"has_filter,omitempty"` // FilterUsers outlast the filter, so that another user still needs consent
-
-	IsMirrorOff bool `json:"mirror_off,omitempty"` // the mail in Postfix gets no copy on the other server
-
-	// These name the pair. The boundary names it too, but the witness can change that, and it must not lead users elsewhere.
-	Database string          `json:"database,omitempty"`
-	Servers  []mailboxServer `json:"servers,omitempty"` // this host comes first
-
-	Pairing *pairing `json:"pairing,omitempty"` // nil unless an installation or a replacement is under way
-}
-
-// readSavedHost returns what earlier commands have saved, or the zero value if there were none.
-func readSavedHost() (saved savedHost, err error) {
-	text, err := system.ReadFile(hostFile)
-	if errors.Is(err, fs.ErrNotExist) {
-		return saved, nil
-	}
-	if err := cmp.Or(err, json.Unmarshal(text, &saved)); err != nil {
-		return saved, fmt.Errorf("read %s: %w", hostFile, err)
-	}
-	return saved, nil
-}
-
-// mailboxServer is a host with a member, and with a copy of the database.
-type mailboxServer struct{ Copy, Addr string }
 
 // runOnHost reads the settings of this server and the status of its boundary, and calls run.
 func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
@@ -181,7 +135,7 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 	}
 
 	h = &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedBy}
-	if h.saved, err = readSavedHost(); err != nil {
+	if h.saved, err = site.ReadHost(); err != nil {
 		return nil, err
 	}
 	return h, h.readMember()
@@ -222,49 +176,21 @@ func (h *host) endDryRun() error {
 // isBehindPostfix reports whether another program receives the mail from the Internet.
 func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
-// findDatabase finds the first database with a copy on this host, or else the last one, and its copies on the hosts of members.
-func (h *host) findDatabase() { h.findDatabaseOf(h.member.Values.Name) }
-
-// findDatabaseOf is findDatabase for a caller that has not read the configuration of the member.
-func (h *host) findDatabaseOf(member string) {
-	for _, db := range h.status.Databases {
-		h.Database, h.Servers, h.hasOwnCopy = db, nil, false
-		for _, c := range db.Copies {
-			u, err := url.Parse(c.Addr)
-			if err != nil {
-				continue // the path of a Maildir
-			}
-
-			addrs, _ := net.DefaultResolver.LookupHost(h.ctx, u.Hostname()) // without an address, the copy is on no member's host
-			for _, m := range h.status.Members {
-				switch addr, _, _ := net.SplitHostPort(m.Address); {
-				case !slices.Contains(addrs, addr):
-				case m.Name == member:
-					h.Servers, h.hasOwnCopy = slices.Insert(h.Servers, 0, mailboxServer{Copy: c.Name, Addr: addr}), true
-				default:
-					h.Servers = append(h.Servers, mailboxServer{Copy: c.Name, Addr: addr})
-				}
-			}
-		}
-		if h.hasOwnCopy {
-			return
-		}
-	}
-}
+func (h *host) findDatabase() { h.Place = site.FindPlace(h.ctx, h.status, h.member.Values.Name) }
 
 // render returns the text that a file in /etc/mailraft should have.
 func (h *host) render(path string) string {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
 	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
-	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": nameFamily}
+	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": site.NameFamily}
 	all := template.Must(template.New("").Funcs(functions).ParseFS(hostTemplates, "files/*"))
 	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
 		panic(err) // the embedded template is wrong
 	}
 
 	// A running HAProxy tells its description, and so which text it has read.
-	if path == haproxyFile {
+	if path == site.HAProxyFile {
 		fmt.Fprintf(&text, "\nglobal\n    description %x\n", sha256.Sum256([]byte(text.String())))
 	}
 	return text.String()
@@ -296,7 +222,7 @@ func (h *host) save() error {
 		return nil
 	}
 	text, _ := json.Marshal(h.saved) // strings cannot fail
-	return files.WriteFile(system.Path(hostFile), text)
+	return files.WriteFile(system.Path(site.HostFile), text)
 }
 
 // runSystemctl shows a command of systemd, and runs it.

@@ -19,6 +19,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/site"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 )
@@ -30,7 +31,7 @@ import (
 //  2. Join adds the witness, and then the second server, which it also connects.
 //  3. Connect pairs and connects the first server. Only this step interrupts the site's users.
 //
-// Each step can be repeated after a failure, because hostFile keeps the work that is still to do.
+// Each step can be repeated after a failure, because site.HostFile keeps the work that is still to do.
 
 // The names and ports of such a site.
 const (
@@ -44,19 +45,6 @@ const (
 // SyncIdentityDir is the usual directory for the certificate of SyncService.
 const SyncIdentityDir = "/var/lib/mailraft-dovecot"
 
-// pairing is the work that Dovecot still needs before this server can be connected.
-type pairing struct {
-	Secret       string   `json:"secret,omitempty"`
-	RunsService  bool     `json:"runs_service,omitempty"`  // this server runs SyncService
-	AddsDatabase bool     `json:"adds_database,omitempty"` // this is the first server of a new boundary
-	Consents     []string `json:"consents,omitempty"`      // also those that were given on the other server
-
-	// These choices must be equal on both servers.
-	LMTPPort        int `json:"lmtp_port,omitempty"`
-	DoveadmPort     int `json:"doveadm_port,omitempty"`
-	KeepDeletedDays int `json:"keep_deleted_days,omitempty"`
-}
-
 // Init creates a boundary on the server that has the mail, and prints the tokens for the two other hosts. second is the
 // address of the second server.
 func Init(ctx context.Context, o Options, second string) error {
@@ -64,7 +52,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err != nil {
 		return err
 	}
-	if h.isConnected() {
+	if site.IsConnected() {
 		return errors.New(`this server is installed already; "mailraft host connect" repairs its settings, ` +
 			`and "mailraft host replace" replaces the other server`)
 	}
@@ -87,7 +75,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	}
 	todo.RunsService, todo.AddsDatabase = true, true
 	h.saved.Pairing, h.saved.Database = todo, usualDatabase
-	h.saved.Servers = []mailboxServer{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
+	h.saved.Servers = site.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
 	h.chooseSMTPPort()
 
 	parameters, unread := h.chooseParameters()
@@ -122,8 +110,8 @@ func (h *host) chooseParameters() ([]string, error) {
 }
 
 // newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
-func (h *host) newPairing() *pairing {
-	todo := &pairing{
+func (h *host) newPairing() *site.Pairing {
+	todo := &site.Pairing{
 		Secret:          rand.Text(),
 		Consents:        slices.Clone(h.Consents),
 		RunsService:     h.setup.RunsService,
@@ -175,7 +163,7 @@ func (h *host) inviteHosts() error {
 %s
 
 3. On this server, run "mailraft host connect".
-`, h.invite(forWitness.Token, forWitness.Address), h.saved.Servers[1].Addr, second)
+`, h.invite(forWitness.Token, forWitness.Address), h.saved.Servers.Peer().Addr, second)
 	return nil
 }
 
@@ -213,7 +201,7 @@ func Join(ctx context.Context, o Options) error {
 }
 
 func (h *host) joinAsWitness(invited invitation, own string, obstacles error) error {
-	if own == invited.Servers[0].Addr {
+	if own == invited.Servers.Self().Addr {
 		return fmt.Errorf(`this token is for the witness, but "mailraft host init" has named %s as the second server; `+
 			"paste the other token, or repeat that command with the right address", own)
 	}
@@ -232,7 +220,7 @@ func (h *host) joinAsWitness(invited invitation, own string, obstacles error) er
 }
 
 func (h *host) joinAsServer(invited invitation, own string, obstacles error) error {
-	if wanted := invited.Servers[0].Addr; own != wanted {
+	if wanted := invited.Servers.Self().Addr; own != wanted {
 		return fmt.Errorf("the token is for the server %s, but this host has the address %s; "+
 			"if this is the right host, give its address to the command that has printed the token", wanted, own)
 	}
@@ -299,7 +287,7 @@ func (h *host) describeSetup() SetupOptions {
 		return o
 	}
 
-	own, other := h.saved.Servers[0], h.saved.Servers[1]
+	own, other := h.saved.Servers.Self(), h.saved.Servers.Peer()
 	o.Secret, o.Consents = todo.Secret, slices.Concat(todo.Consents, h.Consents)
 	o.Edit = func(d *dovecot.Options) {
 		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = todo.LMTPPort, todo.DoveadmPort, todo.KeepDeletedDays
@@ -356,7 +344,7 @@ func (h *host) removeSyncClient(member string) error {
 
 // addDatabase tells a new boundary that all mail belongs to the pair.
 func (h *host) addDatabase() error {
-	name, own, other := h.saved.Database, h.saved.Servers[0], h.saved.Servers[1]
+	name, own, other := h.saved.Database, h.saved.Servers.Self(), h.saved.Servers.Peer()
 	exists := slices.ContainsFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name })
 	if !exists {
 		err := h.runMailraft("", "database", "add", name, "--replication-slack", "10m",
@@ -371,13 +359,13 @@ func (h *host) addDatabase() error {
 	return h.runMailraft("", "directory", "domain", "add", "*", "--database", name, "--any-mailbox")
 }
 
-func (h *host) formatLMTP(s mailboxServer) string {
+func (h *host) formatLMTP(s site.Server) string {
 	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
 }
 
 // reportEmpty keeps the boundary from activating a server by itself, until the synchronization has seeded that server.
-func (h *host) reportEmpty(s mailboxServer) error {
-	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers[0].Copy, RunState: api.RunState{Damage: api.Emptied}}
+func (h *host) reportEmpty(s site.Server) error {
+	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers.Self().Copy, RunState: api.RunState{Damage: api.Emptied}}
 	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
 }
 
@@ -436,12 +424,6 @@ func findOwnAddress(other string) (string, error) {
 		return "", UsageError{fmt.Errorf("%s is the address of this host; this command belongs on the other one", other)}
 	}
 	return own, nil
-}
-
-// isConnected reports whether "host connect" has succeeded on this host.
-func (h *host) isConnected() bool {
-	_, err := system.Stat(haproxyFile)
-	return err == nil
 }
 
 // runsMember reports whether the member of this host runs, or is starting.

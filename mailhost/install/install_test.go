@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -41,11 +42,11 @@ func TestOnlyPublicAddressesNeedConsent(t *testing.T) {
 }
 
 func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
-	first, second := mailboxServer{Copy: "a", Addr: "10.0.0.1"}, mailboxServer{Copy: "b", Addr: "10.0.0.2"}
-	h := &host{SMTPPort: "2525", saved: savedHost{
+	first, second := site.Server{Copy: "a", Addr: "10.0.0.1"}, site.Server{Copy: "b", Addr: "10.0.0.2"}
+	h := &host{SMTPPort: "2525", saved: site.Host{
 		Database: "DB1",
-		Servers:  []mailboxServer{first, second},
-		Pairing:  &pairing{Secret: "secret", RunsService: true, AddsDatabase: true},
+		Servers:  site.Servers{first, second},
+		Pairing:  &site.Pairing{Secret: "secret", RunsService: true, AddsDatabase: true},
 	}}
 	if forWitness := h.invite("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
 		t.Error("the witness gets the secret")
@@ -54,7 +55,7 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 	got, err := parseInvitation(h.inviteServer("token", "10.0.0.1:8025").String())
 	want := invitation{
 		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1",
-		Servers: []mailboxServer{second, first}, Pairing: pairing{Secret: "secret"},
+		Servers: site.Servers{second, first}, Pairing: site.Pairing{Secret: "secret"},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("the invitation is %#v, %v; want %#v", got, err, want)
@@ -108,7 +109,7 @@ func newStartingHost(t *testing.T, first, later api.Status) *host {
 }
 
 func TestPartOfATokenIsRefused(t *testing.T) {
-	token := invitation{Servers: make([]mailboxServer, 2)}.String()
+	token := invitation{Servers: make(site.Servers, 2)}.String()
 	for end := range len(token) {
 		if _, err := parseInvitation(token[:end]); err == nil {
 			t.Errorf("%q is accepted", token[:end])

@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/site"
 )
 
 // A further host needs a token of the boundary, and a second server also the secret of the pair and the address of the first.
@@ -32,23 +33,23 @@ type invitation struct {
 	Messages      int      `json:"messages,omitempty"` // in the inboxes of the first server
 	IsReplacement bool     `json:"is_replacement,omitempty"`
 
-	Pairing  pairing          `json:"pairing,omitzero"`
+	Pairing  site.Pairing     `json:"pairing,omitzero"`
 	SMTPPort string           `json:"smtp_port,omitempty"`
 	Database string           `json:"database,omitempty"`
-	Servers  []mailboxServer  `json:"servers,omitempty"` // the new one comes first
-	Postfix  postfix.Settings `json:"postfix,omitempty"` // as in savedHost, for the way back
+	Servers  site.Servers     `json:"servers,omitempty"` // the new one comes first
+	Postfix  postfix.Settings `json:"postfix,omitempty"` // as in site.Host, for the way back
 
-	AddsOriginalTo bool `json:"original_to,omitempty"` // as in savedHost
+	AddsOriginalTo bool `json:"original_to,omitempty"` // as in site.Host
 }
 
 // invite returns the part of an invitation that each host gets.
 func (h *host) invite(token, member string) invitation {
 	i := invitation{Token: token, Member: member, Boundary: h.status.Boundary.ID}
-	i.Servers = []mailboxServer{h.saved.Servers[1], h.saved.Servers[0]}
+	i.Servers = site.Servers{h.saved.Servers.Peer(), h.saved.Servers.Self()}
 	i.Pairing.Consents = h.saved.Pairing.Consents
 
 	for _, m := range h.status.Members {
-		if m.State != api.MemberRetired && hostOf(m.Address) != i.Servers[0].Addr {
+		if m.State != api.MemberRetired && hostOf(m.Address) != i.Servers.Self().Addr {
 			i.Names = append(i.Names, m.Name)
 		}
 	}

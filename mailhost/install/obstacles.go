@@ -125,7 +125,7 @@ func (h *host) checkMember(invited invitation, own string) error {
 func (h *host) checkCurrent(invited invitation) error {
 	// Both servers have the link. A first server opens it only in "host connect", so a closed port proves nothing.
 	end := link.Config{Port: link.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
-	c, err := end.Dial(h.ctx, invited.Servers[1].Addr)
+	c, err := end.Dial(h.ctx, invited.Servers.Peer().Addr)
 	if err == nil {
 		c.Close()
 	}
@@ -150,7 +150,7 @@ func (h *host) checkOrder(invited invitation) error {
 	if own := h.countMessages(); own > invited.Messages {
 		return fmt.Errorf(`users would be moved to %s, which has %d messages in its inboxes, but this server has %d; "mailraft host init" `+
 			"belongs on the server that has the mail, so %s; if users do not need the mail here, add --consent %s",
-			invited.Servers[1].Addr, invited.Messages, own, beginAgain,
+			invited.Servers.Peer().Addr, invited.Messages, own, beginAgain,
 			strings.Join(append(slices.Clone(h.Consents), consentMoreMail), ","))
 	}
 	return nil

@@ -19,6 +19,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/site"
 	"mailraft/mailhost/watchdog"
 	"mailraft/member/config"
 )
@@ -39,7 +40,7 @@ func Renew(ctx context.Context, server doveadm.Server, screen io.Writer) error {
 	failure := renewDovecot(ctx, screen, setup)
 
 	// A host that only "dovecot setup" has prepared has no further files.
-	if _, err := system.Stat(firewallFile); err != nil || server.Config != "" {
+	if _, err := system.Stat(site.FirewallFile); err != nil || server.Config != "" {
 		return failure
 	}
 	h, err := loadHost(ctx, setup)
@@ -58,12 +59,12 @@ func loadHost(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 		return nil, err
 	}
 	if len(h.saved.MailHosts) == 0 { // the new rules would cut the other server off
-		return nil, fmt.Errorf(`%s lacks the addresses of the servers; run "mailraft host connect"`, hostFile)
+		return nil, fmt.Errorf(`%s lacks the addresses of the servers; run "mailraft host connect"`, site.HostFile)
 	}
 
 	h.setup, h.Ports = setup, setup.Moved
 	h.Database, h.Servers = api.Database{Name: h.saved.Database}, h.saved.Servers
-	h.Firewall = firewall{addresses: h.saved.addresses, Monitors: h.saved.Allow}
+	h.Firewall = firewall{Addresses: h.saved.Addresses, Monitors: h.saved.Allow}
 	return h, h.findInnerPorts()
 }
 
@@ -89,7 +90,7 @@ func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) e
 }
 
 func (h *host) renewFirewall() error {
-	if !h.isOutdated(firewallFile) {
+	if !h.isOutdated(site.FirewallFile) {
 		return nil
 	}
 	if err := h.tryRules(); err != nil {
@@ -103,12 +104,12 @@ func (h *host) renewFirewall() error {
 // renewProxy writes the file of HAProxy, and reloads it. A reload also starts the new program, and keeps the ports open.
 func (h *host) renewProxy() error {
 	isOld := func() bool { return h.runsOldProxyFile() || program.IsUnitStale(h.ctx, haproxyService) }
-	if !h.isOutdated(haproxyFile) && !isOld() {
+	if !h.isOutdated(site.HAProxyFile) && !isOld() {
 		return nil
 	}
 
-	old, _ := system.ReadFile(haproxyFile) // HAProxy could not start without it
-	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
+	old, _ := system.ReadFile(site.HAProxyFile) // HAProxy could not start without it
+	if err := h.writeTemplate(site.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
 		return err
 	}
 
@@ -124,7 +125,7 @@ func (h *host) renewProxy() error {
 	for began := time.Now(); isOld(); time.Sleep(time.Second) {
 		if time.Since(began) > proxyReloadTimeout {
 			err := fmt.Errorf("HAProxy keeps its old settings, because its reload has failed; see: journalctl -u %s", haproxyService)
-			return errors.Join(err, files.WriteFile(system.Path(haproxyFile), old))
+			return errors.Join(err, files.WriteFile(system.Path(site.HAProxyFile), old))
 		}
 	}
 	h.println("HAProxy was reloaded.")
@@ -132,7 +133,7 @@ func (h *host) renewProxy() error {
 }
 
 // isKnownActive asks the members whether a server is the active one, in the way of HAProxy's checks.
-func (h *host) isKnownActive(s mailboxServer) bool {
+func (h *host) isKnownActive(s site.Server) bool {
 	client := http.Client{Timeout: pathTimeout}
 	response, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/active/%s/%s", proxyCheckPort, h.Database.Name, s.Copy))
 	if err != nil {
@@ -144,7 +145,7 @@ func (h *host) isKnownActive(s mailboxServer) bool {
 
 // restartOldPrograms restarts the programs whose files were replaced. It does not wait for them.
 func (h *host) restartOldPrograms() (err error) {
-	for _, unit := range listOldPrograms(h.ctx) {
+	for _, unit := range ListOldPrograms(h.ctx) {
 		switch unit {
 		case haproxyService:
 			// renewProxy has found that a new process would not work.
@@ -158,14 +159,14 @@ func (h *host) restartOldPrograms() (err error) {
 	return err
 }
 
-// listOldPrograms returns the units that still run a program which an update has replaced.
-func listOldPrograms(ctx context.Context) []string {
-	units := []string{"dovecot", haproxyService, config.ServiceName, SyncService, hostService}
+// ListOldPrograms returns the units that still run a program which an update has replaced.
+func ListOldPrograms(ctx context.Context) []string {
+	units := []string{"dovecot", haproxyService, config.ServiceName, SyncService, site.Service}
 	return slices.DeleteFunc(units, func(unit string) bool { return !program.IsUnitStale(ctx, unit) })
 }
 
-// listOldFiles returns the names of the files that Renew would write or load.
-func listOldFiles(ctx context.Context) (names []string, err error) {
+// ListOldFiles returns the names of the files that Renew would write or load.
+func ListOldFiles(ctx context.Context) (names []string, err error) {
 	setup, err := dovecot.NewSetup(ctx, doveadm.Server{})
 	if err != nil {
 		return nil, errors.New("cannot read the settings of Dovecot") // the error of doveconf may quote a password
@@ -182,11 +183,11 @@ func listOldFiles(ctx context.Context) (names []string, err error) {
 	for _, f := range plan.Files {
 		names = append(names, filepath.Base(f.Path))
 	}
-	if h.isOutdated(firewallFile) {
-		names = append(names, filepath.Base(firewallFile))
+	if h.isOutdated(site.FirewallFile) {
+		names = append(names, filepath.Base(site.FirewallFile))
 	}
-	if h.isOutdated(haproxyFile) || h.runsOldProxyFile() {
-		names = append(names, filepath.Base(haproxyFile))
+	if h.isOutdated(site.HAProxyFile) || h.runsOldProxyFile() {
+		names = append(names, filepath.Base(site.HAProxyFile))
 	}
 	return names, nil
 }
@@ -201,10 +202,10 @@ var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
 
 // runsOldProxyFile reports whether HAProxy runs, but has read another text than this version would write.
 func (h *host) runsOldProxyFile() bool {
-	info, err := watchdog.AskProxy(h.ctx, system.Path(proxySocket), "show info")
+	info, err := watchdog.AskProxy(h.ctx, system.Path(site.ProxySocket), "show info")
 	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket of a stopped HAProxy
 		return false
 	}
 	match := proxyDescription.FindStringSubmatch(info)
-	return match == nil || !strings.Contains(h.render(haproxyFile), match[1])
+	return match == nil || !strings.Contains(h.render(site.HAProxyFile), match[1])
 }

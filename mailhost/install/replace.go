@@ -14,6 +14,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/pair"
+	"mailraft/mailhost/site"
 )
 
 // When a server is lost for good, the survivor does all that concerns the old one, and prepares itself for the new one. The
@@ -25,7 +26,7 @@ func Replace(ctx context.Context, o Options, addr string) error {
 }
 
 func (h *host) replace(addr string) error {
-	if !h.isConnected() {
+	if !site.IsConnected() {
 		return errors.New(`this server is not connected; run this command on the survivor, and "mailraft host join" on the new server`)
 	}
 	own, err := findOwnAddress(addr)
@@ -107,7 +108,7 @@ func (h *host) findOtherServer() (api.MemberInfo, error) {
 
 // checkLost returns an obstacle if users or mail still need the other server.
 func (h *host) checkLost(lost api.MemberInfo, addr string) error {
-	own, other := h.Servers[0], h.Database.FindCopy(h.Servers[1].Copy)
+	own, other := h.Servers.Self(), h.Database.FindCopy(h.Servers.Peer().Copy)
 
 	// The administrator repeats the command if the new server has joined, but has failed later.
 	isUnseeded := other.Replication != nil && other.Replication.Unseeded
@@ -141,12 +142,12 @@ func checkUnreplicated(u *api.Unreplicated, consents []string) error {
 func (h *host) checkNewAddress(own, addr string) error {
 	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
 	switch {
-	case own != h.Servers[0].Addr:
+	case own != h.Servers.Self().Addr:
 		return fmt.Errorf("this server reaches %s from %s, but the other hosts know it as %s; "+
-			"give the address that the new server has in their network", addr, own, h.Servers[0].Addr)
+			"give the address that the new server has in their network", addr, own, h.Servers.Self().Addr)
 	case slices.ContainsFunc(h.status.Members, isWitness):
 		return fmt.Errorf("%s is the witness; give the address of the new server", addr)
-	case addr == h.Servers[1].Addr:
+	case addr == h.Servers.Peer().Addr:
 		return nil
 	}
 	return checkNetwork(h.Consents, addr)
@@ -187,11 +188,11 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 		return err
 	}
 
-	h.formerAddrs = []string{h.Servers[1].Addr, hostOf(lost.Address)}
+	h.formerAddrs = []string{h.Servers.Peer().Addr, hostOf(lost.Address)}
 	h.Servers[1].Addr = addr
 	h.saved.Servers = h.Servers
 
-	other := h.Servers[1]
+	other := h.Servers.Peer()
 	old := h.Database.FindCopy(other.Copy)
 	args := []string{"database", "copy", "set", h.Database.Name, other.Copy, "--address", h.formatLMTP(other)}
 	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {

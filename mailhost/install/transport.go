@@ -98,7 +98,7 @@ func (h *host) findTransports() error {
 
 // reachLMTP returns an error unless Dovecot has opened the port for the members.
 func (h *host) reachLMTP() error {
-	addr := net.JoinHostPort(h.Servers[0].Addr, strconv.Itoa(h.setup.LMTPPort))
+	addr := net.JoinHostPort(h.Servers.Self().Addr, strconv.Itoa(h.setup.LMTPPort))
 	c, err := system.DialWith(new(net.Dialer), context.Background(), "tcp", addr)
 	if err != nil {
 		return fmt.Errorf("connect to Dovecot: %w; start it, and let its LMTP listen on that address", err)
@@ -118,7 +118,7 @@ func (h *host) connectPostfix() error {
 	ways.AddsOriginalTo = h.saved.AddsOriginalTo // a repeated command no longer finds the old ways
 
 	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
-	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers[1].Addr, h.SMTPPort)}
+	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
 	plan := ways.Plan(h.saved.Postfix, postfix.Transport(members))
 	fmt.Fprintf(h.Out, "\nPostfix gets the services mailraft and %s in master.cf, and in main.cf:\n", postfix.NoticeService)
 	for _, name := range slices.Sorted(maps.Keys(plan)) {

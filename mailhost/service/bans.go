@@ -1,4 +1,4 @@
-package install
+package service
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"mailraft/internal/program"
 	"mailraft/mailhost/drift"
+	"mailraft/mailhost/site"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -37,7 +38,7 @@ func shareBans(ctx context.Context, log hclog.Logger, server *drift.Server) {
 	go keepSendingBans(ctx, log, server, outgoing)
 
 	for {
-		saved, _ := readSavedHost() // sendBans reports a failure
+		saved, _ := site.ReadHost() // sendBans reports a failure
 		select {
 		case outgoing <- readBans(ctx, log, saved.Hosts):
 		default:
@@ -72,7 +73,7 @@ func sendBans(ctx context.Context, server *drift.Server, bans []netip.Addr) erro
 	ctx, cancel := context.WithTimeout(ctx, banLifetime)
 	defer cancel()
 
-	saved, err := readSavedHost()
+	saved, err := site.ReadHost()
 	if err != nil || len(saved.Servers) != 2 {
 		return err
 	}
@@ -80,7 +81,7 @@ func sendBans(ctx context.Context, server *drift.Server, bans []netip.Addr) erro
 	if err != nil {
 		return err
 	}
-	return end.Call(ctx, saved.Servers[1].Addr, "Bans.Replace", bans, new(struct{}))
+	return end.Call(ctx, saved.Servers.Peer().Addr, "Bans.Replace", bans, new(struct{}))
 }
 
 // readBans returns the addresses that fail2ban keeps from logging in, and none if it does not run. It ends the bans of loopback
@@ -126,7 +127,8 @@ func (r banReceiver) Replace(bans []netip.Addr, _ *struct{}) error {
 	script.WriteString("flush set inet mailraft banned_ip\nflush set inet mailraft banned_ip6\n")
 	for _, ban := range bans {
 		addr := ban.WithZone("").String()
-		fmt.Fprintf(&script, "add element inet mailraft banned_%s { %s timeout %.0fs }\n", nameFamily(addr), addr, banLifetime.Seconds())
+		fmt.Fprintf(&script, "add element inet mailraft banned_%s { %s timeout %.0fs }\n",
+			site.NameFamily(addr), addr, banLifetime.Seconds())
 	}
 
 	_, err := program.Run(r.ctx, script.String(), "nft", "-f", "-")

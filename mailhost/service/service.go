@@ -1,4 +1,8 @@
-package install
+// Package service is mailraft-host, the daemon that both servers of a pair run. It starts the watchdog, the mirror of Postfix's
+// queue and the sharing of bans, and serves the link.
+//
+// It must also start while the member or Dovecot is down, because it restores the firewall. It changes no settings.
+package service
 
 import (
 	"context"
@@ -13,27 +17,20 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/drift"
+	"mailraft/mailhost/install"
 	"mailraft/mailhost/rehearsal"
+	"mailraft/mailhost/site"
 	"mailraft/mailhost/spool"
 	"mailraft/mailhost/watchdog"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// Only a program on a server can try all that its users use. This file has the service that "mailraft host connect" starts
-// on each server for that. It must also start while the member or Dovecot is down, because it restores the firewall.
+// settleTime is the time after an activation in which HAProxy may still lead users to the former server.
+const settleTime = 5 * time.Second
 
-const (
-	hostService  = "mailraft-host"
-	hostStateDir = "/var/lib/mailraft-host"
-	proxySocket  = "/run/mailraft-haproxy/stats.sock" // files/haproxy.cfg opens it
-
-	// settleTime is the time after an activation in which HAProxy may still lead users to the former server.
-	settleTime = 5 * time.Second
-)
-
-// ServiceOptions are what Serve needs from the command line.
-type ServiceOptions struct {
+// Options are what Serve needs from the command line.
+type Options struct {
 	Every  time.Duration    // the usual time between two runs of a check
 	Member *api.Client      // of the member on this host
 	Reload <-chan os.Signal // runs all checks at once
@@ -43,23 +40,23 @@ type ServiceOptions struct {
 }
 
 // Serve runs the service of this server until the context ends.
-func Serve(ctx context.Context, o ServiceOptions) error {
+func Serve(ctx context.Context, o Options) error {
 	if system.Geteuid() != 0 {
 		return errors.New("this command needs root")
 	}
-	saved, err := readSavedHost()
+	saved, err := site.ReadHost()
 	if err != nil {
 		return err
 	}
-	if _, err := system.Stat(haproxyFile); err != nil {
-		return ConfigError{errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)}
+	if _, err := system.Stat(site.HAProxyFile); err != nil {
+		return errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)
 	}
 
-	server, methods := drift.NewServer(doveadm.Server{}, system.Path(acceptedFile)), rpc.NewServer()
-	mirror := saved.newMirror(server, o.Logger)
+	server, methods := drift.NewServer(doveadm.Server{}, system.Path(site.AcceptedFile)), rpc.NewServer()
+	mirror := saved.NewMirror(server, o.Logger)
 	mirror.LostAfter = o.LostAfter
 	mirror.AskQuorum = func(ctx context.Context, at time.Time) spool.MemberState {
-		return o.askQuorum(ctx, saved.Servers[1].Addr, at)
+		return o.askQuorum(ctx, saved.Servers.Peer().Addr, at)
 	}
 	mirror.Register(ctx, methods)
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // fails only for a type without methods
@@ -76,16 +73,16 @@ func Serve(ctx context.Context, o ServiceOptions) error {
 		Every:        o.Every,
 		Postfix:      saved.Postfix,
 		Logger:       o.Logger,
-		StateDir:     hostStateDir,
-		FirewallFile: firewallFile,
-		ProxySocket:  proxySocket,
+		StateDir:     site.StateDir,
+		FirewallFile: site.FirewallFile,
+		ProxySocket:  site.ProxySocket,
 		Locate:       o.locate,
 		Send:         send,
 		Rehearse:     rehearseUnlessSkipped,
 		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
 
-		ListOldFiles:    listOldFiles,
-		ListOldPrograms: listOldPrograms,
+		ListOldFiles:    install.ListOldFiles,
+		ListOldPrograms: install.ListOldPrograms,
 	}
 	w.Run(ctx, o.Reload)
 	return nil
@@ -99,56 +96,55 @@ func rehearseUnlessSkipped(ctx context.Context) error {
 	return nil
 }
 
-// findServers asks the member of this host for the database that has a copy here, and for the servers of that database.
-func (o ServiceOptions) findServers(ctx context.Context) (*host, error) {
-	h := &host{ctx: ctx}
-	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &h.status); err != nil {
-		return nil, err
+// findPlace asks the member of this host for the database that has a copy here, and for the servers of that database.
+func (o Options) findPlace(ctx context.Context) (place site.Place, status api.Status, err error) {
+	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &status); err != nil {
+		return place, status, err
 	}
-	if h.findDatabaseOf(h.status.Member.Name); !h.hasOwnCopy {
-		return nil, errors.New("no database has a copy on this host")
+	if place = site.FindPlace(ctx, status, status.Member.Name); !place.HasOwnCopy {
+		err = errors.New("no database has a copy on this host")
 	}
-	return h, nil
+	return place, status, err
 }
 
 // compareServers compares this server with the one that has the other copy.
-func (o ServiceOptions) compareServers(ctx context.Context, server *drift.Server) (c api.Comparison, isEqual bool, err error) {
-	h, err := o.findServers(ctx)
+func (o Options) compareServers(ctx context.Context, server *drift.Server) (c api.Comparison, isEqual bool, err error) {
+	place, _, err := o.findPlace(ctx)
 	if err != nil {
 		return c, false, err
 	}
 
-	if len(h.Servers) != 2 { // the other copy was removed, so nothing can differ
+	if len(place.Servers) != 2 { // the other copy was removed, so nothing can differ
 		return api.Comparison{At: mail.At(time.Now())}, true, nil
 	}
-	return server.Compare(ctx, h.describePeer())
+	return server.Compare(ctx, place.DescribePeer())
 }
 
 // locate asks the member of this host for the place of this server in the boundary.
-func (o ServiceOptions) locate(ctx context.Context) (watchdog.Site, error) {
-	h, err := o.findServers(ctx)
+func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
+	place, status, err := o.findPlace(ctx)
 	if err != nil {
 		return watchdog.Site{}, err
 	}
 
-	db, own := h.Database, h.Servers[0]
-	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
+	db, own := place.Database, place.Servers.Self()
+	found := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
 	areUsersMoving := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime
-	for _, s := range h.Servers {
+	for _, s := range place.Servers {
 		if s.Copy == db.Active && !areUsersMoving {
-			site.ActiveAddr = s.Addr
+			found.ActiveAddr = s.Addr
 		}
 	}
 
-	for _, s := range h.status.Servers {
+	for _, s := range status.Servers {
 		if s.Database == db.Name && s.Active {
 			hasDovecotFault := s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
-			site.IsActiveFaulty = s.Silent || hasDovecotFault
+			found.IsActiveFaulty = s.Silent || hasDovecotFault
 		}
 	}
-	return site, nil
+	return found, nil
 }
 
-func (o ServiceOptions) sendReport(ctx context.Context, database string, order api.ServerOrder) error {
+func (o Options) sendReport(ctx context.Context, database string, order api.ServerOrder) error {
 	return o.Member.Post(ctx, "/v1/databases/"+url.PathEscape(database)+"/server", nil, order, new(api.Change))
 }
