@@ -92,14 +92,14 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 	config, _ := os.ReadFile(d.config())
 
 	acl := byVersion("plugin {\n acl = vfile\n}", "acl_driver = vfile")
-	obstacles := map[string]string{
+	failures := map[string]string{
 		"mail_full_filesystem_access rules out ACLs": "mail_full_filesystem_access = yes\n",
 		`"protocol !doveadm" has settings for ACLs`:  "protocol !doveadm {\n" + acl + "\n}\n",
 	}
 	if *dovecot24Tree == "" {
-		obstacles["differs by user"] = "mail_plugins = acl\nplugin {\n acl = vfile:/etc/dovecot/%d.acl\n}\n"
+		failures["differs by user"] = "mail_plugins = acl\nplugin {\n acl = vfile:/etc/dovecot/%d.acl\n}\n"
 	}
-	for want, settings := range obstacles {
+	for want, settings := range failures {
 		writeText(t, d.config(), string(config)+settings, 0o644)
 		if out, err := d.setUp(); err == nil || !strings.Contains(out, want) {
 			t.Errorf("want a refusal with %q, got %v:\n%s", want, err, out)

@@ -248,7 +248,7 @@ func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 }
 
 // Rules that stay in the site's file would also apply to doveadm, and so hide deleted mail from the check for duplicates.
-func TestDovecotLocksNoLongerAfterAnObstacleAppears(t *testing.T) {
+func TestDovecotLocksNoLongerAfterAPreflightCheckFails(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {
 		t.Skip("Dovecot 2.4 has its ACLs among its settings")

@@ -181,7 +181,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	checkRefusal("address already in use", "--doveadm-port", imap)
 
 	_, port, _ := net.SplitHostPort(d.sync)
-	obstacles := map[string]string{
+	failures := map[string]string{
 		"doveadm backup":             "mail_location = mbox:~/mail\n",
 		"old has a location of its":  "namespace inbox {\n inbox = yes\n}\nnamespace old {\n prefix = Old.\n location = maildir:~/old\n}\n",
 		"more has a location of its": "namespace more {\n prefix = More.\n location = maildir:~/more\n}\n",
@@ -189,8 +189,8 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 		"let it run script-login":    "service imap {\n executable = imap theirs\n}\nservice theirs {\n executable = /bin/true\n}\n",
 		"rules out ACLs":             "mail_full_filesystem_access = yes\n",
 	}
-	writeText(t, d.dir+"/etc/local.conf", strings.Join(slices.Sorted(maps.Values(obstacles)), ""), 0o644)
-	for want := range obstacles { // each run has all obstacles
+	writeText(t, d.dir+"/etc/local.conf", strings.Join(slices.Sorted(maps.Values(failures)), ""), 0o644)
+	for want := range failures { // each run has all failures
 		checkRefusal(want, "--doveadm-port", port)
 	}
 	writeText(t, d.dir+"/etc/local.conf", "", 0o644)

@@ -24,10 +24,10 @@ import (
 
 // installer describes a site of docs/installers.md. testdata/installers has its settings.
 type installer struct {
-	name      string
-	packages  []string
-	obstacles []string // a part of each one that the first command must name
-	changes   []string // by hand, on each server, before the installation
+	name     string
+	packages []string
+	failures []string // a part of each one that the first command must name
+	changes  []string // by hand, on each server, before the installation
 
 	hasFilter      bool // it needs a further change by hand, after the installation
 	hasSystemUsers bool // they have no quota, and no rule for spam
@@ -45,7 +45,7 @@ func listInstallers(guide *page.Page) []installer {
 		{name: "ISPConfig", tryFeature: (*installedSite).updatePanel},
 		{name: "Modoboa", tryFeature: (*installedSite).checkLoginScript},
 		{
-			name: "iRedMail", obstacles: []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"}, tryFeature: (*installedSite).addDomain,
+			name: "iRedMail", failures: []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"}, tryFeature: (*installedSite).addDomain,
 			changes: []string{
 				"sed -i '/iif lo accept/a " + rule + "' /etc/nftables.conf && systemctl reload nftables",
 				`sed -i '/^protocol lmtp/a lda_mailbox_autocreate = yes\nlda_mailbox_autosubscribe = yes' /etc/dovecot/local.conf` +
@@ -57,7 +57,7 @@ func listInstallers(guide *page.Page) []installer {
 			changes: []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done"},
 		},
 		{
-			name: "Debian", hasSystemUsers: true, obstacles: []string{"mbox", "auth_username_format", "first_valid_uid", "mailbox_command"},
+			name: "Debian", hasSystemUsers: true, failures: []string{"mbox", "auth_username_format", "first_valid_uid", "mailbox_command"},
 			tryFeature: (*installedSite).keepOriginalTo,
 			changes: []string{
 				`printf 'namespace inbox {\nseparator = /\n}\n'` + settings +
@@ -84,7 +84,7 @@ func TestInstallers(t *testing.T) {
 		t.Run(i.name, func(t *testing.T) {
 			s := &installedSite{site: newSite(t), installer: i, guide: guide}
 			s.buildFromSavedServers()
-			s.removeObstacles()
+			s.passPreflight()
 			s.install()
 			s.loseFirstServer()
 			s.leave()
@@ -147,13 +147,13 @@ func (s *installedSite) buildFromSavedServers() {
 	s.use("host1", "before")
 }
 
-// removeObstacles makes the changes by hand, and compares their number with the guide.
-func (s *installedSite) removeObstacles() {
-	if len(s.obstacles) > 0 {
+// passPreflight makes the changes by hand, and compares their number with the guide.
+func (s *installedSite) passPreflight() {
+	if len(s.failures) > 0 {
 		out := s.typeCommand("host1", "! "+s.Block("mailraft host init"))
-		for _, obstacle := range append(s.obstacles, fmt.Sprintf("found %d obstacle", len(s.obstacles))) {
-			if !strings.Contains(out, obstacle) {
-				s.t.Errorf("the first command does not say %q", obstacle)
+		for _, failure := range append(s.failures, fmt.Sprintf("%d preflight check", len(s.failures))) {
+			if !strings.Contains(out, failure) {
+				s.t.Errorf("the first command does not say %q", failure)
 			}
 		}
 	}

@@ -33,7 +33,7 @@ func replaceServers(t *testing.T, release string, killsCommands bool) {
 	s.probe("host1", "before")
 
 	copyPackage(t, packages+"/this", allHosts...)
-	s.checkObstacles()
+	s.checkPreflight()
 	s.checkMistakes()
 	s.killsCommands = killsCommands
 	s.followPage()
@@ -53,8 +53,8 @@ func replaceServers(t *testing.T, release string, killsCommands bool) {
 	s.probe("host2", "back")
 }
 
-// checkObstacles checks that one run names all obstacles, and changes nothing.
-func (s *site) checkObstacles() {
+// checkPreflight checks that one run names all failures, and changes nothing.
+func (s *site) checkPreflight() {
 	s.typeCommand("host1", "apt install ./mailraft_*_amd64.deb")
 	s.typeCommand("host1", "ip address add 1.2.3.4/24 dev host0 && echo 'doveadm_password = short' >/etc/dovecot/conf.d/99-short.conf")
 	before := s.readSettingsOf("host1")
@@ -62,7 +62,7 @@ func (s *site) checkObstacles() {
 	out := s.typeCommand("host1", "! mailraft host init 1.2.3.5")
 	for _, remedy := range []string{"apt install haproxy", "apt install nftables", "openssl rand", "--consent plain-text"} {
 		if !strings.Contains(out, remedy) {
-			s.t.Errorf("the obstacles lack the remedy %q", remedy)
+			s.t.Errorf("the failures lack the remedy %q", remedy)
 		}
 	}
 	if now := s.readSettingsOf("host1"); now != before {

@@ -19,8 +19,8 @@ func planPair(t *testing.T, h *hosttest.Host) (*Plan, error) {
 	s.DoveadmPort, s.Secret, s.Proxies = 12345, "the secret of the pair", []string{"127.0.0.1", hosttest.Addr}
 	s.Moved, err = s.ListUserPorts(t.Context())
 
-	plan, obstacles := s.Plan(t.Context())
-	return plan, errors.Join(err, obstacles, s.CheckPublicFolders(), s.CheckDeliveredTo())
+	plan, failures := s.Plan(t.Context())
+	return plan, errors.Join(err, failures, s.CheckPublicFolders(), s.CheckDeliveredTo())
 }
 
 func TestGoldenPlans(t *testing.T) {

@@ -110,7 +110,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.Format, _, _ = strings.Cut(home, ":")
 
 	// Sort the other namespaces. The lock on Expunged must cover each of the views. foreign lets IsForeign recognize folders that
-	// are not the user's own, and the setup checks the namespaces for obstacles.
+	// are not the user's own, and the setup checks the namespaces.
 	l.views = []namespace{{section: l.inbox, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, home)

@@ -75,14 +75,14 @@ func (a *additions) addLock(ctx context.Context) error {
 	if a.Version == "2.3" {
 		lockFolder = a.lockByFiles
 	}
-	obstacle := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
+	failure := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
-	if obstacle != nil && a.isPair() {
-		return explainEach("a pair must keep users out of the folder "+a.Expunged+", but", obstacle)
+	if failure != nil && a.isPair() {
+		return explainEach("a pair must keep users out of the folder "+a.Expunged+", but", failure)
 	}
-	if a.LacksLock = obstacle != nil; a.LacksLock {
+	if a.LacksLock = failure != nil; a.LacksLock {
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.listFilesWithoutRules()}, nil
-		a.addNote("Users can see and change the folder %s, because %v. Then run this command again.", a.Expunged, obstacle)
+		a.addNote("Users can see and change the folder %s, because %v. Then run this command again.", a.Expunged, failure)
 	}
 	return nil
 }
@@ -101,7 +101,7 @@ func explainEach(text string, err error) (all error) {
 
 // checkACLSettings returns an error if the lock would break the site, or if we cannot tell where the site has ACLs.
 func (a *additions) checkACLSettings() error {
-	var found obstacleList
+	var found preflightErrors
 	for _, s := range a.own {
 		if s.name == "mail_full_filesystem_access" && s.value == "yes" {
 			found.add("mail_full_filesystem_access rules out ACLs; turn it off")
@@ -137,14 +137,14 @@ func (s setting) isACLRule() bool {
 // checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
 // It also does so if that database adds namespaces, or if logins would not work as before with our script.
 func (a *additions) checkUserFields(ctx context.Context) error {
-	if a.skipsUsers && a.LacksLock { // the obstacle may be in the user database, and our login script would then break logins
-		return errors.New("the last setup has found an obstacle")
+	if a.skipsUsers && a.LacksLock { // the cause may be in the user database, and our login script would then break logins
+		return errors.New("a preflight check of the last setup has failed")
 	}
 	if a.skipsUsers {
 		return nil
 	}
 
-	var found obstacleList
+	var found preflightErrors
 	isNamed := map[string]bool{} // by field, because most users have the same ones
 	hasUID := a.own.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users

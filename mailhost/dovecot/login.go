@@ -34,19 +34,19 @@ type login struct {
 }
 
 // addLogins lets Dovecot run our script after each login.
-func (a *additions) addLogins(ctx context.Context) (obstacles error) {
+func (a *additions) addLogins(ctx context.Context) (failures error) {
 	a.DefaultUID, a.DefaultGID = a.own.get("", "mail_uid"), a.own.get("", "mail_gid")
 	for _, service := range []string{"imap", "pop3"} {
 		if a.own.serves(service) {
-			obstacles = errors.Join(obstacles, a.addLogin(ctx, service))
+			failures = errors.Join(failures, a.addLogin(ctx, service))
 		}
 	}
-	return obstacles
+	return failures
 }
 
 // addLogin adds our script to a service. A process gives up root in its first session, and afterwards it reaches the script
 // only as the user of the service.
-func (a *additions) addLogin(ctx context.Context, service string) (obstacles error) {
+func (a *additions) addLogin(ctx context.Context, service string) (failures error) {
 	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
 	l := login{Service: service, User: get("user"), Command: "script-login " + filepath.Join(a.Dir, doveadm.MailboxScript)}
 
@@ -54,7 +54,7 @@ func (a *additions) addLogin(ctx context.Context, service string) (obstacles err
 	l.Executable = cmp.Or(a.own.get("", "service "+service+"/executable"), service)
 	if _, socket, hasOwn := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasOwn {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
-		obstacles = a.continueWithOwnScripts(ctx, &l, socket)
+		failures = a.continueWithOwnScripts(ctx, &l, socket)
 	} else if l.User != "" {
 		l.ScriptUser, l.ScriptGroup = l.User, get("group")
 	}
@@ -64,7 +64,7 @@ func (a *additions) addLogin(ctx context.Context, service string) (obstacles err
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
 	if l.EndsAfterSession && get("client_limit") != "1" {
-		return errors.Join(obstacles, fmt.Errorf("a process of %s serves several clients, and could not reach our login script; "+
+		return errors.Join(failures, fmt.Errorf("a process of %s serves several clients, and could not reach our login script; "+
 			"set user in that service to the owner of the mail", service))
 	}
 	if l.EndsAfterSession {
@@ -73,7 +73,7 @@ func (a *additions) addLogin(ctx context.Context, service string) (obstacles err
 	}
 
 	a.Logins = append(a.Logins, l)
-	return obstacles
+	return failures
 }
 
 // programOptions matches the options in the executable of a service. A word that remains names a post-login service.

@@ -14,22 +14,22 @@ import (
 // Some settings that work on a single Dovecot would cost mail in a failover. This file finds them, so that the setup can
 // refuse with the remedy. users.go and sieve.go have further checks.
 
-// obstacleList gathers all that a check finds, so that the administrator need not repeat the command for each.
-type obstacleList []error
+// preflightErrors gathers all that a check finds, so that the administrator need not repeat the command for each.
+type preflightErrors []error
 
-// add adds an obstacle, unless another setting has caused the same one.
-func (l *obstacleList) add(format string, args ...any) {
-	obstacle := fmt.Errorf(format, args...)
-	if !slices.ContainsFunc(*l, func(other error) bool { return other.Error() == obstacle.Error() }) {
-		*l = append(*l, obstacle)
+// add adds a failure, unless another setting has caused the same one.
+func (l *preflightErrors) add(format string, args ...any) {
+	failure := fmt.Errorf(format, args...)
+	if !slices.ContainsFunc(*l, func(other error) bool { return other.Error() == failure.Error() }) {
+		*l = append(*l, failure)
 	}
 }
 
-func (l obstacleList) join() error { return errors.Join(l...) }
+func (l preflightErrors) join() error { return errors.Join(l...) }
 
 // checkStorage returns an error if a pair cannot copy and merge all personal folders.
 func (a *additions) checkStorage() error {
-	var found obstacleList
+	var found preflightErrors
 	if a.Format == "mbox" {
 		found.add("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
 			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
@@ -91,7 +91,7 @@ func (a *additions) checkReplicator() error {
 // checkPrefixes returns an error if "doveadm sync" would mistake the namespaces. It copies the one with the empty prefix, or else
 // the one with the prefix INBOX.
 func (a *additions) checkPrefixes() error {
-	var found obstacleList
+	var found preflightErrors
 	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
 		found.add("a pair cannot copy %s, because it has the prefix %s; use no prefix, or INBOX and the separator",
 			a.inbox, a.Prefix)
@@ -117,7 +117,7 @@ func (a *additions) checkHiddenNamespaces() error {
 		return nil
 	}
 
-	var found obstacleList
+	var found preflightErrors
 	for _, n := range a.namespaces {
 		looksPersonal := n.isHidden && n.isListed // LIST shows its folders, but NAMESPACE does not show their owner
 		if n.kind != personal && looksPersonal {
@@ -135,7 +135,7 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		return nil
 	}
 
-	var found obstacleList
+	var found preflightErrors
 	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
 		if s.own.get("lda", name) == "yes" && s.own.get("lmtp", name) != "yes" {
 			found.add(`mail will arrive by LMTP instead of dovecot-lda; set %s = yes also in "protocol lmtp"`, name)

@@ -50,7 +50,7 @@ type Options struct {
 	KeepDeletedDays int    `json:"keep_deleted_days"`
 	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
 	SieveKey        string `json:"sieve_key"`              // shows sieveProgram that its caller is our script
-	LacksLock       bool   `json:"lacks_lock,omitempty"`   // an obstacle has left the folder for deleted mail open to users
+	LacksLock       bool   `json:"lacks_lock,omitempty"`   // a failed check has left the folder for deleted mail open to users
 	// SkipsPublic records the administrator's consent that a pair does not copy public folders.
 	SkipsPublic bool `json:"skips_public,omitempty"`
 	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
@@ -235,7 +235,7 @@ type quotaRule struct{ ForExpunged, ForRemoved string }
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: RemovedPrefix}
 
-	// All steps run even after an error, so that the administrator sees all obstacles at once. Their order matters, because addLock
+	// All steps run even after an error, so that the administrator sees all failures at once. Their order matters, because addLock
 	// uses the Readers that addExpunged has chosen.
 	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx),
 		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve(), a.readShell())
@@ -366,7 +366,7 @@ func (a *additions) addLookup(ctx context.Context) error {
 	return err
 }
 
-func (a *additions) addListeners() (obstacles error) {
+func (a *additions) addListeners() (failures error) {
 	a.EnableLMTP = !hasWord(a.own.get("", "protocols"), "lmtp")
 	for _, l := range []listener{{Service: "lmtp", Port: a.LMTPPort}, {Service: "doveadm", Port: a.DoveadmPort}} {
 		if l.Port == 0 {
@@ -381,12 +381,12 @@ func (a *additions) addListeners() (obstacles error) {
 		}
 
 		if err := a.checkPort(ports, l.Port); err != nil {
-			obstacles = errors.Join(obstacles, fmt.Errorf("%w; free that port, or choose another one with: "+
+			failures = errors.Join(failures, fmt.Errorf("%w; free that port, or choose another one with: "+
 				"mailraft dovecot setup --%s-port PORT", err, l.Service))
 		}
 		a.Listeners = append(a.Listeners, l)
 	}
-	return obstacles
+	return failures
 }
 
 // checkPort returns an error if a port is in use, unless by a listener of Dovecot that matches a pattern.
@@ -401,10 +401,10 @@ func (a *additions) checkPort(pattern string, port int) error {
 
 // addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge
 // removes it after some days, and it does not count for the quota.
-func (a *additions) addExpunged() (obstacles error) {
+func (a *additions) addExpunged() (failures error) {
 	a.Namespace = a.nameInbox()
 	if isNumber(a.Namespace) { // it changes when the administrator adds a section
-		obstacles = errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
+		failures = errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
 			`change its first line to "namespace inbox {"`)
 	}
 
@@ -442,7 +442,7 @@ func (a *additions) addExpunged() (obstacles error) {
 		a.Readers = append(a.Readers, r)
 	}
 	if len(refused) > 0 {
-		obstacles = errors.Join(obstacles, fmt.Errorf("a pair needs a copy of each deleted message in %s, "+
+		failures = errors.Join(failures, fmt.Errorf("a pair needs a copy of each deleted message in %s, "+
 			"to tell deletions from lost files; remove your settings of lazy_expunge for %s", a.Expunged, strings.Join(refused, ", ")))
 	}
 
@@ -458,7 +458,7 @@ func (a *additions) addExpunged() (obstacles error) {
 			a.IndexExclusion = a.own.findUnused(a.IndexExclusion, 1)[0]
 		}
 	}
-	return obstacles
+	return failures
 }
 
 // addPair adds the agent to a server of a pair. It refuses a server on which a pair cannot work.
@@ -466,19 +466,19 @@ func (a *additions) addPair(ctx context.Context) (err error) {
 	if !a.isPair() {
 		return nil
 	}
-	obstacles := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx))
+	failures := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx))
 
 	// The service runs on only one server. Only the other one needs an agent, which runs commands for the service.
 	if a.RunsService {
-		return obstacles
+		return failures
 	}
 
 	a.AgentPort = a.DoveadmPort + 1
 	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
-		obstacles = errors.Join(obstacles, fmt.Errorf("a pair also needs the port after --doveadm-port: %w; free that port", err))
+		failures = errors.Join(failures, fmt.Errorf("a pair also needs the port after --doveadm-port: %w; free that port", err))
 	}
 	a.Agent, err = os.Executable()
-	return errors.Join(obstacles, err)
+	return errors.Join(failures, err)
 }
 
 func (a *additions) addNote(format string, args ...any) {

@@ -122,7 +122,7 @@ func (s *Setup) listProgramDirs() []string {
 
 // checkSieve returns an error if a setting of the site would keep our script or our program from running.
 func (a *additions) checkSieve() error {
-	var found obstacleList
+	var found preflightErrors
 	for _, dir := range a.listProgramDirs() {
 		if strings.ContainsAny(dir, "%~") {
 			found.add("mailraft cannot add its program to %s, which differs by user; let %s and %s name fixed directories",

@@ -97,7 +97,7 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
 
 	var denied []string
-	var found obstacleList
+	var found preflightErrors
 	isNamed := map[string]bool{} // by field, because most users have the same ones
 	sample := SampleUsers(users)
 	for _, name := range sample {

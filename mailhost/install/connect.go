@@ -23,7 +23,7 @@ import (
 // connect leads mail and mail programs to the active Dovecot. It first checks all that it can.
 func (h *host) connect() error {
 	// findPair must be the first argument, because the checks read the database and the servers that it sets.
-	if err := listObstacles(h.findPair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
+	if err := reportPreflight(h.findPair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
 		return err
 	}
 
@@ -116,7 +116,7 @@ func (h *host) findSavedPair() {
 	}
 }
 
-// checkOtherHosts returns an obstacle if the other hosts are not ready for this server.
+// checkOtherHosts returns an error if the other hosts are not ready for this server.
 func (h *host) checkOtherHosts() error {
 	todo := h.saved.Pairing
 	switch {

@@ -57,7 +57,7 @@ type innerPort struct {
 // programUsers has the system users of the programs on this host. A program that is not installed has rootUID.
 type programUsers struct{ member, postfix, haproxy int }
 
-// checkFirewall returns all obstacles to protect. It changes nothing, and needs no member.
+// checkFirewall runs the preflight checks of protect. It changes nothing, and needs no member.
 func (h *host) checkFirewall() error {
 	_, err := h.findProgramUsers()
 	if _, missing := system.LookPath("nft"); missing != nil {

@@ -58,7 +58,7 @@ type Options struct {
 // Protect closes the ports that only members may use.
 func Protect(ctx context.Context, o Options) error {
 	return runOnHost(ctx, o, func(h *host) error {
-		if err := listObstacles(h.portsError, h.checkFirewall()); err != nil {
+		if err := reportPreflight(h.portsError, h.checkFirewall()); err != nil {
 			return err
 		}
 		if err := h.protect(); err != nil || !h.IsDryRun {

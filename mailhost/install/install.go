@@ -79,7 +79,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	h.chooseSMTPPort()
 
 	parameters, unread := h.chooseParameters()
-	if err := listObstacles(h.checkServer(), unread, checkNetwork(todo.Consents, own, second), h.checkMemberPorts()); err != nil {
+	if err := reportPreflight(h.checkServer(), unread, checkNetwork(todo.Consents, own, second), h.checkMemberPorts()); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -192,20 +192,20 @@ func Join(ctx context.Context, o Options) error {
 	if err := h.awaitRestart(); err != nil {
 		return err
 	}
-	obstacles := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
+	failures := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
 
 	if boundary.IsWitnessToken(invited.Token) {
-		return h.joinAsWitness(invited, own, obstacles)
+		return h.joinAsWitness(invited, own, failures)
 	}
-	return h.joinAsServer(invited, own, obstacles)
+	return h.joinAsServer(invited, own, failures)
 }
 
-func (h *host) joinAsWitness(invited invitation, own string, obstacles error) error {
+func (h *host) joinAsWitness(invited invitation, own string, failures error) error {
 	if own == invited.Servers.Self().Addr {
 		return fmt.Errorf(`this token is for the witness, but "mailraft host init" has named %s as the second server; `+
 			"paste the other token, or repeat that command with the right address", own)
 	}
-	if err := listObstacles(obstacles); err != nil {
+	if err := reportPreflight(failures); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -219,7 +219,7 @@ func (h *host) joinAsWitness(invited invitation, own string, obstacles error) er
 	return nil
 }
 
-func (h *host) joinAsServer(invited invitation, own string, obstacles error) error {
+func (h *host) joinAsServer(invited invitation, own string, failures error) error {
 	if wanted := invited.Servers.Self().Addr; own != wanted {
 		return fmt.Errorf("the token is for the server %s, but this host has the address %s; "+
 			"if this is the right host, give its address to the command that has printed the token", wanted, own)
@@ -227,7 +227,7 @@ func (h *host) joinAsServer(invited invitation, own string, obstacles error) err
 	if err := h.readDovecot(); err != nil {
 		return err
 	}
-	obstacles = errors.Join(obstacles, h.checkCurrent(invited), h.checkOrder(invited))
+	failures = errors.Join(failures, h.checkCurrent(invited), h.checkOrder(invited))
 
 	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
 	h.SMTPPort = invited.SMTPPort
@@ -238,7 +238,7 @@ func (h *host) joinAsServer(invited invitation, own string, obstacles error) err
 		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
 	}
 
-	if err := listObstacles(obstacles, h.checkServer(), h.checkMemberPorts()); err != nil {
+	if err := reportPreflight(failures, h.checkServer(), h.checkMemberPorts()); err != nil {
 		return err
 	}
 	if h.IsDryRun {

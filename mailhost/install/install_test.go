@@ -18,13 +18,13 @@ import (
 	"mailraft/member/config"
 )
 
-func TestEachObstacleIsListedOnce(t *testing.T) {
+func TestEachFailedPreflightCheckIsListedOnce(t *testing.T) {
 	a, b, c := errors.New("a"), errors.New("b\nmore"), errors.New("c")
-	got := listObstacles(nil, ConfigError{errors.Join(a, b)}, a, fmt.Errorf("%w because %w", a, c))
+	got := reportPreflight(nil, ConfigError{errors.Join(a, b)}, a, fmt.Errorf("%w because %w", a, c))
 
-	const want = "found 3 obstacles, and changed nothing:\n\n1. a\n\n2. b\n   more\n\n3. a because c"
+	const want = "3 preflight checks failed, and nothing was changed:\n\n1. a\n\n2. b\n   more\n\n3. a because c"
 	if got.Error() != want {
-		t.Errorf("the obstacles are %q; want %q", got, want)
+		t.Errorf("the failures are %q; want %q", got, want)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
 			h := newStartingHost(t, api.Status{}, api.Status{Boundary: api.BoundaryInfo{ID: known}})
 
 			if err := h.checkMember(invitation{Boundary: "ours"}, "10.0.0.1"); (err != nil) != isRefused {
-				t.Errorf("the obstacle is %v; want one: %t", err, isRefused)
+				t.Errorf("the failure is %v; want one: %t", err, isRefused)
 			}
 		})
 	}

@@ -19,7 +19,7 @@ import (
 
 const invitationPrefix = "mailraft-host1."
 
-// invitationLifetime leaves time to remove the obstacles on a new server.
+// invitationLifetime leaves time to pass the preflight checks on a new server.
 var invitationLifetime = mail.DurationOf(24 * time.Hour)
 
 // invitation is the content of a token of "host init" or "host replace". A witness never gets the secret.

@@ -39,7 +39,7 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 	h.findSavedPair()
-	if err := listObstacles(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
+	if err := reportPreflight(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -106,7 +106,7 @@ func (h *host) findOtherServer() (api.MemberInfo, error) {
 	return others[0], nil
 }
 
-// checkLost returns an obstacle if users or mail still need the other server.
+// checkLost returns an error if users or mail still need the other server.
 func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 	own, other := h.Servers.Self(), h.Database.FindCopy(h.Servers.Peer().Copy)
 
@@ -128,7 +128,7 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 // consentLastCopy gives up the mailboxes that only the replaced server has.
 const consentLastCopy = "last-copy"
 
-// checkUnreplicated returns an obstacle if the replaced server has the last copy of some mailboxes.
+// checkUnreplicated returns an error if the replaced server has the last copy of some mailboxes.
 func checkUnreplicated(u *api.Unreplicated, consents []string) error {
 	if u == nil || slices.Contains(consents, consentLastCopy) {
 		return nil
@@ -138,7 +138,7 @@ func checkUnreplicated(u *api.Unreplicated, consents []string) error {
 		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(consents), consentLastCopy), ","))
 }
 
-// checkNewAddress returns the obstacles to an address of the new server, which this host reaches from own.
+// checkNewAddress runs the preflight checks for an address of the new server, which this host reaches from own.
 func (h *host) checkNewAddress(own, addr string) error {
 	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
 	switch {

@@ -122,7 +122,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	return nil
 }
 
-// plan applies the options to a setup, and returns the changes of Dovecot's files, or all obstacles to them. It changes nothing.
+// plan applies the options to a setup, and returns the changes of Dovecot's files, or all failed checks. It changes nothing.
 func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.Plan, error) {
 	o.Edit(&setup.Options)
 	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Consents, consentPublic)
@@ -170,21 +170,21 @@ func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) e
 	return errStoppedPostfix
 }
 
-// checkFolders returns an error for each kind of folder that needs a consent. plan is nil if there are other obstacles.
-func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (obstacles error) {
+// checkFolders returns an error for each kind of folder that needs a consent. plan is nil if other checks have failed.
+func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (failures error) {
 	if err := setup.CheckPublicFolders(); err != nil {
-		obstacles = fmt.Errorf("%w; to accept that, add --consent %s", err, o.extendConsent(consentPublic))
-		o.Consents = append(slices.Clone(o.Consents), consentPublic) // so that the last obstacle names all consents
+		failures = fmt.Errorf("%w; to accept that, add --consent %s", err, o.extendConsent(consentPublic))
+		o.Consents = append(slices.Clone(o.Consents), consentPublic) // so that the last failure names all consents
 	}
 
 	if plan == nil || slices.Contains(o.Consents, consentExpunged) {
-		return obstacles
+		return failures
 	}
 	if err := plan.CheckExpungedUnused(ctx); err != nil {
 		err = fmt.Errorf("%w; rename the folder, or add --consent %s if it has only deleted mail", err, o.extendConsent(consentExpunged))
-		return errors.Join(obstacles, err)
+		return errors.Join(failures, err)
 	}
-	return obstacles
+	return failures
 }
 
 // extendConsent returns the value of --consent that adds a consent to the given ones.

@@ -93,7 +93,7 @@ type search struct {
 	Ways
 	all              Settings // expanded, and with the defaults
 	users, lmtpPorts []string
-	obstacles        []error
+	failures         []error
 }
 
 // FindWays returns the ways to the mailboxes of these users of Dovecot. Its error has each way that mailraft cannot replace,
@@ -123,7 +123,7 @@ func FindWays(ctx context.Context, users, lmtpPorts []string) (Ways, error) {
 	for _, list := range tableLists {
 		s.searchTables(ctx, list)
 	}
-	return s.Ways, errors.Join(s.obstacles...)
+	return s.Ways, errors.Join(s.failures...)
 }
 
 // searchLocalAgent finds the way of system users. mailbox_transport can replace it, because it precedes mailbox_command.
@@ -138,7 +138,7 @@ func (s *search) searchLocalAgent() {
 	if a == otherAgent && i >= 0 {
 		s.refuse("system users such as %s get their mail from Postfix or procmail, also on the passive server; hide them from Dovecot, "+
 			"or give up these ways with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
-		s.addSamples(false) // so that this run also finds the obstacles that follow
+		s.addSamples(false) // so that this run also finds the failures that follow
 	}
 }
 
@@ -174,7 +174,7 @@ func (s *search) keepVerification(name string) {
 }
 
 func (s *search) refuse(format string, args ...any) {
-	s.obstacles = append(s.obstacles, fmt.Errorf(format, args...))
+	s.failures = append(s.failures, fmt.Errorf(format, args...))
 }
 
 func (all Settings) findAgent(ctx context.Context, transport string) agent {

@@ -97,7 +97,7 @@ func (s *search) searchTables(ctx context.Context, list string) {
 	}
 }
 
-// addRow records the result of a table. The description is for an obstacle.
+// addRow records the result of a table. The description is for an error.
 func (s *search) addRow(ctx context.Context, list, description, transport string) {
 	switch a := s.all.findAgent(ctx, transport); {
 	case a == otherAgent:

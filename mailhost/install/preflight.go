@@ -18,8 +18,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// An administrator should learn all that is in the way in one run, and before anything is changed. This file has the checks
-// with which the commands begin. An obstacle is an error that names its remedy.
+// An administrator should learn all that is in the way in one run, and before anything is changed. This file has the preflight
+// checks with which the commands begin. The error of each check names its remedy.
 
 // These are values of --consent.
 const (
@@ -29,30 +29,30 @@ const (
 
 const beginAgain = `see "Give up or begin again" in docs/behind-postfix.md`
 
-// listObstacles returns one error that lists the given ones, and those that they join. It returns nil if there are none.
-func listObstacles(found ...error) error {
-	texts := describeObstacles(nil, errors.Join(found...))
+// reportPreflight returns one error that lists the given ones, and those that they join. It returns nil if there are none.
+func reportPreflight(found ...error) error {
+	texts := describeFailures(nil, errors.Join(found...))
 	if len(texts) == 0 {
 		return nil
 	}
 
-	list := fmt.Sprintf("found %s, and changed nothing:", english.Plural(len(texts), "obstacle", ""))
+	list := fmt.Sprintf("%s failed, and nothing was changed:", english.Plural(len(texts), "preflight check", ""))
 	for i, text := range texts {
 		list += fmt.Sprintf("\n\n%d. %s", i+1, strings.ReplaceAll(text, "\n", "\n   "))
 	}
 	return ConfigError{errors.New(list)}
 }
 
-// describeObstacles appends the text of each error that err joins, unless texts has it.
-func describeObstacles(texts []string, err error) []string {
+// describeFailures appends the text of each error that err joins, unless texts has it.
+func describeFailures(texts []string, err error) []string {
 	if config, isConfig := err.(ConfigError); isConfig {
-		return describeObstacles(texts, config.error)
+		return describeFailures(texts, config.error)
 	}
 
 	// An error of fmt.Errorf can also wrap several others, but it has words of its own.
 	if joined, isJoined := err.(interface{ Unwrap() []error }); isJoined && errors.Join(joined.Unwrap()...).Error() == err.Error() {
 		for _, part := range joined.Unwrap() {
-			texts = describeObstacles(texts, part)
+			texts = describeFailures(texts, part)
 		}
 		return texts
 	}
@@ -77,7 +77,7 @@ func (h *host) checkServer() error {
 	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsError, h.checkDovecot(), h.checkTransports())
 }
 
-// checkDovecot returns the obstacles to the saved pairing. In a dry run, it also shows the changes of Dovecot's files.
+// checkDovecot runs the preflight checks for the saved pairing. In a dry run, it also shows the changes of Dovecot's files.
 func (h *host) checkDovecot() error {
 	if h.saved.Pairing == nil {
 		_, err := h.setup.Plan(h.ctx)
@@ -91,7 +91,7 @@ func (h *host) checkDovecot() error {
 	return err
 }
 
-// checkMember returns an obstacle unless this host is a member of the inviting boundary, or can become one at its address.
+// checkMember returns an error unless this host is a member of the inviting boundary, or can become one at its address.
 func (h *host) checkMember(invited invitation, own string) error {
 	hostname, _ := os.Hostname() // "boundary join" reports a failure
 	name, _, _ := strings.Cut(hostname, ".")
@@ -121,7 +121,7 @@ func (h *host) checkMember(invited invitation, own string) error {
 	return nil
 }
 
-// checkCurrent returns an obstacle if the inviting server has changed its secret since it has printed the token.
+// checkCurrent returns an error if the inviting server has changed its secret since it has printed the token.
 func (h *host) checkCurrent(invited invitation) error {
 	// Both servers have the link. A first server opens it only in "host connect", so a closed port proves nothing.
 	end := link.Config{Port: link.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
@@ -136,7 +136,7 @@ func (h *host) checkCurrent(invited invitation) error {
 	return nil
 }
 
-// checkOrder returns an obstacle if the administrator seems to have run Init on the empty server, which would become the active one.
+// checkOrder returns an error if the administrator seems to have run Init on the empty server, which would become the active one.
 func (h *host) checkOrder(invited invitation) error {
 	switch {
 	case invited.IsReplacement:
@@ -168,7 +168,7 @@ func (h *host) countMessages() (sum int) {
 	return sum
 }
 
-// checkMemberPorts returns an obstacle for each port that another program has taken from a new member or from HAProxy.
+// checkMemberPorts returns an error for each port that another program has taken from a new member or from HAProxy.
 func (h *host) checkMemberPorts() (err error) {
 	if h.runsMember() {
 		return nil
@@ -184,7 +184,7 @@ func (h *host) checkMemberPorts() (err error) {
 
 func isPortFree(port string) bool { return system.CheckPortFree(":"+port) == nil }
 
-// checkReachable returns an obstacle unless a port of another host accepts a connection.
+// checkReachable returns an error unless a port of another host accepts a connection.
 func (h *host) checkReachable(addr string) error {
 	c, err := system.Dial(h.ctx, addr, 5*time.Second)
 	if err != nil {
@@ -196,7 +196,7 @@ func (h *host) checkReachable(addr string) error {
 // unroutedNetworks are not private by RFC 1918 or RFC 4193, but the Internet does not carry them either (RFC 6890).
 var unroutedNetworks = []string{"100.64.0.0/10", "192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"}
 
-// checkNetwork returns an obstacle if one of the addresses is public, unless the administrator has consented.
+// checkNetwork returns an error if one of the addresses is public, unless the administrator has consented.
 func checkNetwork(consents []string, addrs ...string) error {
 	isPublic := func(text string) bool {
 		addr, err := netip.ParseAddr(text)
