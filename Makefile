@@ -243,7 +243,7 @@ ROUNDS ?= 1
 SOAKTIME ?= 1h
 
 sim:
-	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
+	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$|TestHostFaults$$' ./simulation
 
 # Runs real processes under load while members, disks, links and clocks fail. Cutting links and
 # filling disks requires root. Then it tries each partial fault, which takes seven to ten more minutes.
@@ -289,7 +289,7 @@ controls-ci:
 
 # Runs the simulation for SOAKTIME, and then the benchmarks with up to five million messages. This needs 75 GB of disk space and some hours.
 soak:
-	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$|TestDamageStorms' ./simulation
+	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$|TestHostFaults$$|TestDamageStorms' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
 # Compares mailraft with Postfix, and writes docs/benchmarks.md and the figures of the README. Needs root, openssl and a quarter of an hour.

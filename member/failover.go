@@ -17,6 +17,8 @@ import (
 // leader.
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
+	t.Detector = e.detector
+
 	var tasks sync.WaitGroup
 	driver := resubmit.NewDriver(t, e.boundaryPressure, e.log.Named("driver"))
 	tasks.Go(func() { driver.Run(ctx) })

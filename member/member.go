@@ -239,6 +239,7 @@ func (m *Member) openCluster() (err error) {
 		Content: func(ctx context.Context, addr string) (net.Conn, error) {
 			return m.addresses.Dial(ctx, addr, port.Content)
 		},
+		Ping:   m.addresses.Ping,
 		PeerOf: peerID,
 	})
 	if err != nil {

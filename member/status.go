@@ -106,6 +106,12 @@ func (m *Member) report() api.MemberReport {
 	if m.inFlight.EndsEarly() && !m.inFlight.KeepsRestarting() { // the latter has its own notice
 		notices = append(notices, `keeps restarting; see what ends it with "journalctl -u mailraft" on its host`)
 	}
+	for _, peer := range m.fsm.Settings().Members {
+		if slices.Contains(r.Connected, peer.ID) && m.detector.IsBlocked(peer.ID) {
+			notices = append(notices, "cannot ping "+peer.Name+", so a dead host may be noticed only after failover-after; "+
+				"let "+peer.Addr+" accept two new connections a second from each member, each within half a second")
+		}
+	}
 	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
 	diskDelay := m.stores.ContentWrites.Delay()
 	for _, text := range append(notices, report.FindHandicaps(m.queue, diskDelay)...) {

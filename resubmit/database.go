@@ -27,9 +27,11 @@ type Database struct {
 	Active     string    // name of the active copy
 	Activation uint64    // number of the current activation
 	Since      mail.Time // the active copy was activated at this time
-	Automatic  int       // automatic activations in the hour before State.Now
 	Suspended  bool      // no copy is activated automatically
 	Copies     []Copy    // the first one that is healthy is activated if the active one is dead
+
+	// IsHostDead is set if a majority of the voters has had no answer from the host of the active copy for host-failover-after.
+	IsHostDead bool
 
 	// Serving names a passive copy that serves users while the active one answers, but serves none. It is usually empty.
 	Serving    string
@@ -43,6 +45,10 @@ type Copy struct {
 	Suspended  bool // it is not activated automatically
 	Unseeded   bool // it is new or was emptied, so it is not activated automatically either
 	MayBeEmpty bool // its server may be a new machine, or lacks its disk, which has the same effect
+
+	IsHostSilent bool // the leader has had no answer from its host for host-failover-after
+	WasInSync    bool // its replication has worked until the active host died; set only with Database.IsHostDead
+
 	// The last Verdict, which is what a majority of the judges has found, as the state records it:
 	Judged        bool // there is a verdict; otherwise the next two fields mean nothing
 	Healthy       bool
@@ -86,18 +92,4 @@ func (d *Database) copy(name string) *Copy {
 		return &d.Copies[i]
 	}
 	return nil
-}
-
-const (
-	activationPauseMax = time.Hour
-	doublingsMax       = 12 // of the pause; more would overflow
-)
-
-// nextActivation returns the earliest time of the next automatic activation. The
-// pause after an activation is failover-after, doubled for each automatic activation
-// of the last hour, up to an hour. So a database does not move back and forth when
-// its copies fail in turn or the network is unstable.
-func (d *Database) nextActivation(failoverAfter time.Duration) mail.Time {
-	pause := failoverAfter << min(d.Automatic, doublingsMax)
-	return d.Since.Add(max(failoverAfter, min(pause, activationPauseMax)))
 }

@@ -31,6 +31,7 @@ const (
 // for the time failover-after, healthy if a majority finds it working now, and steady if it has been working for
 // failover-after. Only a steady copy is activated. A copy also counts as failing if it answers, but does not
 // store a test message (storesNothing). Then its replacement must have stored one.
+// If the whole host of the active copy is dead, the Manager does not wait for failover-after (judgeCopy).
 //
 // It forgets everything at the end of a Raft term, so a new leader counts from the
 // beginning.
@@ -136,7 +137,7 @@ func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 		d := &s.Databases[i]
 		for _, c := range d.Copies {
 			k := copyKey{database: d.Name, copy: c.Name}
-			found := m.countVotes(s, d.Name, &c, now)
+			found := m.judgeCopy(s, d, &c, now)
 			v := Verdict{Database: d.Name, Copy: c.Name, Addr: c.Addr, Healthy: found.healthy}
 			switch {
 			case found.dead && (c.Healthy || !c.Judged || c.StoresNothing != found.storesNothing):
@@ -204,7 +205,7 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	if active == nil {
 		return nil, Stuck{}
 	}
-	activeVotes := m.countVotes(s, d.Name, active, now)
+	activeVotes := m.judgeCopy(s, d, active, now)
 	servesNobody := !activeVotes.dead && d.Serving != ""
 	if !activeVotes.dead && !servesNobody {
 		return nil, Stuck{}
@@ -214,7 +215,7 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	var obstacles []string
 	for i := range d.Copies {
 		c := &d.Copies[i]
-		found := m.countVotes(s, d.Name, c, now)
+		found := m.judgeCopy(s, d, c, now)
 		switch {
 		case c.Name == d.Active, servesNobody && c.Name != d.Serving:
 		case c.Suspended:
@@ -225,6 +226,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 			obstacles = append(obstacles, c.Name+": its server lacks a disk, or has not reported since it returned, and may be empty")
 		case !found.steady || !c.Healthy:
 			obstacles = append(obstacles, c.Name+": "+found.obstacle())
+		case activeVotes.isEarly && !c.WasInSync:
+			obstacles = append(obstacles, c.Name+": it was not in sync")
 		case activeVotes.storesNothing && !found.passedTest:
 			obstacles = append(obstacles, c.Name+": it has not stored the test message either")
 		case best == nil:
@@ -232,7 +235,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		}
 	}
 
-	next := d.nextActivation(s.FailoverAfter)
+	// A copy that was just activated gets the time to start, unless its host is dead.
+	next := d.Since.Add(s.FailoverAfter)
 	switch {
 	case d.Suspended:
 		return nil, Stuck{Reason: "automatic activation is suspended"}
@@ -240,7 +244,7 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		return nil, Stuck{Reason: "it has no other copy"}
 	case best == nil:
 		return nil, Stuck{Reason: "no other copy can be activated", Text: strings.Join(obstacles, "; ")}
-	case s.Now < next:
+	case s.Now < next && !d.IsHostDead:
 		return nil, Stuck{
 			Reason:            "the last activation was a short time ago",
 			Text:              fmt.Sprintf("waits until %s", next),

@@ -80,11 +80,44 @@ var deadCopyTests = []failoverTest{
 		b.stop("b")
 		sleep(29 * time.Second)
 		b.checkActivations("35s a>b")
-		sleep(time.Minute) // b is dead after 30 s, but the pause is 60 s
+		sleep(time.Minute)
 		b.restart("a")
 		b.stop("c")
 		sleep(time.Minute)
-	}, "35s a>b, 1m35s b>c", "the last activation was a short time ago waits until 1970-01-01T00:03:35.501Z"},
+	}, "35s a>b, 1m35s b>c, 3m0s c>a", ""},
+}
+
+// loseHost lets the host of the active copy die. The votes stay healthy, as they do until the probes have timed out.
+func loseHost(b *testBoundary) {
+	b.set(func(d *Database) {
+		d.IsHostDead, d.copy(d.Active).IsHostSilent, d.copy(d.Active).WasInSync = true, true, false
+	})
+	sleep(time.Second)
+}
+
+var deadHostTests = []failoverTest{
+	{"two hosts die in a row", []Copy{{Name: "b", WasInSync: true}, {Name: "c", WasInSync: true}}, func(b *testBoundary) {
+		sleep(time.Minute)
+		loseHost(b)
+		loseHost(b)
+		if b.State().Databases[0].copy("a").Healthy {
+			b.t.Error("stale votes have declared the copy on the dead host healthy")
+		}
+	}, "1m0s a>b, 1m1s b>c", ""},
+	{"a host dies, and only the last copy was in sync", []Copy{{Name: "b"}, {Name: "c", WasInSync: true}}, func(b *testBoundary) {
+		sleep(time.Minute)
+		loseHost(b)
+	}, "1m0s a>c", ""},
+	{"a host dies while the other copy restarts", []Copy{{Name: "b", WasInSync: true}}, func(b *testBoundary) {
+		sleep(time.Minute)
+		b.setHealth("b", false, 2)
+		sleep(5 * time.Second)
+		loseHost(b)
+	}, "", ""},
+	{"a host dies, and the other copy may be empty", []Copy{{Name: "b", WasInSync: true, MayBeEmpty: true}}, func(b *testBoundary) {
+		sleep(time.Minute)
+		loseHost(b)
+	}, "", ""},
 }
 
 var majorityTests = []failoverTest{
@@ -224,7 +257,7 @@ var operatorTests = []failoverTest{
 }
 
 func TestFailover(t *testing.T) {
-	for _, c := range slices.Concat(deadCopyTests, majorityTests, otherCopyTests, operatorTests) {
+	for _, c := range slices.Concat(deadCopyTests, deadHostTests, majorityTests, otherCopyTests, operatorTests) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				b := newTestBoundary(t, c.copies...)
@@ -292,23 +325,6 @@ func TestDeclaredVerdicts(t *testing.T) {
 			t.Errorf("declared of a copy that has returned: %q", got)
 		}
 	})
-}
-
-func TestPauseBetweenActivations(t *testing.T) {
-	for _, c := range []struct {
-		automatic     int
-		failoverAfter time.Duration
-		want          time.Duration
-	}{
-		{0, failoverAfter, failoverAfter}, {1, failoverAfter, time.Minute}, {2, failoverAfter, 2 * time.Minute},
-		{6, failoverAfter, 32 * time.Minute}, {7, failoverAfter, time.Hour}, {1000, failoverAfter, time.Hour},
-		{0, 3 * time.Hour, 3 * time.Hour}, {5, 24 * time.Hour, 24 * time.Hour}, {5, time.Second, 32 * time.Second},
-	} {
-		d := Database{Since: 1000, Automatic: c.automatic}
-		if got := d.nextActivation(c.failoverAfter).Sub(1000); got != c.want {
-			t.Errorf("%d automatic activations, failover-after %v: the pause is %v, expected %v", c.automatic, c.failoverAfter, got, c.want)
-		}
-	}
 }
 
 func TestStuckDatabaseIsLoggedOnce(t *testing.T) {

@@ -95,9 +95,40 @@ type majority struct {
 	steady  bool   // it has answered for failover-after
 	text    string // error of a failed probe
 	votes   int    // members with a current vote
+	failing int    // members whose current vote is that it fails
+	isEarly bool   // it is dead before failover-after, because its host is
 
 	storesNothing bool // it answers, but does not store the test message
 	passedTest    bool // it has stored the test message that the active copy refuses
+}
+
+// judgeCopy returns the result of countVotes, corrected by what is known about the hosts. The caller holds mu.
+func (m *Manager) judgeCopy(s *State, d *Database, c *Copy, now time.Time) majority {
+	found := m.countVotes(s, d.Name, c, now)
+	canTakeOver := func(other Copy) bool { return m.canTakeOverEarly(s, d, &other, now) }
+
+	switch {
+	case c.Name == d.Active && !found.dead && slices.ContainsFunc(d.Copies, canTakeOver):
+		return majority{dead: true, isEarly: true, text: "its host is unreachable"}
+	case c.IsHostSilent:
+		// Probes take longer to time out than pings. Stale votes must not declare the replaced copy healthy again.
+		found.healthy, found.steady = false, false
+	case canTakeOver(*c):
+		found.steady = true
+	}
+	return found
+}
+
+// canTakeOverEarly reports whether a copy may replace the one on a dead host before failover-after. The dead member still
+// counts as a judge, and a new leader has no long votes. So the recorded verdict stands if all current votes confirm it.
+func (m *Manager) canTakeOverEarly(s *State, d *Database, c *Copy, now time.Time) bool {
+	isBarred := d.Suspended || c.Suspended || c.Unseeded || c.MayBeEmpty || c.IsHostSilent
+	if !d.IsHostDead || !c.WasInSync || isBarred {
+		return false
+	}
+
+	found := m.countVotes(s, d.Name, c, now)
+	return c.Healthy && found.votes > 0 && found.failing == 0
 }
 
 // countVotes counts the current votes on a copy. The caller holds mu.
@@ -132,6 +163,7 @@ func (m *Manager) countVotes(s *State, database string, c *Copy, now time.Time) 
 		if v := votes[id]; isCurrent(v) {
 			found.votes++
 			if !v.Healthy {
+				found.failing++
 				found.text = cmp.Or(found.text, v.Text)
 			}
 		}

@@ -30,6 +30,9 @@ type Database struct {
 	// a planned activation waits for the replication, and users and mail wait with it, until this time at the latest
 	Switchover mail.Time `json:"switchover,omitzero"`
 
+	// why host-failover-after does not apply, so that even a dead host is left only after failover-after; missing if it applies
+	SlowFailover string `json:"slow_failover,omitempty"`
+
 	// mail that the replication keeps in quarantine until an administrator decides; missing if there is none
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
@@ -107,7 +108,7 @@ func formatRounded(d time.Duration) string {
 }
 
 // AllMailboxes is the name of the failed mailbox in a report about a run that has failed as a whole.
-const AllMailboxes = "*"
+const AllMailboxes = tables.AllMailboxes
 
 // DescribeFailures returns the number of failed mailboxes, and the names and errors that are known.
 func (r *Replication) DescribeFailures() string {

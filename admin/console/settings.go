@@ -27,7 +27,7 @@ type topic struct {
 
 var topics = []topic{
 	{Title: "Safety Net and failover", names: []string{holdTime, "unresponsive-primary-timeout", "shadow-resubmit-recipients",
-		"failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
+		"failover-after", "host-failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
 	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule",
 		"notice-next-hop"}},
 	{Title: "Mail on several members", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",

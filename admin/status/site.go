@@ -58,7 +58,7 @@ func findSiteRecords(v *tables.View) map[string]siteRecords {
 	for d := range v.Databases() {
 		if servers := v.Servers(d.Name); len(servers) > 0 {
 			// Since is the time of the last activation, and Failovers has the times of the automatic ones.
-			found[d.Name] = siteRecords{servers: servers, isFailedOver: slices.Contains(d.Failovers, d.Since)}
+			found[d.Name] = siteRecords{servers: servers, isFailedOver: d.IsFailover}
 		}
 	}
 	return found

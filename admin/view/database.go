@@ -68,7 +68,23 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		doc.Reported = max(doc.Reported, d.ReplicationOf(c.Name).Reported)
 		doc.Copies = append(doc.Copies, described)
 	}
+
+	doc.SlowFailover = explainSlowFailover(v, d)
 	return doc
+}
+
+// explainSlowFailover returns why host-failover-after does not apply to a database with several copies, or "".
+func explainSlowFailover(v *tables.View, d tables.Database) string {
+	isInSync := func(c tables.Copy) bool { return failover.WasInSync(d, c, v.Tables.Applied().Time) }
+	switch active := d.ActiveCopy(); {
+	case active == nil || len(d.Copies) == 1:
+		return ""
+	case failover.FindHostMember(v.Tables, d, *active) == nil:
+		return "no member is known to share the host of the active copy"
+	case !slices.ContainsFunc(d.Copies, isInSync):
+		return "no passive copy is in sync"
+	}
+	return ""
 }
 
 const (

@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"mailraft/cluster"
@@ -33,10 +34,48 @@ func (t *Term) State() resubmit.State {
 	now, _ := t.node.Time()
 	state := resubmit.State{Now: now, FailoverAfter: s.Params.FailoverAfter}
 	state.Judges = findJudges(s, t.node.Heartbeats(), t.began, t.node.Boot())
+
+	polled := map[mail.MemberID]bool{}
 	for d := range v.Databases() {
-		state.Databases = append(state.Databases, databaseOf(v, d, now))
+		described := databaseOf(v, d, now)
+		t.judgeHosts(v, d, &described, polled)
+		state.Databases = append(state.Databases, described)
 	}
 	return state
+}
+
+// Detector is the failure detector for the hosts of members.
+type Detector interface {
+	// SilentFor returns for how long a host has not answered this member.
+	SilentFor(mail.MemberID) time.Duration
+	// ConfirmDead asks the voters, and reports whether a majority has had no answer for host-failover-after.
+	ConfirmDead(mail.MemberID) bool
+}
+
+// judgeHosts adds to out what the Detector knows about the hosts of the copies. polled caches the results of ConfirmDead.
+func (t *Term) judgeHosts(v *tables.View, d tables.Database, out *resubmit.Database, polled map[mail.MemberID]bool) {
+	now, _ := t.node.Time()
+	var diedAt mail.Time
+	for i, c := range out.Copies {
+		// A host that still answers Raft is alive, even if it accepts no new connection.
+		m := failover.FindHostMember(v.Tables, d, *d.Copy(c.Name))
+		if m == nil || !slices.Contains(t.node.Silent(), m.ID) {
+			continue
+		}
+
+		silence := t.Detector.SilentFor(m.ID)
+		out.Copies[i].IsHostSilent = silence >= v.Params().HostFailoverAfter
+		if c.Name == d.Active && out.Copies[i].IsHostSilent {
+			if _, isKnown := polled[m.ID]; !isKnown {
+				polled[m.ID] = t.Detector.ConfirmDead(m.ID)
+			}
+			out.IsHostDead, diedAt = polled[m.ID], now.Add(-silence)
+		}
+	}
+
+	for i, c := range out.Copies {
+		out.Copies[i].WasInSync = out.IsHostDead && failover.WasInSync(d, *d.Copy(c.Name), diedAt)
+	}
 }
 
 // findJudges returns the members whose checks decide whether a copy is healthy: the running voters, except for
@@ -64,10 +103,6 @@ func findJudges(s *tables.Settings, beats cluster.Heartbeats, termBegan, now tim
 	return judges
 }
 
-// automaticTime is how far back automatic failovers are counted. Package resubmit waits longer
-// after each, so that a database does not switch between its copies again and again.
-const automaticTime = time.Hour
-
 // databaseOf returns what package resubmit needs to know about a database.
 func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Database {
 	out := resubmit.Database{
@@ -75,7 +110,6 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 		Active:     d.Active,
 		Activation: d.Activation,
 		Since:      d.Since,
-		Automatic:  d.CountFailovers(now.Add(-automaticTime)),
 		Suspended:  d.Suspended != nil || v.Settings().Boundary.Restored.Suspended(),
 	}
 	out.Serving, out.UsersError = failover.FindServingCopy(v.Tables, d, now)

@@ -3,7 +3,6 @@ package leader
 import (
 	"iter"
 	"testing"
-	"time"
 
 	"mailraft/admin/admintest"
 	"mailraft/fsm/command"
@@ -41,37 +40,24 @@ func (r backwardCounter) ScanBack(lower, upper []byte) iter.Seq2[[]byte, []byte]
 	}
 }
 
-// countFailovers returns the recent failovers of DB1 as the leader sees them, and the rows that it has scanned for them.
-func countFailovers(b *admintest.Boundary) (failovers, rows int) {
+// countScannedRows returns how many rows the leader scans to describe DB1.
+func countScannedRows(b *admintest.Boundary) (rows int) {
 	v := b.View()
 	defer v.Close()
 	v.Reader = backwardCounter{Reader: v.Reader, rows: &rows}
 	d, _ := v.Database("DB1")
-	failovers = databaseOf(v, d, b.Now).Automatic
-	return failovers, rows
-}
-
-func TestOnlyAutomaticActivationsOfTheLastHourCount(t *testing.T) {
-	b := newFailingPair(t)
-	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "a", From: "b", Activation: 2})
-	if n, _ := countFailovers(b); n != 1 {
-		t.Errorf("%d failovers, want 1", n)
-	}
-
-	b.Pass(automaticTime + time.Minute)
-	if n, _ := countFailovers(b); n != 0 {
-		t.Errorf("%d failovers after an hour, want none", n)
-	}
+	databaseOf(v, d, b.Now)
+	return rows
 }
 
 func TestCostOfADeadCopyDoesNotGrowWithTheEvents(t *testing.T) {
 	b := newFailingPair(t)
-	_, before := countFailovers(b)
+	before := countScannedRows(b)
 	for range 10 { // each change is an event
 		b.SetHealth("DB1", "a", true)
 		b.SetHealth("DB1", "a", false)
 	}
-	if _, after := countFailovers(b); after > before {
+	if after := countScannedRows(b); after > before {
 		t.Errorf("%d rows are read, and %d before the events", after, before)
 	}
 }

@@ -48,6 +48,8 @@ type State interface {
 
 // Term is one term in which this member leads. It reads the replicated state, and proposes log entries.
 type Term struct {
+	Detector Detector // must be set before State is called
+
 	node   *cluster.Node
 	state  State
 	member string // name of the leader, recorded with its changes

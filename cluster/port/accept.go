@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"time"
@@ -26,6 +27,11 @@ func (p *Port) acceptConnections() {
 		raw, err := p.ln.Accept()
 		if err == nil {
 			wait = waitMin
+			if isFinishedPing(raw) {
+				raw.Close()
+				continue
+			}
+
 			place := p.handshakes.Enter(p.isFromPeer(raw), func() { raw.Close() })
 			if place == nil {
 				raw.Close()
@@ -55,7 +61,8 @@ func (p *Port) handshake(raw net.Conn, place *limit.Place) {
 	c, err := newConn(context.Background(), p, raw, tls.Server(raw, p.serverConfig())) // raw has a deadline
 	place.Leave()
 	if err != nil {
-		if p.failures.Allow(netip.Prefix{}, time.Now()) { // anybody can make handshakes fail
+		isPing := errors.Is(err, io.EOF)
+		if !isPing && p.failures.Allow(netip.Prefix{}, time.Now()) { // anybody can make handshakes fail
 			p.cfg.Logger.Info("handshake on the cluster port failed", "remote", raw.RemoteAddr(), "error", err)
 		}
 		raw.Close()

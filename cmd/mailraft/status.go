@@ -182,6 +182,9 @@ func printDatabases(w screen, st api.Status) {
 	}
 
 	for _, d := range st.Databases {
+		if d.SlowFailover != "" {
+			w.printf("        %s: no fast failover, because %s\n", d.Name, d.SlowFailover)
+		}
 		for _, c := range d.Copies {
 			if c.Unreplicated != nil {
 				w.printf("        %s: %s\n", d.Name, api.DescribeUnreplicated(c.Unreplicated))

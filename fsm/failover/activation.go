@@ -60,10 +60,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	d.Active, d.Activation = next.Name, r.Activation
 	d.Since, d.Switchover = t.Now(), 0
 	d.Request, d.MissingFrom = r.ID, 0
-	d.Previous = c.From
-	if c.Auto {
-		d.RecordFailover(t.Now())
-	}
+	d.Previous, d.IsFailover = c.From, c.Auto
 	if c.Vacate {
 		d.Vacated = append(d.Vacated, c.From)
 	}

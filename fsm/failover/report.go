@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -157,6 +158,12 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	for _, f := range c.Failed[:min(len(c.Failed), FailedMax)] {
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
+
+	if len(c.Failed) > 0 && c.Failed[0].Mailbox == tables.AllMailboxes {
+		r.BrokenSince = cmp.Or(r.BrokenSince, t.Now())
+	} else {
+		r.BrokenSince = 0
+	}
 }
 
 // recordQuarantine stores the quarantined mail that a report names. A report that names none ends the warning, unless it cannot know.
@@ -198,6 +205,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
+			r.BrokenSince = 0
 		}
 		records = append(records, r)
 	}

@@ -42,6 +42,7 @@ type Params struct {
 	CommitTimeout                time.Duration
 	MinVoters                    int
 	FailoverAfter                time.Duration
+	HostFailoverAfter            time.Duration
 	ReplicationSlack             time.Duration
 	MessageSizeMax               int64
 	ResubmitRate                 int
@@ -193,6 +194,13 @@ var Parameters = bindFields([]Parameter{
 		Default:     "30s",
 		Doc:         "how long the active copy of a database must be unreachable before another one is activated",
 		limit:       between(time.Second, Day),
+	},
+	{
+		Name:        "host-failover-after",
+		SinceFormat: 1,
+		Default:     "6s",
+		Doc:         "how long the whole host of the active copy must be silent before a copy that is in sync is activated",
+		limit:       between(2*time.Second, Day),
 	},
 	{
 		Name:        "replication-slack",

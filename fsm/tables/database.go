@@ -46,36 +46,14 @@ type Database struct {
 	// The replication keeps users out of the active copy until then, and its mail waits. An activation ends the wait.
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
 
-	// Failovers has the times of the last automatic activations, the oldest first. The events have them too, but the
-	// leader asks for them all the time while a copy is dead, and an import can cause thousands of events.
-	Failovers []mail.Time `cbor:"21,keyasint,omitempty"`
+	// IsFailover is set if the present activation was automatic.
+	IsFailover bool `cbor:"21,keyasint,omitempty"`
 
 	// Quarantine comes from the reports of the replication. It belongs to no single copy, so that it outlasts a failover.
 	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
 
 	// UnservedAt is the time of the last failover from a copy that answered, but served no user.
 	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`
-}
-
-// failoversMax limits Database.Failovers. More would not lengthen the pause between two failovers.
-const failoversMax = 12
-
-// RecordFailover notes the time of an automatic activation.
-func (d *Database) RecordFailover(at mail.Time) {
-	d.Failovers = append(d.Failovers, at)
-	if len(d.Failovers) > failoversMax {
-		d.Failovers = d.Failovers[1:]
-	}
-}
-
-// CountFailovers returns how many automatic activations there were since the given time, up to failoversMax.
-func (d *Database) CountFailovers(since mail.Time) (n int) {
-	for _, at := range d.Failovers {
-		if at >= since {
-			n++
-		}
-	}
-	return n
 }
 
 // PendingSwitchover returns the deadline of the switchover for which users and mail wait at the given time, or zero.

@@ -35,7 +35,13 @@ type Replication struct {
 
 	// Unreplicated is kept for the active copy too, and outlasts the failure of either server.
 	Unreplicated *Unreplicated `cbor:"14,keyasint,omitempty"`
+
+	// BrokenSince is the time since which each reported run has failed as a whole. It is zero if the last run has not.
+	BrokenSince mail.Time `cbor:"20,keyasint,omitempty"`
 }
+
+// AllMailboxes is the name of the failed mailbox in a report about a run that has failed as a whole.
+const AllMailboxes = "*"
 
 // Unreplicated describes the mailboxes that only one copy has, such as disabled accounts, which Dovecot cannot copy to a new server.
 type Unreplicated struct {

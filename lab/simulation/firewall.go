@@ -2,8 +2,11 @@ package simulation
 
 import (
 	"context"
-	"errors"
+	"strings"
+	"syscall"
 	"time"
+
+	"mailraft/internal/mail"
 )
 
 // A firewall can block the connections that one machine opens to another, while those in the other direction work.
@@ -18,7 +21,7 @@ const (
 	refuse      // new connections fail at once, and open ones are reset
 )
 
-var errRefused = errors.New("connection refused")
+var errRefused error = syscall.ECONNREFUSED
 
 // setRule sets the rule for the connections that the machine from opens to the machine to.
 func (n *network) setRule(r rule, from, to int) {
@@ -64,4 +67,29 @@ func (n *network) reach(ctx context.Context, from, to int) error {
 		return errRefused
 	}
 	return nil
+}
+
+// ping is a TCP ping of a member or of a copy. The kernel of a machine answers even if its process has ended.
+func (p *process) ping(ctx context.Context, contact string) error {
+	w := p.machine.world
+	_, addr := mail.SplitContact(contact)
+	if strings.HasSuffix(addr, copySuffix) {
+		p.checkNoWitness()
+		return w.net.reach(ctx, p.machine.i, w.locateCopy(addr))
+	}
+
+	to := w.findMachine(addr)
+	if to == nil {
+		return syscall.EHOSTUNREACH
+	}
+	if to.isBacklogFull.Load() {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+
+	err := w.net.reach(ctx, p.machine.i, to.i)
+	if err == nil && to.process() == nil {
+		return errRefused
+	}
+	return err
 }

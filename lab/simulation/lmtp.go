@@ -72,13 +72,25 @@ func (p *process) newTransport() deliver.Transport {
 	return lmtpClient{Transport: t, p: p}
 }
 
-func (p *process) dialMailbox(ctx context.Context, _, _ string) (net.Conn, error) {
+// copySuffix follows the name of a machine in the address of a copy on that machine.
+const copySuffix = ".example.test:24"
+
+// locateCopy returns the network position of the copy at an address, which is a machine or the outside.
+func (w *world) locateCopy(addr string) int {
+	if m := w.findMachine(strings.TrimSuffix(addr, copySuffix)); m != nil {
+		return m.i
+	}
+	return w.outside()
+}
+
+func (p *process) dialMailbox(ctx context.Context, _, addr string) (net.Conn, error) {
 	w := p.machine.world
 	p.checkNoWitness()
-	if err := w.net.reach(ctx, p.machine.i, w.outside()); err != nil {
+	to := w.locateCopy(addr)
+	if err := w.net.reach(ctx, p.machine.i, to); err != nil {
 		return nil, err
 	}
-	near, far := w.net.connect(p.machine.i, w.outside())
+	near, far := w.net.connect(p.machine.i, to)
 	if p.dead() { // from here on, a kill resets the connection
 		near.reset()
 		return nil, errKilled

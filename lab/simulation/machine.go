@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"mailraft/deliver"
@@ -27,6 +28,8 @@ type machine struct {
 	i     int
 	name  string
 	clock *clock
+
+	isBacklogFull atomic.Bool // its cluster port drops pings, as after a long stop of the process
 
 	mu       sync.Mutex
 	id       mail.MemberID // member to which the disk belongs
@@ -172,6 +175,7 @@ func (m *machine) start() error {
 		Transport: &raftNet{p.trans, p},
 		Link:      p,
 		Content:   p.dial,
+		Ping:      p.ping,
 		Clock:     m.clock,
 	}
 	if w.episode != "" {

@@ -83,6 +83,7 @@ func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
 			_ = c.use(func() error { abstains = c.greeter.Abstains(id); return nil })
 			return abstains
 		},
+		Ping:     p.ping,
 		Clock:    m.clock,
 		InFlight: c.inFlight,
 	}, nil

@@ -1,6 +1,6 @@
 // Package copies watches the mailbox servers from one member, so that the boundary can fail over when a server dies.
 // The package tells package resubmit which copies to probe, and sends the findings to the leader. It also checks that
-// each copy can be asked by IMAP.
+// each copy can be asked by IMAP. Its Detector pings the hosts, so that a dead host is noticed sooner than a dead program.
 //
 // The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
 //

@@ -1,6 +1,7 @@
 package peering
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -121,6 +122,16 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 
 	a.recordReached(id, addr, c.RemoteAddr().String())
 	return c, nil
+}
+
+// Ping sends a TCP ping to a plain address, or to the IP address at which the member of a contact was reached last. So the
+// pings of members do not depend on DNS.
+func (a *Addresses) Ping(ctx context.Context, contact string) error {
+	id, addr := mail.SplitContact(contact)
+	a.mu.Lock()
+	addr = cmp.Or(a.reached[id], addr)
+	a.mu.Unlock()
+	return port.Ping(ctx, addr)
 }
 
 // dialMember connects to addr, and returns an error if another member answers.

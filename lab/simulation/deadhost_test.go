@@ -1,0 +1,232 @@
+package simulation
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+	"mailraft/lab/shape"
+)
+
+// These tests put the two copies of a database on the hosts of two members, and check when the database fails over.
+
+const (
+	siteDatabase = "DB2"
+	fastLimit    = 10 * time.Second // a dead host is left within this time
+	slowLeast    = 29 * time.Second // no failover by failover-after comes sooner
+	slowLimit    = 70 * time.Second
+)
+
+// site is a world with such a database. Each copy has the name of its machine.
+type site struct {
+	*world
+	t               *testing.T
+	active, passive *machine
+	activation      uint64
+}
+
+var hostFaults = map[string]func(s *site){
+	"power cut": func(s *site) {
+		s.cutPower(s.active)
+		s.expectFailover(5*time.Second, fastLimit)
+	},
+	"isolation": func(s *site) {
+		s.disconnect(true, s.active)
+		s.expectFailover(5*time.Second, fastLimit)
+	},
+	"five power cuts": func(s *site) {
+		for range 5 {
+			s.cutPower(s.active)
+			s.expectFailover(5*time.Second, fastLimit)
+			s.disconnect(false, s.passive)
+			s.restart(s.passive)
+			s.expectNoFailover(45 * time.Second)
+			s.reportSync()
+		}
+	},
+	"longer parameter": func(s *site) {
+		s.apply(command.KindConfigure, command.Configure{Set: map[string]string{"host-failover-after": "20s"}})
+		s.cutPower(s.active)
+		s.expectFailover(19*time.Second, 24*time.Second)
+	},
+	"one mailbox lags": func(s *site) {
+		s.reportSync(tables.FailedMailbox{Mailbox: "anna"})
+		s.cutPower(s.active)
+		time.Sleep(2 * time.Second)
+		s.reportSync(tables.FailedMailbox{Mailbox: tables.AllMailboxes}) // because of the power cut
+		s.expectFailover(0, fastLimit)
+	},
+	"broken sync": func(s *site) {
+		s.reportSync(tables.FailedMailbox{Mailbox: tables.AllMailboxes})
+		time.Sleep(time.Second)
+		s.cutPower(s.active)
+		s.expectFailover(slowLeast, slowLimit)
+	},
+	"stopped sync": func(s *site) {
+		time.Sleep(35 * time.Second)
+		s.cutPower(s.active)
+		s.expectFailover(slowLeast, slowLimit)
+	},
+	"host without a member": func(s *site) {
+		s.apply(command.KindServer, command.ServerReport{Database: siteDatabase, Copy: s.active.name})
+		s.cutPower(s.active)
+		s.expectFailover(slowLeast, slowLimit)
+	},
+	"stopped programs": func(s *site) {
+		s.active.kill()
+		for _, m := range s.machines {
+			s.net.setRule(refuse, m.i, s.active.i)
+		}
+		s.expectFailover(slowLeast, slowLimit)
+	},
+	"full backlog": func(s *site) {
+		s.active.kill()
+		s.active.isBacklogFull.Store(true)
+		s.expectNoFailover(slowLeast)
+	},
+	"short cuts": func(s *site) {
+		for range 5 {
+			s.disconnect(true, s.active)
+			time.Sleep(4 * time.Second)
+			s.disconnect(false, s.active)
+			s.expectNoFailover(time.Second)
+		}
+	},
+	"cut link": func(s *site) {
+		s.net.cut(true, [2]int{s.active.i, s.passive.i}, [2]int{s.passive.i, s.active.i})
+		s.expectNoFailover(slowLeast)
+	},
+	"dead third host": func(s *site) {
+		s.cutPower(s.machines[2])
+		s.expectNoFailover(slowLimit)
+	},
+	"dead network": func(s *site) {
+		s.disconnect(true, s.machines...)
+		time.Sleep(15 * time.Second)
+		s.disconnect(false, s.machines...)
+		s.disconnect(true, s.active) // it returns last
+		time.Sleep(4 * time.Second)
+		s.disconnect(false, s.active)
+		s.expectNoFailover(slowLimit)
+	},
+}
+
+// TestHostFaults gives each fault to an active host that leads, and to one that follows. It runs SIM_ROUNDS seeds
+// from SIM_FIRST on, which use three shapes in turn.
+func TestHostFaults(t *testing.T) {
+	rounds, first := number(t, "SIM_ROUNDS", 0), number(t, "SIM_FIRST", 1)
+	if rounds == 0 {
+		t.Skip("SIM_ROUNDS is not set")
+	}
+
+	for name, fault := range hostFaults {
+		for _, e := range []Episode{{Fault: name, OnLeader: true}, {Fault: name}} {
+			for seed := first; seed < first+rounds; seed++ {
+				t.Run(fmt.Sprint(e, "/", seed), func(t *testing.T) {
+					t.Parallel()
+					o := withTrace(Options{Seed: seed, Dir: t.TempDir(), episode: name})
+					o.Shape = []shape.Shape{shape.Five, shape.Pair, shape.Three}[seed%3]
+					synctest.Test(t, func(t *testing.T) { fault(newSite(t, o, e.OnLeader)) })
+				})
+			}
+		}
+	}
+}
+
+func newSite(t *testing.T, o Options, activeLeads bool) *site {
+	s := &site{world: newWorld(o), t: t, activation: 1}
+	t.Cleanup(func() {
+		s.net.heal()
+		s.killAll()
+		for _, violation := range s.violations {
+			t.Error(violation)
+		}
+	})
+	if err := s.createBoundary(); err != nil {
+		t.Fatal(err)
+	}
+
+	s.active, s.passive = s.machines[0], s.machines[1] // the first machine leads
+	if !activeLeads {
+		s.active, s.passive = s.passive, s.active
+	}
+	copies := []tables.Copy{
+		{Name: s.active.name, Addr: "lmtp://" + s.active.name + copySuffix},
+		{Name: s.passive.name, Addr: "lmtp://" + s.passive.name + copySuffix},
+	}
+	s.apply(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: siteDatabase, Copies: copies})
+	for _, m := range s.machines[:2] {
+		s.apply(command.KindServer, command.ServerReport{Database: siteDatabase, Copy: m.name, Member: m.id})
+	}
+
+	time.Sleep(s.between(10*time.Second, 15*time.Second))
+	s.reportSync()
+	return s
+}
+
+// apply proposes a command on the passive host, which no fault stops.
+func (s *site) apply(k command.Kind, body any) {
+	s.t.Helper()
+	if a, err := s.passive.process().engine.Propose(s.t.Context(), k, body); err != nil || a.Refused != nil {
+		s.t.Fatal(err, a.Refused)
+	}
+}
+
+func (s *site) reportSync(failed ...tables.FailedMailbox) {
+	s.t.Helper()
+	filled := tables.Copy{Name: s.passive.name}
+	if len(failed) == 0 {
+		filled.DataThrough = mail.At(time.Now().Add(-time.Second))
+	}
+	s.apply(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: siteDatabase, Copies: []tables.Copy{filled}, Failed: failed})
+}
+
+// disconnect cuts or restores all links of some machines.
+func (s *site) disconnect(isCut bool, machines ...*machine) {
+	for _, m := range machines {
+		for _, other := range s.machines {
+			s.net.cut(isCut && other != m, [2]int{m.i, other.i}, [2]int{other.i, m.i})
+		}
+	}
+}
+
+func (s *site) cutPower(m *machine) {
+	s.disconnect(true, m)
+	m.kill()
+}
+
+func (s *site) hasFailedOver() bool {
+	v := s.passive.process().engine.State().View()
+	defer v.Close()
+	d, _ := v.Database(siteDatabase)
+	return d.Activation != s.activation
+}
+
+func (s *site) expectNoFailover(within time.Duration) {
+	s.t.Helper()
+	time.Sleep(within)
+	if within > 0 && s.hasFailedOver() {
+		s.t.Fatalf("the database has failed over within %v", within)
+	}
+}
+
+func (s *site) expectFailover(earliest, latest time.Duration) {
+	s.t.Helper()
+	began := time.Now()
+	s.expectNoFailover(earliest)
+	for !s.hasFailedOver() {
+		if time.Since(began) > latest {
+			s.t.Fatalf("the database has not failed over within %v", latest)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+
+	s.t.Logf("failover after %v", time.Since(began))
+	s.active, s.passive = s.passive, s.active
+	s.activation++
+}
