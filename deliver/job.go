@@ -56,6 +56,7 @@ type Destination struct {
 	Activation uint64        // changes each time a copy of the database is made the active one
 	IMAP       string        // where that copy can be asked which messages it has; empty: nowhere
 	Yields     bool          // the queue is one for resubmissions, so it gets fewer connections than new mail
+	ReplacedAt mail.Time     // when Copy has replaced another one; zero for the first copy of a database
 }
 
 // IsDomain reports whether the servers of the destination are found by MX records, so that they belong to strangers.

@@ -205,6 +205,9 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 	to.Activation = d.Activation
 	to.Addr = d.ActiveCopy().Addr
 	to.IMAP = d.ActiveCopy().IMAP
+	if d.Previous != "" {
+		to.ReplacedAt = d.Since
+	}
 	return to, true
 }
 
