@@ -200,6 +200,9 @@ type additions struct {
 	MailUser, LookupSocket string
 	notes                  []string
 
+	// The login script lets this program raise UIDs over the socket of the doveadm server.
+	Mailraft, DoveadmSocket string
+
 	// Only the servers of a pair need these.
 	Agent         string // this program, unless the host runs the service
 	AgentPort     int
@@ -342,6 +345,9 @@ func (a *additions) findPrograms(ctx context.Context) error {
 		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
 	}
 
+	if a.Mailraft, err = os.Executable(); err != nil {
+		return err
+	}
 	a.Doveadm, err = system.LookPath("doveadm")
 	return err
 }
@@ -360,6 +366,7 @@ func (a *additions) addLookup(ctx context.Context) error {
 	}
 
 	dir, err := a.Server().ReadSetting(ctx, "base_dir")
+	a.DoveadmSocket = filepath.Join(dir, "doveadm-server")
 	if a.MailUser != "" {
 		a.LookupSocket = filepath.Join(dir, "mailraft-userdb")
 	}
