@@ -115,3 +115,6 @@ func (s *Server) API() http.Handler {
 
 // Health returns the handler of the health listener.
 func (s *Server) Health() http.Handler { return s.reporter.Health() }
+
+// Active returns the part of Health that tells load balancers the active copy.
+func (s *Server) Active() http.Handler { return s.reporter.Active() }

@@ -21,6 +21,7 @@ func (m *Member) addListeners(s *admin.Server) {
 	m.listeners = &admin.Listeners{Go: m.work.Go, Logger: m.log}
 	m.listeners.AddSocket(m.cfg.Socket, s.API())
 	m.listeners.AddHealth(m.cfg.HTTP.Listen, m.withProfiles(s.Health()))
+	m.addWitnessListener(s.Active())
 	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // systemd has created it for the service
 		m.listeners.AddMonitor(filepath.Join(dir, filepath.Base(api.MonitorSocket)), s.Monitor())
 	}

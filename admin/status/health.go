@@ -22,14 +22,21 @@ import (
 //
 //	/livez                   200 if the process replies
 //	/readyz                  200 if the member accepts mail, else 503 and the reasons; ?verbose lists all checks
-//	/active/DATABASE/COPY    200 if this copy of a mailbox database is active, 409 if it is passive, 503 without a quorum
+//	/active/DATABASE/COPY    200 if this copy is active, 404 while users leave it, 409 if passive, 503 without a quorum
 //	/metrics                 metrics for Prometheus
 func (r *Reporter) Health() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", r.serveReadiness)
-	mux.HandleFunc("GET /active/{database}/{copy}", r.serveActive)
+	mux.Handle("/active/", r.Active())
 	mux.Handle("GET /metrics", r.checkName(r.metricsHandler()))
+	return mux
+}
+
+// Active returns a handler that serves only /active of the health listener.
+func (r *Reporter) Active() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /active/{database}/{copy}", r.serveActive)
 	return mux
 }
 
@@ -85,11 +92,15 @@ func (r *Reporter) serveReadiness(w http.ResponseWriter, req *http.Request) {
 // catchUpTime limits how long a load balancer waits before it is told to ask another member.
 const catchUpTime = time.Second
 
+// drainTime lets HAProxy move the connections that still retry a replaced copy, before it ends all sessions of that copy.
+const drainTime = 2 * time.Second
+
 // serveActive replies to load balancers for IMAP, which send users only to the active copy. It catches up
 // with the leader first, because a member that was stopped or cut off may have missed an activation.
 //
 // A load balancer may close the users' sessions with a copy that has become passive. It must not do that only because this
-// member has no quorum. So the two cases have different codes, 409 and 503.
+// member has no quorum. So the two cases have different codes, 409 and 503. With 404, HAProxy drains a copy: it keeps the
+// sessions, and holds new connections.
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	ctx, cancel := context.WithTimeout(req.Context(), catchUpTime)
 	defer cancel()
@@ -101,9 +112,15 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	v := r.State.View()
 	defer v.Close()
 	d, ok := v.Database(req.PathValue("database"))
-	switch name := req.PathValue("copy"); {
+	name := req.PathValue("copy")
+	isClosing := d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
+	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.Since.Std()).Abs() < drainTime
+
+	switch {
 	case !ok || d.Copy(name) == nil:
 		http.Error(w, "there is no such database or copy", http.StatusNotFound)
+	case isClosing || isJustReplaced:
+		http.Error(w, "users are leaving this copy", http.StatusNotFound)
 	case d.Active != name:
 		http.Error(w, "another copy is active", http.StatusConflict)
 	default:

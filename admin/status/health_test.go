@@ -5,11 +5,15 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func fetch(h http.Handler, path string) (int, string) {
@@ -47,6 +51,31 @@ func TestHealth(t *testing.T) {
 			t.Errorf("%s %v: %d %q", tt.path, tt.checks, code, body)
 		}
 	}
+}
+
+func TestCopyIsDrainedWhileUsersLeaveIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := admintest.NewSite(t)
+		expect := func(when string, wantA, wantB int) {
+			t.Helper()
+			gotA, _ := fetch(newReporter(b).Active(), "/active/DB1/a")
+			gotB, _ := fetch(newReporter(b).Active(), "/active/DB1/b")
+			if gotA != wantA || gotB != wantB {
+				t.Errorf("%s: the codes are %d and %d, want %d and %d", when, gotA, gotB, wantA, wantB)
+			}
+		}
+
+		b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(time.Minute)})
+		expect("in a switchover", 404, 409)
+		b.Pass(2 * time.Minute)
+		expect("after its deadline", 200, 409)
+
+		b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1})
+		time.Sleep(time.Until(b.Now.Std()))
+		expect("just after an activation", 404, 200)
+		time.Sleep(2 * drainTime)
+		expect("later", 409, 200)
+	})
 }
 
 func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {

@@ -73,10 +73,13 @@ func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
 	b.awaitHealthyCopy("DB2", "b")
 	b.cli("database", "resume-activation", "DB2")
 	first.kill()
+	if got := readBannerWithin(imapProxyAddr, time.Minute); !strings.Contains(got, second.dir) {
+		t.Errorf("a connection was not held until the failover: %q", got)
+	}
 	p.awaitMove(second)
 }
 
-// observationTime is longer than HAProxy needs to mark a server as down, which takes three checks.
+// observationTime is longer than HAProxy needs to mark a server as down.
 const observationTime = 5 * time.Second
 
 // startReachableDovecot starts a Dovecot that members in other network namespaces can reach.

@@ -131,13 +131,15 @@ func connectThroughHAProxy(t *testing.T, timeouts string) (client, server net.Co
 }
 
 // readBanner returns the greeting of an SMTP server, or "" if it does not answer.
-func readBanner(addr string) string {
+func readBanner(addr string) string { return readBannerWithin(addr, 10*time.Second) }
+
+func readBannerWithin(addr string, timeout time.Duration) string {
 	c, err := net.DialTimeout("tcp", addr, 5*time.Second)
 	if err != nil {
 		return ""
 	}
 	defer c.Close()
-	c.SetReadDeadline(time.Now().Add(10 * time.Second))
+	c.SetReadDeadline(time.Now().Add(timeout))
 	line, _ := bufio.NewReader(c).ReadString('\n')
 	return line
 }

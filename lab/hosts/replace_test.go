@@ -103,7 +103,7 @@ func (s *site) checkWitnessIsHarmless() {
 	}
 
 	s.typeCommand("host3", "mailraft database copy set DB1 b --address lmtp://192.0.2.13:24")
-	s.typeCommand("host1", "! mailraft host connect && ! grep 192.0.2.13 /etc/mailraft/haproxy.cfg")
+	s.typeCommand("host1", "! mailraft host connect && ! grep 192.0.2.13:+ /etc/mailraft/haproxy.cfg")
 	s.typeCommand("host3", "mailraft database copy set DB1 b --address lmtp://192.0.2.12:24")
 	s.awaitComplete("b")
 }

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
@@ -119,6 +120,10 @@ func (h *host) findHosts() error {
 		servers = append(servers, s.Addr)
 	}
 	for _, m := range h.status.Members {
+		if m.Witness && m.State == api.MemberRetired { // HAProxy must not believe a former witness
+			continue
+		}
+
 		addrs, err := net.DefaultResolver.LookupHost(h.ctx, hostOf(m.Address))
 		if err != nil {
 			return fmt.Errorf("find the address of %s: %w", m.Name, err)

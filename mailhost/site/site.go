@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"mailraft/internal/system"
@@ -67,6 +68,11 @@ type Addresses struct {
 	// MailHosts may use the inner ports. The witness is not among them, because it neither delivers mail nor checks a copy.
 	MailHosts    []string `json:"mail_hosts,omitempty"`
 	OwnAddresses []string `json:"own_addresses,omitempty"` // those that this host has; empty behind NAT
+}
+
+// ListWitnesses returns the addresses of the witness.
+func (a Addresses) ListWitnesses() []string {
+	return slices.DeleteFunc(slices.Clone(a.Hosts), func(addr string) bool { return slices.Contains(a.MailHosts, addr) })
 }
 
 // Pairing is the work that Dovecot still needs before this server can be connected.

@@ -1,0 +1,26 @@
+package member
+
+import (
+	"net"
+	"testing"
+)
+
+func TestWitnessListenerNeverCollides(t *testing.T) {
+	for _, c := range []struct{ cluster, health, want string }{
+		{cluster: "192.0.2.13:8025", health: "127.0.0.1:8125", want: "192.0.2.13:8125"},
+		{cluster: "[2001:db8::13]:8025", health: "10.0.0.3:9000", want: "[2001:db8::13]:9000"},
+		{cluster: "192.0.2.13:8025", health: net.JoinHostPort("", "8125")},
+		{cluster: "192.0.2.13:8025", health: net.JoinHostPort("::", "8125")},
+		{cluster: "192.0.2.13:8025", health: "192.0.2.13:8125"},
+		{cluster: "127.0.0.3:8025", health: "127.0.0.1:8125"},
+		{cluster: net.JoinHostPort("", "8025"), health: "127.0.0.1:8125"},
+	} {
+		got := ""
+		if addr, isNeeded := chooseWitnessAddress(c.cluster, c.health); isNeeded {
+			got = addr.String()
+		}
+		if got != c.want {
+			t.Errorf("%+v: the address is %q", c, got)
+		}
+	}
+}
