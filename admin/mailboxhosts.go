@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
@@ -23,11 +24,13 @@ type hostPlan struct {
 	*plan
 	host   string
 	reason string
+
+	isShutdown bool // the order comes from the shutdown or the boot of the host, and not from an administrator
 }
 
 // planMailboxHost plans the operation in the path for all copies on a host.
 func planMailboxHost(base *plan, order api.HostOrder) error {
-	p := hostPlan{plan: base, host: base.r.PathValue("host")}
+	p := hostPlan{plan: base, host: base.r.PathValue("host"), isShutdown: order.Shutdown}
 	p.isForced = order.Force
 	p.reason = "back to " + p.host
 	if p.op == ops.Vacate {
@@ -76,26 +79,58 @@ func isOnHost(c api.Copy, host string) bool {
 // activates the best copy on another host. That copy must be healthy, must not be suspended, and must have no lag,
 // which is a delay with which it follows the active copy on purpose.
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
-	if c.Suspended == nil {
+	// An administrator takes over the suspension of a shutdown, so that it outlasts the boot.
+	if c.Suspended == nil || c.Suspended.Shutdown {
 		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
 	}
 	if c.Name != d.Active {
 		return
 	}
+
 	for _, x := range failover.RankCopies(p.v.Tables, d, p.now) {
 		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
-		if isAllowed && p.isReady(d, x.Name) {
+		switch {
+		case !isAllowed || !p.isReady(d, x.Name):
+			continue
+		case p.isShutdown:
+			p.handOver(d, x)
+		default:
 			p.activate(d, x)
-			return
 		}
+		return
 	}
 	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy with all old mail; its mail waits while %[1]s is down", p.host))
+}
+
+// handoverLagMax is how far a copy may be behind, and still get the users of a server that shuts down.
+const handoverLagMax = time.Minute
+
+// handOver activates a healthy copy for a server that shuts down. No administrator has chosen this activation, so it obeys
+// all suspensions of automatic ones, and needs a copy that can catch up within seconds.
+func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
+	r := d.ReplicationOf(c.Name)
+	isFollowing := d.ArePartners(d.Active, c.Name) && isWorking(r, p.now)
+	isCurrent := max(c.DataThrough, r.HealthyThrough) > p.now.Add(-handoverLagMax)
+
+	switch {
+	case d.Suspended != nil || p.v.Settings().Boundary.Restored.Suspended():
+		p.stay(d, "its automatic activation is suspended")
+	case p.v.ServerOf(d.Name, c.Name).Report.Users == tables.UsersFailed:
+		p.stay(d, "the server of copy "+c.Name+" can serve no user")
+	case !isFollowing || !isCurrent:
+		p.stay(d, "copy "+c.Name+" is not current")
+	default:
+		// A mailbox that keeps failing must not cost all other users a failover. It gets its mail from the Safety Net.
+		p.isForced = r.Failures > 0
+		p.activate(d, c)
+	}
 }
 
 // resumeCopy allows the automatic activation of a copy again. For ops.Return, it also activates the
 // copy if the copy was active before.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
-	if c.Suspended != nil && c.Suspended.Vacated {
+	isVacated := c.Suspended != nil && c.Suspended.Vacated
+	if isVacated && (c.Suspended.Shutdown || !p.isShutdown) {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}
 	hasLeft := c.Name == d.Previous || slices.Contains(d.Vacated, c.Name)
@@ -117,12 +152,13 @@ func (p *hostPlan) isReady(d tables.Database, copy string) bool {
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
 	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
-		Op:     op,
-		Name:   d.Name,
-		Copies: []api.Copy{{Name: c.Name}},
-		By:     p.order.By,
-		Reason: p.reason,
-		Vacate: p.op == ops.Vacate,
+		Op:       op,
+		Name:     d.Name,
+		Copies:   []api.Copy{{Name: c.Name}},
+		By:       p.order.By,
+		Reason:   p.reason,
+		Vacate:   p.op == ops.Vacate,
+		Shutdown: p.isShutdown,
 	})
 }
 

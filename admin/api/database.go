@@ -274,6 +274,9 @@ type Roles struct {
 type HostOrder struct {
 	Order
 	Force bool `json:"force,omitempty"` // switch even if the last run of the replication fails
+	// the host itself asks: "vacate" at its shutdown moves users only to a current copy, and "resume" at its boot ends only the
+	// suspensions of a shutdown
+	Shutdown bool `json:"shutdown,omitempty"`
 }
 
 // FailedMailbox is a mailbox that could not be replicated, and the reason.

@@ -95,6 +95,14 @@ func hostCommand() *cli.Command {
 				"It runs at boot as mailraft-fence.service, before Postfix, and waits at most 30 seconds for the other server.\n\n"+
 				example("mailraft host fence"),
 			expect(noArguments, func(s *session) error { return service.Fence(s.ctx, newLogger("host", "info", false)) }))),
+		hide(newCommand("hand-over",
+			"move the users to the other server, if this host is shutting down\n"+
+				"It runs when mailraft-handover.service stops, and takes at most 30 seconds. At any other time it does nothing.\n\n"+
+				example("mailraft host hand-over"),
+			askMember(noArguments, func(s *session) error {
+				s.client.Administrator = "mailraft-handover.service"
+				return service.HandOver(s.ctx, service.Options{Member: s.client, Logger: newLogger("host", "info", false)})
+			}))),
 		hide(newCommand("serve",
 			"try what users use on this server, and report to its member\n"+
 				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+

@@ -23,7 +23,8 @@ type DatabaseChange struct {
 	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
 	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
 
-	Vacate bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
+	Vacate   bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
+	Shutdown bool `cbor:"30,keyasint,omitempty"` // suspend-activation: the next boot of the server ends the suspension
 
 	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
 	// the copies that the run has filled, with the time at which it began as DataThrough.

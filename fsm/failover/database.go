@@ -92,7 +92,7 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		return nil
 	case ops.SuspendActivation:
 		// No automatic failover may choose these copies. Vacate says that their server was cleared for maintenance.
-		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}
+		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate, Shutdown: c.Shutdown}
 		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:
 		return e.setSuspended(c.Copies, nil)

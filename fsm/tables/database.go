@@ -110,6 +110,8 @@ type Stop struct {
 
 	// Vacated means that the copy is suspended because its mailbox server was vacated for maintenance.
 	Vacated bool `cbor:"4,keyasint,omitempty" json:"vacated,omitempty"`
+	// Shutdown means that the server has vacated itself when it shut down. Its next boot ends the suspension.
+	Shutdown bool `cbor:"5,keyasint,omitempty" json:"shutdown,omitempty"`
 }
 
 // Copy returns the named copy, or nil.

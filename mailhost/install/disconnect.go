@@ -57,6 +57,7 @@ func (h *host) disconnect() error {
 		restart = []string{"restart", "dovecot"}
 	}
 	err := runSteps(h.removeMirror, h.setup.Remove,
+		func() error { return h.runSystemctl("stop", handoverService) },
 		func() error { return h.runSystemctl(restart...) },
 		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
 		func() error { return h.runProgram("nft", deleteTable) })

@@ -29,6 +29,7 @@ import (
 const (
 	firewallService = "mailraft-firewall"
 	haproxyService  = "mailraft-haproxy"
+	handoverService = "mailraft-handover"
 
 	usualDoveadmPort = 12345
 	proxyCheckPort   = 8124 // files/haproxy.cfg opens it

@@ -63,6 +63,7 @@ func Serve(ctx context.Context, o Options) error {
 	go server.Serve(ctx, o.Logger, methods)
 	go shareBans(ctx, o.Logger, server)
 	go mirror.Run(ctx)
+	go o.resumeActivation(ctx)
 
 	send := func(ctx context.Context, database string, order api.ServerOrder) error {
 		addMirrorStatus(&order.ServerReport, mirror.Status())

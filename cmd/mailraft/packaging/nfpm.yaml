@@ -35,6 +35,13 @@ contents:
   - src: ${STAGE}/mailraft-fence.service
     dst: /usr/lib/systemd/system/mailraft-fence.service
     expand: true
+  - src: ${STAGE}/mailraft-handover.service
+    dst: /usr/lib/systemd/system/mailraft-handover.service
+    expand: true
+  - src: cmd/mailraft/packaging/dovecot-restart.conf
+    dst: /usr/lib/systemd/system/dovecot.service.d/10-mailraft.conf
+    file_info:
+      mode: 0644
   - src: ${STAGE}/mailraft-host.service
     dst: /usr/lib/systemd/system/mailraft-host.service
     expand: true
