@@ -182,7 +182,43 @@ func ReadQueue(ctx context.Context, users []string, before time.Time) (q Queue, 
 	return all.parseQueue(listing, users, before), nil
 }
 
+// queueEntry is a line of "postqueue -j".
+type queueEntry struct {
+	ID         string `json:"queue_id"`
+	Queue      string `json:"queue_name"`
+	Arrival    int64  `json:"arrival_time"`
+	Recipients []struct {
+		Address string `json:"address"`
+		Reason  string `json:"delay_reason"`
+	} `json:"recipients"`
+}
+
 func (all Settings) parseQueue(listing string, users []string, before time.Time) (q Queue) {
+	isMailbox := all.matchMailboxes(users)
+	for line := range strings.Lines(listing) {
+		q.Messages++
+
+		var m queueEntry
+		if json.Unmarshal([]byte(line), &m) != nil {
+			continue
+		}
+		if isOverdue := m.Queue != "hold" && m.Arrival < before.Unix(); !isOverdue {
+			continue
+		}
+
+		for _, r := range m.Recipients {
+			if isMailbox(r.Address) {
+				q.Overdue++
+				q.Reason = cmp.Or(q.Reason, r.Reason)
+				break
+			}
+		}
+	}
+	return q
+}
+
+// matchMailboxes returns a function that reports whether an address belongs to one of Dovecot's users.
+func (all Settings) matchMailboxes(users []string) func(address string) bool {
 	mailboxes := map[string]bool{}
 	for _, name := range users {
 		name = strings.ToLower(name)
@@ -195,33 +231,10 @@ func (all Settings) parseQueue(listing string, users []string, before time.Time)
 		}
 	}
 
-	for line := range strings.Lines(listing) {
-		q.Messages++
-
-		var m struct {
-			Queue      string `json:"queue_name"`
-			Arrival    int64  `json:"arrival_time"`
-			Recipients []struct {
-				Address string `json:"address"`
-				Reason  string `json:"delay_reason"`
-			} `json:"recipients"`
-		}
-		if json.Unmarshal([]byte(line), &m) != nil {
-			continue
-		}
-		if isOverdue := m.Queue != "hold" && m.Arrival < before.Unix(); !isOverdue {
-			continue
-		}
-
-		for _, r := range m.Recipients {
-			if address := strings.ToLower(r.Address); mailboxes[address] || mailboxes[all.dropExtension(address)] {
-				q.Overdue++
-				q.Reason = cmp.Or(q.Reason, r.Reason)
-				break
-			}
-		}
+	return func(address string) bool {
+		address = strings.ToLower(address)
+		return mailboxes[address] || mailboxes[all.dropExtension(address)]
 	}
-	return q
 }
 
 // dropExtension turns an address such as anna+news@example.org into anna@example.org.

@@ -64,6 +64,7 @@ func Serve(ctx context.Context, o Options) error {
 	go shareBans(ctx, o.Logger, server)
 	go mirror.Run(ctx)
 	go o.resumeActivation(ctx)
+	go resumePostfix(ctx, o.Logger, saved)
 
 	send := func(ctx context.Context, database string, order api.ServerOrder) error {
 		addMirrorStatus(&order.ServerReport, mirror.Status())
