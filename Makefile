@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site update installers watchdog recipes spool spool-cost shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update installers watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -189,7 +189,7 @@ hosts: HOSTTEST = TestPackage
 pages: HOSTTEST = TestPages
 hosts pages:
 	trap 'lab/hosts/debian-hosts down' EXIT; \
-		go -C lab test -tags e2e -vet=off -v -count=1 -timeout $(HOSTTIME) -run '$(HOSTTEST)$$' ./hosts
+		go -C lab test -tags e2e -vet=off -v -count=1 -timeout $(HOSTTIME) -run '$(HOSTTEST)$$' ./hosts $(HOSTFLAGS)
 
 # Fails over real mailbox servers. On fresh machines, it follows docs/dovecot.md with Debian 12
 # (Dovecot 2.3) and Debian 13 (Dovecot 2.4), and counts the commands. It also follows docs/cyrus.md.
@@ -203,6 +203,15 @@ mailboxes: | $(DOVECOT24)/bin/bash
 # takes mailraft off again. Then it replaces each server. The same probes must give the same results each time. Requires root.
 site:
 	$(MAKE) hosts HOSTTEST='TestSite.*OnDebian1[23]' HOSTTIME=2h
+
+# Measures for how long the users of such a site cannot log in after a switch, a reboot and a power cut. HOSTFLAGS=-runs=1
+# measures each event once instead of five times. Requires root and an idle machine.
+downtime:
+	$(MAKE) hosts HOSTTEST='TestDowntimeOnDebian1[23]' HOSTTIME=2h
+
+# Reboots, restarts and separates the hosts of such a site, and checks when users move. Requires root.
+handover:
+	$(MAKE) hosts HOSTTEST='TestHandoverOnDebian1[23]' HOSTTIME=1h
 
 # Installs a package with other scripts and templates on such a site, and updates HAProxy and Dovecot. Requires root.
 update:

@@ -1,0 +1,325 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/lab/page"
+
+	"github.com/emersion/go-imap/v2"
+	"github.com/emersion/go-imap/v2/imapclient"
+)
+
+var (
+	downtimeRuns = flag.Int("runs", 5, "how often TestDowntime measures each event")
+	loginRate    = flag.Int("logins", 5, "logins a second in TestDowntime; a busy machine cannot serve five")
+)
+
+// These tests measure for how long users cannot log in after a switch, a reboot and a power cut. They assert the counts of
+// logins and messages, and only print the times. "make downtime" runs them.
+func TestDowntimeOnDebian12(t *testing.T) { runOnSite(t, "bookworm", measureDowntimes) }
+func TestDowntimeOnDebian13(t *testing.T) { runOnSite(t, "trixie", measureDowntimes) }
+
+// runOnSite installs the site of docs/behind-postfix.md on fresh machines, and calls run.
+func runOnSite(t *testing.T, release string, run func(*site)) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+
+	s := newSite(t)
+	s.build()
+	s.allowManySessions()
+	copyPackage(t, packages+"/this", allHosts...)
+	s.followPage()
+	run(s)
+}
+
+// departure is an event that takes the users off the active server.
+type departure string
+
+const (
+	plannedSwitch  departure = "planned switch"
+	ordinaryReboot departure = "reboot"
+	lossOfPower    departure = "power cut"
+)
+
+const (
+	sharedAddress = "192.0.2.10"    // keepalived moves it
+	steadyTime    = 3 * time.Second // for which users work before an event, and after they are back
+
+	crowdSize, crowdFolders = 100, 30
+)
+
+// setting describes the site and the users of a measurement.
+type setting struct {
+	name    string
+	runs    int
+	prepare func()
+
+	usesSharedAddress bool // otherwise users connect to the server that survives
+	hasCrowd          bool // the time ends when each user of the crowd has reconnected
+}
+
+func measureDowntimes(s *site) {
+	table := "| Users | Event | Runs | Median | Worst | Failed logins |\n|---|---|--:|--:|--:|--:|\n"
+	defer func() { fmt.Print("\n" + table + "\n") }()
+
+	for _, set := range []setting{
+		{name: "at the survivor", runs: *downtimeRuns, prepare: func() {}},
+		{name: "through keepalived", runs: 1, prepare: s.installKeepalived, usesSharedAddress: true},
+		{name: "100 with 30 folders", runs: 1, prepare: s.addCrowd, hasCrowd: true},
+	} {
+		prepare := sync.OnceFunc(set.prepare)
+		for _, event := range []departure{plannedSwitch, ordinaryReboot, lossOfPower} {
+			s.step(set.name+", "+string(event), func() {
+				prepare()
+
+				// Users stay where a run has left them, so the servers take turns.
+				var seconds []float64
+				var all loginAttempts
+				for range set.runs {
+					downtime, attempts := s.measureDowntime(set, event)
+					seconds, all = append(seconds, downtime.Seconds()), append(all, attempts...)
+				}
+
+				slices.Sort(seconds)
+				table += fmt.Sprintf("| %s | %s | %d | %.1f s | %.1f s | %d of %d |\n",
+					set.name, event, set.runs, seconds[set.runs/2], slices.Max(seconds), len(all.listFailed()), len(all))
+			})
+		}
+	}
+}
+
+// measureDowntime lets an event hit the active server, which also leads. It returns the longest time without a login.
+func (s *site) measureDowntime(set setting, event departure) (time.Duration, loginAttempts) {
+	active, survivor := s.awaitStandby()
+	s.makeLeader(active)
+	entrance := survivor
+	if set.usesSharedAddress {
+		(&recipes{site: s}).moveAddressTo(active)
+		entrance = sharedAddress
+	}
+
+	var awaitCrowd func() time.Time
+	if set.hasCrowd {
+		awaitCrowd = s.connectCrowd(entrance)
+	}
+	stopLogins, stopWriting := s.logInSteadily(entrance, time.Second/time.Duration(*loginRate)), s.writeSteadily(survivor)
+	time.Sleep(steadyTime)
+
+	// Nothing can save a login that is in flight on a host at the moment when that host loses its power or the address.
+	began := time.Now()
+	var brokenAt time.Time
+	switch event {
+	case plannedSwitch:
+		s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor))
+	case ordinaryReboot:
+		if set.usesSharedAddress {
+			_, _ = tryDebianHosts("", "run", active, "--", "poweroff") // the shutdown may end this command
+			s.awaitOnHost(survivor, "ip address | grep -F "+sharedAddress+"/")
+			brokenAt = time.Now()
+		}
+		debianHosts(s.t, "", "stop", active)
+	case lossOfPower:
+		s.cutPower(active)
+		brokenAt = time.Now()
+	}
+
+	s.awaitActive(copyOn(survivor))
+	s.awaitLogin(entrance)
+	var crowdTime time.Duration
+	if set.hasCrowd {
+		crowdTime = awaitCrowd().Sub(began)
+	}
+	time.Sleep(steadyTime)
+	subjects, attempts := stopWriting(), stopLogins()
+
+	for _, failed := range attempts.listFailed() {
+		if failed.began.After(brokenAt) {
+			s.t.Errorf("a login has failed: %v", failed)
+		}
+	}
+	downtime := max(attempts.findLongestGap(), crowdTime)
+	s.t.Logf("%s of %s at %s: %.1f s", event, active, began.Format("15:04:05.000"), downtime.Seconds())
+
+	// Only after a power cut may changes be missing until the server returns.
+	if event != lossOfPower {
+		s.awaitEachOnce(survivor, subjects)
+	}
+	debianHosts(s.t, "", "start", active)
+	s.awaitComplete(copyOn(active))
+	s.awaitEachOnce(survivor, subjects)
+	return downtime, attempts
+}
+
+func copyOn(server string) string { return map[string]string{"host1": "a", "host2": "b"}[server] }
+
+// awaitStandby returns the two servers when the passive one is current, and has been healthy for long enough to be activated.
+func (s *site) awaitStandby() (active, passive string) {
+	const failoverAfter = 30 * time.Second
+
+	s.awaitHealthy()
+	passive = s.findServer(false)
+	s.awaitDatabase("the passive copy has stayed healthy", func(db api.Database) bool {
+		c := db.FindCopy(copyOn(passive))
+		return c.IsHealthy() && time.Since(c.Health.Since.Std()) > failoverAfter
+	})
+	s.awaitComplete(copyOn(passive))
+	return otherServer(passive), passive
+}
+
+const writingUser = "dora@example.com"
+
+// writeSteadily lets a user receive and save two messages a second. stop returns the subjects of those that were acknowledged.
+func (s *site) writeSteadily(host string) (stop func() []string) {
+	var received, saved []string
+	repeat := func(kind string, acknowledged *[]string, write func(text []byte) error) (stop func()) {
+		return runInBackground(s.t, func(ctx context.Context) {
+			for now := range tick(ctx, time.Second) {
+				subject := fmt.Sprint(kind, now.UnixNano())
+				if write([]byte("Subject: "+subject+"\r\n\r\nHello\r\n")) == nil {
+					*acknowledged = append(*acknowledged, subject)
+				}
+			}
+		})
+	}
+
+	stopSending := repeat("received", &received, func(text []byte) error { return sendPlainly(host, writingUser, text) })
+	stopSaving := repeat("saved", &saved, func(text []byte) error { return appendToInbox(host, writingUser, text) })
+	return func() []string {
+		stopSending()
+		stopSaving()
+		if len(received) == 0 || len(saved) == 0 {
+			s.t.Errorf("%d messages were received, and %d saved", len(received), len(saved))
+		}
+		return slices.Concat(received, saved)
+	}
+}
+
+func appendToInbox(host, user string, text []byte) error {
+	c, err := openInbox(host, user)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	defer closeAfter(c, loginPatience).Stop()
+
+	command := c.Append("INBOX", int64(len(text)), nil)
+	_, err = command.Write(text)
+	if err := errors.Join(err, command.Close()); err != nil {
+		return err
+	}
+	_, err = command.Wait()
+	return err
+}
+
+// awaitEachOnce waits until the inbox of writingUser has exactly one message with each subject.
+func (s *site) awaitEachOnce(host string, subjects []string) {
+	s.t.Helper()
+	retry(s.t, func() error {
+		c, err := openInbox(host, writingUser)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+
+		messages, err := c.Fetch(imap.SeqSet{{Start: 1}}, &imap.FetchOptions{Envelope: true}).Collect()
+		counts := map[string]int{}
+		for _, m := range messages {
+			counts[m.Envelope.Subject]++
+		}
+
+		for _, subject := range subjects {
+			if counts[subject] != 1 {
+				err = errors.Join(err, fmt.Errorf("the inbox has %s %d times", subject, counts[subject]))
+			}
+		}
+		return err
+	})
+}
+
+// installKeepalived follows the recipe for one address, on a site without a tunnel.
+func (s *site) installKeepalived() {
+	for _, host := range s.mailboxHosts() {
+		debianHosts(s.t, "", "download", host, "--no-install-recommends", "keepalived")
+	}
+
+	guide := page.Read(s.t, "second-server").Replace("eth0", "host0", "10.25.0.13", addressOf("host3"))
+	(&recipes{site: s}).apply(s.mailboxHosts(), guide.Section(addressRecipe)...)
+	s.awaitLogin(sharedAddress)
+}
+
+func nameCrowdUser(n int) string { return fmt.Sprintf("user%d@example.org", n) }
+
+// addCrowd adds users with many folders, and waits until both servers have these.
+func (s *site) addCrowd() {
+	var users, rows []string
+	for n := range crowdSize {
+		users, rows = append(users, nameCrowdUser(n)), append(rows, fmt.Sprintf("('%s', 'secret', '1G')", nameCrowdUser(n)))
+	}
+
+	for _, host := range []string{"host2", "host1"} {
+		s.runScript(host, `sqlite3 -cmd '.timeout 10000' /etc/mail.db "insert into users values `+strings.Join(rows, ", ")+`"`)
+		// Each session with TLS keeps a login process, of which Dovecot allows only 100.
+		s.writeFile(host, "/etc/dovecot/conf.d/99-crowd.conf", "service imap-login {\n process_limit = 400\n}\n")
+		s.typeCommand(host, "doveadm reload")
+	}
+
+	active := s.findServer(true)
+	s.runScript(active, fmt.Sprintf("set -e; for user in %s; do doveadm mailbox create -u $user Folder{2..%d}; done",
+		strings.Join(users, " "), crowdFolders))
+	s.awaitOnHost(otherServer(active), fmt.Sprintf("sleep 2; test $(ls -d /var/vmail/*/Maildir/.Folder%d | wc -l) = %d",
+		crowdFolders, crowdSize))
+}
+
+// connectCrowd opens a session for each user of the crowd, who reconnects as soon as that session ends. await returns the time
+// at which the last user was back.
+func (s *site) connectCrowd(host string) (await func() time.Time) {
+	var sessions []*imapclient.Client
+	for n := range crowdSize {
+		c, err := openInbox(host, nameCrowdUser(n))
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		sessions = append(sessions, c)
+	}
+	s.awaitStandby()
+
+	var users sync.WaitGroup
+	backAt, failures := make([]time.Time, crowdSize), make([]error, crowdSize)
+	for n, session := range sessions {
+		users.Go(func() {
+			select {
+			case <-session.Closed():
+			case <-time.After(3 * loginPatience):
+				failures[n] = errors.New("the old session has not ended")
+				return
+			}
+
+			c, err := openInbox(host, nameCrowdUser(n))
+			if backAt[n], failures[n] = time.Now(), err; err == nil {
+				c.Close()
+			}
+		})
+	}
+
+	return func() time.Time {
+		users.Wait()
+		if err := errors.Join(failures...); err != nil {
+			s.t.Errorf("users of the crowd could not reconnect: %v", err)
+		}
+		return slices.MaxFunc(backAt, time.Time.Compare)
+	}
+}

@@ -1,0 +1,198 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+)
+
+// These tests check when a server gives up its users and when it does not, and that Postfix resumes after an outage.
+// "make handover" runs them.
+func TestHandoverOnDebian12(t *testing.T) { runOnSite(t, "bookworm", checkHandoverRules) }
+func TestHandoverOnDebian13(t *testing.T) { runOnSite(t, "trixie", checkHandoverRules) }
+
+func checkHandoverRules(s *site) {
+	s.step("the witness tells only the active copy", s.askWitness)
+	s.step("restarts move nobody", s.restartServices)
+	s.step("Postfix resumes", s.cutOffPostfix)
+	s.step("a cut link leaves one active server", s.cutLinkToLeader)
+	s.step("either server hands over", s.rebootBothInTurn)
+	s.step("a boot keeps a suspension", s.rebootSuspendedServer)
+	s.step("a hanging server gets no users", s.rebootBesideHangingServer)
+	s.step("all hosts shut down", s.shutDownAllHosts)
+}
+
+func (s *site) askWitness() {
+	const ask = "curl -so /dev/null -w '%{http_code} ' http://192.0.2.13:8125/"
+	path := "active/DB1/" + copyOn(s.findServer(true))
+	if got := s.runScript("host1", "for path in "+path+" metrics readyz v1/status; do "+ask+"$path; done"); got != "200 404 404 404" {
+		s.t.Errorf("the witness answers a server with %s", got)
+	}
+	s.typeCommand("client", "! "+ask+path)
+}
+
+// showDatabase returns DB1 as the witness knows it.
+func (s *site) showDatabase() (found api.Database) {
+	s.awaitDatabase("the witness answers", func(db api.Database) bool { found = db; return true })
+	return found
+}
+
+func (s *site) restartServices() {
+	active, passive := s.awaitStandby()
+	before := s.showDatabase().Activation
+
+	for _, command := range []string{
+		"systemctl restart mailraft-handover mailraft-host mailraft mailraft-haproxy dovecot",
+		installPackage,
+		"systemctl kill --kill-who=main --signal=KILL dovecot",
+	} {
+		s.typeCommand(active, command)
+		s.awaitLogin(passive)
+	}
+
+	s.awaitOnHost(active, "systemctl is-active dovecot && test $(systemctl is-active mailraft-restart) = inactive")
+	s.awaitStandby()
+	if now := s.showDatabase(); now.Activation != before {
+		s.t.Errorf("the users have moved: %+v", now)
+	}
+}
+
+// cutOffPostfix lets the Postfix of the passive server give up on both members. By itself, it would retry after five minutes.
+func (s *site) cutOffPostfix() {
+	active, passive := s.awaitStandby()
+	s.makeLeader(active)
+	s.typeCommand(passive, "echo | sendmail outgoing@example.net") // the relay does not run
+
+	heal := s.cutLink(passive, active, "host3")
+	s.awaitOnHost(passive, "! curl -sf http://127.0.0.1:8125/readyz")
+	s.awaitOnHost(passive, "for n in 1 2 3 4; do echo | sendmail carl@example.org; done; sleep 5; postqueue -j | grep suspended")
+
+	heal()
+	began := time.Now()
+	s.typeCommand(passive, "echo | sendmail carl@example.org")
+	s.awaitOnHost(passive, "sleep 1; ! postqueue -j | grep carl@")
+	s.t.Logf("the mail has left Postfix %.0f s after the end of the cut", time.Since(began).Seconds())
+
+	if tries := s.runScript(passive, "journalctl -b -t postfix/smtp -t postfix/error | grep -c 'to=<outgoing@'"); tries != "1" {
+		s.t.Errorf("Postfix has tried the outgoing message %s times", tries)
+	}
+	s.typeCommand(passive, "postsuper -d ALL")
+}
+
+// cutLinkToLeader causes a failover of which only the witness can tell the replaced server.
+func (s *site) cutLinkToLeader() {
+	active, passive := s.awaitStandby()
+	s.makeLeader(passive)
+	session, err := openInbox(active, writingUser)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer session.Close()
+
+	defer s.cutLink(passive, active)()
+	s.awaitActive(copyOn(passive))
+	retry(s.t, func() error {
+		if session.Noop().Wait() == nil {
+			return errors.New("the replaced server keeps its session")
+		}
+		return nil
+	})
+	s.typeCommand("client", "! curl -ks --max-time 5 -X NOOP imaps://"+active)
+	s.awaitLogin(passive)
+}
+
+// expectHandover checks the log of a server's last shutdown.
+func (s *site) expectHandover(host string, want bool) {
+	s.t.Helper()
+	log := s.typeCommand(host, "journalctl --no-pager -o short-precise --boot=-1 -u mailraft-handover")
+	if got := strings.Contains(log, "users were handed over"); got != want {
+		s.t.Errorf("handover by %s: got %t, want %t", host, got, want)
+	}
+}
+
+func (s *site) rebootBothInTurn() {
+	for range 2 {
+		active, passive := s.awaitStandby()
+		debianHosts(s.t, "", "stop", active)
+		debianHosts(s.t, "", "start", active)
+		s.expectHandover(active, true)
+
+		if now, _ := s.awaitStandby(); now != passive { // a suspension would keep the site from being healthy
+			s.t.Errorf("the users have moved back to %s", now)
+		}
+	}
+}
+
+func (s *site) rebootSuspendedServer() {
+	passive := s.findServer(false)
+	s.typeCommand(passive, "mailraft database activate --away-from "+addressOf(passive))
+	debianHosts(s.t, "", "stop", passive)
+	debianHosts(s.t, "", "start", passive)
+
+	booted := time.Now()
+	s.awaitStatus("a report after the boot", func(st api.Status) bool {
+		return st.Servers[0].Reported.Std().After(booted) && st.Servers[1].Reported.Std().After(booted)
+	})
+	s.awaitComplete(copyOn(passive))
+	if db := s.showDatabase(); db.FindCopy(copyOn(passive)).Suspended == nil {
+		s.t.Error("the boot has ended the suspension of the administrator")
+	}
+	s.typeCommand(passive, "mailraft database resume-activation DB1 --copy "+copyOn(passive))
+}
+
+// rebootBesideHangingServer lets the handover begin, but not end. The usual failover must follow.
+func (s *site) rebootBesideHangingServer() {
+	active, passive := s.awaitStandby()
+	s.typeCommand(passive, "systemctl kill --signal=STOP dovecot mailraft-host")
+	debianHosts(s.t, "", "stop", active)
+	s.typeCommand(passive, "systemctl kill --signal=CONT dovecot mailraft-host")
+
+	s.awaitActive(copyOn(passive))
+	s.awaitLogin(passive)
+	debianHosts(s.t, "", "start", active)
+	s.expectHandover(active, false)
+}
+
+// shutDownAllHosts lets each host be the first one, and then shuts all down at once.
+func (s *site) shutDownAllHosts() {
+	const active, passive, witness = "active", "passive", "witness"
+	for _, order := range [][][]string{
+		{{active}, {passive}, {witness}},
+		{{passive}, {witness}, {active}},
+		{{witness}, {active}, {passive}},
+		{{active, passive, witness}},
+	} {
+		hosts := map[string]string{witness: "host3"}
+		hosts[active], hosts[passive] = s.awaitStandby()
+		runAtOnce := func(verb string, roles ...string) {
+			var running sync.WaitGroup
+			for _, role := range roles {
+				running.Go(func() {
+					if _, err := tryDebianHosts("", verb, hosts[role]); err != nil {
+						s.t.Error(err)
+					}
+				})
+			}
+			running.Wait()
+		}
+
+		stopWriting := s.writeSteadily(hosts[passive])
+		time.Sleep(steadyTime)
+		subjects := stopWriting()
+
+		began := time.Now()
+		for _, roles := range order {
+			runAtOnce("stop", roles...)
+		}
+		s.t.Logf("the shutdown in the order %v took %.0f s", order, time.Since(began).Seconds())
+
+		runAtOnce("start", active, passive, witness)
+		s.awaitEachOnce(hosts[active], subjects)
+	}
+}
