@@ -103,7 +103,7 @@ func (c *call) awaitLastRun(activate command.Activate, limit time.Duration) (fau
 		}
 
 		if !await.Sleep(ctx, pollInterval) {
-			return "the service mailraft-dovecot has not ended a synchronization in time"
+			return "the synchronization has not ended a round in time"
 		}
 	}
 }

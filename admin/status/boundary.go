@@ -125,7 +125,7 @@ func (j *judgement) judgeClientCertificate(p tables.Peer) {
 	renew := advise("Use it once on its host, which renews it", "mailraft --addr HOST:PORT --identity DIR status")
 	if p.Role == tables.RoleMailbox {
 		subject = "mailbox server " + p.Name
-		renew = advise("See why its service does not report", "journalctl -u mailraft-dovecot")
+		renew = advise("See why its service does not report", "journalctl -u mailraft-host")
 	}
 
 	// The client got its present certificate when it joined, or when it last renewed it.

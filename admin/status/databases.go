@@ -63,7 +63,7 @@ func (j *judgement) judgeSwitchover(d *api.Database) {
 		stoppedDatabases: []string{d.Name},
 		stoppedSince:     unknownSince,
 		remedies: []remedy{advise("If the switch takes more than a few seconds, read the log of the service that synchronizes the copies",
-			"journalctl -u mailraft-dovecot")},
+			"journalctl -u mailraft-host")},
 	})
 }
 

@@ -19,7 +19,7 @@ import (
 //     complete whenever it is healthy.
 
 // replicationLog is the command that shows the log of the service that synchronizes two Dovecot servers.
-const replicationLog = "journalctl -u mailraft-dovecot"
+const replicationLog = "journalctl -u mailraft-host"
 
 var repairReplication = advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there", replicationLog)
 
@@ -138,7 +138,7 @@ func (j *judgement) judgeQuarantinedMail(d *api.Database) {
 		text:     fmt.Sprintf("database %s: %s", d.Name, api.DescribeQuarantine(d.Quarantine)),
 		headline: fmt.Sprintf("Mailboxes of %s may have lost mail. It is quarantined until you decide, and copying goes on.", d.Name),
 		remedies: []remedy{
-			advise("List this mail, on the host of the service mailraft-dovecot", "mailraft dovecot quarantine"),
+			advise("List this mail, on either mailbox server", "mailraft dovecot quarantine"),
 			advise("If it was lost, restore it there", "mailraft dovecot recover", user),
 			advise("If it was deleted on purpose, say there that the active server is right", "mailraft dovecot accept", user),
 		},

@@ -218,10 +218,10 @@ func (j *judgement) judgeSyncSilence(s *site) {
 		return
 	}
 
-	key := "database " + s.Name + ": the service mailraft-dovecot does not report"
+	key := "database " + s.Name + ": the synchronization does not report"
 	j.warnWithKey(key, fmt.Sprintf("%s; the mailboxes were last copied %s ago", key, j.formatAge(s.Reported)),
-		advise("Restart the service, on the server that was set up with --peer", "systemctl restart mailraft-dovecot"),
-		advise("If that does not help, read its log", "journalctl -u mailraft-dovecot"))
+		advise("Restart the service, on both servers", "systemctl restart mailraft-host"),
+		advise("If that does not help, read its log", "journalctl -u mailraft-host"))
 }
 
 // listCauses returns the findings about a server that no other finding explains.

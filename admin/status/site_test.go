@@ -150,7 +150,7 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			readable: "Yes, on m1", failover: "Unknown",
 		}, {
 			name: "the mailboxes are not copied", faults: []siteFault{silenceReplication},
-			health: "degraded", reason: "database DB1: the service mailraft-dovecot", remedy: " systemctl restart mailraft-dovecot",
+			health: "degraded", reason: "database DB1: the synchronization", remedy: " systemctl restart mailraft-host",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "a mailbox is behind", faults: []siteFault{leaveMailboxBehind},

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost/install"
 	"mailraft/mailhost/pair"
+	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -72,7 +72,7 @@ func controlService(run func(*cli.Context, pair.Control) error) cli.ActionFunc {
 }
 
 func printWaiting(c *cli.Context) {
-	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", install.SyncService)
+	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", site.Service)
 }
 
 func printAffectedMailboxes(c *cli.Context, service pair.Control) error {

@@ -2,11 +2,13 @@ package main
 
 import (
 	"cmp"
+	"net"
 	"slices"
 	"strings"
 
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/install"
+	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -20,7 +22,8 @@ func dovecotSetupCommand() *cli.Command {
 		"It keeps your settings, shows each change, reloads Dovecot, and rehearses a delivery to a temporary mailbox. "+
 		"You can run it again: the settings of Dovecot keep their values "+
 		"if you leave out their flags, but --peer needs all flags of the pair again.\n"+
-		"For a pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. "+
+		"Behind Postfix, use \"host init\" instead. "+
+		"For another pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. "+
 		"There it asks for the secret that the second server has printed, and for a token of the role mailbox.\n"+
 		example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),
 		setUpDovecot,
@@ -38,7 +41,7 @@ func dovecotSetupCommand() *cli.Command {
 		},
 		consentFlag("folders (Expunged, public, or both with a comma)",
 			"Dovecot deletes old mail in a folder Expunged that users have already, or that a pair does not copy public folders"),
-		stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; starts the service that synchronizes the pair"),
+		stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; lets this server synchronize the pair"),
 		stringFlag("database", "`NAME` of the database about which the service reports"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
@@ -51,17 +54,18 @@ func dovecotSetupCommand() *cli.Command {
 
 func setUpDovecot(c *cli.Context) error {
 	s := newSession(c, nil)
-	syncFlags, err := collectSyncFlags(c)
+	driven, err := readSyncFlags(c)
 	if err := cmp.Or(noArguments.check(c), err); err != nil {
 		return err
 	}
 
 	options := install.SetupOptions{
-		Dovecot:         localDovecot(c),
-		IsOtherInstance: c.IsSet("dovecot-config"),
-		Consents:        listConsents(c),
-		IsDryRun:        s.isDryRun,
-		Out:             s.out,
+		Dovecot:   localDovecot(c),
+		Sync:      driven,
+		ReadToken: s.readToken,
+		Consents:  listConsents(c),
+		IsDryRun:  s.isDryRun,
+		Out:       s.out,
 		Edit: func(o *dovecot.Options) {
 			setFromFlag(s, "lmtp-port", &o.LMTPPort)
 			setFromFlag(s, "doveadm-port", &o.DoveadmPort)
@@ -69,16 +73,6 @@ func setUpDovecot(c *cli.Context) error {
 			setFromFlag(s, "keep-deleted-days", &o.KeepDeletedDays)
 		},
 		ReadSecret: func(prompt string) (string, error) { return readSecret(c, prompt) },
-	}
-	if syncFlags != nil {
-		member, _, _ := strings.Cut(c.String("addr"), ",")
-		options.Sync = &install.SyncOptions{
-			Peer:        c.String("peer"),
-			Member:      member,
-			IdentityDir: c.String("identity"),
-			Flags:       syncFlags,
-			ReadToken:   s.readToken,
-		}
 	}
 	return install.SetUpDovecot(s.ctx, options)
 }
@@ -88,8 +82,8 @@ func listConsents(c *cli.Context) []string {
 	return strings.FieldsFunc(c.String("consent"), func(r rune) bool { return r == ',' })
 }
 
-// collectSyncFlags returns the flags of "dovecot sync", or nil if this server does not run the service.
-func collectSyncFlags(c *cli.Context) (flags []string, err error) {
+// readSyncFlags returns nil unless the flags make this server the driver of a pair.
+func readSyncFlags(c *cli.Context) (*site.Sync, error) {
 	required := []string{"peer", "database", "copy", "peer-copy", "addr"}
 	if !slices.ContainsFunc(required, c.IsSet) {
 		return nil, nil
@@ -98,10 +92,17 @@ func collectSyncFlags(c *cli.Context) (flags []string, err error) {
 		if c.String(name) == "" {
 			return nil, usageError("the service needs --peer, --database, --copy, --peer-copy and --addr, but --%s is missing", name)
 		}
-		flags = append(flags, "--"+name, c.String(name))
 	}
-	if config := c.String("dovecot-config"); config != "" {
-		flags = append(flags, "--dovecot-config", config)
+	if _, _, err := net.SplitHostPort(c.String("peer")); err != nil {
+		return nil, usageError("--peer: %w; want HOST:PORT", err)
 	}
-	return flags, nil
+
+	return &site.Sync{
+		Peer:        c.String("peer"),
+		Database:    c.String("database"),
+		Copy:        c.String("copy"),
+		PeerCopy:    c.String("peer-copy"),
+		Members:     strings.Split(c.String("addr"), ","),
+		IdentityDir: c.String("identity"),
+	}, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"strings"
@@ -22,10 +23,10 @@ import (
 // reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
 	help := "keep two Dovecot servers synchronized, remove duplicates, and report to the boundary\n" +
-		"Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
+		"\"host serve\" runs it on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
 		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
 	return hide(newCommand("sync", help, syncDovecot, append([]cli.Flag{
-		stringFlag("peer", "`HOST:PORT` of doveadm on the other server"),
+		stringFlag("peer", "`HOST:PORT` of doveadm on the other server; - runs that server's commands from standard input"),
 		stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
@@ -33,20 +34,6 @@ func dovecotSyncCommand() *cli.Command {
 		boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
 		dovecotConfigFlag,
 	}, connectionFlags()...)...))
-}
-
-// dovecotAgentCommand is started by Dovecot on the server without the service, with a connection as its standard input.
-func dovecotAgentCommand() *cli.Command {
-	return hide(newCommand("agent", "run the commands of the service on the other server\n"+
-		"Dovecot starts it for each connection to the port after --doveadm-port.\n\n"+example("mailraft dovecot agent"),
-		func(c *cli.Context) error {
-			conn, err := net.FileConn(os.Stdin)
-			if err != nil {
-				return usageError("only Dovecot starts this command: %w", err)
-			}
-			_ = os.Setenv("PATH", "/usr/local/bin:/usr/bin:/bin") // Dovecot passes no environment
-			return localDovecot(c).ServeAgent(c.Context, conn, dovecot.ReadPort(localDovecot(c)))
-		}, dovecotConfigFlag))
 }
 
 func localDovecot(c *cli.Context) doveadm.Server {
@@ -76,6 +63,8 @@ func syncDovecot(c *cli.Context) error {
 	switch {
 	case peer == "":
 		return usageError("name the other server with --peer HOST:PORT")
+	case peer == "-":
+		return servePeer(c)
 	case invalid != nil:
 		return usageError("--peer: %w; want HOST:PORT", invalid)
 	case c.String("database") != "" && !namesCopies:
@@ -95,6 +84,20 @@ func syncDovecot(c *cli.Context) error {
 
 	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
 	return service.Run(c.Context, c.Duration("every"))
+}
+
+// servePeer is the far end of the synchronization.
+func servePeer(c *cli.Context) error {
+	server, err := dovecot.FindConfig(c.Context, localDovecot(c))
+	if err != nil {
+		return err
+	}
+
+	type stdio struct {
+		io.Reader
+		io.WriteCloser
+	}
+	return server.ServePeer(c.Context, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
 }
 
 func remoteBoundary(c *cli.Context) *pair.RemoteBoundary {

@@ -20,6 +20,7 @@ func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "check, and show the changes without making them")
 	verbose := boolFlag("verbose", "show each step, and each changed line")
 	consent := consentFlag("dangers, separated by commas", "they remain; a refusal names the value")
+
 	return newGroup("host", "join the Postfix, the Dovecot and the member of this host",
 		newCommand("init ADDRESS",
 			"begin to install two servers and a witness, on the server that has the mail\n"+
@@ -104,11 +105,12 @@ func hostCommand() *cli.Command {
 				return service.HandOver(s.ctx, service.Options{Member: s.client, Logger: newLogger("host", "info", false)})
 			}))),
 		hide(newCommand("serve",
-			"try what users use on this server, and report to its member\n"+
-				"\"host connect\" starts it as mailraft-host.service. It tries Postfix, HAProxy, Dovecot and the disk, "+
+			"run the service of a mailbox server\n"+
+				"Both servers of a pair run it as mailraft-host.service. It serves the link between them, and synchronizes the mailboxes. "+
+				"After \"host connect\", it also tries Postfix, HAProxy, Dovecot and the disk, "+
 				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
 				example("mailraft host serve"),
-			serveHost,
+			serveHost, dovecotConfigFlag,
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
 			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which a dead server's Postfix counts as lost"})),
 	)
@@ -142,6 +144,7 @@ func serveHost(c *cli.Context) error {
 	defer member.Close()
 
 	return service.Serve(c.Context, service.Options{
+		Dovecot:   localDovecot(c),
 		Every:     c.Duration("every"),
 		LostAfter: c.Duration("lost-after"),
 		Member:    member,

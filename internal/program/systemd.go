@@ -20,11 +20,6 @@ func HasUnit(name string) bool {
 // IsUnitStale reports whether a unit runs a program whose file an update has replaced. It returns false if the unit does not run.
 func IsUnitStale(ctx context.Context, name string) bool {
 	pid, _ := Run(ctx, "", "systemctl", "show", "--property=MainPID", "--value", name)
-	return IsStale(strings.TrimSpace(pid))
-}
-
-// IsStale reports whether the file of a process has been replaced or deleted. pid is a name in /proc, such as "self".
-func IsStale(pid string) bool {
-	path, _ := os.Readlink("/proc/" + pid + "/exe")
+	path, _ := os.Readlink("/proc/" + strings.TrimSpace(pid) + "/exe")
 	return strings.HasSuffix(path, " (deleted)") // see proc(5)
 }

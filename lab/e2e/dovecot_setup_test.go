@@ -236,6 +236,13 @@ func TestDovecotSetupSharesTheSecret(t *testing.T) {
 	if out := second.mustSetUp(); !strings.HasSuffix(out, secret+"\n") {
 		t.Errorf("the secret has changed:\n%s", out)
 	}
+
+	service := exec.CommandContext(t.Context(), exe, "host", "serve", "--dovecot-config", second.dir+"/dovecot.conf")
+	if err := service.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = service.Wait() })
+
 	flags := []string{"--peer", second.sync, "--database", "DB1", "--copy", "a", "--peer-copy", "b", "--addr", "127.0.0.1:1", "--identity", t.TempDir()}
 	flags = append(flags, "--doveadm-port", portOfAddress(first.sync))
 	before := first.readSettings()

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,6 +42,7 @@ type shippedDovecot struct {
 	pop3    string
 	doveadm string
 	cmd     *exec.Cmd
+	host    *exec.Cmd // "mailraft host serve"; nil before the setup of a pair
 }
 
 // dovecotSite has the choices of an administrator.
@@ -52,7 +54,7 @@ type dovecotSite struct {
 	settings    string // further lines of dovecot.conf
 }
 
-// freePortPair returns the address of a doveadm port. The next port is reserved for the agent.
+// freePortPair returns the address of a doveadm port. The next port is reserved for the link.
 func freePortPair(t *testing.T) string {
 	t.Helper()
 	addr, err := fixedport.AddrOfRange(2)
@@ -120,6 +122,9 @@ func (d *shippedDovecot) setUp() (string, error) { return d.setUpWithConsent("pu
 func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
 	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--consent", consent,
 		"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.doveadm)).CombinedOutput()
+	if err == nil && d.host == nil {
+		d.serveHost()
+	}
 	return string(out), err
 }
 
@@ -228,12 +233,31 @@ func (d *shippedDovecot) launch() {
 	if err := d.cmd.Start(); err != nil {
 		d.t.Fatal(err)
 	}
+	if d.host != nil {
+		d.serveHost()
+	}
 }
 
-// kill kills Dovecot and its child processes.
+// serveHost starts the service of this server. It joins the process group of Dovecot, so that both die together, as on a host.
+func (d *shippedDovecot) serveHost() {
+	d.t.Helper()
+	d.host = d.command(exe, "host", "serve", "--dovecot-config", d.config())
+	d.host.SysProcAttr.Pgid = d.cmd.Process.Pid
+	if err := d.host.Start(); err != nil {
+		d.t.Fatal(err)
+	}
+
+	addr := netip.MustParseAddrPort(d.doveadm)
+	d.awaitPort(netip.AddrPortFrom(addr.Addr(), addr.Port()+1).String())
+}
+
+// kill kills Dovecot, the service of its host, and their child processes.
 func (d *shippedDovecot) kill() {
 	_ = d.cmd.Cancel() // fails if it has ended
 	_ = d.cmd.Wait()
+	if d.host != nil {
+		_ = d.host.Wait()
+	}
 }
 
 // restart starts Dovecot after kill. Dovecot ignores a lock file that names a dead process. If the process died before

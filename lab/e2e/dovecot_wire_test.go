@@ -69,7 +69,7 @@ func TestDovecotWireTakesTheSecretFromItsFile(t *testing.T) {
 	b.expectVisible("1 INBOX")
 }
 
-// wireTap forwards the port of an agent, and records both directions. It does not forward the doveadm port.
+// wireTap forwards the port of a link, and records both directions. It does not forward the doveadm port.
 type wireTap struct {
 	peer string // the value for --peer
 
@@ -79,12 +79,12 @@ type wireTap struct {
 
 func startWireTap(t *testing.T, server syncPeer) *wireTap {
 	t.Helper()
-	findAgent := func(doveadm string) string {
+	findLink := func(doveadm string) string {
 		port, _ := strconv.Atoi(portOfAddress(doveadm))
 		return "127.0.0.1:" + strconv.Itoa(port+1)
 	}
 	tap := &wireTap{peer: freePortPair(t)}
-	l, err := net.Listen("tcp", findAgent(tap.peer))
+	l, err := net.Listen("tcp", findLink(tap.peer))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,13 +95,13 @@ func startWireTap(t *testing.T, server syncPeer) *wireTap {
 	}
 	go func() {
 		for service, err := l.Accept(); err == nil; service, err = l.Accept() {
-			agent, err := net.Dial("tcp", findAgent(server.shippedDovecot.doveadm))
+			far, err := net.Dial("tcp", findLink(server.shippedDovecot.doveadm))
 			if err != nil {
 				service.Close()
 				continue
 			}
-			go forward(agent, service)
-			go forward(service, agent)
+			go forward(far, service)
+			go forward(service, far)
 		}
 	}()
 	return tap

@@ -15,8 +15,8 @@ import (
 // user's power. They begin and end with host1 as the active server.
 
 const (
-	// innerPorts are open only to the proper programs. 12346 is open on host2, and 925 and 8124 on loopback.
-	innerPorts = "24 925 2525 8124 12345 12346 12347 10110 10143 10993 10995 14190 20143 20993"
+	// innerPorts are open only to the proper programs. 925 and 8124 are open on loopback.
+	innerPorts = "24 925 2525 8124 12345 12346 10110 10143 10993 10995 14190 20143 20993"
 	asWebmail  = "setpriv --reuid www-data --regid www-data --clear-groups "
 )
 

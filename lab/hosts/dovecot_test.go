@@ -109,7 +109,7 @@ func (m *mailboxes) failOver() {
 	m.checkInbox(mbx1)
 	m.deleteOldest(mbx1)
 	m.awaitComplete("b")
-	m.typeCommand(mbx1, "systemctl stop mailraft-dovecot")
+	m.typeCommand(mbx1, pauseSync)
 	synchronized := len(m.inbox)
 	m.send(4)
 	m.checkInbox(mbx1)
@@ -145,7 +145,7 @@ func (m *mailboxes) goBack() {
 // loseDisk removes the mail, the state and our settings from the passive server, and follows the page to reseed it.
 func (m *mailboxes) loseDisk(host, copy string) {
 	m.t.Helper()
-	m.typeCommand(host, "systemctl stop dovecot mailraft-dovecot && sed -i /mailraft/d /etc/dovecot/dovecot.conf && "+
+	m.typeCommand(host, "systemctl stop dovecot mailraft-host && sed -i /mailraft/d /etc/dovecot/dovecot.conf && "+
 		"rm -rf /etc/dovecot/mailraft /var/lib/dovecot/* /var/lib/mailraft-dovecot /home/*/Maildir /home/*/mailraft-* && systemctl start dovecot")
 	if host == mbx1 {
 		// The name of the certificate has the name of the machine.
@@ -179,7 +179,7 @@ func (m *mailboxes) update() {
 // useOwnReplication runs the commands for sites without the service.
 func (m *mailboxes) useOwnReplication() {
 	m.t.Helper()
-	m.typeCommand(mbx1, "systemctl disable --now mailraft-dovecot")
+	m.typeCommand(mbx1, "systemctl disable --now mailraft-host")
 	for _, block := range m.Section("Use your own replication") {
 		m.play("host1", block)
 	}
@@ -303,3 +303,10 @@ func (m *mailboxes) checkInbox(host string) {
 		return nil
 	})
 }
+
+// These commands freeze and thaw the synchronization, while the rest of mailraft-host goes on.
+const (
+	findSync   = `$(grep -l 'peer-[c]opy' /proc/[0-9]*/cmdline | cut -d/ -f3)`
+	pauseSync  = "kill -STOP " + findSync
+	resumeSync = "kill -CONT " + findSync
+)

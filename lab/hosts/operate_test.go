@@ -148,7 +148,7 @@ func (a *administrator) printLogs() {
 		}
 	}
 	for _, host := range a.mailboxHosts() {
-		out, err := tryDebianHosts("", "run", host, "--", "journalctl", "--no-pager", "-n", "40", "-u", "dovecot", "-u", "mailraft-dovecot")
+		out, err := tryDebianHosts("", "run", host, "--", "journalctl", "--no-pager", "-n", "40", "-u", "dovecot", "-u", "mailraft-host")
 		if a.t.Failed() && err == nil { // not all tests have these machines
 			a.t.Logf("%s:\n%s", host, out)
 		}

@@ -263,10 +263,7 @@ func (s *site) checkSearch() {
 func (s *site) checkStranger(hosts ...string) {
 	for _, host := range hosts {
 		other := map[string]string{"host1": "host2", "host2": "host1"}[host]
-		ports := []string{"24", "2525", "8125", "12345", "12347", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
-		if host == "host2" {
-			ports = append(ports, "12346")
-		}
+		ports := []string{"24", "2525", "8125", "12345", "12346", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
 		for _, port := range ports {
 			retry(s.t, func() error {
 				_, err := tryDebianHosts("", "run", other, "--", "bash", "-c", "exec 3<>/dev/tcp/"+host+"/"+port)

@@ -151,7 +151,6 @@ func (s *site) step(name string, run func()) {
 		for _, host := range s.mailboxHosts() {
 			whole.Logf("%s:\n%s", host, s.readLog(host, "mailraft-host"))
 		}
-		whole.Log(s.readLog("host1", "mailraft-dovecot"))
 		whole.FailNow()
 	}
 }
@@ -202,12 +201,12 @@ func (s *site) quickenChecks() {
 // moveMailToSmallDisks puts the mailboxes on disks that a test can fill. They do not survive a reboot.
 func (s *site) moveMailToSmallDisks() {
 	s.awaitDelivery()
-	s.typeCommand("host1", "systemctl stop mailraft-dovecot")
+	s.typeCommand("host1", pauseSync)
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "mount -t tmpfs -o size=200M none /mnt && cp -a /var/vmail/. /mnt && mount --bind /mnt /var/vmail && "+
 			"systemctl restart dovecot")
 	}
-	s.typeCommand("host1", "systemctl start mailraft-dovecot")
+	s.typeCommand("host1", resumeSync)
 	s.awaitHealthy()
 }
 
@@ -422,9 +421,9 @@ func (s *site) rebootPassiveServer() {
 }
 
 func (s *site) stopSyncService() {
-	s.typeCommand("host1", "systemctl stop mailraft-dovecot")
+	s.typeCommand("host1", pauseSync)
 	time.Sleep(9 * time.Minute) // the members wait for ten
-	s.applyRemedy(s.awaitProblem("database DB1: the service mailraft-dovecot does not report").Actions[0], "host1")
+	s.applyRemedy(s.awaitProblem("database DB1: the synchronization does not report").Actions[0], "host1")
 }
 
 func (s *site) checkBans() {

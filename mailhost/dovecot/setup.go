@@ -48,9 +48,8 @@ type Options struct {
 	DoveadmPort     int    `json:"doveadm_port,omitempty"` // of a server of a pair; 0 opens no port
 	Listen          string `json:"listen,omitempty"`       // address of all ports; empty: Dovecot's setting "listen"
 	KeepDeletedDays int    `json:"keep_deleted_days"`
-	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
-	SieveKey        string `json:"sieve_key"`              // shows sieveProgram that its caller is our script
-	LacksLock       bool   `json:"lacks_lock,omitempty"`   // a failed check has left the folder for deleted mail open to users
+	SieveKey        string `json:"sieve_key"`            // shows sieveProgram that its caller is our script
+	LacksLock       bool   `json:"lacks_lock,omitempty"` // a failed check has left the folder for deleted mail open to users
 	// SkipsPublic records the administrator's consent that a pair does not copy public folders.
 	SkipsPublic bool `json:"skips_public,omitempty"`
 	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
@@ -75,6 +74,36 @@ func ReadPort(s doveadm.Server) link.Port {
 		return link.Port{}
 	}
 	return link.Port{Listen: o.Listen, Number: o.DoveadmPort}
+}
+
+// ReadLink returns the port and the secret of the pair. Its errors leave out the messages of doveconf, which can quote a secret.
+func ReadLink(ctx context.Context, s doveadm.Server) (c link.Config, err error) {
+	if s, err = FindConfig(ctx, s); err == nil {
+		c.Port = ReadPort(s)
+		c.Secret, err = s.ReadSetting(ctx, "doveadm_password")
+	}
+
+	switch {
+	case err != nil:
+		return c, errors.New("this command fails, and says why: doveconf -n")
+	case c.Port.Number == 0 || c.Secret == "":
+		return c, errors.New("this Dovecot lacks the port or the secret of a pair; as root, run: mailraft dovecot setup --doveadm-port PORT")
+	}
+
+	// If Dovecot keeps its ports on one address, so does the link.
+	listen, _ := s.ReadSetting(ctx, "listen") // doveconf has just worked
+	if addr := net.ParseIP(listen); addr != nil && !addr.IsUnspecified() {
+		c.Port.Listen = cmp.Or(c.Port.Listen, listen)
+	}
+	return c, nil
+}
+
+// FindConfig returns a server with the name of its main configuration file, which most of its methods need.
+func FindConfig(ctx context.Context, s doveadm.Server) (_ doveadm.Server, err error) {
+	if s.Config == "" {
+		_, s.Config, err = findInstallation(ctx, s)
+	}
+	return s, err
 }
 
 // Setup adds the settings that a failover needs to the Dovecot of this host.
@@ -203,9 +232,7 @@ type additions struct {
 	// The login script lets this program raise UIDs over the socket of the doveadm server.
 	Mailraft, DoveadmSocket string
 
-	// Only the servers of a pair need these.
-	Agent         string // this program, unless the host runs the service
-	AgentPort     int
+	// Only the servers of a pair need this.
 	RemovedPrefix string
 
 	// Only a server behind HAProxy needs these.
@@ -240,7 +267,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 
 	// All steps run even after an error, so that the administrator sees all failures at once. Their order matters, because addLock
 	// uses the Readers that addExpunged has chosen.
-	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(ctx),
+	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.checkPair(ctx),
 		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve(), a.readShell())
 	if err != nil {
 		return nil, err
@@ -468,24 +495,21 @@ func (a *additions) addExpunged() (failures error) {
 	return failures
 }
 
-// addPair adds the agent to a server of a pair. It refuses a server on which a pair cannot work.
-func (a *additions) addPair(ctx context.Context) (err error) {
+// checkPair refuses a server on which a pair cannot work.
+func (a *additions) checkPair(ctx context.Context) error {
 	if !a.isPair() {
 		return nil
 	}
-	failures := errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx))
 
-	// The service runs on only one server. Only the other one needs an agent, which runs commands for the service.
-	if a.RunsService {
-		return failures
+	// If the last setup had the same port, our own service has the next one.
+	var taken error
+	if a.DoveadmPort != ReadPort(a.Server()).Number {
+		addr := net.JoinHostPort(a.Listen, strconv.Itoa(link.Port{Number: a.DoveadmPort}.LinkNumber()))
+		if err := system.CheckPortFree(addr); err != nil {
+			taken = fmt.Errorf("a pair also needs the port after --doveadm-port: %w; stop mailraft-host, or free that port", err)
+		}
 	}
-
-	a.AgentPort = a.DoveadmPort + 1
-	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
-		failures = errors.Join(failures, fmt.Errorf("a pair also needs the port after --doveadm-port: %w; free that port", err))
-	}
-	a.Agent, err = os.Executable()
-	return errors.Join(failures, err)
+	return errors.Join(a.checkStorage(), a.checkPrefixes(), a.checkReplicator(), a.checkUserList(ctx), taken)
 }
 
 func (a *additions) addNote(format string, args ...any) {

@@ -8,6 +8,9 @@ import (
 	"net"
 	"os"
 	"strings"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 )
 
 // An inventory is complete or missing. If it lacked a part that could not be read, such as the users of a dead database, each
@@ -50,11 +53,11 @@ const (
 	disabled = "disabled" // the value of a user that Dovecot lists, but does not know
 )
 
-// takeInventory reads all programs of this host.
-func (p *programs) takeInventory(ctx context.Context) (*Inventory, error) {
-	d, err := p.findDovecot(ctx)
+// readPrograms reads all programs of this host.
+func readPrograms(ctx context.Context) (*Inventory, error) {
+	d, err := dovecot.FindConfig(ctx, doveadm.Server{})
 	if err != nil {
-		return nil, err
+		return nil, explainFailure("doveconf -n")
 	}
 	inventory := &Inventory{Items: map[string]Item{}}
 

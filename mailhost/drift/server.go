@@ -16,11 +16,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
-	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/link"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 // An administrator changes the two servers one after the other, and may want some settings to differ. This file fetches both
@@ -47,58 +43,14 @@ type Peer struct {
 	IsFirst bool
 }
 
-// NewServer returns the host with this Dovecot. The file has the differences that were accepted here.
-func NewServer(d doveadm.Server, acceptedFile string) *Server {
-	p := &programs{dovecot: d}
-	return &Server{acceptedFile: acceptedFile, readLink: p.readLink, readPrograms: p.takeInventory}
+// NewServer returns this host. The file has the differences that were accepted on either server.
+func NewServer(readLink func(context.Context) (link.Config, error), acceptedFile string) *Server {
+	return &Server{acceptedFile: acceptedFile, readLink: readLink, readPrograms: readPrograms}
 }
 
-// programs are the real programs of this host.
-type programs struct {
-	mu      sync.Mutex
-	dovecot doveadm.Server
-}
-
-// findDovecot returns the Dovecot with its configuration file. That file is looked for late, because the service must also
-// start while Dovecot has invalid settings.
-func (p *programs) findDovecot(ctx context.Context) (doveadm.Server, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	if p.dovecot.Config == "" {
-		layout, err := dovecot.ReadLayout(ctx, p.dovecot)
-		if err != nil {
-			return doveadm.Server{}, explainFailure("doveconf -n")
-		}
-		p.dovecot = layout.Server()
-	}
-	return p.dovecot, nil
-}
-
-func (p *programs) readLink(ctx context.Context) (link.Config, error) {
-	d, err := p.findDovecot(ctx)
-	if err != nil {
-		return link.Config{}, err
-	}
-	secret, err := d.ReadSetting(ctx, "doveadm_password")
-	if err != nil {
-		return link.Config{}, explainFailure("doveconf -n")
-	}
-
-	end := link.Config{Port: dovecot.ReadPort(d), Secret: secret}
-	if end.Port.Number == 0 || secret == "" {
-		return end, errors.New(`this Dovecot lacks the port or the secret of a pair; run "mailraft dovecot setup"`)
-	}
-	return end, nil
-}
-
-// ReadLink returns the present port and secret of the pair.
-func (s *Server) ReadLink(ctx context.Context) (link.Config, error) { return s.readLink(ctx) }
-
-// Serve offers the inventory to the other server, beside the given methods, until ctx ends.
-func (s *Server) Serve(ctx context.Context, log hclog.Logger, methods *rpc.Server) {
+// Register offers the inventory to the other server, until ctx ends.
+func (s *Server) Register(ctx context.Context, methods *rpc.Server) {
 	_ = methods.RegisterName("Drift", &offer{ctx: ctx, server: s}) // fails only for a type without methods
-	link.Serve(ctx, log, s.readLink, methods)
 }
 
 // offer has the method that net/rpc calls.

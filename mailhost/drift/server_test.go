@@ -38,7 +38,7 @@ func startPair(t *testing.T) (a, b *testServer, end link.Config) {
 		t.Fatal(err)
 	}
 	probe.Close()
-	end = link.Config{Port: link.Port{Number: probe.Addr().(*net.TCPAddr).Port - 2}, Secret: "ours"}
+	end = link.Config{Port: link.Port{Number: probe.Addr().(*net.TCPAddr).Port - 1}, Secret: "ours"}
 
 	start := func(addr string, peer Peer) *testServer {
 		s, own := &testServer{t: t, peer: peer, limit: "1"}, end
@@ -48,7 +48,9 @@ func startPair(t *testing.T) (a, b *testServer, end link.Config) {
 			readLink:     func(context.Context) (link.Config, error) { return own, nil },
 			readPrograms: s.readLimit,
 		}
-		go s.Serve(t.Context(), hclog.NewNullLogger(), rpc.NewServer())
+		methods := rpc.NewServer()
+		s.Register(t.Context(), methods)
+		go link.Server{Logger: hclog.NewNullLogger(), ReadConfig: s.readLink, Methods: methods}.Serve(t.Context())
 
 		for end.Call(t.Context(), addr, "Drift.TakeInventory", struct{}{}, new(Inventory)) != nil {
 			time.Sleep(10 * time.Millisecond)

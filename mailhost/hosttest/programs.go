@@ -22,9 +22,10 @@ var recordings embed.FS
 
 // usualAnswers are equal for all sites.
 var usualAnswers = map[string]string{
-	"hostname --fqdn": "host1.example.org\n",
-	"postfix status":  "",
-	"postqueue -j":    "",
+	"hostname --fqdn":      "host1.example.org\n",
+	"postfix status":       "",
+	"doveconf -hPx listen": "*, ::\n",
+	"postqueue -j":         "",
 
 	"doveadm -f flow fetch -A uid mailbox Expunged":    "",
 	"doveadm -f flow mailbox status -A messages INBOX": "",

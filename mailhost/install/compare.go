@@ -30,7 +30,7 @@ func (h *host) compare() error {
 		return errors.New("no database has one copy on this host and one on that of another member")
 	}
 
-	server := drift.NewServer(h.setup.Server(), system.Path(site.AcceptedFile))
+	server := drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile))
 	differences, err := server.ListDifferences(h.ctx, h.DescribePeer())
 	if err != nil {
 		return fmt.Errorf("cannot compare the servers: %w", err)

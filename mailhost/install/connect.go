@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/files"
 	"mailraft/internal/system"
-	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/site"
 	"mailraft/member/config"
@@ -44,8 +44,9 @@ func (h *host) connect() error {
 }
 
 // changeServer makes the changes of connect. Postfix is changed last, so that mail takes the new way only when that is complete.
-func (h *host) changeServer() error {
-	steps := []func() error{h.protect}
+// The service is stopped meanwhile, also during the given first steps.
+func (h *host) changeServer(steps ...func() error) error {
+	steps = append(steps, h.protect)
 	if todo := h.saved.Pairing; todo != nil {
 		steps = append(steps, h.pairDovecot)
 		if todo.AddsDatabase { // only on the first server of a new boundary
@@ -130,7 +131,7 @@ func (h *host) checkOtherHosts() error {
 
 	// "host init" sets AddsDatabase, and saves both servers with it.
 	other := net.JoinHostPort(h.saved.Servers.Peer().Addr, strconv.Itoa(todo.DoveadmPort))
-	if err := doveadm.CheckSecret(h.ctx, other, todo.Secret); err != nil {
+	if err := logInToPeer(h.ctx, other, todo.Secret); err != nil {
 		return fmt.Errorf(`cannot log in to the second server: %w; let "mailraft host join" succeed there, `+
 			"and let its firewall admit this server", err)
 	}
@@ -152,7 +153,7 @@ func (h *host) printSummary(done *site.Pairing) {
 	h.printf("  HAProxy   has the ports %s, and leads users to the active Dovecot\n", strings.Join(ports, ", "))
 	h.printf("  Dovecot   has our settings in %s, and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
 	h.println("  nftables  closes the inner ports")
-	h.printf("  systemd   runs %s, which watches all these\n\n", site.Service)
+	h.printf("  systemd   runs %s, which copies the mailboxes, and watches all these\n\n", site.Service)
 
 	switch {
 	case done == nil:
@@ -257,7 +258,7 @@ func (h *host) connectUsers() error {
 		// Users have no server now, so return to the ports that have worked.
 		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
-			err = errors.Join(err, os.WriteFile(system.Path(site.HAProxyFile), oldProxy, 0o600))
+			err = errors.Join(err, files.WriteFile(system.Path(site.HAProxyFile), oldProxy))
 			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
 		}
 

@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/postfix"
 	"mailraft/mailhost/site"
 	"mailraft/member/config"
@@ -22,10 +23,10 @@ func (h *host) disconnect() error {
 	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
 	// The passive server must hand over all its mail. The active one only waits until the members have delivered theirs.
-	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
+	steps := []func() error{h.retirePostfix, h.removeCopy, h.retireService, h.disconnectPostfix, h.awaitDelivery}
 	switch {
 	case slices.Contains(h.Consents, h.member.Values.Name):
-		isActive, steps = true, []func() error{h.disconnectPostfix}
+		isActive, steps = true, []func() error{h.retireService, h.disconnectPostfix}
 	case len(h.Consents) > 0:
 		return UsageError{fmt.Errorf("--consent must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
@@ -35,19 +36,14 @@ func (h *host) disconnect() error {
 		return fmt.Errorf("this server is active, so first run this command on %s; if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
 	case isActive:
-		steps = []func() error{h.disconnectPostfix, h.awaitDelivery}
+		steps = []func() error{h.retireService, h.disconnectPostfix, h.awaitDelivery}
 	}
 
-	// The service would report the next steps as faults, and would load the firewall again.
-	if err := h.runSystemctl("disable", "--now", site.Service); err != nil {
-		return err
-	}
-	steps = slices.Insert(steps, 0, h.retireMirror)
 	if err := runSteps(append(steps, h.closeNoticePort)...); err != nil {
 		return errors.Join(err, h.resumeService())
 	}
 
-	if err := h.runSystemctl("disable", "--now", haproxyService, SyncService); err != nil {
+	if err := h.runSystemctl("disable", "--now", haproxyService); err != nil {
 		return err
 	}
 
@@ -74,7 +70,15 @@ This host no longer uses mailraft. These data are left:
 To empty that folder: doveadm expunge -A mailbox %[3]s all
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
 	return errors.Join(system.RemoveAll(site.HostFile), system.RemoveAll(site.AcceptedFile), system.RemoveAll(site.FirewallFile),
-		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir))
+		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir), site.WriteSync(doveadm.Server{}, nil))
+}
+
+// retireService ends the service and its mirror. It would report the next steps as faults, and would load the firewall again.
+func (h *host) retireService() error {
+	if err := h.runSystemctl("disable", "--now", site.Service); err != nil {
+		return err
+	}
+	return h.retireMirror()
 }
 
 // resumeService lets the service watch a server that stays connected because the command has failed.

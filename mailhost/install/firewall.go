@@ -160,8 +160,7 @@ func (h *host) findInnerPorts() error {
 	inner := []innerPort{
 		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
 		{Number: pair.Number},       // Dovecot's doveadm server
-		{Number: pair.Number + 1},   // the agent, which runs commands for the other server
-		{Number: pair.LinkNumber()}, // the link between the host services of the two servers
+		{Number: pair.LinkNumber()}, // the link between the two servers
 		{Number: proxyCheckPort, Clients: haproxy},
 	}
 	if h.isBehindPostfix() {

@@ -96,6 +96,7 @@ type host struct {
 	setup  *dovecot.Setup
 	saved  site.Host
 
+	isDriver    bool     // this server runs the synchronization
 	portsError  error    // why Dovecot's ports for mail programs cannot be moved
 	formerAddrs []string // of a server that this command replaces
 
@@ -139,7 +140,9 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 	if h.saved, err = site.ReadHost(); err != nil {
 		return nil, err
 	}
-	return h, h.readMember()
+	driven, err := site.ReadSync(doveadm.Server{})
+	h.isDriver = driven != nil
+	return h, errors.Join(err, h.readMember())
 }
 
 func (h *host) readMember() (err error) {

@@ -42,7 +42,7 @@ const (
 	usualClusterPort = "8025"
 )
 
-// SyncIdentityDir is the usual directory for the certificate of SyncService.
+// SyncIdentityDir is the usual directory for the certificate of the synchronization.
 const SyncIdentityDir = "/var/lib/mailraft-dovecot"
 
 // Init creates a boundary on the server that has the mail, and prints the tokens for the two other hosts. second is the
@@ -73,7 +73,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if earlier := h.saved.Pairing; earlier != nil && !h.setup.HasOwnSecret {
 		todo.Secret = earlier.Secret
 	}
-	todo.RunsService, todo.AddsDatabase = true, true
+	todo.IsDriver, todo.AddsDatabase = true, true
 	h.saved.Pairing, h.saved.Database = todo, usualDatabase
 	h.saved.Servers = site.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
 	h.chooseSMTPPort()
@@ -114,7 +114,7 @@ func (h *host) newPairing() *site.Pairing {
 	todo := &site.Pairing{
 		Secret:          rand.Text(),
 		Consents:        slices.Clone(h.Consents),
-		RunsService:     h.setup.RunsService,
+		IsDriver:        h.isDriver,
 		LMTPPort:        h.setup.LMTPPort,
 		DoveadmPort:     cmp.Or(h.setup.DoveadmPort, usualDoveadmPort),
 		KeepDeletedDays: h.setup.KeepDeletedDays,
@@ -269,14 +269,13 @@ func (h *host) createMember(token string, args ...string) error {
 	return h.runMailraft(token, append([]string{"boundary"}, args...)...)
 }
 
-// pairDovecot gives Dovecot our settings and the secret, and starts the synchronization if this server runs it.
+// pairDovecot gives Dovecot our settings and the secret, and saves whether this server is the driver.
 func (h *host) pairDovecot() error {
 	o := h.describeSetup()
-	fmt.Fprintln(h.Out, "mailraft dovecot setup")
-	if err := SetUpDovecot(h.ctx, o); err != nil {
-		return err
-	}
-	return h.readDovecot()
+	return runSteps(h.readDovecot,
+		func() error { return o.apply(h.ctx, h.setup) },
+		func() error { return site.WriteSync(o.Dovecot, o.Sync) },
+		h.readDovecot)
 }
 
 // describeSetup returns the options with which Dovecot gets the saved pairing, or else keeps its present one.
@@ -291,12 +290,11 @@ func (h *host) describeSetup() SetupOptions {
 	o.Secret, o.Consents = todo.Secret, slices.Concat(todo.Consents, h.Consents)
 	o.Edit = func(d *dovecot.Options) {
 		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = todo.LMTPPort, todo.DoveadmPort, todo.KeepDeletedDays
-		d.RunsService = todo.RunsService
 		if d.Listen != "" { // it may be that of the other server, if the settings were copied
 			d.Listen = own.Addr
 		}
 	}
-	if !todo.RunsService {
+	if !todo.IsDriver {
 		return o
 	}
 
@@ -306,20 +304,20 @@ func (h *host) describeSetup() SetupOptions {
 			members = append(members, m.Address)
 		}
 	}
-	peer := net.JoinHostPort(other.Addr, strconv.Itoa(todo.DoveadmPort))
-	o.Sync = &SyncOptions{
-		Peer:        peer,
-		Member:      members[0],
+	o.ReadToken = h.inviteSync
+	o.Sync = &site.Sync{
+		Peer:        net.JoinHostPort(other.Addr, strconv.Itoa(todo.DoveadmPort)),
+		Database:    h.saved.Database,
+		Copy:        own.Copy,
+		PeerCopy:    other.Copy,
+		Members:     members,
 		IdentityDir: SyncIdentityDir,
-		ReadToken:   h.inviteSyncService,
-		Flags: []string{"--peer", peer, "--database", h.saved.Database, "--copy", own.Copy, "--peer-copy", other.Copy,
-			"--addr", strings.Join(members, ","), "--identity", SyncIdentityDir},
 	}
 	return o
 }
 
-// inviteSyncService returns a token for the synchronization. It removes a certificate that an interrupted command has lost.
-func (h *host) inviteSyncService() (string, error) {
+// inviteSync returns a token for the synchronization. It removes a certificate that an interrupted command has lost.
+func (h *host) inviteSync() (string, error) {
 	if err := h.removeSyncClient(h.member.Values.Name); err != nil {
 		return "", err
 	}

@@ -46,7 +46,7 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 	h := &host{SMTPPort: "2525", saved: site.Host{
 		Database: "DB1",
 		Servers:  site.Servers{first, second},
-		Pairing:  &site.Pairing{Secret: "secret", RunsService: true, AddsDatabase: true},
+		Pairing:  &site.Pairing{Secret: "secret", IsDriver: true, AddsDatabase: true},
 	}}
 	if forWitness := h.invite("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
 		t.Error("the witness gets the secret")

@@ -64,7 +64,7 @@ func (h *host) inviteServer(token, member string) invitation {
 
 	i.Pairing = *h.saved.Pairing
 	i.IsReplacement = !i.Pairing.AddsDatabase
-	i.Pairing.RunsService, i.Pairing.AddsDatabase = !i.Pairing.RunsService, false
+	i.Pairing.IsDriver, i.Pairing.AddsDatabase = !i.Pairing.IsDriver, false
 	return i
 }
 

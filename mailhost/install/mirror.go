@@ -7,8 +7,6 @@ import (
 	"slices"
 
 	"mailraft/internal/system"
-	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/drift"
 	"mailraft/mailhost/site"
 	"mailraft/mailhost/spool"
 
@@ -29,7 +27,7 @@ const (
 // openMirror returns the mirror for a command.
 func (h *host) openMirror() *spool.Mirror {
 	log := hclog.New(&hclog.LoggerOptions{Output: h.Screen, Level: hclog.Error, DisableTime: true})
-	return h.saved.NewMirror(drift.NewServer(doveadm.Server{}, system.Path(site.AcceptedFile)), log)
+	return h.saved.NewMirror(log)
 }
 
 // onMirror calls run for a command that needs neither a member nor Dovecot.

@@ -161,7 +161,7 @@ func (h *host) restartOldPrograms() (err error) {
 
 // ListOldPrograms returns the units that still run a program which an update has replaced.
 func ListOldPrograms(ctx context.Context) []string {
-	units := []string{"dovecot", haproxyService, config.ServiceName, SyncService, site.Service}
+	units := []string{"dovecot", haproxyService, config.ServiceName, site.Service}
 	return slices.DeleteFunc(units, func(unit string) bool { return !program.IsUnitStale(ctx, unit) })
 }
 

@@ -55,17 +55,20 @@ func (h *host) replace(addr string) error {
 	if err != nil {
 		return err
 	}
-	if err := h.adoptAddress(lost, addr); err != nil {
-		return err
-	}
 
 	// The pairing has a new secret, so that the disk of the lost server no longer gives access to this one.
 	h.saved.Pairing = h.newPairing()
 	if h.setup.SkipsPublic {
 		h.saved.Pairing.Consents = append(h.saved.Pairing.Consents, consentPublic)
 	}
-	invited := h.inviteServer(token, h.member.Values.Cluster.Listen)
-	if err := h.changeServer(); err != nil {
+
+	var invited invitation
+	adopt := func() error {
+		err := h.adoptAddress(lost, addr)
+		invited = h.inviteServer(token, h.member.Values.Cluster.Listen)
+		return err
+	}
+	if err := h.changeServer(adopt); err != nil {
 		return err
 	}
 
@@ -179,11 +182,8 @@ func (h *host) giveUp(lost api.MemberInfo) (string, error) {
 }
 
 // adoptAddress makes the other copy an empty one at a new address, in the boundary and for the rest of this command.
+// The service must be stopped, because it could report on the lost server once more.
 func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
-	// A running synchronization could report on the lost server once more.
-	if err := h.runSystemctl("stop", SyncService); err != nil {
-		return err
-	}
 	if err := pair.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.setup.StateDir)}); err != nil {
 		return err
 	}

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 
 	"mailraft/internal/mail"
 	"mailraft/internal/program"
@@ -21,22 +23,17 @@ import (
 	"mailraft/mailhost/link"
 	"mailraft/mailhost/postfix"
 	"mailraft/mailhost/rehearsal"
+	"mailraft/mailhost/site"
 	"mailraft/member/boundary"
 )
 
 // An administrator should not have to edit Dovecot's settings by hand, or to know in which order the two servers of a pair
 // get their secret, their ports and their service. This file has the steps of "mailraft dovecot setup".
 
-// SyncService is the unit of the package that runs "dovecot sync", with the flags in syncOptionsFile.
-const (
-	SyncService     = "mailraft-dovecot"
-	syncOptionsFile = "/etc/mailraft/dovecot-sync.env"
-)
-
-// syncClientPrefix and the name of its host are the name of that service in the boundary.
+// syncClientPrefix and the name of its host are the name of the synchronization in the boundary.
 const syncClientPrefix = "dovecot@"
 
-// secretMin is the least length of a pair's secret. Each client of the agent can test guesses offline, against its public key.
+// secretMin is the least length of a pair's secret. Each client of the link can test guesses offline, against its public key.
 const secretMin = 16
 
 var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
@@ -50,40 +47,60 @@ const (
 
 // SetupOptions are what SetUpDovecot needs from the command line.
 type SetupOptions struct {
-	Dovecot         doveadm.Server
-	IsOtherInstance bool         // this Dovecot is not the usual one of the host, so the unit of the package does not fit
-	Sync            *SyncOptions // nil if this server does not run the service of a pair
-	Consents        []string     // consentExpunged, consentPublic, or both
-	Secret          string       // of the pair; if it is empty, the setup keeps the present one, creates one, or asks for it
-	IsDryRun        bool
-	Out             io.Writer
+	Dovecot  doveadm.Server
+	Sync     *site.Sync // makes this server the driver of a pair; nil keeps its role
+	Consents []string   // consentExpunged, consentPublic, or both
+	Secret   string     // of the pair; if it is empty, the setup keeps the present one, creates one, or asks for it
+	IsDryRun bool
+	Out      io.Writer
 
 	// Edit applies the administrator's choices to the options of the last setup.
 	Edit func(*dovecot.Options)
 	// ReadSecret asks the administrator for a line that must not be shown.
 	ReadSecret func(prompt string) (string, error)
-}
-
-// SyncOptions describe the service that synchronizes a pair.
-type SyncOptions struct {
-	Peer        string   // HOST:PORT of the other server's doveadm port
-	Member      string   // HOST:PORT of the member that issues the certificate of the service
-	IdentityDir string   // has that certificate
-	Flags       []string // of "mailraft dovecot sync"
-
-	// ReadToken returns a token of the role mailbox.
+	// ReadToken returns a token of the role mailbox for Sync.
 	ReadToken func() (string, error)
 }
 
-// SetUpDovecot adds the settings that a failover needs to a Dovecot, reloads it, and rehearses a delivery. If this server runs
-// the service of a pair, it also gets a certificate for the service, and starts the service. If the reload, the rehearsal or
-// the start fails, it restores the settings.
+// SetUpDovecot prepares a Dovecot for failovers, without touching Postfix, HAProxy or a member. In a pair, it starts the service.
 func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	setup, err := dovecot.NewSetup(ctx, o.Dovecot)
 	if err != nil {
 		return err
 	}
+	wasPaired := setup.DoveadmPort != 0
+	if err := o.apply(ctx, setup); err != nil || o.IsDryRun {
+		return err
+	}
 
+	isPaired, isUsual := setup.DoveadmPort != 0, o.Dovecot.Config == ""
+	switch hasUnit := isUsual && program.HasUnit(site.Service); {
+	case isPaired && hasUnit:
+		err = errors.Join(controlService(ctx, "enable"), controlService(ctx, "restart"))
+		fmt.Fprintf(o.Out, "The service %s connects the two servers. To watch it: journalctl -fu %[1]s\n", site.Service)
+	case isPaired:
+		command := "mailraft host serve"
+		if !isUsual {
+			command = mail.ShellCommand(command, "--dovecot-config", setup.Config)
+		}
+		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n\n", command)
+	case wasPaired && hasUnit:
+		err = errors.Join(site.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
+	}
+
+	driven, unread := site.ReadSync(o.Dovecot)
+	printPorts(o.Out, setup, driven != nil)
+	return errors.Join(err, unread)
+}
+
+func controlService(ctx context.Context, verb string) error {
+	_, err := program.Run(ctx, "", "systemctl", verb, site.Service)
+	return err
+}
+
+// apply adds our settings to a Dovecot, reloads it, and rehearses a delivery. The driver also gets its certificate. If the reload
+// or the rehearsal fails, apply restores the settings.
+func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	plan, err := o.plan(ctx, setup)
 	if err != nil {
 		return err
@@ -97,7 +114,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	}
 
 	if o.Sync != nil { // before a port is open, because the boundary would take an empty server for a healthy one
-		if err := o.enrollSyncService(ctx); err != nil {
+		if err := o.enrollSync(ctx); err != nil {
 			return err
 		}
 	}
@@ -110,14 +127,10 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		err = rehearse(ctx, o.Out, setup)
 	}
 	if err == nil && o.Sync != nil {
-		err = o.startSyncService(ctx)
+		err = site.WriteSync(o.Dovecot, o.Sync)
 	}
 	if err != nil {
 		return plan.RollBack(ctx, err)
-	}
-
-	if o.Secret == "" { // otherwise the caller closes the ports, and passes the secret on
-		printPorts(o.Out, setup)
 	}
 	return nil
 }
@@ -129,7 +142,7 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 	if o.Sync != nil {
 		_, port, _ := net.SplitHostPort(o.Sync.Peer)
 		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
-		setup.DoveadmPort, setup.RunsService = cmp.Or(setup.DoveadmPort, peerPort), true
+		setup.DoveadmPort = cmp.Or(setup.DoveadmPort, peerPort)
 	}
 	if setup.KeepDeletedDays < 1 {
 		return nil, UsageError{errors.New("--keep-deleted-days must be at least 1")}
@@ -163,7 +176,7 @@ func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) e
 	if !postfix.SwallowsMail(ctx, setup.Sendmail(ctx)) {
 		return nil
 	}
-	if o.IsOtherInstance { // it may have its own Postfix
+	if o.Dovecot.Config != "" { // it may have its own Postfix
 		fmt.Fprintln(o.Out, "Warning:", errStoppedPostfix)
 		return nil
 	}
@@ -215,14 +228,14 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 	peer := o.Sync.Peer
 	err := link.ErrSecret
 	if setup.Secret != "" {
-		err = doveadm.CheckSecret(ctx, peer, setup.Secret)
+		err = logInToPeer(ctx, peer, setup.Secret)
 	}
 	if errors.Is(err, link.ErrSecret) && !setup.HasOwnSecret {
 		if setup.Secret, err = o.ReadSecret("Secret of " + peer + ": "); err != nil {
 			return fmt.Errorf("read the secret: %w", err)
 		}
 		setup.Secret = strings.TrimSpace(setup.Secret)
-		err = doveadm.CheckSecret(ctx, peer, setup.Secret)
+		err = logInToPeer(ctx, peer, setup.Secret)
 	}
 
 	switch {
@@ -263,7 +276,7 @@ func rehearse(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 }
 
 // printPorts says which hosts may reach the new ports. The secret comes last, so that a script can take it.
-func printPorts(w io.Writer, setup *dovecot.Setup) {
+func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 	fmt.Fprintf(w, "Let only the members reach port %d, because LMTP asks for no password.\n", setup.LMTPPort)
 	if setup.DoveadmPort == 0 {
 		return
@@ -274,13 +287,13 @@ func printPorts(w io.Writer, setup *dovecot.Setup) {
 
 	if setup.HasOwnSecret {
 		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")
-	} else if !setup.RunsService {
+	} else if !isDriver {
 		fmt.Fprintf(w, "Paste this secret when \"mailraft dovecot setup --peer\" asks for it on the other server:\n\n%s\n", setup.Secret)
 	}
 }
 
-// enrollSyncService gets a certificate unless the service has one. The service renews it.
-func (o SetupOptions) enrollSyncService(ctx context.Context) error {
+// enrollSync gets a certificate unless the service has one. The service renews it.
+func (o SetupOptions) enrollSync(ctx context.Context) error {
 	dir := system.Path(o.Sync.IdentityDir)
 	if _, err := boundary.DialAPI(dir); err == nil {
 		fmt.Fprintf(o.Out, "The certificate in %s is kept. "+
@@ -290,9 +303,9 @@ func (o SetupOptions) enrollSyncService(ctx context.Context) error {
 
 	host, _ := os.Hostname()
 	name := syncClientPrefix + host
-	token, err := o.Sync.ReadToken()
+	token, err := o.ReadToken()
 	if err == nil {
-		err = boundary.Enroll(ctx, dir, name, o.Sync.Member, token)
+		err = boundary.Enroll(ctx, dir, name, o.Sync.Members[0], token)
 	}
 	if err != nil {
 		return fmt.Errorf("get a certificate: %w; Dovecot is unchanged; run \"mailraft boundary token --role mailbox\" on a member, "+
@@ -303,23 +316,17 @@ func (o SetupOptions) enrollSyncService(ctx context.Context) error {
 	return nil
 }
 
-// startSyncService starts "dovecot sync" as a service of systemd. If it cannot use the unit of the package, it prints the command.
-func (o SetupOptions) startSyncService(ctx context.Context) error {
-	if o.IsOtherInstance || !program.HasUnit(SyncService) {
-		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n", mail.ShellCommand("mailraft dovecot sync", o.Sync.Flags...))
-		return nil
-	}
-
-	if err := os.WriteFile(system.Path(syncOptionsFile), []byte("OPTIONS="+strings.Join(o.Sync.Flags, " ")+"\n"), 0o644); err != nil {
-		return err
-	}
-	for _, verb := range []string{"enable", "restart"} {
-		if _, err := program.Run(ctx, "", "systemctl", verb, SyncService); err != nil {
+// logInToPeer tries a secret at the server with a doveadm port. It allows a few seconds for a service that was just started there.
+func logInToPeer(ctx context.Context, peer, secret string) error {
+	const attempts = 5
+	for attempt := 1; ; attempt++ {
+		c, err := link.Config{Secret: secret}.Dial(ctx, peer)
+		if err == nil {
+			return c.Close()
+		}
+		if !errors.Is(err, syscall.ECONNREFUSED) || attempt == attempts {
 			return err
 		}
+		time.Sleep(time.Second)
 	}
-
-	fmt.Fprintf(o.Out, "The service %s synchronizes the servers, with the flags in %s. To watch it: journalctl -fu %[1]s\n",
-		SyncService, syncOptionsFile)
-	return nil
 }

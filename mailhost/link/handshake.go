@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"net"
+	"sync"
 	"time"
 
 	"golang.org/x/crypto/argon2"
@@ -21,20 +22,27 @@ const (
 // ErrSecret means that the other server has another doveadm password.
 var ErrSecret = errors.New("the secret is wrong")
 
-// Port is the doveadm port of a server.
-type Port struct {
-	Listen string // its address; empty: all addresses
-	Number int
+// lastKey caches the key of the last secret. A key is costly, and a server that is down is dialled every few seconds.
+var lastKey struct {
+	sync.Mutex
+	secret string
+	key    ed25519.PrivateKey
 }
 
-// DeriveKey returns the key of both servers. Each client can see its public half, so Argon2 slows down guesses of a weak secret.
-func DeriveKey(secret string) (ssh.Signer, error) {
+// deriveKey returns the key of both servers. Each client can see its public half, so Argon2 slows down guesses of a weak secret.
+func deriveKey(secret string) (ssh.Signer, error) {
 	if secret == "" {
 		return nil, ErrSecret
 	}
-	const passes, kibibytes, threads = 2, 19 * 1024, 1
-	seed := argon2.IDKey([]byte(secret), []byte("mailraft dovecot agent"), passes, kibibytes, threads, ed25519.SeedSize)
-	return ssh.NewSignerFromKey(ed25519.NewKeyFromSeed(seed))
+
+	lastKey.Lock()
+	defer lastKey.Unlock()
+	if lastKey.secret != secret {
+		const passes, kibibytes, threads = 2, 19 * 1024, 1
+		seed := argon2.IDKey([]byte(secret), []byte("mailraft link"), passes, kibibytes, threads, ed25519.SeedSize)
+		lastKey.secret, lastKey.key = secret, ed25519.NewKeyFromSeed(seed)
+	}
+	return ssh.NewSignerFromKey(lastKey.key)
 }
 
 // checkKey returns ErrSecret unless the other server has the same key as this one.
@@ -45,8 +53,8 @@ func checkKey(given ssh.PublicKey, own ssh.Signer) error {
 	return nil
 }
 
-// AcceptTunnel is the agent's half of the handshake. It also returns the channels that the service opens.
-func AcceptTunnel(conn net.Conn, key ssh.Signer) (ssh.Conn, <-chan ssh.NewChannel, error) {
+// acceptClient is the server's half of the handshake. It also returns the channels that the client opens.
+func acceptClient(conn net.Conn, key ssh.Signer) (ssh.Conn, <-chan ssh.NewChannel, error) {
 	config := &ssh.ServerConfig{PublicKeyCallback: func(_ ssh.ConnMetadata, given ssh.PublicKey) (*ssh.Permissions, error) {
 		return nil, checkKey(given, key)
 	}}
@@ -58,8 +66,10 @@ func AcceptTunnel(conn net.Conn, key ssh.Signer) (ssh.Conn, <-chan ssh.NewChanne
 	return secured, channels, err
 }
 
-// OpenTunnel is the service's half of the handshake. It also returns the channels that the agent opens.
-func OpenTunnel(conn net.Conn, key ssh.Signer) (ssh.Conn, <-chan ssh.NewChannel, error) {
+// logIn is the client's half of the handshake. It also returns the channels that the server opens.
+func logIn(conn net.Conn, key ssh.Signer) (ssh.Conn, <-chan ssh.NewChannel, error) {
+	_ = conn.SetDeadline(time.Now().Add(peerTimeout)) // fails only if conn is closed
+	defer conn.SetDeadline(time.Time{})
 	secured, channels, _, err := ssh.NewClientConn(conn, "", &ssh.ClientConfig{
 		Auth:            []ssh.AuthMethod{ssh.PublicKeys(key)},
 		HostKeyCallback: func(_ string, _ net.Addr, given ssh.PublicKey) error { return checkKey(given, key) },

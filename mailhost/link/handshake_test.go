@@ -10,7 +10,7 @@ import (
 
 func mustDeriveKey(t *testing.T, secret string) ssh.Signer {
 	t.Helper()
-	key, err := DeriveKey(secret)
+	key, err := deriveKey(secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,18 +35,18 @@ func connectEnds(t *testing.T) (client, server net.Conn) {
 	return client, server
 }
 
-func TestServiceRefusesAnAgentWithAnotherKey(t *testing.T) {
+func TestClientRefusesAServerWithAnotherKey(t *testing.T) {
 	own := mustDeriveKey(t, "ours")
 	impostor := &ssh.ServerConfig{NoClientAuth: true}
 	impostor.AddHostKey(mustDeriveKey(t, "theirs"))
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewServerConn(server, impostor) }()
-	if _, _, err := OpenTunnel(client, own); !errors.Is(err, ErrSecret) {
+	if _, _, err := logIn(client, own); !errors.Is(err, ErrSecret) {
 		t.Errorf("the handshake returns %v, want %v", err, ErrSecret)
 	}
 }
 
-func TestAgentRefusesAClientWithAnotherKey(t *testing.T) {
+func TestServerRefusesAClientWithAnotherKey(t *testing.T) {
 	own := mustDeriveKey(t, "ours")
 	impostor := &ssh.ClientConfig{
 		Auth:            []ssh.AuthMethod{ssh.PublicKeys(mustDeriveKey(t, "theirs"))},
@@ -54,13 +54,13 @@ func TestAgentRefusesAClientWithAnotherKey(t *testing.T) {
 	}
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewClientConn(client, "", impostor) }()
-	if _, _, err := AcceptTunnel(server, own); err == nil {
-		t.Error("the agent accepts the client")
+	if _, _, err := acceptClient(server, own); err == nil {
+		t.Error("the server accepts the client")
 	}
 }
 
 func TestEmptySecretGivesNoKey(t *testing.T) {
-	if _, err := DeriveKey(""); !errors.Is(err, ErrSecret) {
-		t.Errorf("DeriveKey returns %v, want %v", err, ErrSecret)
+	if _, err := deriveKey(""); !errors.Is(err, ErrSecret) {
+		t.Errorf("deriveKey returns %v, want %v", err, ErrSecret)
 	}
 }

@@ -19,19 +19,20 @@ func (echo) Repeat(word string, reply *string) error {
 }
 
 func TestLinkWaitsForItsPortAndFollowsTheSecret(t *testing.T) {
-	linkCheckInterval = time.Millisecond
+	reloadInterval = time.Millisecond
 	squatter, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := Port{Listen: "127.0.0.1", Number: squatter.Addr().(*net.TCPAddr).Port - 2}
+	port := Port{Listen: "127.0.0.1", Number: squatter.Addr().(*net.TCPAddr).Port - 1}
 	old, changed := Config{Port: port, Secret: "old"}, Config{Port: port, Secret: "new"}
 
 	methods := rpc.NewServer()
 	_ = methods.RegisterName("Echo", echo{})
 	settings := make(chan Config)
 	defer close(settings)
-	go Serve(t.Context(), hclog.NewNullLogger(), func(context.Context) (Config, error) { return <-settings, nil }, methods)
+	read := func(context.Context) (Config, error) { return <-settings, nil }
+	go Server{Logger: hclog.NewNullLogger(), ReadConfig: read, Methods: methods}.Serve(t.Context())
 
 	// The second reading begins only after the first one has had its effect.
 	use := func(l Config) {

@@ -24,7 +24,7 @@ import (
 type side int
 
 const (
-	local side = iota // the host of the service
+	local side = iota // the driver
 	peer
 )
 

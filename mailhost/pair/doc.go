@@ -8,6 +8,7 @@
 // The servers:
 //
 //   - Users work on the active server. The passive server has a copy of their mail, and takes over in a failover.
+//   - The driver is the server on which this package runs, whichever is active. The other one is the peer.
 //   - The boundary is the cluster of members, which decides which server is active.
 //   - An activation is the time from one such decision to the next. Activations have rising numbers.
 //

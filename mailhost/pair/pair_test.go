@@ -267,7 +267,7 @@ func TestOnlyUnrelatedFoldersOfOneNameAreMerged(t *testing.T) {
 
 func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var p Pair
-	clean, failed := Result{}, Result{Err: errors.New("the agent has ended")}
+	clean, failed := Result{}, Result{Err: errors.New("the connection has ended")}
 	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: RolledBack}
 
 	var omitted []int

@@ -126,7 +126,7 @@ func startRealServer(t *testing.T) *realServer {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 
 	for _, addr := range []*string{&s.imap, &s.lmtp, &s.doveadm} {
-		*addr, err = fixedport.AddrOfRange(1)
+		*addr, err = fixedport.AddrOfRange(2)
 		s.must(err)
 	}
 	settings := strings.NewReplacer("DIR", dir, "IMAP", fmt.Sprint(parsePort(s.imap))).Replace(realSettings)
@@ -135,7 +135,7 @@ func startRealServer(t *testing.T) *realServer {
 
 	setup, err := dovecot.NewSetup(t.Context(), s.Server)
 	s.must(err)
-	setup.LMTPPort, setup.DoveadmPort, setup.RunsService = parsePort(s.lmtp), parsePort(s.doveadm), true
+	setup.LMTPPort, setup.DoveadmPort = parsePort(s.lmtp), parsePort(s.doveadm)
 	plan, err := setup.Plan(t.Context())
 	s.must(err)
 	s.must(plan.Apply(t.Context()))

@@ -20,13 +20,12 @@ type servers interface {
 	checkPeer(context.Context) error
 }
 
-// dovecots implements servers with the Dovecot of this host, and the agent of the other one.
+// dovecots implements servers with the Dovecot of this host, and the link to the other one.
 type dovecots struct {
 	local    doveadm.Server
-	port     link.Port        // of local
+	link     link.Config
 	surveyor doveadm.Surveyor // of local
 	peerAddr string
-	secret   string
 	peer     atomic.Pointer[doveadm.Peer]
 }
 
@@ -52,21 +51,27 @@ func (d *dovecots) checkPeer(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if agent := d.peer.Load(); agent != nil && agent.Check(ctx) == nil {
+	if other := d.peer.Load(); other != nil && other.Check(ctx) == nil {
 		return nil
 	}
 
 	d.disconnect()
-	agent, err := doveadm.Dial(ctx, d.peerAddr, d.secret, d.port)
+	conn, err := d.link.Dial(ctx, d.peerAddr)
 	if err != nil {
-		return fmt.Errorf("the peer does not answer on the port after %s: %w", d.peerAddr, err)
+		return fmt.Errorf("the peer does not answer on the port after %s, which its mailraft-host opens: %w", d.peerAddr, err)
 	}
-	d.peer.Store(agent)
+
+	other := &doveadm.Peer{Conn: conn}
+	if err := other.Check(ctx); err != nil {
+		conn.Close()
+		return fmt.Errorf("the peer does not answer commands: %w", err)
+	}
+	d.peer.Store(other)
 	return nil
 }
 
 func (d *dovecots) disconnect() {
-	if agent := d.peer.Load(); agent != nil {
-		agent.Close()
+	if other := d.peer.Load(); other != nil {
+		other.Close()
 	}
 }

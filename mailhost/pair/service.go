@@ -54,7 +54,7 @@ const (
 	rolesInterval = time.Second
 	// warningInterval limits the log lines about rounds that fail as a whole.
 	warningInterval = time.Minute
-	// passingTime is how long rounds may fail, or have exceptions, without a report. A reload of Dovecot ends the agent and our
+	// passingTime is how long rounds may fail, or have exceptions, without a report. A reload of Dovecot ends our
 	// connections within seconds, a new certificate reloads both servers, and the first copy of a new user takes a moment.
 	passingTime = 15 * time.Second
 	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
@@ -160,12 +160,9 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 		return nil, nil, err
 	}
 
-	reached = &dovecots{local: p.Server(), port: dovecot.ReadPort(p.Server()), peerAddr: p.Peer}
+	reached = &dovecots{local: p.Server(), peerAddr: p.Peer}
 	reached.surveyor.StateDir = p.StateDir
-	if reached.port.Number == 0 {
-		return nil, nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
-	}
-	if reached.secret, err = reached.local.ReadSetting(ctx, "doveadm_password"); err != nil {
+	if reached.link, err = dovecot.ReadLink(ctx, p.Server()); err != nil {
 		return nil, nil, err
 	}
 

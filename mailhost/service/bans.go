@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"mailraft/internal/program"
-	"mailraft/mailhost/drift"
 	"mailraft/mailhost/site"
 
 	"github.com/hashicorp/go-hclog"
@@ -31,11 +30,11 @@ const (
 var loginJail = regexp.MustCompile(`(?i)dovecot|imap|pop3|sieve|sasl|recidive`)
 
 // shareBans sends the bans of this server to the other one, until the context ends.
-func shareBans(ctx context.Context, log hclog.Logger, server *drift.Server) {
+func shareBans(ctx context.Context, log hclog.Logger) {
 	// The next look at fail2ban must not wait for the other server, which a ban may have cut off.
 	outgoing := make(chan []netip.Addr)
 	defer close(outgoing)
-	go keepSendingBans(ctx, log, server, outgoing)
+	go keepSendingBans(ctx, log, outgoing)
 
 	for {
 		saved, _ := site.ReadHost() // sendBans reports a failure
@@ -53,14 +52,14 @@ func shareBans(ctx context.Context, log hclog.Logger, server *drift.Server) {
 }
 
 // keepSendingBans sends each list, except an empty one that follows another empty one.
-func keepSendingBans(ctx context.Context, log hclog.Logger, server *drift.Server, outgoing <-chan []netip.Addr) {
+func keepSendingBans(ctx context.Context, log hclog.Logger, outgoing <-chan []netip.Addr) {
 	var hadBans, hasFailed bool
 	for bans := range outgoing {
 		if len(bans) == 0 && !hadBans {
 			continue
 		}
 
-		err := sendBans(ctx, server, bans)
+		err := sendBans(ctx, bans)
 		isNewFailure := err != nil && !hasFailed
 		if isNewFailure && ctx.Err() == nil {
 			log.Warn("cannot send the bans of fail2ban to the other server, will retry", "error", err)
@@ -69,7 +68,7 @@ func keepSendingBans(ctx context.Context, log hclog.Logger, server *drift.Server
 	}
 }
 
-func sendBans(ctx context.Context, server *drift.Server, bans []netip.Addr) error {
+func sendBans(ctx context.Context, bans []netip.Addr) error {
 	ctx, cancel := context.WithTimeout(ctx, banLifetime)
 	defer cancel()
 
@@ -77,7 +76,7 @@ func sendBans(ctx context.Context, server *drift.Server, bans []netip.Addr) erro
 	if err != nil || len(saved.Servers) != 2 {
 		return err
 	}
-	end, err := server.ReadLink(ctx)
+	end, err := site.ReadLink(ctx)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/system"
-	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/drift"
+	"mailraft/mailhost/link"
 	"mailraft/mailhost/site"
 	"mailraft/mailhost/spool"
 
@@ -43,10 +42,9 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 	defer cancel()
 
 	// If both servers boot, each must answer the other before its own service runs.
-	server, methods := drift.NewServer(doveadm.Server{}, system.Path(site.AcceptedFile)), rpc.NewServer()
-	mirror := saved.NewMirror(server, log)
+	mirror, methods := saved.NewMirror(log), rpc.NewServer()
 	mirror.Register(ctx, methods)
-	go server.Serve(ctx, log, methods)
+	go link.Server{Logger: log, ReadConfig: site.ReadLink, Methods: methods}.Serve(ctx)
 
 	if err := mirror.Fence(ctx); err != nil {
 		log.Warn("cannot ask the other server whether it has taken over mail; Postfix starts anyway", "error", err)

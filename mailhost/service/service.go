@@ -1,5 +1,6 @@
-// Package service is mailraft-host, the daemon that both servers of a pair run. It starts the watchdog, the mirror of Postfix's
-// queue and the sharing of bans, and serves the link.
+// Package service is mailraft-host, the daemon that both servers of a pair run. It serves the link, and supervises the
+// synchronization of the mailboxes. After "host connect", it also runs the watchdog, the mirror of Postfix's queue and the
+// sharing of bans.
 //
 // It must also start while the member or Dovecot is down, because it restores the firewall. It changes no settings.
 package service
@@ -10,14 +11,17 @@ import (
 	"net/rpc"
 	"net/url"
 	"os"
+	"sync"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/install"
+	"mailraft/mailhost/link"
 	"mailraft/mailhost/rehearsal"
 	"mailraft/mailhost/site"
 	"mailraft/mailhost/spool"
@@ -31,10 +35,11 @@ const settleTime = 5 * time.Second
 
 // Options are what Serve needs from the command line.
 type Options struct {
-	Every  time.Duration    // the usual time between two runs of a check
-	Member *api.Client      // of the member on this host
-	Reload <-chan os.Signal // runs all checks at once
-	Logger hclog.Logger
+	Dovecot doveadm.Server   // with another one than the usual one, only the pair is served
+	Every   time.Duration    // the usual time between two runs of a check
+	Member  *api.Client      // of the member on this host
+	Reload  <-chan os.Signal // runs all checks at once
+	Logger  hclog.Logger
 
 	LostAfter time.Duration // after which this server sends the mail that has waited in the Postfix of a dead one
 }
@@ -44,24 +49,46 @@ func Serve(ctx context.Context, o Options) error {
 	if system.Geteuid() != 0 {
 		return errors.New("this command needs root")
 	}
-	saved, err := site.ReadHost()
-	if err != nil {
+	saved, hostErr := site.ReadHost()
+	driven, syncErr := site.ReadSync(o.Dovecot)
+	if err := errors.Join(hostErr, syncErr); err != nil {
 		return err
 	}
-	if _, err := system.Stat(site.HAProxyFile); err != nil {
-		return errors.New(`this host is not connected; run "mailraft host connect", which also starts this service`)
+
+	server := link.Server{
+		Logger:     o.Logger,
+		ReadConfig: func(ctx context.Context) (link.Config, error) { return dovecot.ReadLink(ctx, o.Dovecot) },
+		Methods:    rpc.NewServer(),
+		Subsystems: map[string]link.Subsystem{doveadm.PeerService: o.runFarEnd},
 	}
 
-	server, methods := drift.NewServer(doveadm.Server{}, system.Path(site.AcceptedFile)), rpc.NewServer()
-	mirror := saved.NewMirror(server, o.Logger)
+	var running sync.WaitGroup
+	if driven != nil {
+		running.Go(func() { o.superviseSync(ctx, *driven) })
+	}
+	if o.Dovecot.Config == "" && site.IsConnected() {
+		w := o.startConnectedParts(ctx, saved, server.Methods)
+		running.Go(func() { w.Run(ctx, o.Reload) })
+	}
+
+	server.Serve(ctx)
+	running.Wait()
+	return nil
+}
+
+// startConnectedParts starts the mirror and the sharing of bans, and returns the watchdog, which reports on them.
+func (o Options) startConnectedParts(ctx context.Context, saved site.Host, methods *rpc.Server) *watchdog.Watchdog {
+	server := drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile))
+	server.Register(ctx, methods)
+
+	mirror := saved.NewMirror(o.Logger)
 	mirror.LostAfter = o.LostAfter
 	mirror.AskQuorum = func(ctx context.Context, at time.Time) spool.MemberState {
 		return o.askQuorum(ctx, saved.Servers.Peer().Addr, at)
 	}
 	mirror.Register(ctx, methods)
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // fails only for a type without methods
-	go server.Serve(ctx, o.Logger, methods)
-	go shareBans(ctx, o.Logger, server)
+	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
 	go o.resumeActivation(ctx)
 	go resumePostfix(ctx, o.Logger, saved)
@@ -71,7 +98,7 @@ func Serve(ctx context.Context, o Options) error {
 		return o.sendReport(ctx, database, order)
 	}
 
-	w := &watchdog.Watchdog{
+	return &watchdog.Watchdog{
 		Every:        o.Every,
 		Postfix:      saved.Postfix,
 		Logger:       o.Logger,
@@ -86,8 +113,6 @@ func Serve(ctx context.Context, o Options) error {
 		ListOldFiles:    install.ListOldFiles,
 		ListOldPrograms: install.ListOldPrograms,
 	}
-	w.Run(ctx, o.Reload)
-	return nil
 }
 
 // rehearseUnlessSkipped returns an error only for a rehearsal that has failed. A stopped Dovecot is a finding of its own.

@@ -10,7 +10,6 @@ import (
 
 	"mailraft/internal/program"
 	"mailraft/internal/system"
-	"mailraft/mailhost/drift"
 	"mailraft/mailhost/spool"
 
 	"github.com/hashicorp/go-hclog"
@@ -36,7 +35,7 @@ func (s Host) HasMirror() bool { return s.HasPostfixPair() && !s.IsMirrorOff }
 func (s Host) HasPostfixPair() bool { return len(s.Postfix) > 0 && len(s.Servers) == 2 }
 
 // NewMirror returns the mirror of this server. It trusts only the saved address of the other one, and needs no member.
-func (s Host) NewMirror(server *drift.Server, log hclog.Logger) *spool.Mirror {
+func (s Host) NewMirror(log hclog.Logger) *spool.Mirror {
 	findQueue := new(queueFinder).find
 	if !s.HasPostfixPair() { // a Postfix that is not connected must not get our files
 		findQueue = func(context.Context) (string, error) { return "", ErrNoPostfix }
@@ -51,7 +50,7 @@ func (s Host) NewMirror(server *drift.Server, log hclog.Logger) *spool.Mirror {
 			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // a stopped Postfix finds the mail when it starts
 		},
 		Dial: func(ctx context.Context) (spool.Conn, error) {
-			end, err := server.ReadLink(ctx)
+			end, err := ReadLink(ctx)
 			if err != nil {
 				return nil, err
 			}

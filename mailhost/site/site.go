@@ -78,7 +78,7 @@ func (a Addresses) ListWitnesses() []string {
 // Pairing is the work that Dovecot still needs before this server can be connected.
 type Pairing struct {
 	Secret       string   `json:"secret,omitempty"`
-	RunsService  bool     `json:"runs_service,omitempty"`  // this server runs SyncService
+	IsDriver     bool     `json:"is_driver,omitempty"`     // this server runs the synchronization
 	AddsDatabase bool     `json:"adds_database,omitempty"` // this is the first server of a new boundary
 	Consents     []string `json:"consents,omitempty"`      // also those that were given on the other server
 
@@ -89,15 +89,17 @@ type Pairing struct {
 }
 
 // ReadHost returns what earlier commands have saved, or the zero value if there were none.
-func ReadHost() (saved Host, err error) {
-	text, err := system.ReadFile(HostFile)
+func ReadHost() (Host, error) { return readJSON[Host](HostFile) }
+
+func readJSON[T any](path string) (value T, err error) {
+	text, err := system.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return saved, nil
+		return value, nil
 	}
-	if err := cmp.Or(err, json.Unmarshal(text, &saved)); err != nil {
-		return saved, fmt.Errorf("read %s: %w", HostFile, err)
+	if err := cmp.Or(err, json.Unmarshal(text, &value)); err != nil {
+		return value, fmt.Errorf("read %s: %w", path, err)
 	}
-	return saved, nil
+	return value, nil
 }
 
 // IsConnected reports whether "host connect" has succeeded on this host.

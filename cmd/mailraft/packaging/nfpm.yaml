@@ -20,9 +20,6 @@ contents:
   - src: ${STAGE}/mailraft-frontend.service
     dst: /usr/lib/systemd/system/mailraft-frontend.service
     expand: true
-  - src: ${STAGE}/mailraft-dovecot.service
-    dst: /usr/lib/systemd/system/mailraft-dovecot.service
-    expand: true
   - src: ${STAGE}/mailraft-console.service
     dst: /usr/lib/systemd/system/mailraft-console.service
     expand: true

@@ -47,15 +47,10 @@ is_running() {
 renew_files
 
 other_service=
-if is_running mailraft-dovecot; then
-	other_service=running
-	systemctl restart --no-block mailraft-dovecot
-	echo "mailraft: the synchronization of Dovecot restarts with the new version."
-fi
 if is_running mailraft-host; then
 	other_service=running
 	systemctl restart --no-block mailraft-host
-	echo "mailraft: the checks of this server restart with the new version."
+	echo "mailraft: the service of this mailbox server restarts with the new version."
 fi
 if is_running mailraft-console; then
 	other_service=running

@@ -10,4 +10,4 @@ if [ -e /etc/mailraft/haproxy.cfg ] || { [ -e /etc/mailraft/host.json ] && [ -d 
 	echo 'mailraft: the mail of this host still passes through mailraft; first run "mailraft host disconnect"' >&2
 	exit 1
 fi
-[ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-fence mailraft mailraft-frontend mailraft-dovecot mailraft-console mailraft-firewall
+[ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-fence mailraft mailraft-frontend mailraft-console mailraft-firewall

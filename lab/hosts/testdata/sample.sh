@@ -5,8 +5,8 @@ if exec 3<>/dev/tcp/127.0.0.1/8125; then
 	timeout 10 grep -E '^(process_resident_memory_bytes|process_open_fds|go_goroutines) ' <&3
 fi
 cd /var/lib/mailraft && du --summarize --bytes content state raft tracking | while read -r size name; do echo "$name $size"; done
-service=$(systemctl show --property=MainPID --value mailraft-dovecot)
-if [ "$service" != 0 ]; then
+service=$(pgrep --oldest --full 'dovecot sync.*--peer-copy')
+if [ -n "$service" ]; then
 	echo service_memory $(($(ps -o rss= "$service") * 1024))
 	echo service_files "$(ls /proc/"$service"/fd | wc -l)"
 	echo service_records "$(du --summarize --bytes /var/lib/dovecot/mailraft* | { while read -r size _; do ((sum += size)); done; echo "$sum"; })"

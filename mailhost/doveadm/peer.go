@@ -1,0 +1,134 @@
+package doveadm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"mailraft/mailhost/link"
+)
+
+// The synchronization runs on one server of a pair, but needs the files of both. So it has a far end on the other server, as rsync
+// has, which runs its commands. The link starts that process for each connection, and carries their calls.
+
+// PeerService is the name of these calls on the link.
+const PeerService = "Doveadm"
+
+const (
+	peerTimeout = 20 * time.Second
+	lookTimeout = 5 * time.Minute // after a start of the host, each file must be read from the disk
+)
+
+// Peer is the Dovecot of the other server. It is safe for concurrent use.
+type Peer struct {
+	*link.Conn
+	locations []Location // that the far end knows; only one goroutine looks
+}
+
+// Execute runs a command on the other server.
+func (p *Peer) Execute(ctx context.Context, c Command) (out []byte, err error) {
+	if c.UsesTunnel {
+		err = p.ForwardRemote(ctx, func(addr string) error {
+			out, err = p.Execute(ctx, c.addDestination(addr))
+			return err
+		})
+		return out, err
+	}
+
+	var o Outcome
+	if err := p.Call(ctx, PeerService+".Execute", c, &o); err != nil {
+		return nil, err
+	}
+	return o.unpack()
+}
+
+// SyncFrom runs "doveadm sync" on the server of this host, with the other server as its destination.
+func (p *Peer) SyncFrom(ctx context.Context, local Server, c Command) (out []byte, err error) {
+	err = p.ForwardLocal(func(addr string) error {
+		out, err = local.Execute(ctx, c.addDestination(addr))
+		return err
+	})
+	return out, err
+}
+
+func (c Command) addDestination(addr string) Command {
+	c.Args, c.UsesTunnel = append(slices.Clone(c.Args), "tcp:"+addr), false
+	return c
+}
+
+// Survey looks at the mailboxes and the disks of the other server.
+func (p *Peer) Survey(ctx context.Context, r SurveyRequest) (found Survey, err error) {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+
+	isKnown := slices.Equal(r.Locations, p.locations)
+	p.locations = r.Locations
+	if isKnown {
+		r.Locations = nil
+	}
+
+	if err = p.Call(ctx, PeerService+".Survey", r, &found); err == nil && len(found.Fingerprints) != len(p.locations) {
+		err = fmt.Errorf("the peer has looked at %d of %d mailboxes", len(found.Fingerprints), len(p.locations))
+	}
+	return found, err
+}
+
+// Check returns an error unless the other server answers, and its Dovecot runs.
+// An open connection proves nothing, because the other host may be dead.
+func (p *Peer) Check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	return p.Call(ctx, PeerService+".Check", struct{}{}, new(struct{}))
+}
+
+// ServePeer runs the commands that arrive on a stream. It ends them when the stream ends.
+func (s Server) ServePeer(ctx context.Context, stream io.ReadWriteCloser) error {
+	stateDir, err := s.FindStateDir(ctx)
+	if err != nil {
+		return err
+	}
+	if s, err = s.KeepConnections(ctx); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	link.ServeCalls(stream, PeerService, &farEnd{ctx: ctx, server: s, surveyor: Surveyor{StateDir: stateDir}}, cancel)
+	return nil
+}
+
+// farEnd has the methods that a Peer calls.
+type farEnd struct {
+	ctx      context.Context
+	server   Server
+	surveyor Surveyor
+}
+
+// Execute runs a command. The outcome of an interrupted one says nothing about the mailbox, so that is an error of the call.
+func (f *farEnd) Execute(c Command, o *Outcome) error {
+	*o = *f.server.execute(f.ctx, c)
+	return f.ctx.Err()
+}
+
+// Survey looks at the mailboxes and the disks of this host.
+func (f *farEnd) Survey(r SurveyRequest, found *Survey) error {
+	*found = f.surveyor.Survey(r)
+	return nil
+}
+
+// Check fails while Dovecot is stopped. Its files may then be in the middle of a restore, and each mailbox would fail singly.
+func (f *farEnd) Check(struct{}, *struct{}) error {
+	text, _ := os.ReadFile(filepath.Join(filepath.Dir(f.server.pool.socket), "master.pid"))
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil || syscall.Kill(pid, 0) != nil {
+		return errors.New("its Dovecot does not run")
+	}
+	return f.ctx.Err()
+}
