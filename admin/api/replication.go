@@ -73,7 +73,7 @@ func DescribeQuarantine(q *Quarantine) string {
 	for _, m := range q.Named {
 		fmt.Fprintf(&b, "; %s: %s", m.Mailbox, english.Plural(m.Messages, "message", ""))
 	}
-	b.WriteString(`; on the host of the service, "mailraft dovecot quarantine" lists it, "mailraft dovecot recover USER" restores it, ` +
+	b.WriteString(`; on either server, "mailraft dovecot quarantine" lists it, "mailraft dovecot recover USER" restores it, ` +
 		`and "mailraft dovecot accept USER" says that the active server is right`)
 	return b.String()
 }

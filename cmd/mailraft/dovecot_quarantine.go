@@ -20,12 +20,16 @@ import (
 func dovecotQuarantineCommand() *cli.Command {
 	help := "list the mailboxes that are suspended or have quarantined mail, or the messages of one\n" +
 		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
-		"It also lists the mailboxes of removed users. Run it on the host of the service.\n\n" +
+		"It also lists the mailboxes of removed users. Run it on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
 	return newCommand("quarantine [USER]", help, controlService(func(c *cli.Context, service pair.Control) error {
 		switch c.NArg() {
 		case 0:
-			return errors.Join(printAffectedMailboxes(c, service), printRemovedMailboxes(c, service))
+			affected, removed, err := service.ListMailboxes(c.Context)
+			if err != nil {
+				return err
+			}
+			return errors.Join(printAffectedMailboxes(c, affected), printRemovedMailboxes(c, removed))
 		case 1:
 			return printMissingMessages(c, service, c.Args().First())
 		}
@@ -35,7 +39,7 @@ func dovecotQuarantineCommand() *cli.Command {
 
 func dovecotRecoverCommand() *cli.Command {
 	help := "give users the mail that was quarantined, or that only the passive server has\n" +
-		`Run it on the host of the service, for the mailboxes that "mailraft status" names. ` +
+		`Run it on either server, for the mailboxes that "mailraft status" names. ` +
 		"The messages return to their folders, and a suspended mailbox is copied again. It deletes no mail.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
 	return newCommand("recover USER...", help, controlService(recoverMail),
@@ -44,7 +48,7 @@ func dovecotRecoverCommand() *cli.Command {
 
 func dovecotAcceptCommand() *cli.Command {
 	help := "declare that the active server is right about a mailbox\n" +
-		"Run it on the host of the service. It ends the warning or the suspension. " +
+		"Run it on either server. It ends the warning or the suspension. " +
 		"The mail that the user does not have is kept for 30 days. Without --consent, it only counts that mail.\n\n" +
 		example("mailraft dovecot accept --consent anna@example.org anna@example.org")
 	return newCommand("accept USER", help, controlService(acceptLoss),
@@ -54,13 +58,13 @@ func dovecotAcceptCommand() *cli.Command {
 func dovecotCleanedCommand() *cli.Command {
 	help := "declare the folders whose files a job of yours deletes, or list them\n" +
 		"A message that vanishes from such a folder of any user counts as deleted, and causes no warning. " +
-		"Run it on the host of the service.\n\n" +
+		"Run it on either server.\n\n" +
 		example("mailraft dovecot cleaned Junk")
 	return newCommand("cleaned [FOLDER...]", help, controlService(declareCleaned),
 		boolFlag("remove", "take the declaration of these folders back"), dovecotConfigFlag)
 }
 
-// controlService returns an action that needs the service of this host.
+// controlService returns an action that needs the synchronization of the pair.
 func controlService(run func(*cli.Context, pair.Control) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		service, err := pair.OpenControl(c.Context, localDovecot(c))
@@ -75,11 +79,7 @@ func printWaiting(c *cli.Context) {
 	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", site.Service)
 }
 
-func printAffectedMailboxes(c *cli.Context, service pair.Control) error {
-	mailboxes, err := service.ListMailboxes()
-	if err != nil {
-		return err
-	}
+func printAffectedMailboxes(c *cli.Context, mailboxes []pair.AffectedMailbox) error {
 	if len(mailboxes) == 0 {
 		fmt.Fprintln(c.App.Writer, "No mailbox is suspended or has quarantined mail.")
 		return nil
@@ -97,8 +97,7 @@ func printAffectedMailboxes(c *cli.Context, service pair.Control) error {
 	return table.Flush()
 }
 
-func printRemovedMailboxes(c *cli.Context, service pair.Control) error {
-	mailboxes := service.ListRemoved()
+func printRemovedMailboxes(c *cli.Context, mailboxes []pair.RemovedMailbox) error {
 	if len(mailboxes) == 0 {
 		return nil
 	}
@@ -184,7 +183,7 @@ func declareCleaned(c *cli.Context, service pair.Control) error {
 	}
 
 	if len(named) > 0 {
-		if err := service.SetCleanedFolders(folders); err != nil {
+		if err := service.SetCleanedFolders(c.Context, folders); err != nil {
 			return err
 		}
 	}

@@ -38,7 +38,8 @@ func (a *administrator) mailboxHosts() []string {
 // places maps comments in the documents to the machine on which a command is typed.
 func (a *administrator) places() map[string]string {
 	return map[string]string{"on m2": "host2", "on another member": "host1", "on any member": "host1", "on a member": "host1",
-		"on the witness": "host3", "on mbx1": a.mailboxHosts()[0], "on mbx2": a.mailboxHosts()[1]}
+		"on the active server": a.mailboxHosts()[0],
+		"on the witness":       "host3", "on mbx1": a.mailboxHosts()[0], "on mbx2": a.mailboxHosts()[1]}
 }
 
 // play types the commands of a code block on a machine. A comment can name another machine for its

@@ -53,7 +53,7 @@ func (s *Server) Register(ctx context.Context, methods *rpc.Server) {
 	_ = methods.RegisterName("Drift", &offer{ctx: ctx, server: s}) // fails only for a type without methods
 }
 
-// offer has the method that net/rpc calls.
+// offer has the methods that net/rpc calls.
 type offer struct {
 	ctx    context.Context
 	server *Server
@@ -67,6 +67,9 @@ func (o *offer) TakeInventory(_ struct{}, reply *Inventory) error {
 	}
 	return err
 }
+
+// Accept stores the differences that were accepted on the other server.
+func (o *offer) Accept(ids []string, _ *struct{}) error { return o.server.addAccepted(ids) }
 
 // Compare compares the servers for a report. A difference counts if the last comparison has found it too, or if it counts on the
 // other server. isEqual is false as soon as there is an unaccepted difference, so that the caller can soon look again.
@@ -100,18 +103,15 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 
 // ListDifferences returns all differences that the servers have now, also the accepted ones, in the order of their names.
 func (s *Server) ListDifferences(ctx context.Context, peer Peer) ([]Difference, error) {
-	end, err := s.readLink(ctx)
-	if err != nil {
+	var other Inventory
+	if err := s.callPeer(ctx, peer, "Drift.TakeInventory", struct{}{}, &other); err != nil {
 		return nil, err
 	}
 
-	call, cancel := context.WithTimeout(ctx, inventoryTimeout+time.Minute)
-	defer cancel()
-	var other Inventory
-	if err := end.Call(call, peer.Addr, "Drift.TakeInventory", struct{}{}, &other); err != nil {
-		return nil, fmt.Errorf("ask the service mailraft-host on %s: %w", peer.Addr, err)
+	// A replaced server gets the accepted differences back from the survivor.
+	if err := s.addAccepted(other.Accepted); err != nil {
+		return nil, err
 	}
-
 	own, err := s.takeInventory(ctx)
 	if err != nil {
 		return nil, err
@@ -136,18 +136,36 @@ func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 }
 
 // Accept lets both servers ignore some differences, for as long as these have their present values.
-func (s *Server) Accept(differences []Difference) error {
-	accepted, err := s.readAccepted()
+func (s *Server) Accept(ctx context.Context, peer Peer, differences []Difference) error {
+	var ids []string
+	for _, d := range differences {
+		ids = append(ids, d.id)
+	}
+	return errors.Join(s.addAccepted(ids), s.callPeer(ctx, peer, "Drift.Accept", ids, new(struct{})))
+}
+
+func (s *Server) callPeer(ctx context.Context, peer Peer, method string, request, reply any) error {
+	config, err := s.readLink(ctx)
 	if err != nil {
 		return err
 	}
 
-	for _, d := range differences {
-		accepted = append(accepted, d.id)
+	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout+time.Minute)
+	defer cancel()
+	if err := config.Call(ctx, peer.Addr, method, request, reply); err != nil {
+		return fmt.Errorf("ask the service mailraft-host on %s: %w", peer.Addr, err)
 	}
-	slices.Sort(accepted)
+	return nil
+}
 
-	text, _ := json.Marshal(slices.Compact(accepted)) // strings cannot fail
+func (s *Server) addAccepted(ids []string) error {
+	old, err := s.readAccepted()
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(old, ids))))
+	if err != nil || slices.Equal(all, old) {
+		return err
+	}
+
+	text, _ := json.Marshal(all) // strings cannot fail
 	return files.WriteFile(s.acceptedFile, text)
 }
 

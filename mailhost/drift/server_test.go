@@ -104,11 +104,15 @@ func TestAcceptanceHoldsOnBothServersUntilAValueChanges(t *testing.T) {
 	a, b, _ := startPair(t)
 	a.set("2", nil)
 	differences, err := a.ListDifferences(t.Context(), a.peer)
-	if err := errors.Join(err, a.Accept(differences)); err != nil {
+	if err := errors.Join(err, a.Accept(t.Context(), a.peer, differences)); err != nil {
 		t.Fatal(err)
 	}
-	a.expect(true)
-	b.expect(true)
+	for _, replaced := range []*testServer{a, b} {
+		if err := os.Remove(replaced.acceptedFile); err != nil {
+			t.Fatal(err)
+		}
+		replaced.expect(true)
+	}
 
 	a.set("1", nil)
 	b.set("2", nil)

@@ -72,7 +72,7 @@ func (h *host) acceptDifferences(server *drift.Server, differences []drift.Diffe
 	if len(chosen) == 0 {
 		return nil
 	}
-	return server.Accept(chosen)
+	return server.Accept(h.ctx, h.DescribePeer(), chosen)
 }
 
 func (h *host) printDifferences(differences []drift.Difference) {

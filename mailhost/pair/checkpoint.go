@@ -110,7 +110,7 @@ const checkpointSuffix = ".json"
 // nameFile returns the name of a file about a mailbox.
 func nameFile(user, suffix string) string { return url.PathEscape(user) + suffix }
 
-// fileStore keeps the files of the service: the checkpoints, the last roles, and the requests of administrators.
+// fileStore keeps the files of the service: the checkpoints, the last roles, and the declared folders.
 type fileStore interface {
 	read(name string) ([]byte, error)
 	// write replaces a file in one step that survives a crash.

@@ -2,9 +2,10 @@ package pair
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
+	"net"
+	"net/rpc"
 	"net/url"
 	"os"
 	"strings"
@@ -13,28 +14,44 @@ import (
 	"mailraft/internal/await"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/link"
 )
 
-// This file is the side of the administrator's commands. They reach the service through its files; request.go has the other side.
+// This file is the side of the administrator's commands. They concern a mailbox that is suspended, which the service no longer
+// copies because it is damaged, and quarantined mail, which has vanished from the active server and is kept in a hidden folder.
 //
-// The commands concern a mailbox that is suspended, which the service no longer copies because it is damaged, and quarantined mail,
-// which has vanished from the active server and is kept in a hidden folder.
+// On the driver, a command reaches the synchronization through a socket that only root can open. On the other server, it first
+// crosses the link. No order passes through the boundary, because the witness must not read subjects or give up mail.
 
-// Control is the way to the service that runs on this host. Its methods that take a context wait for the service's next round.
-type Control struct{ files stateDir }
+// ControlService is the name of these calls, on the link and on the socket.
+const ControlService = "Pair"
 
-// OpenControl returns an error unless the service has run on this host.
+const (
+	socketFile = "orders"
+	// restartTime is how long a command waits for a synchronization that does not run.
+	restartTime = 30 * time.Second
+)
+
+// Control is the way from either server to the synchronization. Its methods about one user wait for the next round.
+type Control struct {
+	files stateDir
+	link  link.Config
+}
+
+// Order is a request on its way to the synchronization.
+type Order struct {
+	User   string
+	Wanted request
+}
+
+// OpenControl returns an error unless this server is one of a pair, and the caller can read its secret.
 func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 	layout, err := dovecot.ReadLayout(ctx, s)
 	if err != nil {
 		return Control{}, err
 	}
-
-	files := findStateDir(layout)
-	if _, err := os.ReadDir(string(files)); err != nil {
-		return Control{}, fmt.Errorf("run this command as root on the server that has the service mailraft-dovecot: %w", err)
-	}
-	return Control{files: files}, nil
+	config, err := dovecot.ReadLink(ctx, layout.Server())
+	return Control{files: findStateDir(layout), link: config}, err
 }
 
 // AffectedMailbox is a mailbox with mail that its user does not have.
@@ -45,17 +62,10 @@ type AffectedMailbox struct {
 	Accepted    int // messages whose loss was accepted, and that have not expired yet
 }
 
-// ListMailboxes returns the mailboxes that are suspended or have quarantined mail, as of their last round.
-func (c Control) ListMailboxes() (list []AffectedMailbox, err error) {
-	entries, err := os.ReadDir(string(c.files))
-	for _, e := range entries {
-		name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix)
-		user, _ := url.PathUnescape(name) // nameFile has made it
-		if r := load[checkpoint](c.files, e.Name()); isCheckpoint && r.awaitsDecision() {
-			list = append(list, AffectedMailbox{User: user, IsSuspended: r.isSuspended(), Quarantined: r.Quarantined, Accepted: r.Accepted})
-		}
-	}
-	return list, err
+// ListMailboxes returns the mailboxes that are suspended or have quarantined mail, as of their last round, and those of removed users.
+func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []RemovedMailbox, error) {
+	result, err := c.ask(ctx, noUser, listMailboxes)
+	return result.Affected, result.Removed, err
 }
 
 // ListMessages returns the quarantined messages of a mailbox, and those that only its passive side has if it is suspended.
@@ -83,54 +93,102 @@ func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) 
 	return result.Count, err
 }
 
-// ask hands a request to the service, and waits for the answer.
-func (c Control) ask(ctx context.Context, user string, wanted request) (answer, error) {
-	awaitsDecision := func() bool {
-		r := load[checkpoint](c.files, nameFile(user, checkpointSuffix))
-		return r.awaitsDecision()
-	}
-	if !awaitsDecision() {
-		return answer{}, fmt.Errorf(`no mailbox %s is suspended or has quarantined mail; "mailraft dovecot quarantine" lists them`, user)
+// ask sends an order to the driver, and waits for the answer.
+func (c Control) ask(ctx context.Context, user string, wanted request) (result Answer, err error) {
+	other, err := c.findPeer()
+	if err != nil {
+		return result, err
 	}
 
-	id := rand.Text()
-	if err := store(c.files, nameFile(user, requestSuffix), pendingRequest{ID: id, Wanted: wanted}); err != nil {
-		return answer{}, err
+	order := Order{User: user, Wanted: wanted}
+	if other.IsDriver {
+		err = c.callPeer(ctx, other, "Execute", order, &result)
+	} else {
+		result, err = c.execute(ctx, order)
 	}
-	defer c.removeRequest(user, id)
 
-	for {
-		// The service writes the answer before it records the end of a suspension, so the answer is read last.
-		isPending, isNeeded := loadRequest(c.files, user).ID == id, awaitsDecision()
-		result := load[answer](c.files, nameFile(user, answerSuffix))
+	switch {
+	case ctx.Err() != nil:
+		return result, errors.New(`interrupted; "mailraft dovecot quarantine" lists the mail that still needs a decision`)
+	case result.Failure != "":
+		return result, fmt.Errorf("mailbox %s: %s", user, result.Failure)
+	}
+	return result, err
+}
 
-		switch {
-		case result.ID == id && result.Failure != "":
-			return result, fmt.Errorf("mailbox %s: %s", user, result.Failure)
-		case result.ID == id:
+// execute carries out an order on the driver. Orders are idempotent, so it sends the order again after a restart of the service.
+func (c Control) execute(ctx context.Context, o Order) (result Answer, err error) {
+	if o.Wanted == listMailboxes {
+		return c.readMailboxes()
+	}
+	if r := load[checkpoint](c.files, nameFile(o.User, checkpointSuffix)); !r.awaitsDecision() {
+		return result, fmt.Errorf(`no mailbox %s is suspended or has quarantined mail; "mailraft dovecot quarantine" lists them`, o.User)
+	}
+
+	for reachedAt := time.Now(); time.Since(reachedAt) < restartTime && await.Sleep(ctx, 100*time.Millisecond); {
+		var client *rpc.Client
+		if client, err = rpc.Dial("unix", c.files.pathOf(socketFile)); err != nil {
+			continue
+		}
+
+		context.AfterFunc(ctx, func() { client.Close() })
+		err = client.Call(ControlService+".Execute", o, &result)
+		client.Close()
+		if err == nil {
 			return result, nil
-		case !isPending:
-			return answer{}, fmt.Errorf("another command about the mailbox %s has replaced this one; repeat it afterwards", user)
-		case !isNeeded: // a suspension can also end by itself
-			return answer{}, nil
 		}
-
-		if !await.Sleep(ctx, time.Second/2) {
-			return answer{}, errors.New(`interrupted; "mailraft dovecot quarantine" shows what is left to do`)
-		}
+		reachedAt = time.Now()
 	}
+	return result, fmt.Errorf("the synchronization does not run: %w; on both servers, run: systemctl restart mailraft-host", err)
 }
 
-// removeRequest removes the files of a request, unless another one has replaced it. A request without an answer would decide
-// about the next damage too.
-func (c Control) removeRequest(user, id string) {
-	if loadRequest(c.files, user).ID == id && c.files.remove(nameFile(user, requestSuffix)) == nil {
-		_ = c.files.remove(nameFile(user, answerSuffix)) // the next answer replaces it
+// readMailboxes answers listMailboxes from the files of the driver.
+func (c Control) readMailboxes() (result Answer, err error) {
+	entries, err := os.ReadDir(string(c.files))
+	for _, e := range entries {
+		name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix)
+		user, _ := url.PathUnescape(name) // nameFile has made it
+		if r := load[checkpoint](c.files, e.Name()); isCheckpoint && r.awaitsDecision() {
+			m := AffectedMailbox{User: user, IsSuspended: r.isSuspended(), Quarantined: r.Quarantined, Accepted: r.Accepted}
+			result.Affected = append(result.Affected, m)
+		}
 	}
+
+	for _, r := range load[[]removal](c.files, removedFile) {
+		result.Removed = append(result.Removed, r.RemovedMailbox)
+	}
+	return result, err
 }
 
-// CleanedFolders returns the folders in which a message that vanishes counts as deleted.
-func (c Control) CleanedFolders() []string { return load[[]string](c.files, cleanedFile) }
+// executor has the method that net/rpc calls for an order.
+type executor struct {
+	ctx     context.Context
+	execute func(context.Context, Order) (Answer, error)
+}
 
-// SetCleanedFolders replaces the list of folders in which a message that vanishes counts as deleted. It applies to all users.
-func (c Control) SetCleanedFolders(names []string) error { return store(c.files, cleanedFile, names) }
+// Execute carries out an order.
+func (e executor) Execute(o Order, result *Answer) (err error) {
+	*result, err = e.execute(e.ctx, o)
+	return err
+}
+
+// serveOrders opens the socket for commands. The caller has locked the directory, and closes the listener.
+func (p *Pair) serveOrders(ctx context.Context, dir stateDir) (net.Listener, error) {
+	// A killed process leaves its socket behind. The directory keeps other users away from the new one.
+	if err := errors.Join(dir.remove(socketFile), os.Chmod(string(dir), 0o700)); err != nil {
+		return nil, err
+	}
+	listener, err := net.Listen("unix", dir.pathOf(socketFile))
+	if err != nil {
+		return nil, err
+	}
+
+	go func() {
+		defer listener.Close()
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			ctx, cancel := context.WithCancel(ctx)
+			go link.ServeCalls(conn, ControlService, executor{ctx: ctx, execute: p.submitRequest}, cancel)
+		}
+	}()
+	return listener, nil
+}

@@ -1,6 +1,7 @@
 package pair
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,11 +15,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // A history is a random series of episodes. In each, a user works, the real rules run against two servers, and a fault
@@ -405,9 +406,10 @@ func (h *history) decide() {
 	ask(recoverAccepted)
 }
 
-func (h *history) storeRequest(wanted request) {
-	pending := pendingRequest{ID: fmt.Sprint(wanted, " after event ", len(h.story)), Wanted: wanted}
-	_ = store(h, nameFile(modelUser, requestSuffix), pending) // fails only in a round
+func (h *history) storeRequest(wanted request) *pendingRequest {
+	pending := &pendingRequest{wanted: wanted, answered: make(chan Answer, 1)}
+	h.service.requests.Store(modelUser, pending)
+	return pending
 }
 
 // runRoundWith runs a round, and lets something happen before one of its steps.
@@ -455,8 +457,13 @@ func (h *history) killService() {
 
 func (h *history) restartService() {
 	layout := dovecot.Layout{Version: "2.3", Format: "maildir", Expunged: mail.ExpungedFolder, Patterns: []string{"*"}}
+	old := cmp.Or(h.service, &Pair{})
 	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout}
 	h.service.attach(h, h)
+	for user, pending := range old.requests.Range { // the command sends its order again
+		h.service.requests.Store(user, pending)
+	}
+
 	h.isKilled = false
 	if h.world != nil {
 		h.world.foldersLeft = notLimited

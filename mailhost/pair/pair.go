@@ -76,6 +76,8 @@ type Pair struct {
 	storedUsers          []string    // the content of usersFile
 	hasRoster            bool        // adoptRoster has succeeded
 
+	requests sync.Map // has a *pendingRequest for each user about whom a command waits
+
 	removedMu sync.Mutex // protects removedFile
 	expiredAt time.Time  // when deleteRemoved was last started
 
@@ -280,7 +282,7 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 		switch {
 		case j.isRunning || j.endedAt.After(current.began):
 			// Its fingerprints may be from the middle of that work, so the next round decides.
-		case j.account.hasRequest():
+		case p.findRequest(j.account.user) != nil:
 			// An administrator waits for the answer.
 			q[urgent] = append(q[urgent], j)
 		case j.isUnchanged():

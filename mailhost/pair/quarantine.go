@@ -166,9 +166,6 @@ func leaveOutPresent(kept, present copies, nameTarget func(message) string) (mis
 	return missing
 }
 
-// cleanedFile has the names of the folders whose files a job of the site deletes, such as old spam.
-const cleanedFile = "cleaned"
-
 // leaveOutExpected leaves out the lost messages of folders from which mail is expected to vanish without a tombstone.
 func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) copies {
 	if len(lost) == 0 {
@@ -176,7 +173,7 @@ func (a *account) leaveOutExpected(ctx context.Context, f folders, lost copies) 
 	}
 
 	// Look at each folder that has lost mail.
-	cleaned := load[[]string](a.pair.files, cleanedFile)
+	cleaned := load[Declaration](a.pair.files, cleanedFile).Folders
 	recorded := a.Folders[a.passive].byGUID()
 	removed := 0 // from such folders of the passive server, by a run that has failed
 	for _, name := range f[a.active].listNames() {

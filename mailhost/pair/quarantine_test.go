@@ -42,10 +42,11 @@ func (p seededPair) loseFiles(count int) {
 	}
 }
 
-func (p seededPair) ask(wanted request) answer {
-	p.storeRequest(wanted)
+func (p seededPair) ask(wanted request) Answer {
+	pending := p.storeRequest(wanted)
 	p.runRounds()
-	return load[answer](p, nameFile(modelUser, answerSuffix))
+	close(pending.answered)
+	return <-pending.answered
 }
 
 func (p seededPair) expect(s side, pattern string, want int) {
@@ -203,7 +204,7 @@ func TestAcceptedLossEndsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
 	for step := range 20 {
 		testSeededPair(t, 40, func(p seededPair) {
-			_ = store(p, cleanedFile, []string{"Work"}) // fails only in a round
+			_ = store(p, cleanedFile, Declaration{Folders: []string{"Work"}}) // fails only in a round
 			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 			p.runRoundWith(step, func() { p.loseFiles(30) })
 

@@ -57,14 +57,6 @@ type removal struct {
 	Stamp      int64  // the start of the round that has seen the removal, in seconds; it ends the new name of each file
 }
 
-// ListRemoved returns the mailboxes of removed users that the service keeps, the oldest first.
-func (c Control) ListRemoved() (list []RemovedMailbox) {
-	for _, r := range load[[]removal](c.files, removedFile) {
-		list = append(list, r.RemovedMailbox)
-	}
-	return list
-}
-
 // readStorage asks a server for the files of the user.
 func (a *account) readStorage(ctx context.Context, s side) (found storage, err error) {
 	out, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"-f", "tab", "user", "--", a.user}})

@@ -10,9 +10,7 @@ import (
 // An administrator decides about two things. Quarantined messages have vanished from the active server, and the passive
 // one keeps them (quarantine.go). A suspended mailbox has worse damage, so the service no longer copies it (sync.go).
 //
-// The command creates a file with a request (command.go), and the service adds a file with the answer. So only one process
-// changes mailboxes.
-const requestSuffix, answerSuffix = ".request", ".answer"
+// The command sends a request (command.go), and the next job of the mailbox carries it out. So only one process changes mailboxes.
 
 // request is an administrator's order about a mailbox, which the service carries out.
 type request int
@@ -22,26 +20,25 @@ const (
 	recoverAccepted                // copy the mail to the active server whose loss was accepted
 	acceptLoss                     // the active server is right
 	listMissing
+	listMailboxes // needs no job, and concerns all users
 )
 
-// pendingRequest is the content of the file. An administrator can interrupt a command and give another one while the service
-// still works on the first. So each request has an ID, which its answer repeats.
+// pendingRequest is a request whose command waits. An administrator can interrupt that command and give another one while a job
+// still works on the first, so each request has its own channel.
 type pendingRequest struct {
-	ID     string
-	Wanted request
+	wanted   request
+	answered chan Answer // has room for the answer
 }
 
-// loadRequest returns the request about a mailbox. Its ID is empty if there is none, or if the file cannot be read.
-func loadRequest(files fileStore, user string) pendingRequest {
-	return load[pendingRequest](files, nameFile(user, requestSuffix))
-}
-
-// answer is the result of a request.
-type answer struct {
-	ID       string
+// Answer is the result of an Order.
+type Answer struct {
 	Count    int              // of the messages that it concerns
 	Messages []MissingMessage // only for listMissing
 	Failure  string
+
+	// Only listMailboxes sets these.
+	Affected []AffectedMailbox
+	Removed  []RemovedMailbox // the oldest first
 }
 
 // MissingMessage is a message that the user does not have.
@@ -58,30 +55,40 @@ func (r *checkpoint) awaitsDecision() bool {
 	return r.isSuspended() || r.Quarantined > 0 || r.Accepted > 0
 }
 
-// findRequest returns the request that has no answer yet, and reports whether there is one.
-func (a *account) findRequest() (pendingRequest, bool) {
-	if !a.awaitsDecision() {
-		return pendingRequest{}, false
+// submitRequest waits until a job has carried out an order. If ctx ends first, it withdraws the request, which would otherwise
+// decide about the next damage too.
+func (p *Pair) submitRequest(ctx context.Context, o Order) (Answer, error) {
+	pending := &pendingRequest{wanted: o.Wanted, answered: make(chan Answer, 1)}
+	if _, isTaken := p.requests.LoadOrStore(o.User, pending); isTaken {
+		return Answer{Failure: "another command about it is running; repeat this one afterwards"}, nil
 	}
+	defer p.requests.CompareAndDelete(o.User, pending)
 
-	// The command removes the request before the answer, so the answer is read first.
-	answered := load[answer](a.pair.files, nameFile(a.user, answerSuffix))
-	pending := loadRequest(a.pair.files, a.user)
-	return pending, pending.ID != "" && pending.ID != answered.ID
+	select {
+	case result := <-pending.answered:
+		return result, nil
+	case <-ctx.Done():
+		return Answer{}, ctx.Err()
+	}
 }
 
-func (a *account) hasRequest() bool {
-	_, exists := a.findRequest()
-	return exists
+// findRequest returns the request that has no answer yet, or nil.
+func (p *Pair) findRequest(user string) *pendingRequest {
+	value, _ := p.requests.Load(user)
+	pending, _ := value.(*pendingRequest)
+	return pending
 }
 
 // answerRequest carries out a request, if there is one. Its error ends the job.
 func (a *account) answerRequest(ctx context.Context) (err error) {
-	pending, exists := a.findRequest()
-	if !exists {
+	pending := a.pair.findRequest(a.user)
+	if pending == nil {
 		return nil
 	}
-	wanted := pending.Wanted
+	if !a.awaitsDecision() { // a suspension can also end by itself
+		return a.sendAnswer(ctx, pending, Answer{}, nil)
+	}
+	wanted := pending.wanted
 
 	// The end of a suspension archives the passive mailbox, so the boundary must first know that it is incomplete. scheduleReseed ends
 	// this job and leaves the request pending. A later job, for which mayReseed shows that the report was made, carries it out.
@@ -99,7 +106,7 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 		}
 	}
 
-	result := answer{ID: pending.ID}
+	var result Answer
 	switch wanted {
 	case recoverMissing:
 		result.Count, err = a.recoverMail(ctx)
@@ -110,20 +117,16 @@ func (a *account) answerRequest(ctx context.Context) (err error) {
 	case listMissing:
 		result.Messages, err = a.listMissing(ctx)
 	}
-	return a.storeAnswer(ctx, result, err)
+	return a.sendAnswer(ctx, pending, result, err)
 }
 
 // refuseRequest answers a request with the error of a job that cannot get as far as carrying it out. It returns that error.
 func (a *account) refuseRequest(ctx context.Context, err error) error {
-	pending, exists := a.findRequest()
-	if !exists {
-		return err
-	}
-	return a.storeAnswer(ctx, answer{ID: pending.ID}, err)
+	return a.sendAnswer(ctx, a.pair.findRequest(a.user), Answer{}, err)
 }
 
-// storeAnswer ends a request. err is the error of the work on it, which storeAnswer returns together with its own.
-func (a *account) storeAnswer(ctx context.Context, result answer, err error) error {
+// sendAnswer ends a request, which may be nil. err is the error of the work on it, which sendAnswer returns.
+func (a *account) sendAnswer(ctx context.Context, pending *pendingRequest, result Answer, err error) error {
 	if ctx.Err() != nil {
 		return err // the request stays, and the next round continues
 	}
@@ -131,7 +134,10 @@ func (a *account) storeAnswer(ctx context.Context, result answer, err error) err
 	if err != nil {
 		result.Failure = err.Error()
 	}
-	return errors.Join(err, store(a.pair.files, nameFile(a.user, answerSuffix), result))
+	if a.pair.requests.CompareAndDelete(a.user, pending) {
+		pending.answered <- result
+	}
+	return err
 }
 
 // recoverMail gives the user all mail that is quarantined, or that only the passive side of a suspended mailbox has.

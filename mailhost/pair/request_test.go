@@ -1,6 +1,7 @@
 package pair
 
 import (
+	"context"
 	"strings"
 	"sync"
 	"testing"
@@ -26,38 +27,31 @@ func TestRequestDuringTheWorkOnAnotherOneIsCarriedOut(t *testing.T) {
 	}
 }
 
-func TestUnreadableRequestRecoversNothing(t *testing.T) {
+func TestInterruptedCommandRecoversNothing(t *testing.T) {
 	testSeededPair(t, 5, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 
-		p.files[nameFile(modelUser, requestSuffix)] = nil
+		ctx, interrupt := context.WithCancel(context.Background())
+		interrupt()
+		_, _ = p.service.submitRequest(ctx, Order{User: modelUser, Wanted: recoverMissing})
 		p.runRounds()
 		p.expect(local, "Work", 3)
 	})
 }
 
-func TestCommandTakesOnlyTheAnswerToItsOwnRequest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newRemovalSite(t)
-		s.storeCheckpoint("kim", func(r *checkpoint) { r.Quarantined = 1 })
-		control := Control{files: s.files.(stateDir)}
+func TestSecondCommandLeavesTheFirstOneAlone(t *testing.T) {
+	testSeededPair(t, 5, func(p seededPair) {
+		p.loseFiles(2)
+		p.runRounds()
 
-		accepted := make(chan error, 1)
-		go func() {
-			_, err := control.Accept(t.Context(), "kim")
-			accepted <- err
-		}()
-		synctest.Wait()
-
-		s.mustStore(nameFile("kim", requestSuffix), pendingRequest{ID: "other", Wanted: listMissing})
-		s.mustStore(nameFile("kim", answerSuffix), answer{ID: "other"})
-		if err := <-accepted; err == nil || !strings.Contains(err.Error(), "another command") {
-			t.Errorf("the command has ended with %v", err)
+		p.storeRequest(recoverMissing)
+		second, _ := p.service.submitRequest(context.Background(), Order{User: modelUser, Wanted: acceptLoss})
+		if !strings.Contains(second.Failure, "another command") {
+			t.Errorf("the second command gets %+v", second)
 		}
-		if loadRequest(s.files, "kim").ID != "other" {
-			t.Error("the command has removed the request of the other one")
-		}
+		p.runRounds()
+		p.expect(local, "Work", 5)
 	})
 }
 
@@ -67,11 +61,15 @@ func TestRequestAboutADisabledAccountGetsAnAnswer(t *testing.T) {
 		s := newRemovalSite(t)
 		s.missing = nil
 		s.storeCheckpoint("kim", func(r *checkpoint) { r.Quarantined = 1 })
-		s.mustStore(nameFile("kim", requestSuffix), pendingRequest{ID: "first", Wanted: listMissing})
+		s.play(0)
 
-		s.play(time.Minute)
-		if got := load[answer](s.files, nameFile("kim", answerSuffix)); got.ID != "first" || got.Failure == "" {
+		s.running.Go(func() {
+			time.Sleep(time.Second)
+			_, _ = s.synchronize(t.Context(), Roles{Activation: s.activation}, testRound)
+		})
+		if got, _ := s.submitRequest(t.Context(), Order{User: "kim", Wanted: listMissing}); got.Failure == "" {
 			t.Errorf("the answer is %+v, want a failure", got)
 		}
+		s.running.Wait()
 	})
 }

@@ -22,11 +22,12 @@ type servers interface {
 
 // dovecots implements servers with the Dovecot of this host, and the link to the other one.
 type dovecots struct {
-	local    doveadm.Server
-	link     link.Config
-	surveyor doveadm.Surveyor // of local
-	peerAddr string
-	peer     atomic.Pointer[doveadm.Peer]
+	local     doveadm.Server
+	link      link.Config
+	surveyor  doveadm.Surveyor // of local
+	peerAddr  string
+	onConnect func(context.Context)
+	peer      atomic.Pointer[doveadm.Peer]
 }
 
 func (d *dovecots) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
@@ -67,6 +68,7 @@ func (d *dovecots) checkPeer(ctx context.Context) error {
 		return fmt.Errorf("the peer does not answer commands: %w", err)
 	}
 	d.peer.Store(other)
+	d.onConnect(ctx)
 	return nil
 }
 

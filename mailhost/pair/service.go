@@ -172,8 +172,22 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 		return nil, nil, err
 	}
 
+	orders, err := p.serveOrders(ctx, dir)
+	if err != nil {
+		unlock()
+		return nil, nil, fmt.Errorf("open the socket for commands: %w", err)
+	}
+
+	// The greeting is best effort, because a full disk must not stop the rounds, which report it.
+	control, other := Control{files: dir, link: reached.link}, knownPeer{Addr: p.Peer}
+	reached.onConnect = func(ctx context.Context) {
+		if err := errors.Join(control.greet(ctx, other), store(dir, peerFile, other)); err != nil {
+			p.Logger.Warn("cannot exchange the cleaned folders with the peer", "error", err)
+		}
+	}
+
 	p.attach(reached, dir)
-	return reached, func() { reached.disconnect(); unlock() }, nil
+	return reached, func() { orders.Close(); reached.disconnect(); unlock() }, nil
 }
 
 // attach prepares the first round.

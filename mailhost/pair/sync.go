@@ -42,7 +42,7 @@ type suspendedError struct{ user, reason string }
 // Error returns the reason and the remedy.
 func (e suspendedError) Error() string {
 	remedy := mail.ShellCommand("mailraft dovecot recover", e.user)
-	return e.reason + "; replication of the mailbox is suspended; on the host of the service, run: " + remedy +
+	return e.reason + "; replication of the mailbox is suspended; on either server, run: " + remedy +
 		`; if the active server is right or the user is new, use "accept" instead`
 }
 

@@ -22,6 +22,7 @@ import (
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/install"
 	"mailraft/mailhost/link"
+	"mailraft/mailhost/pair"
 	"mailraft/mailhost/rehearsal"
 	"mailraft/mailhost/site"
 	"mailraft/mailhost/spool"
@@ -59,7 +60,7 @@ func Serve(ctx context.Context, o Options) error {
 		Logger:     o.Logger,
 		ReadConfig: func(ctx context.Context) (link.Config, error) { return dovecot.ReadLink(ctx, o.Dovecot) },
 		Methods:    rpc.NewServer(),
-		Subsystems: map[string]link.Subsystem{doveadm.PeerService: o.runFarEnd},
+		Subsystems: map[string]link.Subsystem{doveadm.PeerService: o.runFarEnd, pair.ControlService: o.serveControl},
 	}
 
 	var running sync.WaitGroup

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/mailhost/pair"
 	"mailraft/mailhost/site"
 )
 
@@ -43,6 +44,17 @@ func (o Options) runFarEnd(ctx context.Context, channel io.ReadWriteCloser, from
 	if err := o.runSync(ctx, channel, "--peer", "-"); err != nil && ctx.Err() == nil {
 		o.Logger.Warn("cannot run the commands of the other server", "address", from, "error", err)
 	}
+}
+
+// serveControl answers the commands for mailboxes that the administrator types on the other server.
+func (o Options) serveControl(ctx context.Context, channel io.ReadWriteCloser, from string) {
+	defer channel.Close()
+	control, err := pair.OpenControl(ctx, o.Dovecot)
+	if err != nil {
+		o.Logger.Warn("cannot answer the other server", "address", from, "error", err)
+		return
+	}
+	control.ServePeer(ctx, channel, from)
 }
 
 // runSync runs "mailraft dovecot sync" until it ends, or ctx does. stdio may be nil.
