@@ -30,14 +30,14 @@ func (s *setup) describeHost(draft *config.Draft) error {
 		return fmt.Errorf("find the name of this host: %w", err)
 	}
 
-	hostname := s.String("hostname")
+	hostname := s.Hostname
 	if hostname == "" && lacksHostname {
 		if hostname, err = s.findFullName(system); err != nil {
 			return err
 		}
 	}
 
-	address := s.String("address")
+	address := s.Address
 	if address == "" && was.Cluster.Listen == "" {
 		if address, err = s.findAddress(); err != nil {
 			return err
@@ -60,7 +60,7 @@ func (s *setup) describeHost(draft *config.Draft) error {
 		{"name", name},
 		{"hostname", hostname},
 		{"cluster.listen", address},
-		{"smtp.listen", s.String("smtp-listen")},
+		{"smtp.listen", s.SMTPListen},
 	} {
 		if setting.value == "" {
 			continue
@@ -112,7 +112,7 @@ func (s *setup) findAddress() (string, error) {
 	}
 
 	preset := all[0]
-	if route, err := net.Dial("udp", s.peer); err == nil { // sends nothing
+	if route, err := net.Dial("udp", s.Peer); err == nil { // sends nothing
 		if local := route.LocalAddr().(*net.UDPAddr).IP.String(); slices.Contains(all, local) {
 			preset = local
 		}

@@ -17,60 +17,61 @@ func boundaryInitCommand() *cli.Command {
 	return newCommand("init",
 		"create a boundary with this host as its first member\n"+setupDescription,
 		expect(noArguments, initBoundary),
-		append(setupFlags(), presetFlag("name", "mailraft", "`NAME` of the boundary"),
+		append(setupFlags(), presetFlag("name", usualBoundaryName, "`NAME` of the boundary"),
 			boolFlag("with-witness", "invite one member and a witness, instead of two members"),
-			boolFlag("no-tokens", "print no tokens; \"boundary token\" creates them later"),
 			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
+const usualBoundaryName = "mailraft"
+
 func initBoundary(base *session) error {
-	s := &setup{session: base}
+	s := newSetup(base)
+	s.Parameters = s.StringSlice("set")
 	if strings.TrimSpace(s.String("name")) == "" {
 		return usageError("--name must not be empty, because some commands ask for the name as a confirmation")
 	}
-	set, err := parseSettings(s.StringSlice("set"))
-	if err != nil {
+
+	st, err := s.found(s.String("name"))
+	if err != nil || !s.service {
 		return err
 	}
+	return s.inviteMembers(st)
+}
 
+// found creates a boundary with a name. With systemd, it also starts the member, and returns its status.
+func (s *setup) found(name string) (st api.Status, err error) {
+	set, err := parseSettings(s.Parameters)
+	if err != nil {
+		return st, err
+	}
 	if err := s.prepare(); err != nil {
-		return err
+		return st, err
 	}
 
 	// The command runs itself again with these arguments if another user owns the data directory.
-	args := []string{"init", "--name", s.String("name")}
-	for _, setting := range s.StringSlice("set") {
+	args := []string{"init", "--name", name}
+	for _, setting := range s.Parameters {
 		args = append(args, "--set", setting)
 	}
 
 	err = s.createMember(args, "", func() error {
-		id, err := boundary.Init(s.cfg, s.String("name"), set)
+		id, err := boundary.Init(s.cfg, name, set)
 		if err != nil {
 			return err
 		}
 		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\nthen create a token for the other members; for a witness, add --witness:\n\n  mailraft --socket %s boundary token --uses 2\n",
-			s.String("name"), id.Boundary, id.Name, id.ID, s.startCommand(), s.cfg.Socket)
+			name, id.Boundary, id.Name, id.ID, s.startCommand(), s.cfg.Socket)
 		return nil
 	})
 	if err != nil || !s.service {
-		return err
+		return st, err
 	}
-
-	return s.inviteMembers()
+	return s.startService()
 }
 
-// inviteMembers starts the service of the first member, and prints the command and the token with which
-// the other hosts join.
-func (s *setup) inviteMembers() error {
-	st, err := s.startService()
-	if err != nil {
-		return err
-	}
-
+// inviteMembers prints the command and the token with which the other hosts join.
+func (s *setup) inviteMembers(st api.Status) error {
 	s.printMembership(st)
-	if s.Bool("no-tokens") {
-		return nil
-	}
 	if len(st.Members) > 1 && findCheck(st, api.CheckVoters).OK { // the command was repeated in a complete boundary
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil

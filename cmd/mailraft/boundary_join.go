@@ -26,21 +26,31 @@ func boundaryJoinCommand() *cli.Command {
 }
 
 func joinBoundary(base *session) error {
-	s := &setup{session: base, peer: base.argument, token: sync.OnceValues(base.readToken)}
-	err := s.prepare()
-	if err != nil {
+	s := newSetup(base)
+	s.Peer, s.token = base.argument, sync.OnceValues(base.readToken)
+	st, err := s.join()
+	if err != nil || !s.service {
 		return err
 	}
 
-	token := ""
+	s.printMembership(st)
+	s.printNextStep(st, s.Peer)
+	return nil
+}
+
+// join joins the boundary of the peer. With systemd, it also starts the member, and returns its status.
+func (s *setup) join() (st api.Status, err error) {
+	if err := s.prepare(); err != nil {
+		return st, err
+	}
 	if !s.isMember {
-		if token, err = s.token(); err != nil {
-			return err
+		if s.Token, err = s.token(); err != nil {
+			return st, err
 		}
 	}
 
-	err = s.createMember([]string{"join", s.peer}, token, func() error {
-		id, err := boundary.Join(s.ctx, s.cfg, s.peer, token)
+	err = s.createMember([]string{"join", s.Peer}, s.Token, func() error {
+		id, err := boundary.Join(s.ctx, s.cfg, s.Peer, s.Token)
 		if err != nil {
 			return err
 		}
@@ -49,20 +59,13 @@ func joinBoundary(base *session) error {
 		return nil
 	})
 	if err != nil || !s.service {
-		return err
+		return st, err
 	}
 
-	st, err := s.startService()
-	if err != nil {
-		return err
+	if st, err = s.startService(); err != nil {
+		return st, err
 	}
-	if err := s.checkJoined(st, s.peer); err != nil {
-		return err
-	}
-
-	s.printMembership(st)
-	s.printNextStep(st, s.peer)
-	return nil
+	return st, s.checkJoined(st, s.Peer)
 }
 
 // checkJoined returns an error if this host was a member before, and is alone in its boundary. Then

@@ -15,6 +15,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/install"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
@@ -41,7 +42,7 @@ func setupFlags() []cli.Flag {
 // setup makes this host the first or another member of a boundary.
 type setup struct {
 	*session
-	peer     string // the address of a member for "boundary join"; empty for "boundary init"
+	install.MemberOptions
 	cfg      config.Config
 	service  bool // systemd runs the member, and this process can start it
 	isMember bool // an interrupted command has created the member already
@@ -49,10 +50,15 @@ type setup struct {
 	token func() (string, error)
 }
 
+func newSetup(s *session) *setup {
+	o := install.MemberOptions{Address: s.String("address"), Hostname: s.String("hostname"), SMTPListen: s.String("smtp-listen")}
+	return &setup{session: s, MemberOptions: o}
+}
+
 // prepare completes the configuration file. Before that, it checks everything that could
 // prevent the start of the service.
 func (s *setup) prepare() error {
-	draft, err := config.LoadDraft(s.String("config"))
+	draft, err := config.LoadDraft(s.configPath())
 	if err != nil {
 		return configurationError(err)
 	}
@@ -167,7 +173,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if err != nil {
 		return err
 	}
-	args = slices.Concat([]string{"boundary"}, args, []string{"--config", s.String("config")})
+	args = slices.Concat([]string{"boundary"}, args, []string{"--config", s.configPath()})
 	cmd := exec.CommandContext(s.ctx, exe, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
 	cmd.Stdin = strings.NewReader(input)

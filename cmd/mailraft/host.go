@@ -170,14 +170,27 @@ func (s *session) readHostOptions() install.Options {
 	}
 
 	return install.Options{
-		Allow:      s.StringSlice("allow"),
-		Consents:   listConsents(s.Context),
-		IsDryRun:   s.isDryRun,
-		Accept:     s.StringSlice("accept"),
-		AcceptsAll: s.Bool("accept-all"),
-		Screen:     s.screen,
-		Out:        details,
-		Member:     s.client,
-		ReadToken:  s.readToken,
+		Allow:        s.StringSlice("allow"),
+		Consents:     listConsents(s.Context),
+		IsDryRun:     s.isDryRun,
+		Accept:       s.StringSlice("accept"),
+		AcceptsAll:   s.Bool("accept-all"),
+		Screen:       s.screen,
+		Out:          details,
+		Member:       s.client,
+		ReadToken:    s.readToken,
+		CreateMember: s.createHostMember,
 	}
+}
+
+// createHostMember does the work of "boundary init" or "boundary join" for the installer, which prints its own next steps.
+func (s *session) createHostMember(o install.MemberOptions) (err error) {
+	own := *s // the setup replaces the client
+	member := &setup{session: &own, MemberOptions: o, token: func() (string, error) { return o.Token, nil }}
+	if o.Peer == "" {
+		_, err = member.found(usualBoundaryName)
+	} else {
+		_, err = member.join()
+	}
+	return err
 }

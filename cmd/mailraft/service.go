@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -38,11 +39,14 @@ func configFlag() *cli.StringFlag {
 	}
 }
 
+// configPath returns the value of --config, or the usual file for a command without that flag.
+func (s *session) configPath() string { return cmp.Or(s.String("config"), config.DefaultPath) }
+
 // withMemberConfig returns the action of a command without arguments that works on the files of the member on this
 // host, and needs no running member. The action reads the configuration, and calls run as the owner of the data directory.
 func withMemberConfig(run func(*session, config.Config) error) cli.ActionFunc {
 	return expect(noArguments, func(s *session) error {
-		cfg, err := config.Load(s.String("config"))
+		cfg, err := config.Load(s.configPath())
 		if err != nil {
 			return configurationError(err)
 		}
@@ -104,7 +108,7 @@ func findOwner(dir string) (*syscall.Credential, error) {
 
 // hasService reports whether systemd runs the member with the configuration of --config.
 func (s *session) hasService() bool {
-	return s.String("config") == config.DefaultPath && program.HasUnit(config.ServiceName)
+	return s.configPath() == config.DefaultPath && program.HasUnit(config.ServiceName)
 }
 
 // startCommand returns the command that starts the member with the configuration of --config.
@@ -112,7 +116,7 @@ func (s *session) startCommand() string {
 	if s.hasService() {
 		return "systemctl enable --now " + config.ServiceName
 	}
-	return mail.ShellCommand("mailraft serve --config", s.String("config"))
+	return mail.ShellCommand("mailraft serve --config", s.configPath())
 }
 
 // isServiceRunning reports whether systemd has started the service, or tries to.

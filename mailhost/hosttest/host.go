@@ -33,8 +33,6 @@ type Host struct {
 	Answers map[string]string
 	// Changes lists the other commands that have run. They succeed, unless Answers has them too.
 	Changes []string
-	// OnChange, if it is set, gives these commands their effect.
-	OnChange func(words []string)
 
 	MissingPrograms, BusyPorts []string
 

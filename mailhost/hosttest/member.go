@@ -3,10 +3,10 @@ package hosttest
 import (
 	"context"
 	"encoding/json"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -32,7 +32,7 @@ type Member struct {
 	isRunning bool
 }
 
-// InstallPackage gives the host the package of mailraft. Its member answers after "boundary init" or "boundary join".
+// InstallPackage gives the host the package of mailraft. Its member answers after Start.
 func (h *Host) InstallPackage() *Member {
 	h.WriteFile(config.DefaultPath, packagedConfig)
 	h.Answers[askMemberPID] = "0\n"
@@ -46,11 +46,6 @@ func (h *Host) InstallPackage() *Member {
 		{ID: 2, Name: "host2", Address: net.JoinHostPort(PeerAddr, "8025"), Reach: api.ReachHeard},
 		{ID: 3, Name: "host3", Address: net.JoinHostPort(WitnessAddr, "8025"), Reach: api.ReachHeard, Witness: true},
 	}
-	h.OnChange = func(words []string) {
-		if i := slices.Index(words, "--smtp-listen"); i >= 0 {
-			m.start(words[i+1])
-		}
-	}
 
 	server := httptest.NewServer(http.HandlerFunc(m.serve))
 	h.t.Cleanup(server.Close)
@@ -59,8 +54,8 @@ func (h *Host) InstallPackage() *Member {
 	return m
 }
 
-// start does to the host what the creation of a member does.
-func (m *Member) start(smtpListen string) {
+// Start does to the host what the creation of a member does.
+func (m *Member) Start(smtpListen string) {
 	draft, err := config.LoadDraft(system.Path(config.DefaultPath))
 	m.host.Must(err)
 	values := map[string]string{
@@ -89,7 +84,8 @@ func (m *Member) serve(w http.ResponseWriter, r *http.Request) {
 	case !m.isRunning:
 		w.WriteHeader(http.StatusServiceUnavailable)
 	case r.Method != http.MethodGet:
-		m.host.Changes = append(m.host.Changes, r.Method+" "+r.URL.Path)
+		order, _ := io.ReadAll(r.Body) // the golden file shows a failure
+		m.host.Changes = append(m.host.Changes, r.Method+" "+r.URL.Path+" "+strings.TrimSpace(string(order)))
 		if strings.HasSuffix(r.URL.Path, "/tokens") {
 			reply = map[string]string{"token": "token", "address": net.JoinHostPort(Addr, "8025")}
 		}

@@ -35,7 +35,7 @@ var usualAnswers = map[string]string{
 
 var (
 	// These match the commands that need no recording.
-	changingCommand = regexp.MustCompile(`^(systemctl|nft|sievec|mailraft|doveadm reload|postfix stop|postqueue -f)\b`)
+	changingCommand = regexp.MustCompile(`^(systemctl|nft|sievec|doveadm reload|postfix stop|postqueue -f)\b`)
 	silentCheck     = regexp.MustCompile(`^(systemctl (cat|show|is-enabled)|nft --check|haproxy -c|bash|ss) `)
 
 	configOption = regexp.MustCompile(` -c \S*/etc/dovecot/\S+`)
@@ -117,9 +117,6 @@ func (h *Host) answer(words []string) string {
 	case isRecorded || silentCheck.MatchString(command):
 	case changingCommand.MatchString(command):
 		h.Changes = append(h.Changes, command)
-		if h.OnChange != nil {
-			h.OnChange(words)
-		}
 	case words[0] == "postconf":
 		for _, arg := range words[2:] {
 			out += h.Postconf(words[1], arg)

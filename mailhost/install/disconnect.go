@@ -9,6 +9,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/postfix"
@@ -141,7 +142,7 @@ func (h *host) removeCopy() error {
 	}
 
 	h.printf("removing copy %s of %s\n", own, h.Database.Name)
-	return h.runMailraft("", "database", "copy", "remove", h.Database.Name, own)
+	return h.changeDatabase(ops.CopyRemove, api.Copy{Name: own})
 }
 
 // checkQuarantine returns an error if mail is quarantined. That is its last copy, and only the service can return it to the user.

@@ -39,6 +39,11 @@ func newTestServer(h *hosttest.Host) *testServer {
 	}
 	readToken := func() (string, error) { return s.invited.String(), nil }
 	s.options = Options{Screen: &s.screen, Out: io.Discard, Member: s.member.Client, ReadToken: readToken}
+	s.options.CreateMember = func(o MemberOptions) error {
+		s.Changes = append(s.Changes, fmt.Sprintf("create the member %+v", o))
+		s.member.Start(o.SMTPListen)
+		return nil
+	}
 	return s
 }
 
@@ -51,7 +56,7 @@ func newJoinedServer(t *testing.T, active string) *testServer {
 	return s
 }
 
-// describeRun returns what was printed and run since its last call.
+// describeRun returns the output and the changes since its last call.
 func (s *testServer) describeRun() string {
 	defer s.screen.Reset()
 	return "== screen\n" + s.screen.String() + s.DescribeChanges()

@@ -54,6 +54,16 @@ type Options struct {
 	Member *api.Client // of the member on this host
 	// ReadToken asks the administrator for the token of Join.
 	ReadToken func() (string, error)
+	// CreateMember creates the member of this host, and starts it. It is idempotent.
+	CreateMember func(MemberOptions) error
+}
+
+// MemberOptions describe a new member. Empty fields keep the values of its configuration file, or those of the system.
+type MemberOptions struct {
+	Address, Hostname, SMTPListen string
+
+	Peer, Token string   // a member of the boundary to join; without one, the new member creates a boundary
+	Parameters  []string // of that new boundary, as NAME=VALUE
 }
 
 // Protect closes the ports that only members may use.

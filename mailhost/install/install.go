@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,7 +24,7 @@ import (
 )
 
 // The usual site has two equal servers and a witness, and its administrator should not have to choose ports or names. This
-// file installs such a site by running the single commands in their order:
+// file installs such a site in three steps:
 //
 //  1. Init creates the boundary on the first server, and prints a token for each other host. It changes no other program.
 //  2. Join adds the witness, and then the second server, which it also connects.
@@ -89,24 +88,23 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err := h.save(); err != nil {
 		return err
 	}
-	args := []string{"init", "--with-witness", "--no-tokens", "--address", own, "--smtp-listen", ":" + h.SMTPPort}
-	if err := h.createMember("", append(args, parameters...)...); err != nil {
+	if err := h.createMember(MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Parameters: parameters}); err != nil {
 		return err
 	}
 	return runSteps(h.readStatus, h.revokeTokens, h.inviteHosts)
 }
 
-// chooseParameters returns the flags that set the parameters of a new boundary. No later command sets them again, because
+// chooseParameters returns the parameters of a new boundary. No later command sets them again, because
 // that would override the administrator's choice.
 func (h *host) chooseParameters() ([]string, error) {
 	// A member dies together with its Dovecot, so no failover should wait for it.
-	flags := []string{"--set", "unresponsive-primary-timeout=10s"}
+	parameters := []string{"unresponsive-primary-timeout=10s"}
 	if !h.isBehindPostfix() {
-		return flags, nil
+		return parameters, nil
 	}
 
 	lifetime, err := postfix.ReadLifetime(h.ctx)
-	return append(flags, "--set", "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
+	return append(parameters, "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
 }
 
 // newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
@@ -212,7 +210,7 @@ func (h *host) joinAsWitness(invited invitation, own string, failures error) err
 		return h.endDryRun()
 	}
 
-	if err := h.createMember(invited.Token, "join", invited.Member, "--address", own); err != nil {
+	if err := h.createMember(MemberOptions{Address: own, Peer: invited.Member, Token: invited.Token}); err != nil {
 		return err
 	}
 	h.println(`This host is the witness. Now run "mailraft host join" on the second server.`)
@@ -249,7 +247,8 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	if err := errors.Join(system.RemoveAll(SyncIdentityDir), h.save()); err != nil {
 		return err
 	}
-	if err := h.createMember(invited.Token, "join", invited.Member, "--address", own, "--smtp-listen", ":"+h.SMTPPort); err != nil {
+	member := MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Peer: invited.Member, Token: invited.Token}
+	if err := h.createMember(member); err != nil {
 		return err
 	}
 	if err := runSteps(h.readMember, h.readStatus, h.connect); err != nil {
@@ -258,15 +257,15 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	return nil
 }
 
-// createMember runs "mailraft boundary" with a command that creates the member of this host, and starts it.
-func (h *host) createMember(token string, args ...string) error {
-	// Without a terminal, that command cannot ask for a full name. Postfix knows one.
+func (h *host) createMember(o MemberOptions) error {
+	// If the system knows no full name, Postfix does.
 	if name, _ := program.Run(h.ctx, "", "hostname", "--fqdn"); !strings.Contains(name, ".") {
-		if name, err := program.Run(h.ctx, "", "postconf", "-xh", "myhostname"); err == nil {
-			args = append(args, "--hostname", strings.TrimSpace(name))
-		}
+		name, _ = program.Run(h.ctx, "", "postconf", "-xh", "myhostname") // a witness needs none
+		o.Hostname = strings.TrimSpace(name)
 	}
-	return h.runMailraft(token, append([]string{"boundary"}, args...)...)
+
+	fmt.Fprintln(h.Out, "create the member of this host, and start it")
+	return h.CreateMember(o)
 }
 
 // pairDovecot gives Dovecot our settings and the secret, and saves whether this server is the driver.
@@ -314,93 +313,6 @@ func (h *host) describeSetup() SetupOptions {
 		IdentityDir: SyncIdentityDir,
 	}
 	return o
-}
-
-// inviteSync returns a token for the synchronization. It removes a certificate that an interrupted command has lost.
-func (h *host) inviteSync() (string, error) {
-	if err := h.removeSyncClient(h.member.Values.Name); err != nil {
-		return "", err
-	}
-	token, err := h.createToken(api.TokenOrder{Role: api.TokenMailbox})
-	return token.Token, err
-}
-
-// removeSyncClient ends the access of the synchronization on the host of a member, if it has any.
-func (h *host) removeSyncClient(member string) error {
-	var clients api.List[api.ClientInfo]
-	if err := h.Member.Get(h.ctx, "/v1/clients", nil, &clients); err != nil {
-		return err
-	}
-
-	for _, c := range clients.Items {
-		if name, _, _ := strings.Cut(c.Name, "."); name == syncClientPrefix+member {
-			return h.runMailraft("", "boundary", "client", "remove", c.Name)
-		}
-	}
-	return nil
-}
-
-// addDatabase tells a new boundary that all mail belongs to the pair.
-func (h *host) addDatabase() error {
-	name, own, other := h.saved.Database, h.saved.Servers.Self(), h.saved.Servers.Peer()
-	exists := slices.ContainsFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name })
-	if !exists {
-		err := h.runMailraft("", "database", "add", name, "--replication-slack", "10m",
-			"--copy", own.Copy+"="+h.formatLMTP(own), "--copy", other.Copy+"="+h.formatLMTP(other))
-		if err == nil {
-			err = h.reportEmpty(other)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return h.runMailraft("", "directory", "domain", "add", "*", "--database", name, "--any-mailbox")
-}
-
-func (h *host) formatLMTP(s site.Server) string {
-	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
-}
-
-// reportEmpty keeps the boundary from activating a server by itself, until the synchronization has seeded that server.
-func (h *host) reportEmpty(s site.Server) error {
-	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers.Self().Copy, RunState: api.RunState{Damage: api.Emptied}}
-	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
-}
-
-func (h *host) createToken(order api.TokenOrder) (token api.Token, err error) {
-	if err := h.Member.Post(h.ctx, "/v1/tokens", nil, order, &token); err != nil {
-		return token, fmt.Errorf("create a token: %w", err)
-	}
-	return token, nil
-}
-
-// revokeTokens revokes the unused tokens for members. An earlier run may have printed one that was then left unguarded,
-// and a new member gets the key of the CA.
-func (h *host) revokeTokens() error {
-	var tokens api.List[api.TokenInfo]
-	if err := h.Member.Get(h.ctx, "/v1/tokens", nil, &tokens); err != nil {
-		return fmt.Errorf("list the tokens: %w", err)
-	}
-
-	for _, t := range tokens.Items {
-		if t.Role != api.TokenMember {
-			continue
-		}
-		if err := h.Member.Post(h.ctx, "/v1/tokens/"+t.ID+"/revoke", nil, api.Order{}, new(api.Change)); err != nil {
-			return fmt.Errorf("revoke an earlier token: %w", err)
-		}
-	}
-	return nil
-}
-
-// runMailraft shows one of the single commands, and runs it with an input.
-func (h *host) runMailraft(input string, args ...string) error {
-	fmt.Fprintln(h.Out, mail.ShellCommand("mailraft", args...))
-	if h.IsDryRun {
-		return nil
-	}
-	_, err := program.Run(h.ctx, input+"\n", append([]string{"mailraft"}, args...)...)
-	return err
 }
 
 // findOwnAddress returns the address from which this host reaches another one. It sends nothing.

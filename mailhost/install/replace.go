@@ -11,6 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/pair"
@@ -194,11 +195,12 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 
 	other := h.Servers.Peer()
 	old := h.Database.FindCopy(other.Copy)
-	args := []string{"database", "copy", "set", h.Database.Name, other.Copy, "--address", h.formatLMTP(other)}
+	moved := old.Copy
+	moved.Name, moved.Addr = other.Copy, h.formatLMTP(other)
 	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {
-		args = append(args, "--imap", imap.Scheme+"://"+net.JoinHostPort(addr, imap.Port()))
+		moved.IMAP = imap.Scheme + "://" + net.JoinHostPort(addr, imap.Port())
 	}
-	if err := h.runMailraft("", args...); err != nil {
+	if err := h.changeDatabase(ops.CopySet, moved); err != nil {
 		return err
 	}
 
@@ -210,7 +212,7 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	if err := h.reportEmpty(other); err != nil || old.Suspended == nil {
 		return err
 	}
-	return h.runMailraft("", "database", "resume-activation", h.Database.Name, "--copy", other.Copy)
+	return h.changeDatabase(ops.ResumeActivation, api.Copy{Name: other.Copy})
 }
 
 // isReplacing reports whether the command replaces the other server. Users and senders then have only this one.

@@ -212,7 +212,8 @@ func (h *host) routeNotices() error {
 	if slices.ContainsFunc(shown.Items, func(p api.Parameter) bool { return p.Value != "" }) {
 		return nil
 	}
-	return h.runMailraft("", "config", "set", parameter+"="+postfix.NoticeHop)
+	order := &api.ParameterOrder{Set: map[string]string{parameter: postfix.NoticeHop}}
+	return h.changeBoundary("set "+parameter+" to "+postfix.NoticeHop, "/v1/parameters", order)
 }
 
 func (h *host) disconnectPostfix() error {
