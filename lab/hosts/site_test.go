@@ -62,8 +62,16 @@ func addToSite(t *testing.T, release, keptHost string) {
 	settings := s.readSettings()
 	s.probe("host1", "before")
 
+	checkReplica := func() {}
+	if release == "bookworm" { // Dovecot 2.4 has no replicator
+		checkReplica = s.leaveReplicator()
+	}
+
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followPage()
+	checkReplica()
+	s.typeCommand("host2", "mailraft dovecot quarantine | grep '^No mailbox' && mailraft dovecot cleaned Junk")
+	s.typeCommand("host1", "mailraft dovecot cleaned | grep Junk")
 	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 5d") // from Postfix
 	s.typeCommand("host1", "mailraft config set message-expiration-timeout=3d")
 	s.failToConnectAgain()

@@ -84,7 +84,7 @@ func (a *additions) checkReplicator() error {
 	}
 	slices.Sort(parts)
 	return fmt.Errorf("a pair does not work beside the replicator of Dovecot, which would bring deleted mail back; "+
-		`on both servers, remove these settings: %s; see "Move from the replicator" in docs/dovecot.md`,
+		`on both servers, remove these settings: %s; see "Leave the replicator" in docs/behind-postfix.md`,
 		strings.Join(slices.Compact(parts), ", "))
 }
 

@@ -149,7 +149,7 @@ func (h *host) checkOrder(invited invitation) error {
 
 	if own := h.countMessages(); own > invited.Messages {
 		return fmt.Errorf(`users would be moved to %s, which has %d messages in its inboxes, but this server has %d; "mailraft host init" `+
-			"belongs on the server that has the mail, so %s; if users do not need the mail here, add --consent %s",
+			"belongs on the server that has the mail, so %s; if the mail here is only a replica, or not needed, add --consent %s",
 			invited.Servers.Peer().Addr, invited.Messages, own, beginAgain,
 			strings.Join(append(slices.Clone(h.Consents), consentMoreMail), ","))
 	}
