@@ -288,7 +288,8 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 // stopsReplication reports whether a known fault of the server keeps its mailboxes from being copied.
 func (srv *server) stopsReplication() bool {
 	lacksUsers := srv.servesNoUser() || srv.Has(api.FindingUserList, api.FindingLookupSlow)
-	return lacksUsers || srv.Has(api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing)
+	hasLostService := srv.Silent && srv.Reported != 0 && !srv.isMemberAway
+	return lacksUsers || hasLostService || srv.Has(api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing)
 }
 
 // serverFaultStopsReplication reports whether a fault of a server is the reason why a database is not replicated.

@@ -47,13 +47,13 @@ func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 			a.expectQuarantine("ann goes on 2 0")
 
 			service := a.startService(a.syncCommand(b))
-			listed := a.followGuide("quarantine")
+			listed := b.followGuide("quarantine") // the commands also work on the other server
 			for _, line := range []string{`quarantined +"INBOX" .* "1"`, `quarantined +"Done" .* "4"`} {
 				if !regexp.MustCompile(line).MatchString(listed) {
 					t.Errorf("the list lacks %s:\n%s", line, listed)
 				}
 			}
-			a.mustDecide("recover", "ann")
+			b.mustDecide("recover", "ann")
 			service.kill()
 
 			a.mustSync(b)
@@ -329,7 +329,13 @@ func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
 	a.appendMany(10, 20)
 	a.imap("CREATE Junk", "SELECT INBOX", "MOVE 3:* Junk")
 	a.mustSync(b)
-	a.followGuide("cleaned")
+	b.followGuide("cleaned")
+
+	// The declaration survives the replacement of both servers, one after the other.
+	for _, replaced := range []syncPeer{b, a} {
+		runCommand(t, "rm", replaced.dir+"/run/mailraft/mailboxes/cleaned")
+		a.mustSync(b)
+	}
 
 	junk := filepath.Join(a.home("ann"), "Maildir", ".Junk")
 	runCommand(t, "find", junk+"/cur", junk+"/new", "-type", "f", "-delete")

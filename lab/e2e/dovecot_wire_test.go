@@ -137,3 +137,17 @@ func (tap *wireTap) expectUnreadable(t *testing.T, texts ...string) {
 		}
 	}
 }
+
+// The service of the other host goes on while an administrator restores the files of its stopped Dovecot.
+func TestDovecotSyncLeavesAStoppedPeerAlone(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.mustSync(b)
+
+	_ = b.cmd.Process.Kill() // only the master process, which leaves its files behind
+	_ = b.cmd.Wait()
+	defer b.kill()
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "its Dovecot does not run") {
+		t.Errorf("the round ends with %v:\n%s", err, out)
+	}
+}
