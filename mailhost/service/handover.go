@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/program"
+	"mailraft/mailhost/site"
 )
 
 // To the other hosts, a reboot looks like a crash, in which users wait and miss their last changes. So a server that shuts down
@@ -26,6 +27,10 @@ const (
 
 // HandOver moves the users to the other server if this host is shutting down. It needs only the member and the logger.
 func HandOver(ctx context.Context, o Options) error {
+	if !site.IsConnected() { // no boot would end the suspension
+		return nil
+	}
+
 	// An administrator or an update can stop the unit too. The command fails in each state but "running".
 	if state, _ := program.Run(ctx, "", "systemctl", "is-system-running"); strings.TrimSpace(state) != "stopping" {
 		return nil
