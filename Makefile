@@ -4,7 +4,7 @@ export CGO_ENABLED ?= 0
 # Packages with concurrent goroutines.
 RACE = ./cluster/... ./store/... ./smtpd/... ./frontend/... ./deliver/... ./admin/... ./member/...
 # Tests that the race detector skips, because they repeat one thing thousands of times.
-REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions|TestAFloodOfRejections|TestOldDataDirectories|TestDamagedRowsAreNotOverlooked
+REPEATED = TestCheckFindsEachFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions|TestAFloodOfRejections|TestOldDataDirectories|TestDamagedRowsAreNotOverlooked
 # It also skips a change of addresses under a running leader. hashicorp/raft 1.7.3 then rewrites the unchanged ID of a
 # peer while updateLastAppended reads it.
 RACY_LIBRARY = TestTwoMembersSwapTheirAddresses

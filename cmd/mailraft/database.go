@@ -22,6 +22,7 @@ func databaseCommand() *cli.Command {
 		"ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
 	testMailbox := stringFlag("test-mailbox",
 		"`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it")
+
 	commands := []*cli.Command{
 		newChange("add NAME",
 			"add a database; its first copy becomes the active one\n"+

@@ -21,6 +21,7 @@ import (
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "print no progress"}
 	output := outputFlag(outputTable, outputJSON)
+
 	return newGroup("snapshot", "back up a boundary, and restore it",
 		newCommand("save FILE|-",
 			"write the state and all mail to a file, or to standard output; with several shards, only undelivered mail\n"+

@@ -74,6 +74,7 @@ func addToSite(t *testing.T, release, keptHost string) {
 	s.typeCommand("host1", "mailraft dovecot cleaned | grep Junk")
 	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 5d") // from Postfix
 	s.typeCommand("host1", "mailraft config set message-expiration-timeout=3d")
+	s.killSync()
 	s.failToConnectAgain()
 	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 3d")
 	s.attackAsWebmail()
@@ -196,6 +197,19 @@ func (s *site) followPage() {
 	s.awaitComplete("b")
 	s.awaitLogin("host2")
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
+}
+
+// killSync ends both ends of the synchronization, as the kernel does at the memory limit. The rest of the service must go on.
+func (s *site) killSync() {
+	const children = `$(grep -la 'dovecot.[s]ync' /proc/[0-9]*/cmdline | cut -d/ -f3)`
+	for _, host := range []string{"host2", "host1"} {
+		s.typeCommand(host, "kill -KILL "+children)
+	}
+
+	s.awaitComplete("b")
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "systemctl show --property=NRestarts mailraft-host | grep =0")
+	}
 }
 
 // failToConnectAgain gives Dovecot a port that HAProxy cannot get. Users must go on as before, also after
