@@ -92,13 +92,7 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	t.Cleanup(a.printLogs)
 	e := &endurance{site: &site{mailboxes: &mailboxes{administrator: a, Page: readSitePages(t)}}, users: newUsers(t)}
 	e.packages, e.team.accepted = packageDir, map[string]time.Time{}
-	e.build()
-	for _, server := range servers {
-		e.addUsers(server.host)
-		e.users.trust(debianHosts(t, "", "run", server.host, "--", "cat", "/etc/dovecot/private/dovecot.pem"))
-	}
-	copyPackage(t, packageDir, allHosts...)
-	e.followPage()
+	e.install(packageDir)
 	// Mail that is sent again counts as delivered again. With a failover within each slack, none would ever leave the Safety Net.
 	for _, server := range servers {
 		e.typeCommand("host1", "mailraft database copy set DB1 "+server.copy+" --replication-slack 5m")
@@ -112,13 +106,26 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	return e
 }
 
+// install builds the site with its users, and adds mailraft.
+func (e *endurance) install(packageDir string) {
+	e.build()
+	for _, server := range servers {
+		e.addUsers(server.host)
+		e.users.trust(debianHosts(e.t, "", "run", server.host, "--", "cat", "/etc/dovecot/private/dovecot.pem"))
+	}
+	copyPackage(e.t, packageDir, allHosts...)
+	e.followPage()
+}
+
 func (e *endurance) addUsers(host string) {
 	var inserts strings.Builder
 	for _, u := range e.users.all {
 		fmt.Fprintf(&inserts, "insert into users values ('%s', 'secret', '1G');\n", u.address)
 	}
 	debianHosts(e.t, inserts.String(), "run", host, "--", "sqlite3", "/etc/mail.db")
-	e.addTeam(host)
+	if hasTeam := e.team.accepted != nil; hasTeam {
+		e.addTeam(host)
+	}
 }
 
 func (e *endurance) saveChronicle() {

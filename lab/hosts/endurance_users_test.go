@@ -35,9 +35,7 @@ import (
 const (
 	userCount         = 20
 	usersWithPrograms = 4
-	letterEvery       = 500 * time.Millisecond // for all users together
-	changeEvery       = 10 * time.Second       // for each user
-	fetchEvery        = 30 * time.Second       // for each user with mail programs
+	fetchEvery        = 30 * time.Second // for each user with mail programs
 )
 
 var userFolders = []string{"INBOX", "Archive", "Sent"}
@@ -70,7 +68,9 @@ type letter struct {
 type users struct {
 	t            *testing.T
 	all          []*user
-	certificates string // file with those of both servers
+	certificates string        // file with those of both servers
+	letterEvery  time.Duration // for all users together
+	changeEvery  time.Duration // for each user
 
 	mu      sync.Mutex
 	letters []*letter       // by number
@@ -91,6 +91,7 @@ type uidName struct {
 
 func newUsers(t *testing.T) *users {
 	s := &users{t: t, certificates: filepath.Join(t.TempDir(), "servers.pem"), uids: map[uidName]int{}}
+	s.letterEvery, s.changeEvery = 500*time.Millisecond, 10*time.Second
 	for i := range userCount {
 		u := &user{address: fmt.Sprintf("user%d@example.org", i)}
 		if i < usersWithPrograms {
@@ -128,7 +129,7 @@ func (s *users) work(ctx context.Context) {
 	var running sync.WaitGroup
 	for i, u := range s.all {
 		running.Go(func() {
-			time.Sleep(changeEvery * time.Duration(i) / userCount)
+			time.Sleep(s.changeEvery * time.Duration(i) / time.Duration(len(s.all)))
 			s.useMailbox(ctx, u)
 		})
 		if u.programs != "" {
@@ -139,8 +140,8 @@ func (s *users) work(ctx context.Context) {
 			})
 		}
 	}
-	for range tick(ctx, letterEvery) {
-		running.Go(func() { s.send(s.all[rand.IntN(userCount)]) })
+	for range tick(ctx, s.letterEvery) {
+		running.Go(func() { s.send(s.all[rand.IntN(len(s.all))]) })
 	}
 	running.Wait()
 }
@@ -261,7 +262,7 @@ func (u *user) inSession(f func(*imapclient.Client) error) error {
 // useMailbox keeps a session open, and changes one message at each interval, until ctx ends.
 func (s *users) useMailbox(ctx context.Context, u *user) {
 	var c *imapclient.Client
-	for range tick(ctx, changeEvery) {
+	for range tick(ctx, s.changeEvery) {
 		if c == nil {
 			c, _ = u.logIn() // nil during a failover
 		}
