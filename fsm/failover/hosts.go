@@ -11,8 +11,12 @@ import (
 // If the whole host of the active copy is dead, the database fails over after host-failover-after instead of failover-after.
 // This file has the two conditions for that which the state knows: a member shares that host, and another copy is in sync.
 
-// syncGapMax is the longest time between two reports of a working replication, which keeps quiet about failures of a few seconds.
-const syncGapMax = 30 * time.Second
+const (
+	// syncGapMax is the longest time between two reports of a working replication, which keeps quiet about short failures.
+	syncGapMax = 30 * time.Second
+	// roundGapMax is the usual time between two reports, with a margin.
+	roundGapMax = 10 * time.Second
+)
 
 // FindHostMember returns the member that runs on the host of a copy, or nil. The server of a site names its member in its
 // reports. Elsewhere, the addresses of the copy and of the member must have the same host.
@@ -41,7 +45,7 @@ func trimPort(addr string) string { return addr[:max(strings.LastIndex(addr, ":"
 // have failed or lagged. A later failure does not count, because the death of the active host causes one.
 func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	r := d.ReplicationOf(c.Name)
-	lastSync := r.Reported
+	lastSync := r.WorkedAt
 	if c.Name == d.Previous && !d.IsFailover { // it was the source until a planned switch, so it may have no report yet
 		lastSync = max(lastSync, d.Since)
 	}
@@ -51,8 +55,9 @@ func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 		return false
 	case c.Live:
 		return feedsLiveCopies(d)
-	case r.BrokenSince != 0 && r.BrokenSince <= until:
-		return false
+	case r.IsBroken():
+		// The time of the failed report proves nothing, because a new leader begins with the time of the last log entry.
+		return until.Sub(lastSync) <= roundGapMax
 	}
 	return until.Sub(lastSync) <= syncGapMax
 }

@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -159,10 +158,8 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
 
-	if len(c.Failed) > 0 && c.Failed[0].Mailbox == tables.AllMailboxes {
-		r.BrokenSince = cmp.Or(r.BrokenSince, t.Now())
-	} else {
-		r.BrokenSince = 0
+	if !r.IsBroken() {
+		r.WorkedAt = t.Now()
 	}
 }
 
@@ -205,7 +202,6 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
-			r.BrokenSince = 0
 		}
 		records = append(records, r)
 	}

@@ -36,8 +36,13 @@ type Replication struct {
 	// Unreplicated is kept for the active copy too, and outlasts the failure of either server.
 	Unreplicated *Unreplicated `cbor:"14,keyasint,omitempty"`
 
-	// BrokenSince is the time since which each reported run has failed as a whole. It is zero if the last run has not.
-	BrokenSince mail.Time `cbor:"20,keyasint,omitempty"`
+	// WorkedAt is the time of the last report about a run that has not failed as a whole.
+	WorkedAt mail.Time `cbor:"20,keyasint,omitempty"`
+}
+
+// IsBroken reports whether the last run has failed as a whole.
+func (r *Replication) IsBroken() bool {
+	return len(r.Failed) > 0 && r.Failed[0].Mailbox == AllMailboxes
 }
 
 // AllMailboxes is the name of the failed mailbox in a report about a run that has failed as a whole.

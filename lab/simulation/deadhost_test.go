@@ -62,8 +62,8 @@ var hostFaults = map[string]func(s *site){
 		s.expectFailover(0, fastLimit)
 	},
 	"broken sync": func(s *site) {
+		time.Sleep(15 * time.Second) // the service reports no shorter failure
 		s.reportSync(tables.FailedMailbox{Mailbox: tables.AllMailboxes})
-		time.Sleep(time.Second)
 		s.cutPower(s.active)
 		s.expectFailover(slowLeast, slowLimit)
 	},
