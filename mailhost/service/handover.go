@@ -41,6 +41,9 @@ func HandOver(ctx context.Context, o Options) error {
 	limited, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
 	change, err := o.changeOwnHost(limited, ops.Vacate, "it has shut down")
+	if err != nil && limited.Err() != nil { // the client would blame the member
+		err = fmt.Errorf("the switchover has not ended within %s", handoverTimeout)
+	}
 	if err != nil {
 		return fmt.Errorf("shutting down without a handover: %w", err)
 	}
