@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"mailraft/mailhost/doveadm"
@@ -60,6 +61,21 @@ func (a *account) releasePassive(ctx context.Context) error {
 	}
 	_, err := a.runScript(ctx, a.passive, "release")
 	return err
+}
+
+// noticeLateUse returns an error if the passive mailbox was first used between its status before and its release. The marker is gone
+// by now, so the raised UIDs would otherwise pass for damage. The next attempt merges the mailboxes.
+func (a *account) noticeLateUse(ctx context.Context, before status) error {
+	if a.NeedsMerge {
+		return nil
+	}
+	now, err := a.readStatus(ctx, a.passive, a.pair.Patterns...)
+	if err != nil || maps.Equal(now, before) {
+		return err
+	}
+
+	a.noteMergeDue(true)
+	return errors.Join(errors.New("the passive mailbox was used during the comparison"), a.save())
 }
 
 // strayUsesMax limits the merges in a row. Each follows a raise on the passive server, and passes it on to the active one.

@@ -301,6 +301,9 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 		if err := a.releasePassive(ctx); err != nil {
 			return f, err
 		}
+		if err := a.noticeLateUse(ctx, f[passive]); err != nil {
+			return f, err
+		}
 	}
 
 	switch {
