@@ -34,6 +34,9 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	if order.Healthy.Len() > tables.HealthyMax {
 		return api.BadRequestf("healthy has more than %d names; leave the others out", tables.HealthyMax)
 	}
+	if order.Compared != nil && len(order.Compared.Mailboxes) > tables.ComparedMax {
+		return api.BadRequestf("compared has more than %d mailboxes; leave the others out", tables.ComparedMax)
+	}
 	if err := completeReport(d, &order); err != nil {
 		return err
 	}
@@ -67,6 +70,7 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 		From:       order.From,
 		Failures:   len(order.Failed),
 		Run:        order.RunState,
+		Compared:   order.Compared,
 		Quarantine: order.Quarantine.Shorten(),
 	}
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small

@@ -16,20 +16,25 @@ import (
 // again, so users would miss their last flags, moves and sent mail. If the service of a Dovecot pair replicates the
 // two copies, a switchover therefore waits for it:
 //
-//  1. The database gets a deadline, which the service sees when it asks for the roles. Its mail waits in the queue.
-//  2. The service keeps users out of the active copy, ends their sessions, synchronizes, and reports with that deadline.
-//  3. If no mailbox has failed, the other copy is activated. Otherwise the deadline is removed, and users return.
+//  1. The database gets a deadline for a catch-up, which the service sees when it asks for the roles. The service copies its
+//     backlog while users still work, and reports with that deadline. If a mailbox has failed, the switchover ends here.
+//  2. The database gets a deadline for the last run. Its mail waits in the queue.
+//  3. The service keeps users out of the active copy, ends their sessions, synchronizes, and reports with that deadline.
+//  4. If no mailbox has failed, the other copy is activated. Otherwise the deadline is removed, and users return.
 //
 // If this member dies meanwhile, the deadline passes, and users return as well.
 //
 // A forced switchover has the same round, so that one failed mailbox does not cost all other users their last changes. It
 // activates the copy whatever the result is, and does not wait for a service that is known not to work.
 
-// switchoverTime limits how long users are kept out.
+// switchoverTime limits the catch-up, and then how long users are kept out.
 const switchoverTime = 2 * time.Minute
 
 // forcedTime limits the wait of a forced switchover, and the age of the last report of a service that counts as working.
 const forcedTime = 30 * time.Second
+
+// reportInterval is the pause between two looks for the report, during which users may be kept out.
+const reportInterval = 20 * time.Millisecond
 
 // prepareSwitchover returns nil as soon as a command may be proposed. It waits only if the command is a switchover
 // between two partners.
@@ -40,29 +45,47 @@ func (c *call) prepareSwitchover(body any, isForced bool) error {
 	}
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
-	isOutdated := d.Activation != activate.Activation // it will be refused, and must not close the copy that is active now
 	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.v, d, activate.From)
-	if isOutdated || !isNeeded {
+	if !isNeeded {
+		return nil
+	}
+
+	if isForced && !isWorking(d.ReplicationOf(activate.Copy), c.now) {
 		return nil
 	}
 
 	const margin = 5 * time.Second // the activation must come before users return
-	limit := switchoverTime - margin
+	began, limit := time.Now(), switchoverTime-margin
 	if isForced {
-		if !isWorking(d.ReplicationOf(activate.Copy), c.now) {
-			return nil
-		}
-		limit = forcedTime
+		limit = forcedTime / 2
+	}
+	if err := c.runPhase(ops.CatchUp, activate, limit, isForced); err != nil {
+		return err
 	}
 
-	change := command.DatabaseChange{Op: ops.Switchover, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}
+	if isForced {
+		limit = forcedTime - time.Since(began)
+	}
+	return c.runPhase(ops.Switchover, activate, limit, isForced)
+}
+
+// runPhase asks the service for the catch-up or for the last run, and returns nil if the switchover may go on.
+func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Duration, isForced bool) error {
+	c.openView()
+	d, _ := c.v.Database(activate.Database)
+	if d.Activation != activate.Activation { // it will be refused, and must not close the copy that is active now
+		return nil
+	}
+
+	change := command.DatabaseChange{Op: phase, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}
 	if _, err := c.propose(command.KindDatabase, change); err != nil {
 		return err
 	}
-	fault := c.awaitLastRun(activate, limit)
+	fault := c.awaitReport(phase, activate, limit)
 	if fault == "" || isForced && c.ctx.Err() == nil {
 		return nil
 	}
+
 	change.Wait = 0
 	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline passes
 	problem := api.Conflictf("the users of %s stay on copy %s, because %s; "+
@@ -77,9 +100,9 @@ func isWorking(r *tables.Replication, now mail.Time) bool {
 	return now.Sub(r.Reported) < forcedTime && !r.Unseeded && !hasFailedAsAWhole
 }
 
-// awaitLastRun waits for the report that answers a switchover. It returns why users would miss something on the new
+// awaitReport waits for the report that answers a phase. It returns why users would miss something on the new
 // copy, or "". It also returns "" after another activation, which makes the state machine refuse this one.
-func (c *call) awaitLastRun(activate command.Activate, limit time.Duration) (fault string) {
+func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.Duration) (fault string) {
 	ctx, cancel := context.WithTimeout(c.ctx, limit)
 	defer cancel()
 
@@ -89,20 +112,26 @@ func (c *call) awaitLastRun(activate command.Activate, limit time.Duration) (fau
 		isSourceHealthy := isKnownHealthy(c.v, d, activate.From)
 		c.closeView()
 
-		switch r := d.ReplicationOf(activate.Copy); {
+		r := d.ReplicationOf(activate.Copy)
+		asked, answered := d.Switchover, r.Switchover
+		if phase == ops.CatchUp {
+			asked, answered = d.CatchUp, r.CatchUp
+		}
+
+		switch {
 		case d.Activation != activate.Activation:
 			return ""
-		case d.Switchover == 0:
-			return "another switchover of this database has failed"
-		case r.Switchover == d.Switchover && r.Failures == 0:
+		case asked == 0:
+			return "another switchover of this database has interfered"
+		case answered == asked && r.Failures == 0:
 			return ""
-		case r.Switchover == d.Switchover:
+		case answered == asked:
 			return (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
 		case !isSourceHealthy:
 			return "that copy has stopped answering"
 		}
 
-		if !await.Sleep(ctx, pollInterval) {
+		if !await.Sleep(ctx, reportInterval) {
 			return "the synchronization has not ended a round in time"
 		}
 	}
@@ -115,5 +144,9 @@ func showRoles(c *call) (roles api.Roles, err error) {
 		return roles, err
 	}
 	d, err := c.findDatabase()
-	return api.Roles{Active: d.Active, Activation: d.Activation, Switchover: d.PendingSwitchover(c.now)}, err
+	roles = api.Roles{Active: d.Active, Activation: d.Activation, LogTime: c.v.Applied().Time, Switchover: d.PendingSwitchover(c.now)}
+	if d.CatchUp > c.now {
+		roles.CatchUp = d.CatchUp
+	}
+	return roles, err
 }

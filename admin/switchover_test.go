@@ -27,14 +27,19 @@ func newPair(t *testing.T) (*admintest.Boundary, *api.Client) {
 
 func rolesOf(t *testing.T, c *api.Client) api.Roles {
 	t.Helper()
-	return get[api.Roles](t, c, "/v1/databases/DB1/roles")
+	roles := get[api.Roles](t, c, "/v1/databases/DB1/roles")
+	roles.LogTime = 0
+	return roles
 }
 
-// startSwitchover asks for a switchover of DB1, and returns when that waits for the service.
+// startSwitchover asks for a switchover of DB1, and returns when that waits for the last run.
 func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- c.Post(t.Context(), path, nil, order, new(any)) }()
 	for rolesOf(t, c).Switchover == 0 {
+		if deadline := rolesOf(t, c).CatchUp; deadline != 0 {
+			post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: api.RunState{Prepares: true, CatchUp: deadline}})
+		}
 		select {
 		case err := <-result:
 			t.Fatalf("the activation has not waited for the service: %v", err)
@@ -70,6 +75,29 @@ func TestUsersReturnIfTheLastRunFails(t *testing.T) {
 	err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}, api.FailedMailbox{Mailbox: "anna"})
 	if p := (*api.Problem)(nil); !errors.As(err, &p) || !p.Forceable || !strings.Contains(p.Text, "anna") {
 		t.Errorf("got %v, want a problem that names the mailbox, and can be forced", err)
+	}
+	if got, want := rolesOf(t, c), (api.Roles{Active: "a", Activation: 1}); got != want {
+		t.Errorf("roles %+v, want %+v", got, want)
+	}
+}
+
+func TestFailedCatchUpClosesNoCopy(t *testing.T) {
+	_, c := newPair(t)
+	result := make(chan error, 1)
+	go func() {
+		result <- c.Post(t.Context(), "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"}, new(any))
+	}()
+	for rolesOf(t, c).CatchUp == 0 {
+		time.Sleep(time.Millisecond)
+	}
+	if rolesOf(t, c).Switchover != 0 {
+		t.Error("the copy is closed during the catch-up")
+	}
+
+	run := api.RunState{Prepares: true, CatchUp: rolesOf(t, c).CatchUp}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{Failed: []api.FailedMailbox{{Mailbox: "anna"}}, RunState: run})
+	if err := <-result; err == nil || !strings.Contains(err.Error(), "anna") {
+		t.Errorf("got %v, want a problem that names the mailbox", err)
 	}
 	if got, want := rolesOf(t, c), (api.Roles{Active: "a", Activation: 1}); got != want {
 		t.Errorf("roles %+v, want %+v", got, want)

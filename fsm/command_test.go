@@ -576,7 +576,7 @@ func (s *script) database(a args) string {
 		x := all
 		switch p[0] {
 		case "lag", "slack", "site", "live", "preference", "data-through", "from", "by", "reason", "verify", "remove",
-			"healthy", "except", "disabled", "delimiters", "names", "damage":
+			"healthy", "except", "disabled", "delimiters", "names", "damage", "wait", "compared":
 			continue
 		}
 		if x.Name, x.Addr = p[0], p[1]; c.Op == "report" {
@@ -585,10 +585,27 @@ func (s *script) database(a args) string {
 		c.Copies = append(c.Copies, x)
 	}
 	c.Run.Damage = tables.Damage(a.get("damage", ""))
+	c.Wait = s.millis(a, "wait")
+	if a.has("compared") {
+		s.addCompared(&c, a)
+	}
 	if a.has("healthy") {
 		s.addExceptions(&c, a)
 	}
 	return s.apply(command.KindDatabase, c)
+}
+
+// addCompared reads compared=anna@x:-1m,bob@x:0s, and makes the report the answer to the pending switchover.
+func (s *script) addCompared(c *command.DatabaseChange, a args) {
+	v := s.f.View()
+	defer v.Close()
+	d, _ := v.Database(c.Name)
+	c.Run.Prepares, c.Run.Switchover, c.Compared = true, d.Switchover, &tables.Compared{}
+
+	for text := range strings.SplitSeq(a.get("compared", ""), ",") {
+		name, age, _ := strings.Cut(text, ":")
+		c.Compared.Mailboxes = append(c.Compared.Mailboxes, tables.ComparedMailbox{Mailbox: name, After: s.now.Add(s.span(age))})
+	}
 }
 
 // addExceptions reads healthy=bob@x,carl@x except=anna@x:-1h,new@x disabled=1 delimiters=+ names=lower,short,unknown.

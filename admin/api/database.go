@@ -226,8 +226,16 @@ type CopyReport struct {
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 	// for each copy, the mailboxes that only it has; a copy that is left out keeps its last entry
 	Unreplicated []Unreplicated `json:"unreplicated,omitempty"`
+	// with switchover: the mailboxes that were compared; the activation does not send their earlier mail again
+	Compared *Compared `json:"compared,omitempty"`
 	RunState
 }
+
+// Compared lists the mailboxes that the replication has last found equal on both copies.
+type Compared = tables.Compared
+
+// ComparedMailbox is the last comparison of one mailbox.
+type ComparedMailbox = tables.ComparedMailbox
 
 // Unreplicated describes the mailboxes that only one copy has.
 type Unreplicated = tables.Unreplicated
@@ -244,8 +252,8 @@ type Exceptions = tables.Exceptions
 // Exception is a mailbox with a time of its own.
 type Exception = tables.Exception
 
-// Limits of a report: the named exceptions, and the healthy mailboxes.
-const NamedMax, HealthyMax = tables.NamedMax, tables.HealthyMax
+// Limits of a report: the named exceptions, the healthy mailboxes, and the compared ones.
+const NamedMax, HealthyMax, ComparedMax = tables.NamedMax, tables.HealthyMax, tables.ComparedMax
 
 // NewNameSet returns the value of CopyReport.Healthy for some names.
 func NewNameSet(names ...string) tables.NameSet { return tables.NewNameSet(names...) }
@@ -266,6 +274,10 @@ const (
 type Roles struct {
 	Active     string `json:"active"`     // name of the active copy
 	Activation uint64 `json:"activation"` // number of this activation
+	// time of the last entry of the log; each delivery with an earlier time has ended
+	LogTime mail.Time `json:"log_time"`
+	// deadline of a planned activation that waits until a run is reported without a backlog; users still work
+	CatchUp mail.Time `json:"catch_up,omitzero"`
 	// deadline of a planned activation that waits until the users' sessions have ended, and a further run is reported
 	Switchover mail.Time `json:"switchover,omitzero"`
 }

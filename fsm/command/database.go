@@ -10,8 +10,8 @@ import (
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	// Op is put, remove, report, switchover, suspend-activation or resume-activation. Put adds the database unless it exists, adds or
-	// replaces the given copies, and leaves the others alone. It is the only way to change the settings of a database.
+	// Op is put, remove, report, catch-up, switchover, suspend-activation or resume-activation. Put adds the database unless it exists,
+	// adds or replaces the given copies, and leaves the others alone. It is the only way to change the settings of a database.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
@@ -39,8 +39,10 @@ type DatabaseChange struct {
 	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
 	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`
 	HealthyDigest uint64             `cbor:"24,keyasint,omitempty"`
+	// Compared is set only if the run answers a switchover.
+	Compared *tables.Compared `cbor:"27,keyasint,omitempty"`
 
-	// ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up
+	// ops.CatchUp and ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up
 	Wait mail.Duration `cbor:"21,keyasint,omitempty"`
 }
 

@@ -39,6 +39,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 
 	// Request the mail that the new copy lacks. The same entry activates the copy, so no crash can separate the two.
 	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
+	spareCompared(t, d, c, &start)
 	if old := d.ActiveCopy(); old != nil && old.Name != c.Copy { // record up to when the replaced copy is complete
 		old.DataThrough = max(old.DataThrough, completeThrough(t, d))
 	}
@@ -58,7 +59,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 
 	// Make the copy the active one.
 	d.Active, d.Activation = next.Name, r.Activation
-	d.Since, d.Switchover = t.Now(), 0
+	d.Since, d.CatchUp, d.Switchover = t.Now(), 0, 0
 	d.Request, d.MissingFrom = r.ID, 0
 	d.Previous, d.IsFailover = c.From, c.Auto
 	if c.Vacate {
@@ -90,6 +91,23 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 
 	text := fmt.Sprintf("request %s sends what was delivered since %s: %s", r.Name(), r.Start, start.Text)
 	return command.Answer{Count: 1, Text: text}
+}
+
+// spareCompared lets the request of a switchover skip the mail that the replication has seen on the new copy (tables.Compared).
+// The request still begins with all margins, which so apply to each other delivery.
+func spareCompared(t *tables.Tx, d tables.Database, c command.Activate, start *Start) {
+	r := d.ReplicationOf(c.Copy)
+	hasLastRun := d.PendingSwitchover(t.Now()) != 0 && r.Switchover == d.Switchover && r.Partner == d.Active
+	isInDoubt := c.Auto || c.DataThrough != 0 || d.Copy(c.Copy).Lag != 0
+	if !hasLastRun || isInDoubt || len(t.Compared(d.Name, c.Copy).Mailboxes) == 0 {
+		return
+	}
+
+	if start.Spared == nil {
+		start.Spared = &tables.Spared{Copy: c.Copy}
+	}
+	start.Spared.ComparedBefore = completeThrough(t, d) // equal mailboxes both lack what the active copy has never got
+	start.Text += "; without mail that was seen on the copy"
 }
 
 // CheckActivation refuses an activation that is invalid, or that was decided before the

@@ -47,6 +47,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	dropOldHealth(t, e.Database)
 	dropOldServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
+		t.PutCompared(e.Name, name, nil)
 		if e.ReplicationOf(name).HealthyDigest == 0 { // otherwise the command has not removed it
 			t.PutHealthyMailboxes(e.Name, name, nil)
 		}
@@ -84,8 +85,14 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		return putDatabase(t, e, c)
 	case ops.Report:
 		return reportCopies(t, e, c)
+	case ops.CatchUp:
+		e.CatchUp = 0
+		if c.Wait > 0 {
+			e.CatchUp = t.Now().Add(c.Wait.Std())
+		}
+		return nil
 	case ops.Switchover:
-		e.Switchover = 0
+		e.CatchUp, e.Switchover = 0, 0
 		if c.Wait > 0 {
 			e.Switchover = t.Now().Add(c.Wait.Std())
 		}
@@ -151,6 +158,7 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 	t.PutServers(d.Name, nil)
 	for _, c := range d.Copies {
 		t.PutHealthyMailboxes(d.Name, c.Name, nil)
+		t.PutCompared(d.Name, c.Name, nil)
 	}
 	return command.Changed
 }

@@ -39,6 +39,8 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return unknownCopy(&e.Database, c.From)
 	case c.Exceptions != nil && len(c.Copies) > 1: // their set is written at once, so no later copy may refuse the command
 		return mail.Replyf(501, "5.5.4", "report: with exceptions, name only one copy of %s", e.Name)
+	case c.Run.Switchover != 0 && len(c.Copies) > 1: // so is the list of compared mailboxes
+		return mail.Replyf(501, "5.5.4", "report: for a switchover, name only one copy of %s", e.Name)
 	}
 	for _, n := range c.Copies {
 		filled := e.Copy(n.Name)
@@ -147,6 +149,11 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	recordProgress(t, d) // so that the copy has a record
 	r := d.ReplicationOf(reported.Name)
 	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
+	r.CatchUp = c.Run.CatchUp
+	if r.Switchover != 0 {
+		t.PutCompared(d.Name, reported.Name, c.Compared)
+	}
+
 	isSeeded := c.Run.Seeded || reported.DataThrough != 0 && c.Exceptions == nil
 	r.Unseeded = c.Run.Damage == tables.Emptied || r.Unseeded && !isSeeded
 	r.Partner, d.ReplicationOf(source).Partner = "", ""

@@ -29,6 +29,7 @@ type decider struct {
 	now        mail.Time
 	resubmitTo directory.Resolved // mailbox of request.ResubmitTo; zero if it names none
 	healthy    tables.NameSet     // mailboxes that need no older mail; see resubmit_spare.go
+	compared   tables.Compared    // mailboxes that a switchover has found complete
 	silent     []mail.MemberID    // members that do not answer the leader; a dry run knows none
 
 	// resolveAgain is true if the parameter shadow-resubmit-recipients is
@@ -56,6 +57,9 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 		healthy:      loadHealthy(t, r),
 		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !keepsRecipients,
 		awaitFetch:   true,
+	}
+	if r.Spared != nil && r.Spared.ComparedBefore != 0 {
+		d.compared = t.Compared(r.Database, r.Spared.Copy)
 	}
 	if r.ResubmitTo != "" {
 		d.resubmitTo, refusal = resolveResubmitTo(t, r.ResubmitTo)

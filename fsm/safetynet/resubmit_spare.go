@@ -30,29 +30,34 @@ func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
 
 // isSpared reports whether the copy is known to have a delivery, so that the request can skip it.
 func (d *decider) isSpared(rc *tables.Recipient) bool {
-	spared := d.request.Spared
-	switch {
-	case spared == nil:
-		return false
-	case spared.Naming.IsUnknown: // an address cannot be translated into the name that the report has for its mailbox
-		return false
-	case rc.Done >= spared.Before: // even a healthy mailbox may lack this delivery
+	if d.request.Spared == nil {
 		return false
 	}
-
 	address, err := mail.ParseAddress(rc.Address)
 	if err != nil {
 		return false
-	}
-
-	hasDelivery := func(name string) bool {
-		isComplete := func(m tables.Exception) bool { return m.Mailbox == name && rc.Done < m.Through }
-		return d.healthy.Has(name) || slices.ContainsFunc(spared.Named, isComplete)
 	}
 
 	// The detail is the "+news" of ann+news@example.org. A member sends it, and leaves it out if the server refuses it.
 	// So either address may have got the message, and both must be known to have it.
 	withDetail := address
 	withDetail.Local += rc.Detail
-	return hasDelivery(spared.Naming.NameOf(address)) && hasDelivery(spared.Naming.NameOf(withDetail))
+	return d.hasDelivery(address, rc.Done) && d.hasDelivery(withDetail, rc.Done)
+}
+
+// hasDelivery reports whether the mailbox of an address is known to have the mail that was delivered at a time.
+func (d *decider) hasDelivery(address mail.Address, at mail.Time) bool {
+	spared := d.request.Spared
+	switch {
+	case at < spared.ComparedBefore && d.compared.Covers(address, at):
+		return true
+	case spared.Naming.IsUnknown: // an address cannot be translated into the name that the report has for its mailbox
+		return false
+	case at >= spared.Before: // even a healthy mailbox may lack this delivery
+		return false
+	}
+
+	name := spared.Naming.NameOf(address)
+	isComplete := func(m tables.Exception) bool { return m.Mailbox == name && at < m.Through }
+	return d.healthy.Has(name) || slices.ContainsFunc(spared.Named, isComplete)
 }

@@ -45,6 +45,8 @@ type Database struct {
 	// Switchover is the deadline of a planned activation that waits for a last run of the replication, or zero.
 	// The replication keeps users out of the active copy until then, and its mail waits. An activation ends the wait.
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
+	// CatchUp is the deadline of the phase before that, in which the replication copies its backlog, or zero. Users and mail go on.
+	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
 
 	// IsFailover is set if the present activation was automatic.
 	IsFailover bool `cbor:"21,keyasint,omitempty"`

@@ -90,6 +90,8 @@ type Spared struct {
 	// Named has the exceptions whose time is known. Each needs no delivery before its time, from which the margins are subtracted.
 	Named  []Exception `cbor:"4,keyasint,omitempty"`
 	Naming mail.Naming `cbor:"5,keyasint,omitempty"`
+	// ComparedBefore is set by a switchover. A delivery before this time is not needed if Tables.Compared covers it.
+	ComparedBefore mail.Time `cbor:"6,keyasint,omitempty"`
 }
 
 // HealthyMailboxes returns the healthy mailboxes of the last report about a copy that had exceptions. The set has a row of

@@ -57,6 +57,7 @@ const (
 	tabHealth       = 'H' // name in lower case: health of a database's copies
 	tabServer       = 'W' // name in lower case: last reports of a database's servers
 	tabHealthy      = 'Y' // database in lower case, copy: its healthy mailboxes, if others are exceptions
+	tabCompared     = 'X' // database in lower case, copy: the mailboxes that were compared for its last switchover
 	tabPeer         = 'F' // name in lower case: API clients
 	tabTerm         = 'T' // number: how a term of the boundary began
 	tabSalvage      = 'V' // begin and nonce of a term in another history: up to which index its messages were salvaged

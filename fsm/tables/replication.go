@@ -25,6 +25,8 @@ type Replication struct {
 	Partner string `cbor:"8,keyasint,omitempty"`
 	// Switchover is the value of Database.Switchover that the last report has answered.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
+	// CatchUp is the value of Database.CatchUp that the last report has answered.
+	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
 	// Waiting is RunState.Waiting of the last report.
 	Waiting int `cbor:"10,keyasint,omitempty"`
 
@@ -86,6 +88,8 @@ type RunState struct {
 	Switchover mail.Time `cbor:"4,keyasint,omitempty" json:"switchover,omitzero"`
 	// number of mailboxes that have not failed, but wait for their first copy, or for more than a minute
 	Waiting int `cbor:"5,keyasint,omitempty" json:"waiting,omitempty"`
+	// no mailbox that works has a backlog any more, as the catch-up with this deadline has asked
+	CatchUp mail.Time `cbor:"6,keyasint,omitempty" json:"catch_up,omitzero"`
 }
 
 // ArePartners reports whether two copies are replicated by a program that prepares switchovers.

@@ -36,6 +36,8 @@ type Layout struct {
 
 	Naming mail.Naming // how LMTP finds the name of a user
 
+	TrustsIndexes bool // doveadm may not look for new files in a Maildir
+
 	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
 	HasQuota     bool        // doveadm loads the plugin quota
 	HasShared    bool        // there is a shared namespace
@@ -98,6 +100,8 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 
 	l.Prefix = all.get("imap", l.inbox+"/prefix")
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
+	l.TrustsIndexes = all.get("doveadm", "maildir_very_dirty_syncs") == "yes" ||
+		all.get("doveadm", "mailbox_list_index_very_dirty_syncs") == "yes"
 	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder

@@ -38,6 +38,7 @@ func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	var reply api.Roles
 	err := b.ask(ctx, "roles", nil, &reply)
 	roles := Roles{Activation: reply.Activation, Active: ThirdActive, Switchover: reply.Switchover}
+	roles.CatchUp, roles.LogTime = reply.CatchUp, reply.LogTime
 	switch reply.Active {
 	case b.Copy:
 		roles.Active = LocalActive
@@ -62,6 +63,10 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		Seeded:     r.IsSeeded,
 		Prepares:   !b.IsSingleRound,
 		Switchover: r.Switchover,
+		CatchUp:    r.CatchUp,
+	}
+	if len(r.Compared) > 0 {
+		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
 	if report.Prepares { // a single round leaves no mailbox waiting
 		report.Waiting = r.Waiting

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
@@ -64,6 +65,7 @@ type Pair struct {
 	files                fileStore
 	looksAtFiles         bool         // otherwise no mailbox has fingerprints
 	closedUntil          [2]time.Time // until when each server keeps users out
+	catchUpBegan         time.Time    // when the service learned of the last catch-up
 	seeded               seededServers
 	wasClean             bool      // the last round had no failure, and no exception that needs repair
 	failingSince         time.Time // the end of the first round after the last clean one
@@ -93,6 +95,9 @@ type round struct {
 	// length is the time after which the round starts no more jobs, and leaves the running ones to the next round. If it is
 	// zero, the round ends with the last job.
 	length time.Duration
+
+	logTime  mail.Time // Roles.LogTime from before the round; zero if it is unknown, or neither server gets the mail
+	isClosed bool      // all users wait for the end of the round
 
 	lacksMostMailboxes bool // the active server seems to have lost most mailboxes
 	isPassiveSeeded    bool
@@ -124,6 +129,8 @@ type job struct {
 	verifiedAt time.Time // the name led to last.Locations on the active server at this time
 	doubtedAt  time.Time // when that server last gave another answer, or none
 
+	comparedAfter mail.Time // logTime of the last job if that has found the mailboxes equal, and otherwise zero
+
 	knownSince time.Time
 	isUnlisted bool // the last list of users has lacked it
 	isSlow     bool // it has failed after a long time, and has not succeeded since
@@ -146,8 +153,12 @@ type Result struct {
 	// knows, although single mailboxes may have failed.
 	IsSeeded   bool
 	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
-	Failed     []Failure // without disabled accounts
-	Err        error     // why the round could not be completed; Failed is empty then
+
+	CatchUp  mail.Time             // the deadline of the catch-up that this round has ended, or zero
+	Compared []api.ComparedMailbox // only with Switchover
+
+	Failed []Failure // without disabled accounts
+	Err    error     // why the round could not be completed; Failed is empty then
 
 	madeAt time.Time
 }
@@ -364,8 +375,13 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	current.mustLocate, current.verifiedAt = j.mayHaveMoved() || j.err != nil, j.verifiedAt
 	j.account.round = current
 
+	timeout := jobTimeout
+	if current.isClosed {
+		timeout = closedJobTimeout
+	}
+
 	p.running.Go(func() {
-		limited, cancel := context.WithTimeout(ctx, jobTimeout)
+		limited, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		err := work(&j.account, limited)
 
@@ -374,15 +390,17 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		j.isRunning, j.endedAt = false, time.Now()
 		j.last, j.err = j.account.checkpoint, err
 		j.verifiedAt = findLater(j.verifiedAt, j.account.verifiedAt)
+		j.comparedAfter = 0
 		if err == nil {
-			j.hadFiles = [2]bool{}
+			j.hadFiles, j.comparedAfter = [2]bool{}, current.logTime
 		}
 
 		hasFailed := err != nil && !j.isDisabled()
-		hasTakenLong := j.isSlow || j.endedAt.Sub(j.startedAt) > patience
+		isInterrupted := ctx.Err() != nil || current.isClosed && limited.Err() != nil // by new roles, or for the sake of other users
+		took := j.endedAt.Sub(j.startedAt)
+		hasTakenLong := j.isSlow || took > patience || isInterrupted && took > backlogTime
 		j.isSlow = hasFailed && hasTakenLong
 
-		isInterrupted := ctx.Err() != nil // the roles have changed
 		if j.isSlow && isInterrupted {
 			j.err = errSlow
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"mailraft/internal/await"
@@ -34,6 +35,10 @@ type Roles struct {
 	Active     Role
 	// Switchover is the deadline of a planned activation that waits for the service, or zero.
 	Switchover mail.Time `json:"-"`
+	// CatchUp is the deadline of the phase before that, in which users still work, or zero.
+	CatchUp mail.Time `json:"-"`
+	// LogTime is the time of the boundary's last log entry. Each delivery with an earlier time has ended.
+	LogTime mail.Time `json:"-"`
 	// Source is the active server. If neither is active, it is the one that was active last. The service sets this.
 	Source side
 }
@@ -96,26 +101,33 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 	defer p.running.Wait()
 
 	// Watch the roles, and cancel all work when they change.
+	var latest atomic.Pointer[Roles]
+	latest.Store(new(roles))
+	wake := make(chan struct{}, 1)
 	p.running.Go(func() {
 		defer cancel()
-		for await.Sleep(ctx, rolesInterval) {
-			if now, err := p.Boundary.Roles(ctx); err == nil && !now.equal(roles) {
-				return
-			}
-		}
+		p.watchRoles(ctx, &latest, wake)
 	})
 
+	p.catchUpBegan = time.Now()
 	p.resetPauses()
 
 	// A switchover needs all mail on the passive server, so its rounds wait for their jobs.
 	length := every
 	if roles.Switchover != 0 {
 		length = 0
+		await.Sleep(ctx, drainTime)
 	}
 
 	var warnedAt time.Time
 	for {
-		began := time.Now()
+		began, now := time.Now(), latest.Load()
+		if now.CatchUp != roles.CatchUp {
+			p.catchUpBegan = began
+			p.resetPauses()
+		}
+		roles.CatchUp, roles.LogTime = now.CatchUp, now.LogTime
+
 		r, reportErr := p.synchronize(ctx, roles, length)
 		if ctx.Err() != nil {
 			return
@@ -128,8 +140,44 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 		if r.Err != nil {
 			p.resetPauses()
 		}
-		await.Sleep(ctx, every-time.Since(began))
+
+		// An administrator or a shutdown waits for a catch-up, so its rounds follow each other closely.
+		pause := every
+		if r.CatchUp != roles.CatchUp {
+			pause = min(every, rolesInterval)
+		}
+		select {
+		case <-ctx.Done():
+		case <-wake:
+		case <-time.After(pause - time.Since(began)):
+		}
 	}
+}
+
+// watchRoles updates latest until the roles change. A catch-up only wakes the rounds, because it must not interrupt a long job.
+func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wake chan<- struct{}) {
+	for await.Sleep(ctx, latest.Load().pollInterval()) {
+		now, err := p.Boundary.Roles(ctx)
+		if err != nil {
+			await.Sleep(ctx, rolesInterval-latest.Load().pollInterval())
+			continue
+		}
+		if !now.equal(*latest.Load()) {
+			return
+		}
+
+		before := latest.Swap(&now)
+		if before.CatchUp != now.CatchUp && len(wake) == 0 {
+			wake <- struct{}{}
+		}
+	}
+}
+
+func (r Roles) pollInterval() time.Duration {
+	if r.CatchUp != 0 || r.Switchover != 0 {
+		return switchInterval
+	}
+	return rolesInterval
 }
 
 // SynchronizeOnce asks Dovecot about each mailbox, synchronizes it, and reports the result. The error is about the service or the boundary.
@@ -144,7 +192,7 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	roles.Switchover = 0 // the next round would end it
+	roles.CatchUp, roles.Switchover = 0, 0 // the next round would end it
 
 	// A damaged mailbox needs two rounds: the first one reports the damage, and the second one reseeds the mailbox.
 	r, err := p.synchronize(ctx, roles, 0)
@@ -255,9 +303,16 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	// Repeating the deadline shows the boundary that this round has run with the users locked out.
 	if !r.needsReseed() { // otherwise the next round answers
 		r.Switchover = roles.Switchover
+		if roles.CatchUp != 0 && (r.Err != nil || p.hasCaughtUp()) {
+			r.CatchUp = roles.CatchUp
+		}
+	}
+	if r.Switchover != 0 {
+		r.Compared = p.listCompared(r)
 	}
 
 	if isPassing := p.notePassingFailure(r); isPassing && length > 0 {
+		r.CatchUp = 0
 		return r, p.storeDamage()
 	}
 
@@ -294,6 +349,10 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	err := p.prepareServers(ctx, roles)
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.other(), length: length}
 	current.began = time.Now() // before the list of users, which lacks those that are created later
+	current.isClosed = roles.Switchover != 0
+	if roles.Active != ThirdActive {
+		current.logTime = roles.LogTime
+	}
 
 	isFirst := p.jobs == nil
 	if err == nil && p.looksAtFiles && !p.hasRoster {

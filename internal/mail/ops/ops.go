@@ -38,6 +38,7 @@ const (
 	CopyRemove        Op = "copy-remove"
 	Report            Op = "report"
 	Activate          Op = "activate"
+	CatchUp           Op = "catch-up"   // ask the service of a Dovecot pair to copy its backlog before a switchover
 	Switchover        Op = "switchover" // ask the service of a Dovecot pair to prepare a planned activation
 	SuspendActivation Op = "suspend-activation"
 	ResumeActivation  Op = "resume-activation"

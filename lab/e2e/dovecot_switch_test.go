@@ -1,0 +1,88 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+)
+
+func startSwitchSite(t *testing.T, settings string) *exceptionSite {
+	s := startExceptionSiteWith(t, dovecotSite{settings: settings}, "--every", "1s")
+	for _, name := range []string{"a", "b"} {
+		s.cli("database", "copy", "set", "DB2", name, "--replication-slack", "10m")
+		s.awaitHealthyCopy("DB2", name)
+	}
+	return s
+}
+
+// switchTo activates a copy, and returns the number of deliveries that were sent again.
+func (s *exceptionSite) switchTo(name string) int {
+	var activation api.Activation
+	if err := s.readJSON(&activation, "database", "activate", "DB2", "--copy", name); err != nil {
+		s.t.Fatal(err)
+	}
+	s.awaitRequests()
+
+	var request api.OneRequest
+	if err := s.readJSON(&request, "resubmit", "show", activation.Request); err != nil {
+		s.t.Fatal(err)
+	}
+	return request.Total.Sent
+}
+
+func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
+	t.Parallel()
+	s := startSwitchSite(t, "")
+	s.send("new", annAddress, "BOB+x@example.org")
+	s.send("alias", "info@alias.example")
+	for _, user := range []string{annAddress, bobAddress} { // causes a comparison, however long the deliveries have taken
+		s.a.runIMAP(user, "CREATE Work")
+	}
+
+	for _, name := range []string{"b", "a"} {
+		if sent := s.switchTo(name); sent != 1 {
+			t.Errorf("the switch to %s has sent %d deliveries again, want only that to the unlisted alias", name, sent)
+		}
+	}
+	s.expectSubjects(s.b, annAddress, "alias", "new", "old")
+	s.expectSubjects(s.b, bobAddress, "new", "old")
+}
+
+// A delivery to a locked Maildir writes no index. If it is also slow, the fingerprints do not show it.
+func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
+	for name, c := range map[string]struct {
+		settings string
+		isSlow   bool
+	}{
+		"usual":           {},
+		"slow":            {isSlow: true},
+		"trusted indexes": {settings: "maildir_very_dirty_syncs = yes\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startSwitchSite(t, c.settings)
+			s.a.runIMAP(annAddress, "CREATE Work", "SELECT INBOX", "COPY 1 Work", "SELECT Work")
+			writeText(t, s.a.home(annAddress)+"/.dovecot.sieve", `require "fileinto"; fileinto "Work";`, 0o644)
+			if c.isSlow { // the marker is as old as after such a delivery
+				s.a.run("sed", "-i", "s/exec touch -c -h/exec true/", s.a.dir+"/mailraft/mailraft-mailbox")
+				s.a.run("touch", "-d", "1 minute ago", s.a.home(annAddress)+"/mailraft-used")
+			}
+			s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)
+
+			host, _ := os.Hostname()
+			lock := s.a.home(annAddress) + "/Maildir/.Work/dovecot-uidlist.lock"
+			writeText(t, lock, fmt.Sprintf("%d:%s", os.Getpid(), host), 0o644)
+			s.send("locked", annAddress)
+
+			// A comparison that does not wait for the lock gets the time to end the switch.
+			defer time.AfterFunc(15*time.Second, func() { os.Remove(lock) }).Stop()
+			t.Logf("%d deliveries were sent again", s.switchTo("b"))
+			s.expectSubjects(s.b, annAddress, "locked", "old", "old")
+		})
+	}
+}
