@@ -90,11 +90,12 @@ func ReadLink(ctx context.Context, s doveadm.Server) (c link.Config, err error) 
 		return c, errors.New("this Dovecot lacks the port or the secret of a pair; as root, run: mailraft dovecot setup --doveadm-port PORT")
 	}
 
-	// If Dovecot keeps its ports on one address, so does the link.
+	// If Dovecot keeps its ports on some addresses, so does the link.
 	listen, _ := s.ReadSetting(ctx, "listen") // doveconf has just worked
 	if addr := net.ParseIP(listen); addr != nil && !addr.IsUnspecified() {
 		c.Port.Listen = cmp.Or(c.Port.Listen, listen)
 	}
+	c.Addresses = cmp.Or(c.Port.Listen, listen)
 	return c, nil
 }
 

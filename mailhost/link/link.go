@@ -33,6 +33,8 @@ func (p Port) LinkNumber() int { return p.Number + 1 }
 type Config struct {
 	Port   Port // of this host
 	Secret string
+	// Addresses are those at which the server answers, in the form of Dovecot's setting "listen". Empty means all.
+	Addresses string
 }
 
 // Conn is a connection to the other server. It is safe for concurrent use.

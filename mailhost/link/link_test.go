@@ -53,3 +53,33 @@ func TestLinkWaitsForItsPortAndFollowsTheSecret(t *testing.T) {
 		t.Errorf("the new secret gets %v, and the old one %v", withNew, withOld)
 	}
 }
+
+func TestLinkAnswersOnlyAtTheAddressesOfDovecot(t *testing.T) {
+	answersOnLoopback := map[string]bool{
+		"*, ::": true, "*": true, "192.0.2.11 127.0.0.1": true, "localhost": true,
+		"192.0.2.11, 127.0.0.2": false, "[::]": false,
+	}
+	for addresses, want := range answersOnLoopback {
+		probe, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		probe.Close()
+
+		port := Port{Listen: "127.0.0.1", Number: probe.Addr().(*net.TCPAddr).Port - 1}
+		c := Config{Port: port, Secret: "secret", Addresses: addresses}
+		stop, err := Server{}.listen(c)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		conn, err := c.Dial(t.Context(), "127.0.0.1")
+		if (err == nil) != want {
+			t.Errorf("with listen = %s, a client on loopback gets %v", addresses, err)
+		}
+		if err == nil {
+			conn.Close()
+		}
+		stop()
+	}
+}

@@ -1,11 +1,15 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net"
+	"net/netip"
 	"net/rpc"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -71,6 +75,10 @@ func (s Server) listen(c Config) (stop func(), err error) {
 	if err != nil {
 		return func() {}, err
 	}
+	networks, err := resolveAddresses(c.Addresses)
+	if err != nil {
+		return func() {}, err
+	}
 	listener, err := net.Listen("tcp", net.JoinHostPort(c.Port.Listen, strconv.Itoa(c.Port.LinkNumber())))
 	if err != nil {
 		return func() {}, err
@@ -86,6 +94,13 @@ func (s Server) listen(c Config) (stop func(), err error) {
 				await.Sleep(ctx, 100*time.Millisecond) // the process may have run out of file descriptors
 				continue
 			}
+
+			// One socket serves all addresses, because some may not exist yet. The site's firewall may guard only those of Dovecot.
+			local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap().WithZone("")
+			if !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(local) }) {
+				conn.Close()
+				continue
+			}
 			running.Go(func() { s.serveClient(ctx, conn, key, c.Port) })
 		}
 	})
@@ -95,6 +110,27 @@ func (s Server) listen(c Config) (stop func(), err error) {
 		listener.Close()
 		running.Wait()
 	}, nil
+}
+
+// resolveAddresses returns the networks that Config.Addresses names.
+func resolveAddresses(list string) (networks []netip.Prefix, err error) {
+	normalizer := strings.NewReplacer("*", net.IPv4zero.String(), ",", " ", "[", "", "]", "")
+	for name := range strings.FieldsSeq(normalizer.Replace(cmp.Or(list, "*, ::"))) {
+		addrs, err := net.LookupHost(name)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, text := range addrs {
+			addr, _ := netip.ParseAddr(text) // the resolver has printed it
+			bits := addr.BitLen()
+			if addr.IsUnspecified() {
+				bits = 0
+			}
+			networks = append(networks, netip.PrefixFrom(addr, bits))
+		}
+	}
+	return networks, nil
 }
 
 // serveClient serves the channels of one connection, if the client has the key.
