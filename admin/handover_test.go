@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -55,6 +56,19 @@ func TestShutdownMovesUsersOnlyToAReadyAndCurrentCopy(t *testing.T) {
 		if got := rolesOf(t, c); got.Active != "a" || got.Switchover != 0 {
 			t.Errorf("%s: the roles are %+v", name, got)
 		}
+	}
+}
+
+func TestBootCancelsAnUnfinishedHandover(t *testing.T) {
+	b, c := newPair(t)
+	suspend := command.DatabaseChange{Op: ops.SuspendActivation, Name: "DB1", Copies: []tables.Copy{{Name: "a"}}}
+	suspend.Vacate, suspend.Shutdown = true, true
+	b.Must(command.KindDatabase, suspend)
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(time.Minute)})
+
+	post[api.Change](t, c, hostOfA+"resume", nil, byHost)
+	if got := rolesOf(t, c); got.Switchover != 0 {
+		t.Errorf("users still wait: %+v", got)
 	}
 }
 

@@ -129,6 +129,12 @@ func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
 // resumeCopy allows the automatic activation of a copy again. For ops.Return, it also activates the
 // copy if the copy was active before.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
+	// If the quorum has ended during a handover, the shutdown could not cancel its switchover, which still keeps users out.
+	isUnfinished := c.Name == d.Active && c.Suspended != nil && c.Suspended.Shutdown
+	if p.isShutdown && isUnfinished {
+		p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: d.Name})
+	}
+
 	isVacated := c.Suspended != nil && c.Suspended.Vacated
 	if isVacated && (c.Suspended.Shutdown || !p.isShutdown) {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
