@@ -83,7 +83,7 @@ func hostCommand() *cli.Command {
 			"turn the copying of the mail that waits in Postfix on or off\n"+
 				"It is on after the installation. If it is off on either server, neither sends copies to the other.\n\n"+
 				example("mailraft host mirror off"),
-			setMirror),
+			surviveHangup(setMirror)),
 		newCommand("disconnect",
 			"go back to one server without mailraft\n"+
 				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
@@ -155,12 +155,20 @@ func serveHost(c *cli.Context) error {
 
 // onHost returns an action that calls run with the flags, and with a way to ask the member.
 func onHost(run func(context.Context, install.Options) error) cli.ActionFunc {
-	return askMember(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) })
+	return surviveHangup(askMember(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
 }
 
 // onHostWithAddress is onHost for a command whose argument is the address of another host.
 func onHostWithAddress(run func(context.Context, install.Options, string) error) cli.ActionFunc {
-	return askMember(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) })
+	return surviveHangup(askMember(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
+}
+
+// surviveHangup lets an action go on after its terminal is lost, as nohup does. It could otherwise leave the service stopped.
+func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		signal.Ignore(syscall.SIGHUP)
+		return action(c)
+	}
 }
 
 func (s *session) readHostOptions() install.Options {

@@ -74,6 +74,7 @@ func addToSite(t *testing.T, release, keptHost string) {
 	s.typeCommand("host1", "mailraft dovecot cleaned | grep Junk")
 	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 5d") // from Postfix
 	s.typeCommand("host1", "mailraft config set message-expiration-timeout=3d")
+	s.changeSecret()
 	s.killSync()
 	s.failToConnectAgain()
 	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 3d")
@@ -199,6 +200,15 @@ func (s *site) followPage() {
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
 }
 
+// changeSecret follows "A Dovecot server" in docs/security.md.
+func (s *site) changeSecret() {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "echo 'doveadm_password = 0123456789abcdef' >/etc/dovecot/mailraft/secret.conf && "+
+			"systemctl restart dovecot mailraft-host")
+	}
+	s.awaitComplete("b")
+}
+
 // killSync ends both ends of the synchronization, as the kernel does at the memory limit. The rest of the service must go on.
 func (s *site) killSync() {
 	const children = `$(grep -la 'dovecot.[s]ync' /proc/[0-9]*/cmdline | cut -d/ -f3)`
@@ -219,7 +229,7 @@ func (s *site) failToConnectAgain() {
 	s.writeFile("host1", "/etc/dovecot/conf.d/99-taken.conf", listener)
 	s.typeCommand("host1", "! mailraft host connect && rm /etc/dovecot/conf.d/99-taken.conf && systemctl restart dovecot")
 	s.awaitLogin("host1")
-	s.typeCommand("host1", "mailraft host connect")
+	s.typeCommand("host1", "timeout --preserve-status --signal=HUP 3 mailraft host connect") // the SSH session ends
 	s.awaitLogin("host1")
 }
 
