@@ -30,8 +30,10 @@ const (
 	blockSize  = 1 << 16
 	blocksMax  = 1<<16 - 1 // UIDs have 32 bits
 	requestMax = 1 << 20   // bytes, enough for 30,000 folders
-	// raiseTime is how long Dovecot waits for a post-login script.
-	raiseTime = time.Minute
+
+	// scriptTime is how long Dovecot waits for a post-login script. Root stops after raiseTime, so that the script can still record
+	// the raised folders. Otherwise each login on an overloaded server would begin anew.
+	scriptTime, raiseTime = time.Minute, 50 * time.Second
 
 	// Dovecot reads the list of folders for each command. So a mailbox with more than shareMin folders gets further connections.
 	connectionsMax, shareMin = 3, 100
@@ -48,8 +50,10 @@ type Raise struct {
 
 // Assist runs the user's part of the script, and answers its request. It returns an error only if the script cannot be started.
 func (r Raise) Assist(ctx context.Context, command []string) error {
-	ctx, cancel := context.WithTimeout(ctx, raiseTime)
+	ctx, cancel := context.WithTimeout(ctx, scriptTime)
 	defer cancel()
+	raising, stopRaising := context.WithTimeout(ctx, raiseTime)
+	defer stopRaising()
 
 	script := exec.CommandContext(ctx, command[0], command[1:]...)
 	script.Stderr = os.Stderr
@@ -69,7 +73,7 @@ func (r Raise) Assist(ctx context.Context, command []string) error {
 	go func() {
 		defer replies.Close()
 		if request, err := bufio.NewReader(io.LimitReader(requests, requestMax)).ReadString('\n'); err == nil {
-			fmt.Fprintln(replies, r.answer(ctx, request))
+			fmt.Fprintln(replies, r.answer(raising, request))
 		}
 	}()
 	_ = script.Wait() // the script logs its own failure
@@ -117,7 +121,7 @@ func (r Raise) raiseFolders(ctx context.Context, server *pool, folders []counter
 	for share := range slices.Chunk(folders, max(len(folders)/connectionsMax+1, shareMin)) {
 		running.Go(func() {
 			for _, f := range share {
-				if r.raiseFolder(ctx, server, f) {
+				if ctx.Err() == nil && r.raiseFolder(ctx, server, f) {
 					mu.Lock()
 					raised = append(raised, f.GUID)
 					mu.Unlock()
