@@ -81,7 +81,9 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 
 			// A comparison that does not wait for the lock gets the time to end the switch.
 			defer time.AfterFunc(15*time.Second, func() { os.Remove(lock) }).Stop()
-			t.Logf("%d deliveries were sent again", s.switchTo("b"))
+			if sent := s.switchTo("b"); c.settings != "" && sent != 3 {
+				t.Errorf("%d of 3 deliveries were sent again, although no comparison is a proof", sent)
+			}
 			s.expectSubjects(s.b, annAddress, "locked", "old", "old")
 		})
 	}

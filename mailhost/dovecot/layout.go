@@ -100,8 +100,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 
 	l.Prefix = all.get("imap", l.inbox+"/prefix")
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
-	l.TrustsIndexes = all.get("doveadm", "maildir_very_dirty_syncs") == "yes" ||
-		all.get("doveadm", "mailbox_list_index_very_dirty_syncs") == "yes"
+	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs)
 	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
@@ -131,6 +130,11 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		}
 	}
 	return l, all, nil
+}
+
+// allowsDirtySyncs reports whether a setting lets Dovecot trust an index. Dovecot 2.4 prints the start of its name as a section.
+func allowsDirtySyncs(s setting) bool {
+	return strings.HasSuffix(s.name, "very_dirty_syncs") && s.value == "yes"
 }
 
 // readNamespace returns the namespace to which a setting prefix belongs. home is the location of the user's mail.
