@@ -73,6 +73,7 @@ type setting struct {
 }
 
 func measureDowntimes(s *site) {
+	whole := s.t
 	table := "| Users | Event | Runs | Median | Worst | Failed logins |\n|---|---|--:|--:|--:|--:|\n"
 	defer func() { fmt.Print("\n" + table + "\n") }()
 
@@ -90,7 +91,7 @@ func measureDowntimes(s *site) {
 				var seconds []float64
 				var all loginAttempts
 				for range set.runs {
-					downtime, attempts := s.measureDowntime(set, event)
+					downtime, attempts := s.measureDowntime(whole, set, event)
 					seconds, all = append(seconds, downtime.Seconds()), append(all, attempts...)
 				}
 
@@ -103,7 +104,8 @@ func measureDowntimes(s *site) {
 }
 
 // measureDowntime lets an event hit the active server, which also leads. It returns the longest time without a login.
-func (s *site) measureDowntime(set setting, event departure) (time.Duration, loginAttempts) {
+// A failed login fails the whole test instead of the step, so that the other events are still measured.
+func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (time.Duration, loginAttempts) {
 	active, survivor := s.awaitStandby()
 	s.makeLeader(active)
 	entrance := survivor
@@ -147,8 +149,9 @@ func (s *site) measureDowntime(set setting, event departure) (time.Duration, log
 	subjects, attempts := stopWriting(), stopLogins()
 
 	for _, failed := range attempts.listFailed() {
+		s.t.Logf("a login has failed: %v", failed)
 		if failed.began.After(brokenAt) {
-			s.t.Errorf("a login has failed: %v", failed)
+			whole.Errorf("%s, %s: a login should have succeeded: %v", set.name, event, failed)
 		}
 	}
 	downtime := max(attempts.findLongestGap(), crowdTime)
