@@ -25,6 +25,9 @@ type hostFault struct {
 }
 
 var hostFaults = []hostFault{
+	// Each failover sends ten minutes of mail again, so these are quickest on a new site.
+	{name: "ten power cuts", failovers: 10, inject: (*faultySite).cutPowerTenTimes},
+
 	{name: "pause of 4 seconds", inject: func(f *faultySite) { f.suspendActive("pause", 4) }},
 	{name: "frozen processes", inject: func(f *faultySite) { f.suspendActive("freeze", 20) }},
 	{name: "full processor", inject: func(f *faultySite) {
@@ -57,8 +60,6 @@ var hostFaults = []hostFault{
 		time.Sleep(workTime)
 		heal()
 	}},
-
-	{name: "ten power cuts", failovers: 10, inject: (*faultySite).cutPowerTenTimes},
 }
 
 const (
