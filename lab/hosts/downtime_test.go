@@ -7,6 +7,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -119,7 +120,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 		awaitCrowd = s.connectCrowd(entrance)
 	}
 	stopLogins, stopWriting := s.logInSteadily(entrance, time.Second/time.Duration(*loginRate)), s.writeSteadily(survivor)
-	time.Sleep(steadyTime)
+	time.Sleep(steadyTime + rand.N(time.Second)) // otherwise each event would coincide with the start of a login
 
 	// Nothing can save a login that is in flight on a host at the moment when that host loses its power or the address.
 	began := time.Now()
