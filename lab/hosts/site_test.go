@@ -203,7 +203,7 @@ func (s *site) followPage() {
 // changeSecret follows "A Dovecot server" in docs/security.md.
 func (s *site) changeSecret() {
 	for _, host := range s.mailboxHosts() {
-		s.typeCommand(host, "echo 'doveadm_password = 0123456789abcdef' >/etc/dovecot/mailraft/secret.conf && "+
+		s.typeCommand(host, "echo 'doveadm_password = \"0123456789abcdef\"' >/etc/dovecot/mailraft/secret.conf && "+
 			"systemctl restart dovecot mailraft-host")
 	}
 	s.awaitComplete("b")
