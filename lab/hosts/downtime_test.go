@@ -83,10 +83,10 @@ func measureDowntimes(s *site) {
 		{name: "through keepalived", runs: 1, prepare: s.installKeepalived, usesSharedAddress: true},
 		{name: "100 with 30 folders", runs: 1, prepare: s.addCrowd, hasCrowd: true},
 	} {
-		prepare := sync.OnceFunc(set.prepare)
+		var prepared sync.Once
 		for _, event := range []departure{plannedSwitch, ordinaryReboot, lossOfPower} {
 			s.step(set.name+", "+string(event), func() {
-				prepare()
+				prepared.Do(set.prepare)
 
 				// Users stay where a run has left them, so the servers take turns.
 				var seconds []float64
@@ -284,8 +284,12 @@ func (s *site) addCrowd() {
 	active := s.findServer(true)
 	s.runScript(active, fmt.Sprintf("set -e; for user in %s; do doveadm mailbox create -u $user Folder{2..%d}; done",
 		strings.Join(users, " "), crowdFolders))
-	s.awaitOnHost(otherServer(active), fmt.Sprintf("sleep 2; test $(ls -d /var/vmail/*/Maildir/.Folder%d | wc -l) = %d",
-		crowdFolders, crowdSize))
+
+	// On a busy machine, the copy takes longer than one wait allows.
+	for copied := 10; copied <= crowdSize; copied += 10 {
+		const hasCopied = "sleep 1; test $(ls -d /var/vmail/*/Maildir/.Folder%d | wc -l) -ge %d"
+		s.awaitOnHost(otherServer(active), fmt.Sprintf(hasCopied, crowdFolders, copied))
+	}
 }
 
 // connectCrowd opens a session for each user of the crowd, who reconnects as soon as that session ends. await returns the time
