@@ -226,10 +226,13 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 		return nil, nil, fmt.Errorf("open the socket for commands: %w", err)
 	}
 
-	// The greeting is best effort, because a full disk must not stop the rounds, which report it.
+	// These steps are best effort, because a full disk must not stop the rounds, which report it.
 	control, other := Control{files: dir, link: reached.link}, knownPeer{Addr: p.Peer}
+	if err := store(dir, peerFile, other); err != nil {
+		p.Logger.Warn("cannot record the address of the peer", "error", err)
+	}
 	reached.onConnect = func(ctx context.Context) {
-		if err := errors.Join(control.greet(ctx, other), store(dir, peerFile, other)); err != nil {
+		if err := control.greet(ctx, other); err != nil {
 			p.Logger.Warn("cannot exchange the cleaned folders with the peer", "error", err)
 		}
 	}
