@@ -489,6 +489,11 @@ func (p *randomPair) settle() (recovered int) {
 		}
 	}
 	p.awaitEmptyQueue()
+	p.eventually("the service has started", func() error {
+		_, err := host.decide("quarantine")
+		return err
+	})
+
 	now := mail.At(time.Now())
 	p.eventually("the passive server is complete", func() error {
 		c := p.readCopy("DB2", p.names[passive])
