@@ -128,3 +128,27 @@ func TestDovecotRaisesNothingOnAClosedServer(t *testing.T) {
 	}
 	d.expectBlock("*", 0)
 }
+
+// This login goes on only when the server waits for it, or has been closed.
+func TestDovecotClosesAfterTheLoginsInFlight(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1, `until [ -e "$HOME/awaited" ] || is_closed; do sleep 0.1; done; return`)
+	script := d.dir + "/mailraft/mailraft-mailbox"
+	d.run("sed", "-i", `s,^\t\tsleep 0.2$,touch `+d.home("ann")+`/awaited; sleep 2,`, script)
+	d.run("rm", d.dir+"/run/doveadm-server") // the login must take the slow way
+
+	result := make(chan error, 1)
+	go func() {
+		c, err := d.logIn("ann")
+		if err == nil {
+			c.Close()
+		}
+		result <- err
+	}()
+	d.await("the login is in the script", func() error { return errorUnless(d.countSlowRaises() > 0) })
+
+	d.run(script, "announce", "4", "600")
+	if err := <-result; err != nil {
+		t.Errorf("the login has failed: %v", err)
+	}
+}
