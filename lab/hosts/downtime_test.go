@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/lab/page"
 
 	"github.com/emersion/go-imap/v2"
@@ -163,6 +164,10 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 		s.awaitEachOnce(survivor, subjects)
 	}
 	debianHosts(s.t, "", "start", active)
+	if set.hasCrowd { // comparing all their folders takes longer than one wait allows
+		startedAt := mail.At(time.Now())
+		s.awaitDatabase("each mailbox was compared", func(db api.Database) bool { return db.FindCopy(copyOn(active)).DataThrough > startedAt })
+	}
 	s.awaitComplete(copyOn(active))
 	s.awaitEachOnce(survivor, subjects)
 	return downtime, attempts
