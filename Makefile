@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench site-cost growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -305,11 +305,18 @@ soak:
 	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$|TestHostFaults$$|TestDamageStorms' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
-# Compares mailraft with Postfix, and writes docs/benchmarks.md and the figures of the README. Needs root, openssl and a quarter of an hour.
+# Compares mailraft with Postfix, and writes docs/benchmarks.md and the figures of the README. Needs root, openssl and half an hour.
 bench: lab
 	-[ -x /usr/sbin/postconf ] || RUNLEVEL=1 apt-get install -qy --no-install-recommends postfix
 	-command -v strace >/dev/null || apt-get install -qy --no-install-recommends strace
 	bin/mailraft-lab bench report
+	$(MAKE) site-cost
+
+# Compares a pair with a single Dovecot 2.3 and with its replicator, and writes the last section of docs/benchmarks.md. Needs root,
+# 4 GB of memory and a quarter of an hour.
+site-cost:
+	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestSiteCost ./e2e -scenario-time 1h \
+		-cost-page $(CURDIR)/docs/benchmarks.md
 
 # Measures with different numbers of stored messages, and writes bin/growth.md.
 # A million messages need 15 GB of disk space.

@@ -147,6 +147,7 @@ service aggregator {
 service replicator {
   process_min_avail = 1
   unix_listener replicator-doveadm {
+    mode = 0600
     user = nobody
   }
 }

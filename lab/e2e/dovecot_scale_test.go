@@ -267,12 +267,8 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 	}
 	s.a.addUsers(rules)
 	s.b.addUsers(rules)
-	s.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.a.lmtp, "--copy", "b=lmtp://"+s.b.lmtp)
-	s.cli("database", "suspend-activation", "DB2")
-	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--every", "4s",
-		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", s.Members[0].Socket}
 	began, before := time.Now(), s.readProcessorTime()
-	s.service = s.a.startService(s.command)
+	s.startSync()
 	for _, user := range s.users {
 		s.a.awaitRest(user, began)
 	}
@@ -280,6 +276,15 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 	t.Logf("first copy: %v, with %v of processor time for a mailbox", time.Since(began).Round(time.Second), cost.Round(time.Millisecond))
 	time.Sleep(10 * time.Second) // the last look into a mailbox may have written to its files
 	return s
+}
+
+// startSync adds the database, and starts the service.
+func (s *largeSite) startSync() {
+	s.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.a.lmtp, "--copy", "b=lmtp://"+s.b.lmtp)
+	s.cli("database", "suspend-activation", "DB2")
+	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--every", "4s",
+		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", s.Members[0].Socket}
+	s.service = s.a.startService(s.command)
 }
 
 // cloneMailboxes grows the site by copying the files of its first user, on both servers and in the checkpoints of the service.
