@@ -236,14 +236,16 @@ func formatValues(line string, columns []string) []byte {
 		return []byte(strings.Join(values, "\n"))
 	}
 
-	var rows []map[string]string
-	for some := range slices.Chunk(values, len(columns)) {
-		row := map[string]string{}
-		for i, value := range some {
-			row[columns[i]] = value
+	table := []byte("[")
+	for row := range slices.Chunk(values, len(columns)) {
+		separator := "{"
+		for i, value := range row {
+			quoted, _ := json.Marshal(value) // a string cannot fail
+			table = append(table, separator+`"`+columns[i]+`":`...)
+			table = append(table, quoted...)
+			separator = ","
 		}
-		rows = append(rows, row)
+		table = append(table, "},"...)
 	}
-	table, _ := json.Marshal(rows) // strings cannot fail
-	return table
+	return append(bytes.TrimSuffix(table, []byte(",")), ']')
 }

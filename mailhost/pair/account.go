@@ -1,6 +1,7 @@
 package pair
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -49,6 +51,8 @@ type account struct {
 	checkedAt  time.Time // when both servers were last asked where they keep the mailbox; see locate
 	subscribed string    // the active server's subscriptions, read early in each call of attempt
 	hidden     folders   // the status of RemovedFolder and of the quarantine, read first in each call of attempt
+	isLarge    bool      // at the last reading of its counters; see large.go
+	isListing  bool      // it has one of Pair.listings
 }
 
 // folders has the status of both sides.
@@ -163,7 +167,7 @@ func (m message) hasFlagsOf(o message) bool {
 	sortFlags := func(flags string) []string {
 		return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(strings.ToLower(flags), `\recent`, "")))
 	}
-	return slices.Equal(sortFlags(m.Flags), sortFlags(o.Flags))
+	return m.Flags == o.Flags || slices.Equal(sortFlags(m.Flags), sortFlags(o.Flags))
 }
 
 func (m message) hasFlag(flag string) bool { return slices.Contains(strings.Fields(m.Flags), flag) }
@@ -174,8 +178,21 @@ type copies []message
 func (c copies) has(f func(message) bool) bool       { return slices.ContainsFunc(c, f) }
 func (c copies) without(f func(message) bool) copies { return slices.DeleteFunc(slices.Clone(c), f) }
 
-func (c copies) with(f func(message) bool) copies {
-	return c.without(func(m message) bool { return !f(m) })
+func (c copies) with(f func(message) bool) (some copies) {
+	for _, m := range c {
+		if f(m) {
+			some = append(some, m)
+		}
+	}
+	return some
+}
+
+// join appends more to c. It does not copy a long listing if c is empty.
+func (c copies) join(more copies) copies {
+	if len(c) == 0 {
+		return more
+	}
+	return append(c, more...)
 }
 
 // sortInto yields the copies with each key, in the order of the keys.
@@ -200,7 +217,8 @@ type number int64
 
 // UnmarshalJSON implements json.Unmarshaler.
 func (n *number) UnmarshalJSON(text []byte) error {
-	_, err := fmt.Sscan(strings.Trim(string(text), `"`), (*int64)(n))
+	value, err := strconv.ParseInt(strings.Trim(string(text), `"`), 10, 64)
+	*n = number(value)
 	return err
 }
 
@@ -231,6 +249,8 @@ func readTable[T any](ctx context.Context, a *account, s side, c doveadm.Command
 	if err != nil {
 		return nil, err
 	}
+
+	rows = make([]T, 0, bytes.Count(out, []byte(`},{"`))+1) // a growing slice would leave four times its size as garbage
 	if err := json.Unmarshal(out, &rows); err != nil {
 		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", c.Name, err)
 	}
@@ -250,6 +270,8 @@ func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 			return all, err
 		}
 	}
+
+	a.isLarge = max(all[local].countMessages(), all[peer].countMessages()) > largeMailbox
 	return all, nil
 }
 
@@ -329,12 +351,16 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 // fetchOwn returns the messages of the user's own folders that match a query of "doveadm fetch". No other message may be
 // evidence. A shared folder can have a message with the same stamp, because it was sent to both the user and a colleague.
 func (a *account) fetchOwn(ctx context.Context, sides []side, fields string, terms ...string) (own copies, err error) {
+	if err := a.beginListing(ctx); err != nil {
+		return nil, err
+	}
+
 	for _, pattern := range a.pair.Patterns {
 		some, err := a.fetchFolders(ctx, sides, fields, pattern, terms...)
 		if err != nil {
 			return nil, err
 		}
-		own = append(own, some...)
+		own = own.join(some)
 	}
 	return own, nil
 }
@@ -342,20 +368,25 @@ func (a *account) fetchOwn(ctx context.Context, sides []side, fields string, ter
 // fetchFolders returns the messages that match a query of "doveadm fetch", from the folders that match a pattern.
 func (a *account) fetchFolders(ctx context.Context, sides []side, fields, pattern string, terms ...string) (messages copies, err error) {
 	q := query{terms: append([]string{"mailbox", pattern}, terms...)}
-	command := doveadm.Command{Name: "fetch", Args: q.after(fields), Columns: fields, IsFrequent: true}
+	command := doveadm.Command{Name: "fetch", Args: q.after(fields), Columns: fields}
+
+	// The doveadm server sends each row by itself, which for a long listing costs more than the start of a program.
+	command.IsFrequent = !a.isListing
 
 	for _, s := range sides {
 		rows, err := readTable[message](ctx, a, s, command)
 		if err != nil {
 			return nil, err
 		}
-		for _, m := range rows {
-			topmost, _, _ := strings.Cut(m.Stamps, "\n")
-			m.stamp, _ = mail.ParseStamp(topmost)
+		for i := range rows {
+			m := &rows[i]
+			if topmost, _, _ := strings.Cut(m.Stamps, "\n"); topmost != "" {
+				m.stamp, _ = mail.ParseStamp(topmost)
+			}
 			m.side = s
 			m.isExpunged, m.isRemoved = m.Folder == a.pair.Expunged, m.Folder == dovecot.RemovedFolder
-			messages = append(messages, m)
 		}
+		messages = messages.join(rows)
 	}
 	return messages, nil
 }
@@ -364,7 +395,7 @@ func (a *account) fetchFolders(ctx context.Context, sides []side, fields, patter
 func (a *account) fetchEverything(ctx context.Context, sides []side, fields string) (copies, error) {
 	all, err := a.fetchOwn(ctx, sides, fields)
 	removed, failure := a.fetchFolders(ctx, sides, fields, removedPattern)
-	return append(removed, all...), errors.Join(err, failure)
+	return removed.join(all), errors.Join(err, failure)
 }
 
 // query selects messages on one server.

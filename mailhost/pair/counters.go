@@ -47,11 +47,16 @@ func (now status) countUnexplained(was status) number {
 }
 
 // mayHideLoss reports whether the counters cannot show that all mail of an earlier status is still there, or was deleted.
-func (now status) mayHideLoss(was status) bool {
-	present := now.byGUID()
+// passive is the present status of the other server.
+func (now status) mayHideLoss(was, passive status) bool {
+	present, copied := now.byGUID(), passive.byGUID()
+	hasNewTombstones := now.findExpunged() != was.findExpunged()
 	for _, old := range was {
-		// A folder that is gone takes its counters along, so the deletion of its new mail could make up for a loss.
-		if _, exists := present[old.GUID]; !exists {
+		// A folder that is gone takes its counters along, so the tombstones of its new mail could make up for a loss.
+		// Without new tombstones nothing can, and a folder that was empty has nothing to lose itself.
+		_, exists := present[old.GUID]
+		hadMail := old.Messages > 0 || copied[old.GUID].Messages > 0
+		if !exists && (hasNewTombstones || hadMail) {
 			return true
 		}
 	}

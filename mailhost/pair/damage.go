@@ -21,6 +21,8 @@ type findings struct {
 
 func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isRolledBack[s] }
 
+func (f findings) lacksMail() bool { return len(f.lost[local])+len(f.lost[peer])+len(f.own) > 0 }
+
 // judge compares all messages of both servers with the checkpoint. now must have been read after the messages, so that
 // its counters include all that the listing shows.
 func (r *checkpoint) judge(now folders, all copies, active side) (f findings) {
@@ -56,11 +58,14 @@ func (r *checkpoint) judge(now folders, all copies, active side) (f findings) {
 }
 
 // describeEntries returns the facts about each copy. now is the status of the passive server.
-func (r *checkpoint) describeEntries(now status, all copies, passive side) (entries []loss.Entry) {
-	stored := [2]map[place]bool{{}, {}}
-	repeatedIn := map[mail.ID]uint64{} // the latest activation in which the active server has got a message again
+func (r *checkpoint) describeEntries(now status, all copies, passive side) []loss.Entry {
+	stored := make(map[place][2]bool, len(all)/2) // by server
+	repeatedIn := map[mail.ID]uint64{}            // the latest activation in which the active server has got a message again
 	for _, m := range all {
-		stored[m.side][m.place()] = true
+		servers := stored[m.place()]
+		servers[m.side] = true
+		stored[m.place()] = servers
+
 		isSentAgain := m.stamp.Repeated && !m.entry().IsDeduplicated()
 		if m.side != passive && isSentAgain {
 			repeatedIn[m.stamp.ID] = max(repeatedIn[m.stamp.ID], m.stamp.Activation)
@@ -68,6 +73,7 @@ func (r *checkpoint) describeEntries(now status, all copies, passive side) (entr
 	}
 
 	isOld, isGap := r.findOld(all), r.findGaps(now, all, passive)
+	entries := make([]loss.Entry, 0, len(all))
 	for _, m := range all {
 		entries = append(entries, loss.Entry{
 			GUID:            m.GUID,
@@ -75,7 +81,7 @@ func (r *checkpoint) describeEntries(now status, all copies, passive side) (entr
 			OnPassive:       m.side == passive,
 			IsUserTombstone: m.isExpunged,
 			IsSyncTombstone: m.isRemoved,
-			OnBoth:          stored[m.side.other()][m.place()],
+			OnBoth:          stored[m.place()][m.side.other()],
 			IsNew:           !isOld(m),
 			HasGap:          isGap(m),
 			InDeletedFolder: slices.ContainsFunc(r.Former, m.isBefore),

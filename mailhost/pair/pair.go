@@ -72,11 +72,12 @@ type Pair struct {
 	running              sync.WaitGroup
 	pending              [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
 	ended                chan ending
-	reportedAt           time.Time   // the boundary knows the results of all jobs that have ended before
-	damage, storedDamage knownDamage // the present one, and the content of damageFile
-	hasExceptions        bool        // in the last result
-	storedUsers          []string    // the content of usersFile
-	hasRoster            bool        // adoptRoster has succeeded
+	listings             chan struct{} // a semaphore; see large.go
+	reportedAt           time.Time     // the boundary knows the results of all jobs that have ended before
+	damage, storedDamage knownDamage   // the present one, and the content of damageFile
+	hasExceptions        bool          // in the last result
+	storedUsers          []string      // the content of usersFile
+	hasRoster            bool          // adoptRoster has succeeded
 
 	requests sync.Map // has a *pendingRequest for each user about whom a command waits
 

@@ -141,6 +141,13 @@ func (a *account) lookForClaim(ctx context.Context, recent copies) error {
 // copyChanges runs doveadm for a push, and returns its state. recentCount is at least the number of new messages.
 func (a *account) copyChanges(ctx context.Context, before folders, recentCount int, isThorough bool) (state string, err error) {
 	if !isThorough && a.SyncState != "" {
+		// Only a listing could show that the mail of a stale folder is not lost, so such a folder is left to doveadm.
+		before[a.passive] = maps.Clone(before[a.passive])
+		maps.DeleteFunc(before[a.passive], func(_ string, f folder) bool { return f.Messages > 0 })
+		if err := a.deleteStaleFolders(ctx, before); err != nil {
+			return "", err
+		}
+
 		isShort := recentCount < shortPushMax
 		return a.runSync(ctx, a.active, isShort, syncOneWay, syncSinceState, a.SyncState)
 	}
@@ -151,6 +158,7 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 	if err := a.removeStaleMessages(ctx, before[a.passive]); err != nil {
 		return "", err
 	}
+	a.endListing() // a first copy may take hours
 
 	// Without syncEverything or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
 	return a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything, syncSinceState, "")
@@ -384,6 +392,10 @@ func (a *account) removeStaleMessages(ctx context.Context, passive status) error
 
 // findStale returns the messages of a passive folder whose UIDs have left its source on the active server.
 func (a *account) findStale(ctx context.Context, source, copied folder) (copies, error) {
+	if err := a.beginListing(ctx); err != nil {
+		return nil, err
+	}
+
 	onPassive, passiveErr := a.fetchFolders(ctx, []side{a.passive}, placeFields, copied.Name)
 	onActive, activeErr := a.fetchFolders(ctx, []side{a.active}, placeFields, source.Name)
 	now, err := a.readStatus(ctx, a.active, source.Name)
@@ -494,9 +506,9 @@ func findDifference(before, now, passive status, all copies, active side) string
 	}
 
 	// Compare the messages.
-	stored := [2]map[place]message{{}, {}}
-	for _, m := range all {
-		stored[m.side][m.place()] = m
+	stored := [2]map[place]*message{{}, {}}
+	for i, m := range all {
+		stored[m.side][m.place()] = &all[i]
 	}
 
 	for _, m := range all {
@@ -509,7 +521,7 @@ func findDifference(before, now, passive status, all copies, active side) string
 
 		// In a folder that the user has not touched meanwhile, each difference counts.
 		isUnchanged := isKnown && old == is[m.FolderGUID]
-		isEqual := isOnBoth && m.hasFlagsOf(other)
+		isEqual := isOnBoth && m.hasFlagsOf(*other)
 		isStale := isUnchanged && !isEqual
 
 		if isMissing || isStale {

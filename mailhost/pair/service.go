@@ -245,6 +245,7 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 func (p *Pair) attach(reached servers, files fileStore) {
 	p.servers, p.files = reached, files
 	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
+	p.listings = make(chan struct{}, listingsMax)
 	p.seeded = load[seededServers](files, seededFile)
 	p.damage = load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
@@ -387,6 +388,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	}
 
 	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
+		defer a.endListing()
 		return a.nameFullDisk(ctx, a.synchronizeOrDeny(ctx))
 	})
 }

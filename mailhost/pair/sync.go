@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"strings"
-	"time"
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
@@ -185,7 +184,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 
 	// Usually, the counters show that the user has only received, moved or deleted mail, and rule 5 is enough. But they hide a
 	// restored backup that has got as much new mail as it lacks. Its latest UIDs then name other messages than on the passive server.
-	isUnusual = isUnusual || f[active].mayHideLoss(a.Folders[active])
+	isUnusual = isUnusual || f[active].mayHideLoss(a.Folders[active], f[passive])
 	if !isUnusual {
 		latest, err := a.fetchLatest(ctx, f)
 		if err != nil {
@@ -344,15 +343,25 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 		}
 	}
 
-	all, err := a.fetchEverything(ctx, bothSides, messageFields)
-	if err != nil {
-		return found, err
+	// Dates and stamps cost a look at each file, and matter only if a server lacks mail. So a large mailbox is first judged without them.
+	listings := []string{messageFields}
+	if a.isLarge {
+		listings = []string{placeFields, messageFields}
 	}
-	now, err := a.readFolders(ctx)
-	if err != nil {
-		return found, err
+
+	var all copies
+	var now folders
+	for _, fields := range listings {
+		if all, err = a.fetchEverything(ctx, bothSides, fields); err != nil {
+			return found, err
+		}
+		if now, err = a.readFolders(ctx); err != nil {
+			return found, err
+		}
+		if found = a.judge(now, all, a.active); !found.lacksMail() {
+			return found, nil
+		}
 	}
-	found = a.judge(now, all, a.active)
 
 	// A listing misses a message that the user moves meanwhile to a folder that it has passed. A second one finds its new copy.
 	if len(found.lost[a.active])+len(found.own) > 0 {
@@ -392,11 +401,6 @@ func (a *account) listActiveAgain(ctx context.Context, all copies, before folder
 	}
 	isListedAgain := func(m message) bool { return m.side == a.active && isListed[m.place()] }
 	return append(all.without(isListedAgain), again...), after, nil
-}
-
-// isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
-func (a *account) isReadingDue() bool {
-	return a.began.Sub(a.ReadAt) > 24*time.Hour-checkInterval
 }
 
 // openAllMessages makes both servers notice lost files. They then repair their indexes, so that the counters show the loss.

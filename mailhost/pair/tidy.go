@@ -23,8 +23,8 @@ import (
 
 const (
 	// tidyCost is the number of messages that may be listed for each one that a push has removed. So a small mailbox is tidied
-	// after each move, and one of 50,000 messages after 25.
-	tidyCost = 2000
+	// after each move, and one of 50,000 messages after 250.
+	tidyCost = 200
 
 	// A purge rewrites whole files of an mdbox, so it waits until it frees purgeMin bytes, and purgePerMessage for each message.
 	purgeMin, purgePerMessage = 256 << 10, 1 << 10
