@@ -237,7 +237,7 @@ func (h *history) useMailbox() {
 		h.mustExecute(h.active, doveadm.Command{Name: "expunge", Args: []string{"mailbox", a.folder, "uid", fmt.Sprint(a.uid)}})
 	case seesExpiry:
 		args := []string{"mailbox", a.folder, "uid", fmt.Sprint("1:", a.uid)}
-		h.mustExecute(h.active, doveadm.Command{Name: keepNothing["2.3"] + "expunge", Args: args})
+		h.mustExecute(h.active, doveadm.Command{Name: keepNothing + "expunge", Args: args})
 	default:
 		server.act(a)
 	}

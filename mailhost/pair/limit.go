@@ -125,7 +125,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 
 // destroyOlder destroys the messages that have been in the folders of a pattern for longer than age.
 func (a *account) destroyOlder(ctx context.Context, s side, pattern string, age time.Duration) error {
-	return a.run(ctx, s, keepNothing[a.pair.Version]+"expunge", "mailbox", pattern, "savedbefore", fmt.Sprintf("%.0fh", age.Hours()))
+	return a.run(ctx, s, keepNothing+"expunge", "mailbox", pattern, "savedbefore", fmt.Sprintf("%.0fh", age.Hours()))
 }
 
 // findExcess returns the oldest messages of a folder, without which the rest fits into the user's quota.
@@ -145,10 +145,11 @@ func (a *account) findExcess(ctx context.Context, s side, name string) (copies, 
 	return nil, err
 }
 
-// Options of doveadm, by the version of Dovecot.
-var (
-	keepNothing = map[string]string{"2.3": "-o plugin/lazy_expunge= ", "2.4": "-o */lazy_expunge_mailbox= "} // leaves no tombstone
-	ignoreQuota = map[string]string{"2.3": "-o plugin/quota= ", "2.4": "-o quota_ignore=yes "}
+// These options of doveadm name a setting for Dovecot 2.3, and then for 2.4. Each version ignores the name of the other. So the
+// service needs no version, which can differ between the servers, and changes in an upgrade while the service runs.
+const (
+	keepNothing = "-o plugin/lazy_expunge= -o */lazy_expunge_mailbox= " // leaves no tombstone
+	ignoreQuota = "-o plugin/quota= -o quota_ignore=yes "
 )
 
 // unlimited is the quota of a user without a limit.

@@ -90,7 +90,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 
 	// RemovedFolder can also have a tombstone of the same message.
 	slipped = leaveOutPresent(slipped, nil, func(message) string { return "INBOX" })
-	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", "INBOX", buildQueries(slipped)...))
+	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota+"copy", "INBOX", buildQueries(slipped)...))
 }
 
 // findSlipped returns the GUIDs of the messages that should have stayed in a folder during a synchronization, and have not.

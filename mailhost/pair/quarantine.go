@@ -54,7 +54,7 @@ func (a *account) quarantine(ctx context.Context, lost copies) error {
 
 // hideMessages runs "move" or "copy" for messages, into the hidden folders with a prefix on their own server.
 func (a *account) hideMessages(ctx context.Context, command, prefix string, messages copies) error {
-	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
+	options := ignoreQuota + keepNothing
 	for origin, some := range messages.sortInto(message.findOrigin) {
 		if err := a.transfer(ctx, options+command, prefix+origin, buildQueries(some)...); err != nil {
 			return err

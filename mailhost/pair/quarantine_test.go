@@ -245,7 +245,7 @@ func TestExpiredMailLeavesThePassiveServer(t *testing.T) {
 	testSeededPair(t, 3, func(p seededPair) {
 		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
 		p.runRounds()
-		p.mustExecute(local, doveadm.Command{Name: keepNothing["2.3"] + "expunge", Args: []string{"mailbox", mail.ExpungedFolder}})
+		p.mustExecute(local, doveadm.Command{Name: keepNothing + "expunge", Args: []string{"mailbox", mail.ExpungedFolder}})
 		p.runRounds()
 
 		p.expect(peer, "*", 0)

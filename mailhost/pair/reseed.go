@@ -162,7 +162,7 @@ func (a *account) findMissing(ctx context.Context) (missing copies, f folders, e
 // returnMail copies messages of either server into the folders of the active one that nameTarget returns. They get new UIDs.
 // The user had this mail, so no quota may refuse it.
 func (a *account) returnMail(ctx context.Context, messages copies, nameTarget func(message) string) error {
-	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
+	options := ignoreQuota + keepNothing
 	isOnActive := func(m message) bool { return m.side == a.active }
 
 	// A target can have an old index, whose entries would double our copies (revive.go).
@@ -210,7 +210,7 @@ func leaveOutCarried(missing copies, carrierPrefix string) copies {
 // so they travel in a temporary one.
 func (a *account) carryOver(ctx context.Context, messages copies, target string) error {
 	carrier := a.pair.Prefix + carrierName + rand.Text()[:8]
-	options := ignoreQuota[a.pair.Version] + keepNothing[a.pair.Version]
+	options := ignoreQuota + keepNothing
 
 	// Fill the temporary folder, and synchronize only that one to the active server.
 	if err := a.transfer(ctx, options+"copy", carrier, buildQueries(messages)...); err != nil {

@@ -68,7 +68,7 @@ func (a *account) reseedFolder(ctx context.Context, f folder) error {
 
 	spare := a.pair.Prefix + spareName + rand.Text()[:8]
 	all := query{side: a.passive, terms: []string{"mailbox", f.Name, "mailbox-guid", f.GUID, "all"}}
-	if err := a.transfer(ctx, ignoreQuota[a.pair.Version]+"copy", spare, all); err != nil {
+	if err := a.transfer(ctx, ignoreQuota+"copy", spare, all); err != nil {
 		return err
 	}
 

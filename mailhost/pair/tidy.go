@@ -198,7 +198,7 @@ func (a *account) destroyTombstones(ctx context.Context, s side, known status, t
 // destroy removes messages without keeping a tombstone.
 func (a *account) destroy(ctx context.Context, messages copies) error {
 	for _, q := range buildQueries(messages) {
-		if err := a.run(ctx, q.side, keepNothing[a.pair.Version]+"expunge", q.alone()...); err != nil {
+		if err := a.run(ctx, q.side, keepNothing+"expunge", q.alone()...); err != nil {
 			return err
 		}
 	}
