@@ -29,6 +29,10 @@ const missing = " "
 
 // findDifferences compares two inventories.
 func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Difference) {
+	if own.Version != other.Version {
+		own, other = own.keepComparable(), other.keepComparable()
+	}
+
 	h := newHosts(own, other)
 	ownItems, otherItems := h.listItems(own, other), h.listItems(other, own)
 	accepted, lasting := makeSet(slices.Concat(own.Accepted, other.Accepted)), makeSet(other.Lasting)
@@ -110,7 +114,7 @@ func (h hosts) listItems(in, other *Inventory) map[string]Item {
 	for _, name := range slices.Sorted(maps.Keys(in.Items)) { // two names can become one, and both servers must keep the same item
 		item := in.Items[name]
 		switch item.Kind {
-		case settingItem:
+		case postfixItem, dovecotItem:
 			name, item.Parent = h.maskName(name), h.maskName(item.Parent)
 			item.Value = h.maskValue(item.Value)
 

@@ -14,6 +14,7 @@ import (
 // may have its own, for example for its SQL database.
 
 var (
+	versionHeading = regexp.MustCompile(`^# (\d+\.\d+)\.`)
 	sectionHeading = regexp.MustCompile(`^([^\s"]+)(?: ("(?:[^"\\]|\\.)*"|[^\s=]\S*))? \{$`)
 
 	// These match the name of a setting with its sections. Dovecot 2.4 prints ssl_server_cert_file in a section ssl_server.
@@ -53,6 +54,9 @@ func (in *Inventory) addDovecot(text string) {
 			if name, isHostName := strings.CutPrefix(line, "# Hostname:"); isHostName {
 				in.addHostName(name)
 			}
+			if match := versionHeading.FindStringSubmatch(line); match != nil {
+				in.Version = match[1]
+			}
 
 		case heading != nil:
 			name := nameSection(heading[1], strings.Trim(heading[2], `"`))
@@ -87,7 +91,7 @@ func (in *Inventory) addDatabaseOrder(kind, section string) {
 	isNamedDatabase := isDatabase(kind) && isNamed
 	if isNamedDatabase && !dovecotOurs.MatchString(section) {
 		order := strings.TrimSpace(in.Items["Dovecot order of "+kind].Value + " " + name)
-		in.Items["Dovecot order of "+kind] = Item{Value: order, Shown: order}
+		in.Items["Dovecot order of "+kind] = Item{Kind: dovecotItem, Value: order, Shown: order}
 	}
 }
 
@@ -100,6 +104,7 @@ func (in *Inventory) addDovecotSetting(name, value string) {
 	}
 
 	in.Items["Dovecot "+name] = Item{
+		Kind:        dovecotItem,
 		Value:       value,
 		Shown:       showDovecotSetting(name, value),
 		IsUnordered: dovecotUnordered.MatchString(name),
@@ -153,7 +158,7 @@ func (in *Inventory) addUsers(text string) {
 
 		case quotaField.MatchString(strings.TrimSpace(field)):
 			quota := in.Items["quota of "+user]
-			quota.Kind, quota.Parent, quota.IsUnordered = userItem, "user "+user, true
+			quota.Kind, quota.Parent, quota.IsUnordered = quotaItem, "user "+user, true
 			quota.Value += " " + strings.TrimSpace(field) + "=" + value
 			quota.Shown = strings.TrimSpace(quota.Shown + " " + showQuota(value))
 			in.Items["quota of "+user] = quota

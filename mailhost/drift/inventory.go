@@ -21,6 +21,7 @@ type Inventory struct {
 	Items     map[string]Item // by a name that has no secret, such as "Postfix message_size_limit"
 	HostNames []string        // short and full, in lower case
 	Addresses []string
+	Version   string // of Dovecot, such as "2.3"
 
 	Accepted []string // IDs of the differences that an administrator has accepted on this server
 	Lasting  []string // IDs of the differences that have counted in the last comparison of this server
@@ -43,8 +44,10 @@ type Item struct {
 type itemKind int
 
 const (
-	settingItem itemKind = iota // its name and its value can mention a host
+	postfixItem itemKind = iota // a setting
+	dovecotItem                 // a setting
 	userItem
+	quotaItem
 	certificateItem
 )
 

@@ -75,7 +75,7 @@ func (o *offer) Accept(ids []string, _ *struct{}) error { return o.server.addAcc
 // other server. isEqual is false as soon as there is an unaccepted difference, so that the caller can soon look again.
 func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEqual bool, err error) {
 	c.At = mail.At(time.Now())
-	differences, err := s.ListDifferences(ctx, peer)
+	differences, _, err := s.ListDifferences(ctx, peer)
 	if err != nil {
 		return api.Comparison{}, false, err
 	}
@@ -102,21 +102,22 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 }
 
 // ListDifferences returns all differences that the servers have now, also the accepted ones, in the order of their names.
-func (s *Server) ListDifferences(ctx context.Context, peer Peer) ([]Difference, error) {
+// isMixed reports that the servers have different versions of Dovecot, whose settings were therefore not compared.
+func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference, isMixed bool, _ error) {
 	var other Inventory
 	if err := s.callPeer(ctx, peer, "Drift.TakeInventory", struct{}{}, &other); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 
 	// A replaced server gets the accepted differences back from the survivor.
 	if err := s.addAccepted(other.Accepted); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	own, err := s.takeInventory(ctx)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	return findDifferences(own, &other, peer.IsFirst), nil
+	return findDifferences(own, &other, peer.IsFirst), own.Version != other.Version, nil
 }
 
 func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {

@@ -103,7 +103,7 @@ func TestDifferenceCountsWhenItIsSeenTwiceInARow(t *testing.T) {
 func TestAcceptanceHoldsOnBothServersUntilAValueChanges(t *testing.T) {
 	a, b, _ := startPair(t)
 	a.set("2", nil)
-	differences, err := a.ListDifferences(t.Context(), a.peer)
+	differences, _, err := a.ListDifferences(t.Context(), a.peer)
 	if err := errors.Join(err, a.Accept(t.Context(), a.peer, differences)); err != nil {
 		t.Fatal(err)
 	}

@@ -22,6 +22,11 @@ Not compared: passwords, aliases and all other contents of SQL, LDAP and map fil
 DKIM keys, and filters. Keep these equal yourself.
 `
 
+const notComparable = `
+The servers have different versions of Dovecot, so its settings are not compared. Of the quotas, only the sizes
+from the user database are. docs/debian-13.md shows how to check passwords and paths.
+`
+
 // Compare shows the differences between the two servers. It returns an error if one of them is not accepted.
 func Compare(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).compare) }
 
@@ -31,7 +36,7 @@ func (h *host) compare() error {
 	}
 
 	server := drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile))
-	differences, err := server.ListDifferences(h.ctx, h.DescribePeer())
+	differences, isMixed, err := server.ListDifferences(h.ctx, h.DescribePeer())
 	if err != nil {
 		return fmt.Errorf("cannot compare the servers: %w", err)
 	}
@@ -42,7 +47,17 @@ func (h *host) compare() error {
 	// The service compares at once, so that "mailraft status" follows. If it is stopped, that is a finding of its own.
 	_ = h.runProgram("systemctl", "reload", site.Service)
 
-	h.printDifferences(differences)
+	switch {
+	case len(differences) > 0:
+		h.printDifferences(differences)
+	case isMixed:
+		h.println("The servers have the same settings of Postfix, users, quotas, and names in their certificates.")
+	default:
+		h.println("The servers have the same settings of Postfix and Dovecot, users, quotas, and names in their certificates.")
+	}
+	if isMixed {
+		h.printf(notComparable)
+	}
 	h.printf(notCompared)
 
 	open := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
@@ -76,11 +91,6 @@ func (h *host) acceptDifferences(server *drift.Server, differences []drift.Diffe
 }
 
 func (h *host) printDifferences(differences []drift.Difference) {
-	if len(differences) == 0 {
-		h.println("The servers have the same settings of Postfix and Dovecot, users, quotas, and names in their certificates.")
-		return
-	}
-
 	const tabWidth, padding = 8, 2
 	table := tabwriter.NewWriter(h.Screen, 0, tabWidth, padding, ' ', 0)
 	fmt.Fprintf(table, "NAME\tHERE\tON %s\tACCEPTED\n", h.Servers.Peer().Addr)
