@@ -254,6 +254,10 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 	case api.FindingDovecotPort, api.FindingUserList:
 		return lacksSettings || srv.servesNoUser()
 
+	case api.FindingOutdated:
+		// A renewal needs working settings. The command that adds them, as after an upgrade of Dovecot, also renews all files.
+		return lacksSettings
+
 	case api.FindingRehearsal:
 		// The rehearsal tries Dovecot's settings with a temporary mailbox, so it needs a working Dovecot, as the replication does.
 		return srv.stopsReplication()

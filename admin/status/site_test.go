@@ -113,6 +113,11 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "No",
 		}, {
+			name:   "the passive Dovecot was upgraded",
+			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings, api.FindingOutdated), failReplication},
+			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "mx2.test mailraft host connect",
+			readable: "Yes, on m1", failover: "No",
+		}, {
 			name: "the active user database is dead", faults: []siteFault{failUsers("a", api.FindingPostfixDefers), failReplication},
 			health: "critical", reason: "m1: Dovecot can serve no user", remedy: "mx1.test systemctl restart mariadb",
 			readable: "No", failover: "Yes, but",

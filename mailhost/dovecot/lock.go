@@ -198,6 +198,9 @@ func (a *additions) lockBySettings() error {
 		a.addNote("A line of %s that matches %s lets users into that folder. Move such lines into your settings.", path, a.Expunged)
 	}
 
+	// After an upgrade, that file still has our rules for Dovecot 2.3, which would now keep the service out of the folder too.
+	a.aclFiles = a.listFilesWithoutRules()
+
 	hasUncopiedACLs := a.own.lists("imap", "mail_plugins", "imap_acl") && !a.own.lists("doveadm", "mail_plugins", "acl")
 	if a.isPair() && hasUncopiedACLs {
 		a.addNote("A pair cannot copy a folder whose ACL a user has changed, unless doveadm has the plugin acl. Load it there too.")
@@ -327,7 +330,7 @@ const createdRemark = "# mailraft has created this file. You can add rules of yo
 // listFilesWithoutRules returns the site's global ACL files that have our rules, with their text without these.
 func (s *Setup) listFilesWithoutRules() (files []File) {
 	for _, protocol := range lockedProtocols {
-		path := s.findGlobalACL(protocol).path
+		path := cmp.Or(s.findGlobalACL(protocol).path, s.own.get(protocol, "acl_global_path"))
 		text, _ := system.ReadFile(path) // most sites have none
 		isListed := slices.ContainsFunc(files, func(f File) bool { return f.Path == path })
 		if ourRules.Match(text) && !isListed {

@@ -195,7 +195,7 @@ func findInstallation(ctx context.Context, s doveadm.Server) (version, config st
 	}
 	out, err := doveadm.RunProgram(ctx, "doveconf", args...)
 	if err != nil {
-		return "", "", fmt.Errorf("read the settings of Dovecot: %w", err)
+		return "", "", fmt.Errorf("read the settings of Dovecot: %w", cmp.Or(explainUpgrade(ctx, args), err))
 	}
 
 	heading, _, _ := strings.Cut(out, "\n")

@@ -80,7 +80,14 @@ func Protect(ctx context.Context, o Options) error {
 }
 
 // Connect does what Protect does, and leads mail and mail programs to the active Dovecot.
-func Connect(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).connect) }
+func Connect(ctx context.Context, o Options) error {
+	if !o.IsDryRun {
+		if err := dovecot.ExcludeOldSettings(ctx, doveadm.Server{}); err != nil {
+			return err
+		}
+	}
+	return runOnHost(ctx, o, (*host).connect)
+}
 
 // Disconnect takes mailraft off this host. It must run on the passive server first. It deletes no mail.
 // With the name of this host's member as a consent, it needs no running member, and does not wait.

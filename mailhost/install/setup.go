@@ -64,6 +64,12 @@ type SetupOptions struct {
 
 // SetUpDovecot prepares a Dovecot for failovers, without touching Postfix, HAProxy or a member. In a pair, it starts the service.
 func SetUpDovecot(ctx context.Context, o SetupOptions) error {
+	if !o.IsDryRun {
+		if err := dovecot.ExcludeOldSettings(ctx, o.Dovecot); err != nil {
+			return err
+		}
+	}
+
 	setup, err := dovecot.NewSetup(ctx, o.Dovecot)
 	if err != nil {
 		return err
