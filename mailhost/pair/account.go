@@ -230,7 +230,8 @@ func (a *account) run(ctx context.Context, s side, name string, args ...string) 
 
 func (a *account) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
 	c.User = a.user
-	return a.pair.servers.execute(ctx, s, c)
+	out, err := a.pair.servers.execute(ctx, s, c)
+	return out, a.explainBadFile(s, err)
 }
 
 // runScript runs an operation of our script for the user on one side.

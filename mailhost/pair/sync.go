@@ -109,6 +109,10 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 			break
 		}
 		a.SyncState = "" // the next push compares everything
+
+		if errors.As(err, new(badFileError)) {
+			break
+		}
 	}
 
 	// A single difference may come from a user's changes during the comparison.
@@ -178,6 +182,9 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 		return nil
 	}
 
+	if err := errors.Join(a.checkLinks(ctx, active, f[active]), a.checkLinks(ctx, passive, f[passive])); err != nil {
+		return err
+	}
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
 		return err
 	}
