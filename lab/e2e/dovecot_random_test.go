@@ -494,14 +494,20 @@ func (p *randomPair) settle() (recovered int) {
 		return err
 	})
 
-	now := mail.At(time.Now())
+	now, isOverLimit := mail.At(time.Now()), false
 	p.eventually("the passive server is complete", func() error {
 		c := p.readCopy("DB2", p.names[passive])
 		for _, row := range host.listQuarantine() {
+			// The test damages mailboxes so often that they can reach the limit of reseeds.
+			state, _ := os.ReadFile(host.dir + "/run/mailraft/mailboxes/" + strings.Fields(row)[0] + ".json")
+			isOverLimit = isOverLimit || strings.Contains(string(state), `"IsOverLimit":true`)
+
 			// The list may be older than a recovery, and then the command refuses.
 			out, err := host.decide("recover", strings.Fields(row)[0])
 			p.t.Logf("%s: %s: %v; the report has %+v", row, out, err, c.Replication.Failed)
-			recovered++
+			if !isOverLimit {
+				recovered++
+			}
 			now = mail.At(time.Now())
 		}
 		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unseeded || c.Replication.Exceptions != nil {

@@ -439,29 +439,23 @@ func TestDovecotSyncKeepsAReplacedFolderNew(t *testing.T) {
 	}
 }
 
-func TestDovecotSyncLimitsOnlyReseedsThatRepairNoKnownDamage(t *testing.T) {
+func TestDovecotSyncLimitsTheReseedsThatAUserCauses(t *testing.T) {
 	t.Parallel()
-	a, b := startSyncPair(t, dovecotSite{})
-	a.save("INBOX", 1, firstDelivery, "\ntext\n")
-	a.mustSync(b)
-	for range 3 {
-		os.RemoveAll(b.home("ann") + "/Maildir")
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
+	out := ""
+	for n := 0; n < 8 && !strings.Contains(out, "mailraft dovecot recover ann"); n++ {
+		a.save("INBOX", n, "", "\ntext\n")
 		a.mustSync(b)
+		a.imap(fmt.Sprint("RENAME INBOX Old", n))
+		out, _ = a.sync(b, "")
 	}
-	a.save("INBOX", 2, firstDelivery, "\ntext\n")
-	isSuspended := func() bool { // each call tries two reseeds
-		out, _ := a.sync(b, `case " $* " in *" sync "*) exit 0;; esac`)
-		return strings.Contains(out, "mailraft dovecot recover ann")
+	if archived, _ := filepath.Glob(b.home("ann") + "/*.mailraft-*"); len(archived) != 3 || !strings.Contains(out, "reseeded too often") {
+		t.Fatalf("want a suspension after three reseeds, got %q:\n%s", archived, out)
 	}
-	if isSuspended() {
-		t.Fatal("the mailbox needs an administrator the first time that it stays different")
-	}
-	for range 2 {
-		if isSuspended() {
-			return
-		}
-	}
-	t.Error("the mailbox is archived again and again")
+
+	want := a.listVisible()
+	a.decideWithService(b, "recover", "ann")
+	b.expectVisible(want...)
 }
 
 func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {

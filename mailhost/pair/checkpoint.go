@@ -78,8 +78,7 @@ type checkpoint struct {
 	NotedIn            uint64
 
 	// These fields count the repairs of the passive mailbox (reseed.go).
-	Reseeds    int       // number of mailboxes that were archived, and are not deleted yet
-	Mismatches int       // how many of these had no known damage, but stayed different
+	Reseeds    int       // number of mailboxes that were archived since the last decision of an administrator, and are not deleted yet
 	ReseededAt time.Time // of the last reseed
 
 	// These fields time the daily work.

@@ -117,7 +117,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 	}
 
 	if isArchiveExpired {
-		a.Reseeds, a.Mismatches = 0, 0
+		a.Reseeds = 0
 	}
 	a.ExpiredAt = time.Now()
 	return nil

@@ -180,7 +180,7 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 func (a *account) endSuspension(ctx context.Context, f folders) error {
 	// The passive mailbox goes away, so its earlier use needs no merge, and no longer counts towards the next suspension.
 	a.noteMergeDue(false)
-	a.StrayUses = 0
+	a.StrayUses, a.Reseeds = 0, 0
 	return a.archivePassive(ctx, f[a.active])
 }
 

@@ -39,6 +39,22 @@ func (a *account) logPassiveDamage(found findings) {
 	a.pair.Logger.Info("found damage on the passive server", fields...)
 }
 
+// reseedsMax limits the reseeds of a mailbox, whatever their cause, because each keeps the whole mailbox for a week.
+const reseedsMax = 3
+
+const overLimit = "the passive mailbox was reseeded too often, which would fill its disk"
+
+// reseedWithinLimit schedules a reseed, or suspends the mailbox after reseedsMax of them. Its error ends the job.
+func (a *account) reseedWithinLimit(d Damage) error {
+	if a.Reseeds < reseedsMax {
+		return a.scheduleReseed(d)
+	}
+
+	a.markDamage(d)
+	a.noteOverLimit()
+	return a.suspend(overLimit)
+}
+
 // scheduleReseed records that the mailbox needs a reseed. It returns errReseedPending, which ends the job.
 func (a *account) scheduleReseed(d Damage) error {
 	a.markDamage(d)

@@ -19,8 +19,9 @@ type mailboxState struct {
 	Phase      phase
 	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
 
-	Passive side // the server that Damage and a scheduled reseed concern
-	Damage  Damage
+	Passive     side // the server that Damage and a scheduled reseed concern
+	Damage      Damage
+	IsOverLimit bool // it is suspended because of reseedsMax
 
 	IsEmptied [2]bool // by server: it was active, and had lost all mail, at the last comparison (mounts.go)
 	IsOnlyOn  [2]bool // by server: the other one has never got the mail, or has lost it all (unreplicated.go)
@@ -67,6 +68,9 @@ func (s *mailboxState) advance(e event) {
 	if next, exists := transitions[e][s.Phase]; exists {
 		s.Phase = next
 	}
+	if e == passiveReplaced {
+		s.IsOverLimit = false
+	}
 }
 
 // followRoles forgets the damage of a server that has become active. The next comparison judges that server by other rules.
@@ -88,6 +92,7 @@ func (s *mailboxState) noteCompared(active side, isEmptied bool) {
 }
 
 func (s *mailboxState) noteOnlyOn(server side)  { s.IsOnlyOn[server] = true }
+func (s *mailboxState) noteOverLimit()          { s.IsOverLimit = true }
 func (s *mailboxState) noteMergeDue(isDue bool) { s.NeedsMerge = isDue }
 
 // noteVerified ends all repairs, because a push has made the mailboxes equal.

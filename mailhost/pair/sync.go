@@ -27,13 +27,8 @@ import (
 // The rules compare the mailbox with its checkpoint, which has the state at the last verified push. A suspension leaves the mailbox alone
 // until an administrator decides (request.go). doc.go defines the other words.
 
-const (
-	// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
-	syncAttempts = 4
-
-	// reseedsMax limits the reseeds of a mailbox that stays different, because each keeps the whole mailbox for a week.
-	reseedsMax = 3
-)
+// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
+const syncAttempts = 4
 
 // suspendedError means that the service leaves a mailbox alone until an administrator decides.
 type suspendedError struct{ user, reason string }
@@ -64,6 +59,11 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	// An administrator's request comes first, because it may end a suspension.
 	if err := a.answerRequest(ctx); err != nil {
 		return err
+	}
+
+	// Further attempts could reseed single folders, and so use more space each time.
+	if a.IsOverLimit {
+		return a.suspend(overLimit)
 	}
 
 	// A reseed empties the passive mailbox, on which a failover may still rely. So it waits until the boundary knows of the damage.
@@ -121,12 +121,8 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 		return err
 	}
 
-	if a.Mismatches >= reseedsMax {
-		return a.suspend(err.Error())
-	}
-	a.Mismatches++
 	a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
-	return a.scheduleReseed(RolledBack)
+	return a.reseedWithinLimit(RolledBack)
 }
 
 // isAboutDamage reports whether an error only says that the mailbox waits for a reseed, or is suspended.
@@ -206,7 +202,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countShown() > 0
 	canReseed := f[active].countMessages() > 0 && !a.needsReseed()
 	if isEmptied && canReseed {
-		return a.scheduleReseed(Emptied)
+		return a.reseedWithinLimit(Emptied)
 	}
 
 	// List all messages, and apply rules 1 to 4.
@@ -284,7 +280,7 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 	case isPassiveDamaged && !a.needsReseed():
 		// The boundary must learn of the damage first, so a later job archives the mailbox.
 		a.logPassiveDamage(found)
-		return f, a.scheduleReseed(RolledBack)
+		return f, a.reseedWithinLimit(RolledBack)
 	}
 
 	// Nothing suspends the mailbox. Quarantine the lost mail before a run can remove it from the passive server too.
