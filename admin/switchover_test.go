@@ -2,6 +2,7 @@ package admin
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -171,6 +172,21 @@ func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasSeeded(t *testing.T) {
 	}
 	if !isAllowed(api.RunState{Damage: api.RolledBack, Seeded: true}) {
 		t.Error("a seeded copy cannot be activated")
+	}
+}
+
+func TestStatusShowsTheProgressOfSeeding(t *testing.T) {
+	_, c := newPair(t)
+	progress := api.Seeding{Mailboxes: 5, MailboxesDone: 3, Bytes: 8 << 30, BytesDone: 2 << 30, Remaining: 600_000}
+
+	for state, run := range map[string]api.RunState{"is not seeded yet": {Damage: api.Emptied}, "are being seeded": {Seeded: true}} {
+		run.Waiting, run.Seeding = 2, progress
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
+
+		want := state + "; 3 of 5 mailboxes done, 2.0 GiB of about 8.0 GiB, about 10m left"
+		if got := fmt.Sprint(get[api.Status](t, c, "/v1/status")); !strings.Contains(got, want) {
+			t.Errorf("the status lacks %q: %s", want, got)
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
+	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 )
 
@@ -26,12 +27,33 @@ type Replication struct {
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
 	Unseeded bool            `json:"unseeded,omitempty"` // it is new or was emptied, and is not activated automatically
 	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
+	Seeding  Seeding         `json:"seeding,omitzero"`   // missing if no mailbox is being seeded
 	// its server lacks the mail disk, or has not reported since it returned; it is not activated automatically
 	MayBeEmpty bool `json:"may_be_empty,omitempty"`
 	// mailboxes that are behind the others; the times above, and data_through of the copy, do not hold for them
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// like loss_from, for the earliest exception that is not a disabled account
 	ExceptionsLossFrom mail.Time `json:"exceptions_loss_from,omitzero"`
+}
+
+// Seeding is the progress of the first copies.
+type Seeding = tables.Seeding
+
+// DescribeSeeding returns how much of the first copies is done, and an estimate of the rest. It returns "" if there are none.
+func (r *Replication) DescribeSeeding() string {
+	if r == nil || r.Seeding.Mailboxes == 0 {
+		return ""
+	}
+
+	s := r.Seeding
+	text := fmt.Sprintf("%d of %s done", s.MailboxesDone, english.Plural(s.Mailboxes, "mailbox", ""))
+	if s.Bytes > 0 {
+		text += fmt.Sprintf(", %s of about %s", humanize.IBytes(uint64(s.BytesDone)), humanize.IBytes(uint64(s.Bytes)))
+	}
+	if s.Remaining > 0 {
+		text += ", about " + mail.FormatDuration(max(s.Remaining.Std().Round(time.Minute), time.Minute)) + " left"
+	}
+	return text
 }
 
 // NeedsRepair reports whether a mailbox is behind the others, although its account is not disabled.

@@ -89,6 +89,9 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if r := c.Replication; r != nil && r.Exceptions != nil {
 			l.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
+		if progress := c.Replication.DescribeSeeding(); progress != "" {
+			l.Warnings = append(l.Warnings, "Seeding: "+progress)
+		}
 		if c.Unreplicated != nil {
 			l.Warnings = append(l.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
 		}

@@ -83,13 +83,15 @@ func judgeMailboxes(m moment, d *api.Database, s api.Server) api.Condition {
 	case s.Active:
 		return api.Condition{Value: markDot, Short: "users are here"}
 	case s.Behind == nil:
-		return api.Condition{Value: markWarn, Short: "not seeded yet"}
+		return api.Condition{Value: markWarn, Short: "not seeded yet" + mail.Prefix(": ", d.FindCopy(s.Copy).Replication.DescribeSeeding())}
 	}
 
 	behind := formatSpan(s.Behind.Std()) + " behind"
 	c := d.FindCopy(s.Copy)
 	hasStopped := c.Replication.Stale || c.Replication.NeedsRepair()
 	switch {
+	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():
+		return api.Condition{Value: markWarn, Short: behind + ", seeding: " + c.Replication.DescribeSeeding()}
 	case hasStopped || c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", not being copied"}
 	case c.Replication.Failures > 0:

@@ -18,13 +18,14 @@ func newSiteStatus() api.Status {
 	active.HasPostfix, active.Queued, active.Uncopied = true, 7, 2
 	active.Comparison = &api.Comparison{At: now, Count: 2, First: []string{"Postfix mynetworks"}}
 	st.Servers = []api.Server{active, {Name: "m2", Database: "DB1", Copy: "b", Silent: true, Reported: now - 120_000}}
+	st.Databases[0].Copies[1].Replication = &api.Replication{Unseeded: true, Seeding: api.Seeding{Mailboxes: 5, MailboxesDone: 3}}
 	return st
 }
 
 func TestOverviewShowsTheServersToAllButAHelpdesk(t *testing.T) {
 	answers := []string{"Can users read their mail?</h2>", "Would a failover work now? Unknown. m2 does not report."}
 	servers := []string{"7 messages queued, 2 without a copy", "A certificate expires &lt;soon&gt;.", "no report for", "not seeded yet",
-		"such as Postfix mynetworks"}
+		"3 of 5 mailboxes done", "such as Postfix mynetworks"}
 
 	for _, role := range []tables.Role{tables.RoleClient, tables.RoleReader, tables.RoleMonitor, tables.RoleHelpdesk} {
 		member := newFakeMember()

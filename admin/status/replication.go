@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -46,6 +47,8 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	case isExplained:
 	case r.Unseeded:
 		j.reportUnseededCopy(d, c)
+	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures: // no other mailbox waits
+		j.reportFirstCopies(d, c)
 	default:
 		j.judgeReplicationSpeed(d, c)
 	}
@@ -61,9 +64,20 @@ func (j *judgement) reportUnseededCopy(d *api.Database, c api.DatabaseCopy) {
 	key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not seeded yet", d.Name, c.Name)
 	j.add(problem{
 		key:      key,
-		text:     fmt.Sprintf("%s; mailboxes left: %d", key, r.Waiting+r.Failures),
+		text:     key + "; " + cmp.Or(r.DescribeSeeding(), fmt.Sprint("mailboxes left: ", r.Waiting+r.Failures)),
 		headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not seeded it yet.", d.Name, c.Name),
 		remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", replicationLog)},
+	})
+}
+
+// reportFirstCopies reports single mailboxes that are being seeded, while the copy as a whole is ready.
+func (j *judgement) reportFirstCopies(d *api.Database, c api.DatabaseCopy) {
+	key := fmt.Sprintf("database %s: single mailboxes of copy %s are being seeded", d.Name, c.Name)
+	j.add(problem{
+		key:      key,
+		text:     key + "; " + c.Replication.DescribeSeeding(),
+		headline: fmt.Sprintf("In a failover of %s to copy %s, some users would miss their older mail.", d.Name, c.Name),
+		remedies: []remedy{advise("Wait, or see which mailboxes these are", "mailraft database show", d.Name)},
 	})
 }
 

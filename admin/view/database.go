@@ -128,7 +128,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	}
 
 	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
-	r.Exceptions = record.Exceptions
+	r.Exceptions, r.Seeding = record.Exceptions, record.Seeding
 	if r.NeedsRepair() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
 		start := failover.MissingSince(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
 		r.ExceptionsLossFrom = max(start, v.Settings().Boundary.Created).Add(hold)
@@ -136,7 +136,10 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 
 	behind := now.Sub(since)
 	r.Behind = mail.Duration(behind.Milliseconds())
-	r.Stale = behind > limit
+
+	// A large site needs longer for its first copy than a seeded one may be behind. An old report proves no progress.
+	isAdvancing := r.Unseeded && r.Seeding.Remaining > 0 && now.Sub(record.Reported) < time.Minute
+	r.Stale = behind > limit && !isAdvancing
 	return r
 }
 

@@ -149,7 +149,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	recordProgress(t, d) // so that the copy has a record
 	r := d.ReplicationOf(reported.Name)
 	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
-	r.CatchUp = c.Run.CatchUp
+	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
 	if r.Switchover != 0 {
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
@@ -209,6 +209,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
+			r.Seeding = tables.Seeding{}
 		}
 		records = append(records, r)
 	}

@@ -29,6 +29,8 @@ type Replication struct {
 	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
 	// Waiting is RunState.Waiting of the last report.
 	Waiting int `cbor:"10,keyasint,omitempty"`
+	// Seeding is RunState.Seeding of the last report.
+	Seeding Seeding `cbor:"21,keyasint,omitempty"`
 
 	// Exceptions is set if the last reported time holds only for the healthy mailboxes. That time is HealthyThrough.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
@@ -90,6 +92,17 @@ type RunState struct {
 	Waiting int `cbor:"5,keyasint,omitempty" json:"waiting,omitempty"`
 	// no mailbox that works has a backlog any more, as the catch-up with this deadline has asked
 	CatchUp mail.Time `cbor:"6,keyasint,omitempty" json:"catch_up,omitzero"`
+	// missing if no mailbox is being seeded
+	Seeding Seeding `cbor:"7,keyasint,omitempty" json:"seeding,omitzero"`
+}
+
+// Seeding is the progress of the first copies: those of all mailboxes for a new copy, and otherwise those that have not ended.
+type Seeding struct {
+	Mailboxes     int           `cbor:"1,keyasint,omitempty" json:"mailboxes"`
+	MailboxesDone int           `cbor:"2,keyasint,omitempty" json:"mailboxes_done"`
+	Bytes         int64         `cbor:"3,keyasint,omitempty" json:"bytes"` // an estimate until all mailboxes were measured
+	BytesDone     int64         `cbor:"4,keyasint,omitempty" json:"bytes_done"`
+	Remaining     mail.Duration `cbor:"5,keyasint,omitempty" json:"remaining,omitzero"` // an estimate; missing if the speed is unknown
 }
 
 // ArePartners reports whether two copies are replicated by a program that prepares switchovers.

@@ -28,7 +28,7 @@ import (
 // connectionLife is short, because a connection keeps a process of Dovecot alive, with the settings that it had at its start.
 const connectionLife = 10 * time.Second
 
-// idleMax limits the idle connections. The service runs no more jobs at a time.
+// idleMax limits the idle connections. The service rarely runs more jobs at a time.
 const idleMax = 9
 
 // pool has the idle connections to the doveadm server of this host. It is safe for concurrent use.

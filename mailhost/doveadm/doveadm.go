@@ -33,7 +33,8 @@ type Command struct {
 	Name, User  string // of a mail command, such as "mailbox status"; both are empty for other commands
 	Args        []string
 	DropsOutput bool
-	UsesTunnel  bool // it is "doveadm sync", and gets the other server as its last argument
+	UsesTunnel  bool            // it is "doveadm sync", and gets the other server as its last argument
+	Meter       func(bytes int) // counts the traffic of the tunnel; it may be nil, and stays on this host
 	// IsFrequent lets the command use a connection. It must be short and harmless to repeat, because it cannot be interrupted there.
 	IsFrequent bool
 	Columns    string // of the table that it prints, in their order; the output is JSON then

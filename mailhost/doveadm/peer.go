@@ -36,7 +36,7 @@ type Peer struct {
 // Execute runs a command on the other server.
 func (p *Peer) Execute(ctx context.Context, c Command) (out []byte, err error) {
 	if c.UsesTunnel {
-		err = p.ForwardRemote(ctx, func(addr string) error {
+		err = p.ForwardRemote(ctx, c.Meter, func(addr string) error {
 			out, err = p.Execute(ctx, c.addDestination(addr))
 			return err
 		})
@@ -52,7 +52,7 @@ func (p *Peer) Execute(ctx context.Context, c Command) (out []byte, err error) {
 
 // SyncFrom runs "doveadm sync" on the server of this host, with the other server as its destination.
 func (p *Peer) SyncFrom(ctx context.Context, local Server, c Command) (out []byte, err error) {
-	err = p.ForwardLocal(func(addr string) error {
+	err = p.ForwardLocal(c.Meter, func(addr string) error {
 		out, err = local.Execute(ctx, c.addDestination(addr))
 		return err
 	})

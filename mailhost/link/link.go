@@ -70,7 +70,7 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 		return nil, err // the handshake has closed conn
 	}
 
-	t := tunnel{ssh: secured, own: c.Port}
+	t := tunnel{ssh: secured, own: c.Port, meters: new(sync.Map)}
 	go func() {
 		for request := range channels {
 			t.connectDoveadm(request)

@@ -145,7 +145,7 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 	if err != nil {
 		return // a check of the port, or a client with another secret, which reports that itself
 	}
-	t := tunnel{ssh: secured, own: own}
+	t := tunnel{ssh: secured, own: own, meters: new(sync.Map)}
 	from, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 
 	for request := range channels {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/crypto/ssh"
@@ -17,18 +18,30 @@ import (
 
 // These types of channels carry no calls.
 const (
-	doveadmChannel = "doveadm" // leads to the doveadm port of the end that accepts it
+	doveadmChannel = "doveadm" // leads to the doveadm port of the end that accepts it; its extra data is the forwarded port
 	forwardChannel = "forward" // the server sends a line with the address of a forwarded port, and the client one when it is done
 )
 
 // tunnel is either end of a connection.
 type tunnel struct {
-	ssh ssh.Conn
-	own Port
+	ssh    ssh.Conn
+	own    Port
+	meters *sync.Map // has the Meter of each call of ForwardRemote, by the address of its port
+}
+
+// Meter is told the number of bytes that have just passed a forwarded port. It may be nil, and must be safe for concurrent use.
+type Meter func(bytes int)
+
+// Write implements io.Writer.
+func (m Meter) Write(data []byte) (int, error) {
+	if m != nil {
+		m(len(data))
+	}
+	return len(data), nil
 }
 
 // ForwardLocal calls use with a port on this host that leads to the other Dovecot, and returns its error.
-func (t tunnel) ForwardLocal(use func(addr string) error) error {
+func (t tunnel) ForwardLocal(meter Meter, use func(addr string) error) error {
 	entrance, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -37,15 +50,15 @@ func (t tunnel) ForwardLocal(use func(addr string) error) error {
 
 	go func() {
 		for conn, err := entrance.Accept(); err == nil; conn, err = entrance.Accept() {
-			channel, _, err := t.ssh.OpenChannel(doveadmChannel, nil)
-			go relay(conn, channel, err)
+			channel, _, err := t.ssh.OpenChannel(doveadmChannel, []byte(entrance.Addr().String()))
+			go relay(conn, channel, meter, err)
 		}
 	}()
 	return use(entrance.Addr().String())
 }
 
 // ForwardRemote calls use with a port on the other server that leads to the Dovecot of this host, and returns its error.
-func (c *Conn) ForwardRemote(ctx context.Context, use func(addr string) error) error {
+func (c *Conn) ForwardRemote(ctx context.Context, meter Meter, use func(addr string) error) error {
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
 	var addr string
@@ -59,13 +72,15 @@ func (c *Conn) ForwardRemote(ctx context.Context, use func(addr string) error) e
 	}
 
 	defer fmt.Fprintln(channel, "done")
+	c.meters.Store(addr, meter)
+	defer c.meters.Delete(addr)
 	return use(addr)
 }
 
 // forwardForClient is the server's half of ForwardRemote.
 func (t tunnel) forwardForClient(channel ssh.Channel) {
 	defer channel.Close() // tells the client of a failure
-	_ = t.ForwardLocal(func(addr string) error {
+	_ = t.ForwardLocal(nil, func(addr string) error {
 		fmt.Fprintln(channel, addr)
 
 		// If the connection breaks, doveadm may still be starting. It must not give the secret to the next owner of the port.
@@ -85,12 +100,15 @@ func (t tunnel) connectDoveadm(request ssh.NewChannel) {
 		_ = request.Reject(ssh.ConnectionFailed, err.Error())
 		return
 	}
+
+	stored, _ := t.meters.Load(string(request.ExtraData()))
+	meter, _ := stored.(Meter)
 	channel, _, err := request.Accept()
-	go relay(conn, channel, err)
+	go relay(conn, channel, meter, err)
 }
 
 // relay copies in both directions until one of them ends. If the channel could not be opened, it tells doveadm why.
-func relay(conn net.Conn, channel ssh.Channel, openErr error) {
+func relay(conn net.Conn, channel ssh.Channel, meter Meter, openErr error) {
 	defer conn.Close()
 	if openErr != nil {
 		fmt.Fprintln(conn, openErr)
@@ -98,8 +116,8 @@ func relay(conn net.Conn, channel ssh.Channel, openErr error) {
 	}
 
 	go func() {
-		_, _ = io.Copy(channel, conn) // doveadm reports a broken connection
+		_, _ = io.Copy(channel, io.TeeReader(conn, meter)) // doveadm reports a broken connection
 		channel.Close()
 	}()
-	_, _ = io.Copy(conn, channel)
+	_, _ = io.Copy(conn, io.TeeReader(channel, meter))
 }

@@ -48,6 +48,7 @@ type account struct {
 	round      // in which the present work has begun
 	pair       *Pair
 	user       string
+	meter      meter
 	checkedAt  time.Time // when both servers were last asked where they keep the mailbox; see locate
 	subscribed string    // the active server's subscriptions, read early in each call of attempt
 	hidden     folders   // the status of RemovedFolder and of the quarantine, read first in each call of attempt
@@ -229,7 +230,8 @@ func (a *account) run(ctx context.Context, s side, name string, args ...string) 
 }
 
 func (a *account) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
-	c.User = a.user
+	defer a.meter.noteProgress()
+	c.User, c.Meter = a.user, a.meter.countTraffic
 	out, err := a.pair.servers.execute(ctx, s, c)
 	return out, a.explainBadFile(s, err)
 }

@@ -69,7 +69,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
 	if report.Prepares { // a single round leaves no mailbox waiting
-		report.Waiting = r.Waiting
+		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
 	// After a failover, only mail that is later than this time is sent again. So an emptied server must not report a time.

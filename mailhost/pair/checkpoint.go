@@ -44,7 +44,7 @@ type checkpoint struct {
 	Locations    [2]doveadm.Location
 	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 
-	// RemovingAt is the start of a push that removes mail from the server RemovingOn. It is zero after a push has succeeded.
+	// RemovingAt is when a push was last seen running that removes mail from the server RemovingOn. It is zero after a success.
 	RemovingAt time.Time
 	RemovingOn side
 
@@ -76,6 +76,8 @@ type checkpoint struct {
 	// tombstones before that are from "doveadm expunge", and not from a run.
 	RemovedWhileActive folder
 	NotedIn            uint64
+
+	SeedSize int64 // the bytes of the active mailbox at its first copy
 
 	// These fields count the repairs of the passive mailbox (reseed.go).
 	Reseeds    int       // number of mailboxes that were archived since the last decision of an administrator, and are not deleted yet

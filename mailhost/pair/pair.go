@@ -26,9 +26,7 @@ import (
 // files have changed (look.go). doc.go defines the other words.
 
 const (
-	// jobTimeout ends the work on a mailbox that hangs. A large first synchronization continues where it was ended.
-	jobTimeout = 15 * time.Minute
-	// patience is how long a mailbox may wait or work before a report mentions it.
+	// patience is how long a mailbox may wait, or make no progress, before a report mentions it.
 	patience = time.Minute
 	// pauseMax limits the growing pause between the jobs of a mailbox that fails, or has no fingerprints.
 	pauseMax = time.Minute
@@ -36,16 +34,18 @@ const (
 	disabledMax = 10
 )
 
-// priority divides the jobs, so that neither kind waits for the other.
+// priority divides the jobs, so that no kind waits for another.
 type priority int
 
 const (
 	urgent     priority = iota // a user's change, or an administrator's request
 	background                 // a first copy, a check, or a mailbox that keeps failing
+	bulk                       // a large first copy
+	priorities                 // their number
 )
 
 // jobsMax limits the jobs that run at a time.
-var jobsMax = [2]int{urgent: 6, background: 3}
+var jobsMax = [priorities]int{urgent: 6, background: 3, bulk: 3}
 
 // ending is the end of a job.
 type ending struct {
@@ -70,7 +70,7 @@ type Pair struct {
 	wasClean             bool      // the last round had no failure, and no exception that needs repair
 	failingSince         time.Time // the end of the first round after the last clean one
 	running              sync.WaitGroup
-	pending              [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
+	pending              [priorities]int // the number of jobs whose ending runJobs has not seen yet
 	ended                chan ending
 	listings             chan struct{} // a semaphore; see large.go
 	reportedAt           time.Time     // the boundary knows the results of all jobs that have ended before
@@ -86,6 +86,7 @@ type Pair struct {
 
 	mu   sync.Mutex
 	jobs map[string]*job // by user
+	rate seedingRate
 }
 
 // round has what the work on a mailbox knows of its round.
@@ -107,6 +108,7 @@ type round struct {
 	seen        fingerprints // of this mailbox, taken after began
 	hasVanished bool         // the files of the passive mailbox are missing
 	mayReseed   bool         // the boundary has got a report about the damage of this mailbox
+	mayPostpone bool         // a large first copy must leave its place to small ones
 	mustLocate  bool         // the name may lead to another mailbox by now
 	verifiedAt  time.Time    // when the name was last known to lead to this mailbox; the work advances it
 }
@@ -135,6 +137,11 @@ type job struct {
 	knownSince time.Time
 	isUnlisted bool // the last list of users has lacked it
 	isSlow     bool // it has failed after a long time, and has not succeeded since
+
+	// These fields concern a first copy.
+	isBulk    bool  // it is large
+	copiedMax int64 // the most bytes that a job has reached
+	hasGained bool  // the last job has raised copiedMax
 }
 
 // Result is the state of the mailboxes after a round.
@@ -153,6 +160,7 @@ type Result struct {
 	// IsSeeded means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
 	// knows, although single mailboxes may have failed.
 	IsSeeded   bool
+	Seeding    api.Seeding
 	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
 
 	CatchUp  mail.Time             // the deadline of the catch-up that this round has ended, or zero
@@ -273,7 +281,7 @@ func (j *job) isGone() bool {
 func (j *job) wasLocated() bool { return j.last.Locations[peer].Index != "" }
 
 // queues has the jobs that a round must start, by priority.
-type queues [2][]*job
+type queues [priorities][]*job
 
 // chooseJobs returns the jobs of a round, with those first that have waited longest. It records that the unchanged
 // mailboxes are complete.
@@ -308,8 +316,12 @@ func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 			if time.Since(j.endedAt) >= j.pause {
 				disabled = append(disabled, j)
 			}
-		case j.isSlow && current.waitsForJobs():
+		case (j.isSlow || j.isBulk) && current.waitsForJobs():
 			// A switchover names the mailbox, and does not wait for it.
+		case j.isBulk:
+			if time.Since(j.endedAt) >= j.pause {
+				q[bulk] = append(q[bulk], j)
+			}
 		case isPressing && wasCopied:
 			// The user has changed the mailbox, or its job has just failed for the first time.
 			q[urgent] = append(q[urgent], j)
@@ -346,7 +358,7 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) 
 				q[kind] = q[kind][1:]
 			}
 		}
-		if p.pending == [2]int{} {
+		if p.pending == [priorities]int{} {
 			return err
 		}
 
@@ -374,17 +386,19 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 	current.seen, current.hasVanished = j.seen, j.hasVanished(current.passive)
 	current.mayReseed = j.last.needsReseed() && j.endedAt.Before(p.reportedAt)
 	current.mustLocate, current.verifiedAt = j.mayHaveMoved() || j.err != nil, j.verifiedAt
+	current.mayPostpone = kind != bulk && !current.waitsForJobs()
 	j.account.round = current
 
-	timeout := jobTimeout
-	if current.isClosed {
-		timeout = closedJobTimeout
-	}
+	j.account.meter.noteProgress()
+	j.account.meter.hasSent.Store(false)
 
 	p.running.Go(func() {
-		limited, cancel := context.WithTimeout(ctx, timeout)
+		limited, cancel := ctx, func() {}
+		if current.isClosed {
+			limited, cancel = context.WithTimeout(ctx, closedJobTimeout)
+		}
 		defer cancel()
-		err := work(&j.account, limited)
+		err := j.account.runUntilStalled(limited, work)
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -392,9 +406,14 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		j.last, j.err = j.account.checkpoint, err
 		j.verifiedAt = findLater(j.verifiedAt, j.account.verifiedAt)
 		j.comparedAfter = 0
-		if err == nil {
-			j.hadFiles, j.comparedAfter = [2]bool{}, current.logTime
+		j.noteGain()
+		switch err {
+		case nil:
+			j.hadFiles, j.comparedAfter, j.copiedMax = [2]bool{}, current.logTime, 0
+		case errPostponed:
+			j.isBulk, j.err, err = true, nil, nil
 		}
+		j.isBulk = j.isBulk && j.account.isFirstCopy() && !j.isDisabled()
 
 		hasFailed := err != nil && !j.isDisabled()
 		isInterrupted := ctx.Err() != nil || current.isClosed && limited.Err() != nil // by new roles, or for the sake of other users
@@ -437,7 +456,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	active, passive := roles.Source, roles.Source.other()
 	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.jobs), Naming: p.Naming, madeAt: time.Now()}
 	p.divideMailboxes(&r, passive)
-	r.Unreplicated = p.listUnreplicated()
+	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
 
 	// Count the mailboxes by their state.
 	var known, emptied, withMail, neverCopied int
@@ -453,11 +472,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		known++
 
 		isNewUser := p.seeded[passive] && time.Since(j.knownSince) < patience
-		switch {
-		case j.isRunning && time.Since(j.startedAt) > patience:
-			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: errSlow})
-		case j.err != nil:
-			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: blameMassLoss(loss, j.err)})
+		switch failure := j.findFailure(roles.CatchUp != 0 || roles.Switchover != 0); {
+		case failure != nil:
+			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: blameMassLoss(loss, failure)})
 		case time.Since(j.last.Through) > patience+j.pause && !isNewUser:
 			r.Waiting++
 		}
@@ -474,9 +491,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			withMail++
 		}
 
-		// The passive server is still being seeded if a mailbox lacks its old mail, and its job has not failed.
+		// The passive server is still being seeded if a mailbox lacks its old mail, unless its job has failed without progress.
 		hasError := j.err != nil && j.err != errReseedPending
-		hasFailed := hasError && !j.isRunning
+		hasFailed := hasError && !j.isRunning && !j.hasGained
 		lacksOldMail := damage == Emptied || j.last.Activation == 0
 		if lacksOldMail && !hasFailed {
 			isSeeding = true

@@ -28,7 +28,7 @@ func newPairWithUsers(count int) (*Pair, []*job) {
 	p.servers = answeringPeer{}
 	var jobs []*job
 	for n := range count {
-		j := &job{account: account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now()}, seen: fingerprints{1, 1}}
+		j := &job{account: account{pair: p, user: fmt.Sprintf("user%02d", n), checkedAt: time.Now()}, seen: fingerprints{1, 1}}
 		p.jobs[j.account.user], jobs = j, append(jobs, j)
 	}
 	return p, jobs
@@ -105,7 +105,7 @@ func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 			t.Errorf("the mailbox that fails was tried %d times in ten minutes", n)
 		}
 		p.running.Wait()
-		if !errors.Is(jobs[0].err, context.DeadlineExceeded) {
+		if !errors.Is(jobs[0].err, errStalled) {
 			t.Errorf("the mailbox that hangs has ended with %v", jobs[0].err)
 		}
 	})

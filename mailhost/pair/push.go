@@ -53,7 +53,9 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	// Copy the changes, and check the result. doveadm returns a state, from which the next push can continue without comparing
 	// everything. An empty state makes the next push compare everything.
 	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
+	stopRenewing := a.renewRemoving(ctx)
 	state, err := a.copyChanges(ctx, before, len(recent), isThorough)
+	stopRenewing()
 	if err != nil {
 		return err
 	}

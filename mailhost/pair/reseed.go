@@ -5,7 +5,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"strings"
+	"sync"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
@@ -88,6 +91,24 @@ func (a *account) archivePassive(ctx context.Context, remaining status) error {
 	return a.save()
 }
 
+// removingLease is how long after RemovingAt a push may still have removed mail.
+const removingLease = 15 * time.Minute
+
+// renewRemoving keeps RemovingAt up to date during a long push. The caller must not change the checkpoint until it has called stop.
+func (a *account) renewRemoving(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	isRemoving := !a.RemovingAt.IsZero() && a.RemovingOn == a.passive
+
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for isRemoving && await.Sleep(ctx, time.Minute) {
+			a.RemovingAt = time.Now()
+			_ = a.save() // the lease outlasts many failures
+		}
+	})
+	return func() { cancel(); renewing.Wait() }
+}
+
 // undoUnfinishedPush returns mail to INBOX that an interrupted push has removed from the server that is now active.
 //
 // Suppose that the user has moved a message on server A. The push to B removes it from the old folder, and A dies before the push
@@ -117,9 +138,9 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 		}
 	}
 
-	// The push has made the tombstones that came into RemovedFolder after the last checkpoint, and before its job must have ended. Later
+	// The push has made the tombstones that came into RemovedFolder after the last checkpoint, and before its lease has ended. Later
 	// ones are from a "doveadm expunge" of the site.
-	pushEnd := a.RemovingAt.Add(jobTimeout).Unix()
+	pushEnd := a.RemovingAt.Add(removingLease).Unix()
 	var missing copies
 	for _, m := range all {
 		isRemovedSince := m.isRemoved && !m.isBefore(a.Removed[active])

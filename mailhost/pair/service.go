@@ -244,7 +244,7 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 // attach prepares the first round.
 func (p *Pair) attach(reached servers, files fileStore) {
 	p.servers, p.files = reached, files
-	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
+	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background]+jobsMax[bulk])
 	p.listings = make(chan struct{}, listingsMax)
 	p.seeded = load[seededServers](files, seededFile)
 	p.damage = load[knownDamage](files, damageFile)

@@ -43,7 +43,7 @@ func (j *job) hasBacklog(began time.Time) bool {
 	switch {
 	case j.isDisabled():
 		return false
-	case j.isSlow || j.isRunning && time.Since(j.startedAt) > patience:
+	case j.isSlow, j.isBulk, j.isRunning && time.Since(j.startedAt) > patience:
 		// The report names the mailbox as failed, and the boundary decides.
 		return false
 	case j.err != nil:

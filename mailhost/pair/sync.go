@@ -104,7 +104,7 @@ func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 			err = errors.Join(err, a.renameStrayFolders(ctx))
 		}
 
-		isDecided := err == nil || isAboutDamage(err)
+		isDecided := err == nil || err == errPostponed || isAboutDamage(err)
 		if isDecided || ctx.Err() != nil {
 			break
 		}
@@ -152,6 +152,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 		return err
 	}
 	a.noteHidden(f)
+	a.meter.messages.Store(int64(f[a.active].countMessages()))
 
 	// In an unusual case, the counters of the folders are not enough, and all messages must be listed.
 	active, passive := a.active, a.passive
@@ -213,6 +214,12 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 	if f, err = a.resolve(ctx, f, found, isPassiveChanged); err != nil {
 		return err
+	}
+
+	if a.isFirstCopy() {
+		if err := a.measureFirstCopy(ctx, f); err != nil {
+			return err
+		}
 	}
 
 	recent, err := a.fetchRecent(ctx, []side{active}, lookBack)
