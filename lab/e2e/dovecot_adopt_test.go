@@ -10,8 +10,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"mailraft/lab/page"
 )
 
 // These tests give "mailraft dovecot setup" the settings of running sites on which a pair would lose mail.
@@ -207,12 +205,6 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	b.mustSetUp()
 	a.mustSetUp()
 
-	steps := page.Read(t, "dovecot").Replace("# on mbx1", "", "mbx2.example.org:12345", b.shippedDovecot.doveadm,
-		"doveadm ", "doveadm -c "+a.config()+" ")
-	catchUp := steps.Section("Move from the replicator")[0]
-	if a.command("sh", "-ec", catchUp).Run() != nil { // the page says to repeat it after a warning
-		a.run("sh", "-ec", catchUp)
-	}
 	a.imap("SELECT INBOX", `UID STORE 6 +FLAGS \Deleted`, "CLOSE")
 	a.save("INBOX", 7, "", "\ntext\n")
 

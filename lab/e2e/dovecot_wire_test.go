@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"io"
+	"math"
 	"net"
 	"path/filepath"
 	"strconv"
@@ -75,6 +76,7 @@ type wireTap struct {
 
 	mu       sync.Mutex
 	recorded []byte
+	limit    int // the link breaks when the recording has reached this size
 }
 
 func startWireTap(t *testing.T, server syncPeer) *wireTap {
@@ -83,7 +85,7 @@ func startWireTap(t *testing.T, server syncPeer) *wireTap {
 		port, _ := strconv.Atoi(portOfAddress(doveadm))
 		return "127.0.0.1:" + strconv.Itoa(port+1)
 	}
-	tap := &wireTap{peer: freePortPair(t)}
+	tap := &wireTap{peer: freePortPair(t), limit: math.MaxInt}
 	l, err := net.Listen("tcp", findLink(tap.peer))
 	if err != nil {
 		t.Fatal(err)
@@ -116,8 +118,18 @@ func (tap *wireTap) syncCommand(d syncPeer) []string {
 func (tap *wireTap) Write(data []byte) (int, error) {
 	tap.mu.Lock()
 	defer tap.mu.Unlock()
+	if len(tap.recorded) >= tap.limit {
+		return 0, net.ErrClosed
+	}
 	tap.recorded = append(tap.recorded, data...)
 	return len(data), nil
+}
+
+// breakAfter lets only so many further bytes pass.
+func (tap *wireTap) breakAfter(bytes int) {
+	tap.mu.Lock()
+	defer tap.mu.Unlock()
+	tap.limit = len(tap.recorded) + bytes
 }
 
 func (tap *wireTap) read() []byte {

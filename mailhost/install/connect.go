@@ -63,7 +63,7 @@ func (h *host) changeServer(steps ...func() error) error {
 		steps = append(steps, h.findTransports, h.save, h.connectMember, h.connectUsers)
 	}
 
-	return h.pauseService(append(steps, h.connectPostfix, h.catchUpReplicas, h.endPairing)...)
+	return h.pauseService(append(steps, h.connectPostfix, h.endPairing)...)
 }
 
 // endPairing records that no work is left. Only Dovecot's settings keep the secret.

@@ -77,7 +77,9 @@ type checkpoint struct {
 	RemovedWhileActive folder
 	NotedIn            uint64
 
-	SeedSize int64 // the bytes of the active mailbox at its first copy
+	// These fields concern the first copy (firstcopy.go).
+	SeedSize  int64 // the bytes of the active mailbox at that time
+	IsAdopted bool  // the passive mailbox has no replica from before the installation, or that was brought up to date
 
 	// These fields count the repairs of the passive mailbox (reseed.go).
 	Reseeds    int       // number of mailboxes that were archived since the last decision of an administrator, and are not deleted yet

@@ -3,11 +3,13 @@ package pair
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"mailraft/mailhost/doveadm"
 )
 
-// A first copy is the push to a passive mailbox that has no recorded status, because it is new or was archived.
+// A first copy is the push to a passive mailbox that has no recorded status, because it is new or was archived. That mailbox need
+// not be empty: it can be a replica from rsync or from Dovecot's replicator, or have the part that an interrupted run has copied.
 
 // A first copy that lacks more bytes or messages than this is large.
 const bulkBytes, bulkMessages = 100 << 20, 5000
@@ -44,4 +46,135 @@ func (a *account) measureFirstCopy(ctx context.Context, f folders) error {
 		return errPostponed
 	}
 	return nil
+}
+
+// adoptReplica brings a passive mailbox up to date that the site has copied before the installation, and returns the status afterwards.
+// Mail that the user has deleted since has left no tombstone, and would pass for lost. Dovecot still knows of these deletions from
+// its indexes, so one run without our rules closes the gap. That run keeps the mail that only the replica has ever had.
+func (a *account) adoptReplica(ctx context.Context, f folders) (folders, error) {
+	// Such a run would hide a real loss. So it must come before the rules have ever judged the mailbox, and before any failover.
+	if a.IsAdopted || a.round.activation > 1 {
+		return f, nil
+	}
+
+	isReplica := f[a.passive].countMessages() > 0 && f[a.passive]["INBOX"].GUID == f[a.active]["INBOX"].GUID
+	if isReplica {
+		m, err := a.readMarker(ctx, a.passive)
+		if err = errors.Join(err, a.confirmRoles(ctx)); err != nil {
+			return f, err
+		}
+		isReplica = !m.exists
+	}
+
+	if isReplica {
+		err := a.measureFirstCopy(ctx, f)
+		if err == nil {
+			_, err = a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything)
+		}
+		if err == nil {
+			f, err = a.readAllFolders(ctx)
+		}
+		if err != nil {
+			return f, err
+		}
+	}
+
+	a.IsAdopted = true
+	return f, a.save()
+}
+
+// resumeFirstCopy resets the passive folders that no push can complete, and returns the status afterwards. It takes their gaps out
+// of found, so that the mailbox is not archived.
+//
+// doveadm stores all copies of one message at once. So an interrupted run can leave a gap in the UIDs, as can an rsync of a mailbox
+// that is in use. The mail of such a folder goes to RemovedFolder, from which the next push takes it without using the network.
+func (a *account) resumeFirstCopy(ctx context.Context, f folders, found *findings) (folders, error) {
+	// The passive mailbox may have mail or changes that the active one lacks. The rules for damage decide then.
+	hasOwnMail := found.isDamaged(a.active) || len(found.own) > 0 || a.NeedsMerge
+	if hasOwnMail || !a.isFirstCopy() || a.Phase != replicating {
+		return f, nil
+	}
+
+	gapped, err := a.findGapped(ctx, f)
+	if err != nil || len(gapped) == 0 {
+		return f, err
+	}
+	if m, err := a.readMarker(ctx, a.passive); err != nil || m.exists {
+		return f, err
+	}
+
+	for _, copied := range gapped {
+		if err := a.resetFolder(ctx, copied); err != nil {
+			return f, err
+		}
+		found.lost[a.passive] = found.lost[a.passive].without(func(m message) bool { return m.FolderGUID == copied.GUID })
+	}
+	return a.readAllFolders(ctx)
+}
+
+// findGapped returns the passive folders that have passed the UID of a message that they lack, or have overtaken their source.
+func (a *account) findGapped(ctx context.Context, f folders) (gapped []folder, err error) {
+	sources := f[a.active].byGUID()
+	for _, name := range f[a.passive].listNames() {
+		copied := f[a.passive][name]
+		source, exists := sources[copied.GUID]
+		isComplete := copied.UIDNext == source.UIDNext && copied.Messages == source.Messages
+		if !exists || isComplete || copied.UIDNext == 1 {
+			continue
+		}
+
+		onPassive, passiveErr := a.fetchFolders(ctx, []side{a.passive}, placeFields, copied.Name)
+		onActive, activeErr := a.fetchFolders(ctx, []side{a.active}, placeFields, source.Name)
+		if err := errors.Join(passiveErr, activeErr); err != nil {
+			return nil, err
+		}
+
+		isCopied := map[place]bool{}
+		for _, m := range onPassive {
+			isCopied[m.place()] = true
+		}
+		isSkipped := func(m message) bool { return m.isBefore(copied) && !isCopied[m.place()] }
+		if onActive.has(isSkipped) || copied.UIDNext > source.UIDNext {
+			gapped = append(gapped, copied)
+		}
+	}
+	return gapped, nil
+}
+
+// resetFolder moves the mail of a passive folder to RemovedFolder, and makes Dovecot forget the UIDs of the folder.
+func (a *account) resetFolder(ctx context.Context, f folder) error {
+	stored, storedErr := a.fetchFolders(ctx, []side{a.passive}, placeFields, f.Name)
+	removed, removedErr := a.fetchFolders(ctx, []side{a.passive}, placeFields, removedPattern)
+	if err := errors.Join(storedErr, removedErr, a.confirmRoles(ctx)); err != nil {
+		return err
+	}
+	a.pair.Logger.Info("resuming the first copy of a folder that has a gap", "mailbox", a.user, "folder", f.Name)
+
+	// Repeated resets must not fill the disk, so the tombstones of the last one go first.
+	isStored := map[string]bool{} // by GUID
+	for _, m := range stored {
+		isStored[m.GUID] = true
+	}
+	if err := a.destroy(ctx, removed.with(func(m message) bool { return isStored[m.GUID] })); err != nil {
+		return err
+	}
+	for _, q := range buildQueries(stored) {
+		if err := a.run(ctx, a.passive, "expunge", q.alone()...); err != nil {
+			return err
+		}
+	}
+
+	// The inbox of a Maildir cannot be deleted.
+	err := a.confirmRoles(ctx)
+	switch {
+	case err != nil:
+	case f.Name == "INBOX" && !strings.HasSuffix(a.pair.Format, "dbox"):
+		_, err = a.runScript(ctx, a.passive, "reset-inbox")
+	default:
+		err = a.forgetFolder(ctx, f.Name)
+	}
+	if err != nil || a.pair.Format == "maildir" {
+		return err
+	}
+	return a.run(ctx, a.passive, "purge")
 }

@@ -83,6 +83,9 @@ func (s *modelServer) runScript(args []string) []byte {
 		}
 		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return !isHidden(name) })
 		clear(s.home.deleted)
+	case "reset-inbox":
+		delete(s.home.folders, "INBOX")
+		s.openFolder("INBOX")
 	case "disks", "end-sessions", "rescan", "prune":
 	default:
 		panic("the model lacks the operation " + args[0])

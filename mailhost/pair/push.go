@@ -142,6 +142,7 @@ func (a *account) lookForClaim(ctx context.Context, recent copies) error {
 
 // copyChanges runs doveadm for a push, and returns its state. recentCount is at least the number of new messages.
 func (a *account) copyChanges(ctx context.Context, before folders, recentCount int, isThorough bool) (state string, err error) {
+	flags := append(a.offerRemovedMail(ctx, before), syncOneWay)
 	if !isThorough && a.SyncState != "" {
 		// Only a listing could show that the mail of a stale folder is not lost, so such a folder is left to doveadm.
 		before[a.passive] = maps.Clone(before[a.passive])
@@ -151,7 +152,7 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 		}
 
 		isShort := recentCount < shortPushMax
-		return a.runSync(ctx, a.active, isShort, syncOneWay, syncSinceState, a.SyncState)
+		return a.runSync(ctx, a.active, isShort, append(flags, syncSinceState, a.SyncState)...)
 	}
 
 	if err := a.deleteStaleFolders(ctx, before); err != nil {
@@ -163,7 +164,34 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 	a.endListing() // a first copy may take hours
 
 	// Without syncEverything or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
-	return a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything, syncSinceState, "")
+	return a.runSync(ctx, a.active, longRun, append(flags, syncEverything, syncSinceState, "")...)
+}
+
+// offerRemovedMail returns the options that let a push take messages from the passive server's RemovedFolder, or nil if that is not
+// worth a search. doveadm removes moved mail from its old folder, and would then send it again. A failover meanwhile would hide it.
+func (a *account) offerRemovedMail(ctx context.Context, f folders) []string {
+	const largeMove = 10 // messages
+	removed, exists := a.hidden[a.passive][dovecot.RemovedFolder]
+
+	var left number
+	recorded, present := a.Folders[a.active], f[a.active].byGUID()
+	for _, old := range recorded {
+		if !old.IsExpunged {
+			left += present[old.GUID].countLeftSince(old)
+		}
+	}
+
+	// Mail programs often create the target just before a move, which then meets this push.
+	hasNewFolder := len(present) > len(recorded) && recorded.countShown() >= largeMove
+	isResuming := a.isFirstCopy() && removed.Messages > 0
+	if left < largeMove && !hasNewFolder && !isResuming {
+		return nil
+	}
+
+	if !exists {
+		_ = a.run(ctx, a.passive, "mailbox create", "--", dovecot.RemovedFolder) // if it stays missing, the push reports that
+	}
+	return []string{syncReuseFolder, dovecot.RemovedFolder}
 }
 
 // verifyPush returns the status of the folders after a push, or an error if the push must not be recorded. It compares all messages

@@ -80,12 +80,16 @@ func (a *account) reseedFolder(ctx context.Context, f folder) error {
 	if err := errors.Join(a.save(), a.confirmRoles(ctx)); err != nil {
 		return err
 	}
+	return a.forgetFolder(ctx, f.Name)
+}
 
+// forgetFolder deletes a passive folder, so that the next push copies its source anew.
+func (a *account) forgetFolder(ctx context.Context, name string) error {
 	// Dovecot remembers the GUID of a deleted folder. It would never copy the source again, and a merge would delete the source.
-	if err := a.run(ctx, a.passive, "mailbox update", "-g", newGUID(), "--", f.Name); err != nil {
+	if err := a.run(ctx, a.passive, "mailbox update", "-g", newGUID(), "--", name); err != nil {
 		return err
 	}
-	return a.run(ctx, a.passive, "mailbox delete", "--", f.Name)
+	return a.run(ctx, a.passive, "mailbox delete", "--", name)
 }
 
 func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.pair.Prefix+spareName) }

@@ -182,6 +182,9 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	if err := errors.Join(a.checkLinks(ctx, active, f[active]), a.checkLinks(ctx, passive, f[passive])); err != nil {
 		return err
 	}
+	if f, err = a.adoptReplica(ctx, f); err != nil {
+		return err
+	}
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
 		return err
 	}
@@ -210,6 +213,9 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	mayLackFiles := isRetry || isPassiveChanged || a.needsReseed()
 	found, err := a.examine(ctx, f, mayLackFiles || a.isReadingDue())
 	if err != nil {
+		return err
+	}
+	if f, err = a.resumeFirstCopy(ctx, f, &found); err != nil {
 		return err
 	}
 	if f, err = a.resolve(ctx, f, found, isPassiveChanged); err != nil {
@@ -445,6 +451,8 @@ const (
 	syncEverything  = "-f" // compare all messages
 	syncSinceState  = "-s" // followed by the state of the last run, or by ""; the run then prints its own state
 	syncOnlyFolder  = "-m" // followed by a name
+	syncReuseFolder = "-a" // followed by a folder of the other server, whose messages need not be sent
+	syncIdleTimeout = "-T" // followed by seconds
 	syncLockTimeout = "-l" // followed by seconds
 )
 
@@ -461,6 +469,11 @@ func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ..
 	lockSeconds := "30" // how long doveadm waits for another synchronization of this user
 	if isShort {
 		lockSeconds = "1"
+	}
+
+	// doveadm's own idle timeout would end a run while the other server copies a large folder within its disk.
+	if !isShort {
+		flags = append(flags, syncIdleTimeout, fmt.Sprintf("%.0f", (stallTimeout*2/3+a.meter.allowSilence()).Seconds()))
 	}
 
 	command := doveadm.Command{Name: "sync", Args: append(flags, syncLockTimeout, lockSeconds), IsFrequent: isShort, UsesTunnel: true}

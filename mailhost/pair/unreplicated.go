@@ -66,6 +66,7 @@ func (p *Pair) adoptRoster(ctx context.Context) error {
 		}
 		if j := p.jobs[l.User]; j.last.Locations[peer].Mail == "" {
 			j.last.Locations[peer], j.account.Locations[peer] = l, l
+			j.account.IsAdopted = j.account.IsAdopted || l.Mail != "" // only its checkpoint is lost
 		}
 	}
 	p.hasRoster = true

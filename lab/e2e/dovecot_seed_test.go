@@ -1,0 +1,125 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"mailraft/lab/page"
+)
+
+// bulkySize is the size of the mail that saveBulkyMail stores.
+const bulkySize = 12 * 500_000
+
+func (d syncPeer) saveBulkyMail(folder string) {
+	for n := range 12 {
+		d.save(folder, n, "", "\n"+strings.Repeat(strings.Repeat("x", 99)+"\n", 5000))
+	}
+}
+
+// expectReplica checks that this server has the mail of the active one, and no archived mailbox.
+func (d syncPeer) expectReplica(active syncPeer) {
+	d.t.Helper()
+	list := func(p syncPeer) []string {
+		out := p.doveadm("", "-f", "flow", "fetch", "-u", "ann", "mailbox uid guid size.virtual date.received", "all")
+		return slices.Sorted(strings.Lines(out))
+	}
+	if got, want := list(d), list(active); !slices.Equal(got, want) {
+		d.t.Errorf("the passive server has\n%s\nwant\n%s", got, want)
+	}
+	if archived, _ := filepath.Glob(d.home("ann") + "/*.mailraft-*"); len(archived) > 0 {
+		d.t.Errorf("the mailbox was archived: %q", archived)
+	}
+}
+
+// The folder has its first message twice, so each interruption leaves a gap in the UIDs.
+func TestDovecotSyncResumesAFirstCopy(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"maildir INBOX", "maildir Old", "mdbox INBOX"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			format, folder, _ := strings.Cut(name, " ")
+			a, b := startSyncPair(t, dovecotSite{format: format})
+			a.saveBulkyMail(folder)
+			a.doveadm("", "copy", "-u", "ann", folder, "mailbox", folder, "uid", "1")
+			before, tap := a.describeFolders(), startWireTap(t, b)
+
+			for range 2 {
+				tap.breakAfter(bulkySize * 2 / 5)
+				if a.command(tap.syncCommand(a)...).Run() == nil {
+					t.Fatal("the copy was not interrupted")
+				}
+			}
+			tap.breakAfter(bulkySize * 3 / 4)
+			a.run(tap.syncCommand(a)...)
+
+			b.expectReplica(a)
+			if kept := b.doveadm("", "search", "-u", "ann", "mailbox", "Mailraft//Removed/*"); kept != "" {
+				t.Errorf("the passive server keeps an unfinished copy:\n%s", kept)
+			}
+			if after := a.describeFolders(); after != before {
+				t.Errorf("the active folders have changed from\n%sto\n%s", before, after)
+			}
+		})
+	}
+}
+
+func TestDovecotSyncSendsNoMovedMailAgain(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{format: format})
+			a.saveBulkyMail("INBOX")
+			a.mustSync(b)
+			a.imap("CREATE Old")
+			a.mustSync(b)
+
+			a.imap("SELECT INBOX", `STORE 1 +FLAGS (\Seen work)`, "MOVE 1:* Old")
+			tap := startWireTap(t, b)
+			tap.breakAfter(bulkySize / 12)
+			a.run(tap.syncCommand(a)...)
+			b.expectReplica(a)
+			b.expectVisible(a.listVisible()...)
+		})
+	}
+}
+
+// Follows "Copy the files beforehand" in docs/behind-postfix.md, while a user goes on working.
+func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
+	t.Parallel()
+	start := func() syncPeer {
+		d := startUnprepared(limitScenario(t), t, dovecotSite{})
+		d.addUsers(map[string]string{"ann": ""})
+		return syncPeer{d}
+	}
+	a, b := start(), start()
+	a.saveBulkyMail("INBOX")
+	a.imap("CREATE Old", "CREATE Gone", "CREATE Trash", "SELECT INBOX", "COPY 1:* Trash", "MOVE 1 Gone", "MOVE 1:3 Old")
+	a.writeOldMail(".Unopened", "1.old", "Subject: 20\n\ntext\n")
+	a.markUsed()
+
+	guide := page.Read(t, "behind-postfix").Replace("mbx2:/var/vmail", b.dir+"/mail", "/var/vmail", a.dir+"/mail",
+		"doveadm ", "doveadm -c "+a.config()+" ")
+	prepare, copyFiles, _ := strings.Cut(guide.Section("Copy the files beforehand")[0], "\n")
+	a.run("sh", "-ec", prepare)
+	runCommand(t, "sh", "-ec", copyFiles)
+	b.loseFile("ann", "2") // rsync misses a file that Dovecot renames meanwhile
+
+	a.imap("DELETE Gone", "SELECT Trash", `STORE 1:* +FLAGS \Deleted`, "CLOSE", "SELECT INBOX", `STORE 1,3,* +FLAGS \Deleted`, "CLOSE")
+	a.save("INBOX", 21, "", "\ntext\n")
+	want := a.listVisible()
+	b.mustSetUp()
+	a.mustSetUp()
+	a.imap()
+
+	tap := startWireTap(t, b)
+	tap.breakAfter(bulkySize / 4)
+	a.run(tap.syncCommand(a)...)
+	a.expectQuarantine()
+	a.expectVisible(want...)
+	b.expectReplica(a)
+}
