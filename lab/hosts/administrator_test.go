@@ -100,11 +100,14 @@ func (a *administrator) awaitHealthy() {
 	}
 }
 
-// retry retries f for three minutes, because the members restart one after the other.
+// retryTime limits each wait of a test.
+var retryTime = 3 * time.Minute
+
+// retry retries f for retryTime, because the members restart one after the other.
 func retry(t *testing.T, f func() error) {
 	t.Helper()
 	err := f()
-	for end := time.Now().Add(3 * time.Minute); err != nil; err = f() {
+	for end := time.Now().Add(retryTime); err != nil; err = f() {
 		if time.Now().After(end) {
 			t.Fatal(err)
 		}

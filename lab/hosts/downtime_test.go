@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 	"mailraft/lab/page"
 
 	"github.com/emersion/go-imap/v2"
@@ -164,10 +163,6 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 		s.awaitEachOnce(survivor, subjects)
 	}
 	debianHosts(s.t, "", "start", active)
-	if set.hasCrowd { // comparing all their folders takes longer than one wait allows
-		startedAt := mail.At(time.Now())
-		s.awaitDatabase("each mailbox was compared", func(db api.Database) bool { return db.FindCopy(copyOn(active)).DataThrough > startedAt })
-	}
 	s.awaitComplete(copyOn(active))
 	s.awaitEachOnce(survivor, subjects)
 	return downtime, attempts
@@ -290,11 +285,10 @@ func (s *site) addCrowd() {
 	s.runScript(active, fmt.Sprintf("set -e; for user in %s; do doveadm mailbox create -u $user Folder{2..%d}; done",
 		strings.Join(users, " "), crowdFolders))
 
-	// On a busy machine, the copy takes longer than one wait allows.
-	for copied := 10; copied <= crowdSize; copied += 10 {
-		const hasCopied = "sleep 1; test $(ls -d /var/vmail/*/Maildir/.Folder%d | wc -l) -ge %d"
-		s.awaitOnHost(otherServer(active), fmt.Sprintf(hasCopied, crowdFolders, copied))
-	}
+	// After each event, all these folders are compared, which takes two processors several minutes.
+	retryTime *= 5
+	const hasCopied = "sleep 1; test $(ls -d /var/vmail/*/Maildir/.Folder%d | wc -l) = %d"
+	s.awaitOnHost(otherServer(active), fmt.Sprintf(hasCopied, crowdFolders, crowdSize))
 }
 
 // connectCrowd opens a session for each user of the crowd, who reconnects as soon as that session ends. await returns the time
@@ -321,7 +315,12 @@ func (s *site) connectCrowd(host string) (await func() time.Time) {
 				return
 			}
 
+			// On a saturated host, a login can exceed Dovecot's limit of a minute. A mail program then tries again.
 			c, err := openInbox(host, nameCrowdUser(n))
+			if err != nil {
+				s.t.Logf("%s needs a second attempt: %v", nameCrowdUser(n), err)
+				c, err = openInbox(host, nameCrowdUser(n))
+			}
 			if backAt[n], failures[n] = time.Now(), err; err == nil {
 				c.Close()
 			}
