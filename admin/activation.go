@@ -30,7 +30,7 @@ func activateCopy(c *call, order api.ActivateOrder) (api.Activation, error) {
 	if err != nil || order.DryRun {
 		return reply, err
 	}
-	if err := c.prepareSwitchover(activate, order.Force); err != nil {
+	if err := c.prepareSwitchover(activate, urgency{isForced: order.Force}); err != nil {
 		return reply, err
 	}
 	err = c.commitActivation(&reply, activate)

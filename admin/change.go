@@ -20,7 +20,7 @@ type plan struct {
 	steps        []step           // what the state machine gets
 	warnings     []string
 	needsConsent bool // the change would lose mail, so it is refused without the administrator's consent
-	isForced     bool // activations do not wait for a last run of the replication
+	urgency           // of its activations
 }
 
 // step is one command of a plan.
@@ -128,7 +128,7 @@ func (p *plan) commit() (api.Change, error) {
 	for n, st := range p.steps {
 		items := p.items[recorded:st.done] // the items of this step, which go into the audit trail with it
 		var answer command.Answer
-		err := p.prepareSwitchover(st.body, p.isForced)
+		err := p.prepareSwitchover(st.body, p.urgency)
 		if err == nil {
 			answer, err = p.propose(st.kind, st.body, items...)
 		}

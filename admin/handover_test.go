@@ -33,6 +33,29 @@ func TestShutdownHandsUsersOverForGood(t *testing.T) {
 	}
 }
 
+func TestShutdownClosesAServerThatNeverCatchesUp(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the catch-up takes real time")
+	}
+	t.Parallel()
+
+	_, c := newPair(t)
+	result := make(chan error, 1)
+	go func() { result <- c.Post(t.Context(), hostOfA+"vacate", nil, byHost, new(any)) }()
+	for rolesOf(t, c).Switchover == 0 && len(result) == 0 {
+		time.Sleep(100 * time.Millisecond)
+	}
+
+	run := api.RunState{Prepares: true, Switchover: rolesOf(t, c).Switchover}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
+	if err := <-result; err != nil {
+		t.Fatal(err)
+	}
+	if got := rolesOf(t, c).Active; got != "b" {
+		t.Errorf("copy %s is active, want b", got)
+	}
+}
+
 func TestShutdownMovesUsersOnlyToAReadyAndCurrentCopy(t *testing.T) {
 	for name, cause := range map[string]func(*admintest.Boundary, *api.Client){
 		"dead":          func(b *admintest.Boundary, _ *api.Client) { b.SetHealth("DB1", "b", false) },

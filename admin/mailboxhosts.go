@@ -24,14 +24,12 @@ type hostPlan struct {
 	*plan
 	host   string
 	reason string
-
-	isShutdown bool // the order comes from the shutdown or the boot of the host, and not from an administrator
 }
 
 // planMailboxHost plans the operation in the path for all copies on a host.
 func planMailboxHost(base *plan, order api.HostOrder) error {
-	p := hostPlan{plan: base, host: base.r.PathValue("host"), isShutdown: order.Shutdown}
-	p.isForced = order.Force
+	p := hostPlan{plan: base, host: base.r.PathValue("host")}
+	p.urgency = urgency{isForced: order.Force, isShutdown: order.Shutdown}
 	p.reason = "back to " + p.host
 	if p.op == ops.Vacate {
 		p.reason = "away from " + strings.ToLower(p.host)

@@ -33,12 +33,21 @@ const switchoverTime = 2 * time.Minute
 // forcedTime limits the wait of a forced switchover, and the age of the last report of a service that counts as working.
 const forcedTime = 30 * time.Second
 
+// handoverTime replaces forcedTime for a host that shuts down, which waits only a little longer.
+const handoverTime = 20 * time.Second
+
+// urgency says why a switchover cannot wait for everything.
+type urgency struct {
+	isForced   bool // the copy is activated even if the last run fails
+	isShutdown bool // the order comes from the shutdown or the boot of a host, and not from an administrator
+}
+
 // reportInterval is the pause between two looks for the report, during which users may be kept out.
 const reportInterval = 20 * time.Millisecond
 
 // prepareSwitchover returns nil as soon as a command may be proposed. It waits only if the command is a switchover
 // between two partners.
-func (c *call) prepareSwitchover(body any, isForced bool) error {
+func (c *call) prepareSwitchover(body any, u urgency) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation {
 		return nil
@@ -50,27 +59,33 @@ func (c *call) prepareSwitchover(body any, isForced bool) error {
 		return nil
 	}
 
-	if isForced && !isWorking(d.ReplicationOf(activate.Copy), c.now) {
+	if u.isForced && !isWorking(d.ReplicationOf(activate.Copy), c.now) {
 		return nil
 	}
 
 	const margin = 5 * time.Second // the activation must come before users return
-	began, limit := time.Now(), switchoverTime-margin
-	if isForced {
-		limit = forcedTime / 2
+	catchUpTime, lastRunTime := switchoverTime-margin, switchoverTime-margin
+	forcedEnd := time.Now().Add(forcedTime)
+	switch {
+	case u.isShutdown:
+		catchUpTime, forcedEnd = handoverTime/4, time.Now().Add(handoverTime)
+	case u.isForced:
+		catchUpTime = forcedTime / 2
 	}
-	if err := c.runPhase(ops.CatchUp, activate, limit, isForced); err != nil {
+
+	// A busy server may never catch up while its users work. A shutdown locks them out anyway, so it goes on to the last run.
+	if err := c.runPhase(ops.CatchUp, activate, catchUpTime, u.isForced || u.isShutdown); err != nil {
 		return err
 	}
 
-	if isForced {
-		limit = forcedTime - time.Since(began)
+	if u.isForced {
+		lastRunTime = time.Until(forcedEnd)
 	}
-	return c.runPhase(ops.Switchover, activate, limit, isForced)
+	return c.runPhase(ops.Switchover, activate, lastRunTime, u.isForced)
 }
 
 // runPhase asks the service for the catch-up or for the last run, and returns nil if the switchover may go on.
-func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Duration, isForced bool) error {
+func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Duration, mayFail bool) error {
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
 	if d.Activation != activate.Activation { // it will be refused, and must not close the copy that is active now
@@ -82,7 +97,7 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Dura
 		return err
 	}
 	fault := c.awaitReport(phase, activate, limit)
-	if fault == "" || isForced && c.ctx.Err() == nil {
+	if fault == "" || mayFail && c.ctx.Err() == nil {
 		return nil
 	}
 
