@@ -18,6 +18,14 @@ func (d syncPeer) writeOldMail(dir, name, text string) {
 	runCommand(d.t, "chown", "-R", "65534:65534", d.home("ann"))
 }
 
+// writeManyMessages makes Ann's Maildir so large that the passive server starts the run of its first copy.
+func (d syncPeer) writeManyMessages() {
+	d.writeOldMail(".Many", "0.many", "Subject: 100\n\n")
+	for n := range 500 {
+		writeText(d.t, fmt.Sprintf("%s/Maildir/.Many/cur/%d.many:2,", d.home("ann"), n+1), "Subject: 100\n\n", 0o644)
+	}
+}
+
 // describeFolders returns the identity and the counters of Ann's folders.
 func (d syncPeer) describeFolders() string {
 	out, _ := d.command("sh", "-c", `doveadm -c "$0" mailbox status -u ann 'messages uidnext uidvalidity guid' '*' | sort`, d.config()).Output()
@@ -47,10 +55,12 @@ func TestDovecotSyncNamesABadFileAndItsRemedy(t *testing.T) {
 	packer.Close()
 
 	for name, c := range map[string]struct{ fault, advice, remedy string }{
-		"link":         {fault: "ln -s .Old '.Old Mail'", advice: `/.Old Mail" is a symbolic link`, remedy: "unlink '.Old Mail'"},
-		"file of root": {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; correct that with chown`, remedy: "chown 65534 cur/2.*"},
-		"truncated":    {fault: "truncate -s -20 cur/2.*", advice: `/cur/2.packed:2," is corrupt`, remedy: "mv cur/2.* .."},
-		"invalid name": {fault: "mv .Old .a..b", advice: `"a..b" has an invalid name`, remedy: "mv .a..b .a.b"},
+		"link":             {fault: "ln -s .Old '.Old Mail'", advice: `/.Old Mail" is a symbolic link`, remedy: "unlink '.Old Mail'"},
+		"file of root":     {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; correct that with chown`, remedy: "chown 65534 cur/2.*"},
+		"truncated":        {fault: "truncate -s -20 cur/2.*", advice: `/cur/2.packed:2," is corrupt`, remedy: "mv cur/2.* .."},
+		"large, root":      {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; correct that with chown`, remedy: "chown 65534 cur/2.*"},
+		"large, truncated": {fault: "truncate -s -20 cur/2.*", advice: `/cur/2.packed:2," is corrupt`, remedy: "mv cur/2.* .."},
+		"invalid name":     {fault: "mv .Old .a..b", advice: `"a..b" has an invalid name`, remedy: "mv .a..b .a.b"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -59,6 +69,9 @@ func TestDovecotSyncNamesABadFileAndItsRemedy(t *testing.T) {
 			a.writeOldMail("", "2.packed", packed.String())
 			a.writeOldMail("", "3.plain", "Subject: 3\n\ntext\n")
 			a.writeOldMail(".Old", "4.plain", "Subject: 4\n\ntext\n")
+			if strings.HasPrefix(name, "large") {
+				a.writeManyMessages()
+			}
 			runInMaildir := func(command string) { a.run("sh", "-ec", `cd "$0/Maildir"; `+command, a.home("ann")) }
 
 			runInMaildir(c.fault)

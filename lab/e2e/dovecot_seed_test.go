@@ -38,12 +38,15 @@ func (d syncPeer) expectReplica(active syncPeer) {
 // The folder has its first message twice, so each interruption leaves a gap in the UIDs.
 func TestDovecotSyncResumesAFirstCopy(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"maildir INBOX", "maildir Old", "mdbox INBOX"} {
+	for _, name := range []string{"maildir INBOX", "maildir Old", "maildir Large", "mdbox INBOX"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			format, folder, _ := strings.Cut(name, " ")
 			a, b := startSyncPair(t, dovecotSite{format: format})
 			a.saveBulkyMail(folder)
+			if folder == "Large" {
+				a.writeManyMessages()
+			}
 			a.doveadm("", "copy", "-u", "ann", folder, "mailbox", folder, "uid", "1")
 			before, tap := a.describeFolders(), startWireTap(t, b)
 

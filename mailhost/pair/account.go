@@ -52,6 +52,7 @@ type account struct {
 	checkedAt  time.Time // when both servers were last asked where they keep the mailbox; see locate
 	subscribed string    // the active server's subscriptions, read early in each call of attempt
 	hidden     folders   // the status of RemovedFolder and of the quarantine, read first in each call of attempt
+	isRetry    bool      // an earlier attempt of this job has failed
 	isLarge    bool      // at the last reading of its counters; see large.go
 	isListing  bool      // it has one of Pair.listings
 }
@@ -233,6 +234,9 @@ func (a *account) execute(ctx context.Context, s side, c doveadm.Command) ([]byt
 	defer a.meter.noteProgress()
 	c.User, c.Meter = a.user, a.meter.countTraffic
 	out, err := a.pair.servers.execute(ctx, s, c)
+	if c.UsesTunnel && slices.Contains(c.Args, syncReverse) { // the other server reads the files
+		s = s.other()
+	}
 	return out, a.explainBadFile(s, err)
 }
 

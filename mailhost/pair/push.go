@@ -29,6 +29,9 @@ var errVanished = errors.New("messages have vanished during the synchronization"
 // shortPushMax limits the new messages, with those just before them, of a push that counts as short.
 const shortPushMax = 500
 
+// pullMin is the number of messages above which the passive server starts the run of a first copy.
+const pullMin = 500
+
 // These are the values for isThorough of push.
 const comparingMessages, comparingCounters = true, false
 
@@ -162,6 +165,13 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 		return "", err
 	}
 	a.endListing() // a first copy may take hours
+
+	// Only the side that starts a run commits its messages in batches, which is up to ten times cheaper. The state of such a run
+	// belongs to that side, so it is not kept. A retry starts on the active server, whose errors name a bad file.
+	if a.isFirstCopy() && !a.isRetry && before[a.active].countMessages() > pullMin {
+		_, err := a.runSync(ctx, a.passive, longRun, append(flags, syncReverse, syncEverything)...)
+		return "", err
+	}
 
 	// Without syncEverything or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
 	return a.runSync(ctx, a.active, longRun, append(flags, syncEverything, syncSinceState, "")...)

@@ -98,8 +98,8 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 func (a *account) attemptRepeatedly(ctx context.Context) (err error) {
 	differences := 0
 	for attempt := 1; attempt <= syncAttempts; attempt++ {
-		isRetry := attempt > 1
-		if err = a.attempt(ctx, isRetry); errors.Is(err, errDiffers) {
+		a.isRetry = attempt > 1
+		if err = a.attempt(ctx); errors.Is(err, errDiffers) {
 			differences++
 			err = errors.Join(err, a.renameStrayFolders(ctx))
 		}
@@ -146,7 +146,7 @@ func (a *account) noteRemoved(ctx context.Context) error {
 }
 
 // attempt applies the rules once.
-func (a *account) attempt(ctx context.Context, isRetry bool) error {
+func (a *account) attempt(ctx context.Context) error {
 	f, err := a.readAllFolders(ctx)
 	if err != nil {
 		return err
@@ -159,7 +159,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	isNewActivation := a.Activation != a.round.activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
 	needsCheck := isPassiveChanged || a.needsRepair() || a.isReadingDue()
-	isUnusual := isRetry || isNewActivation || needsCheck
+	isUnusual := a.isRetry || isNewActivation || needsCheck
 
 	if err := a.deleteExpired(ctx); err != nil {
 		return err
@@ -210,7 +210,7 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 
 	// List all messages, and apply rules 1 to 4.
-	mayLackFiles := isRetry || isPassiveChanged || a.needsReseed()
+	mayLackFiles := a.isRetry || isPassiveChanged || a.needsReseed()
 	found, err := a.examine(ctx, f, mayLackFiles || a.isReadingDue())
 	if err != nil {
 		return err
@@ -448,6 +448,7 @@ func (a *account) openMessages(ctx context.Context, s side) (err error) {
 // Options of "doveadm sync".
 const (
 	syncOneWay      = "-1" // change only the other server
+	syncReverse     = "-R" // with syncOneWay: change only this server
 	syncEverything  = "-f" // compare all messages
 	syncSinceState  = "-s" // followed by the state of the last run, or by ""; the run then prints its own state
 	syncOnlyFolder  = "-m" // followed by a name
