@@ -136,9 +136,13 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 		return s.receiveFailed(r, err)
 	}
 	defer content.Close()
+
+	// Any message may have been sent before. Only a resubmission whose stamp is not marked as repeated asks for a duplicate.
 	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // the header field with the queue id, if any
+	stamp.Repeated = stamp.Repeated || !mail.IsResubmission(io.NewSectionReader(content, 0, size))
+
 	for _, to := range recipients {
-		status.SetStatus(to.key, s.store(to, stamp.ID, reversePath, io.NewSectionReader(content, 0, size)))
+		status.SetStatus(to.key, s.store(to, stamp, reversePath, io.NewSectionReader(content, 0, size)))
 	}
 	return nil
 }
@@ -183,13 +187,13 @@ func (s *session) receiveFailed(r io.Reader, err error) error {
 }
 
 // store stores the message in the mailbox of one recipient, and returns the reply.
-func (s *session) store(to recipient, id mail.ID, reversePath string, content io.ReadSeeker) error {
+func (s *session) store(to recipient, stamp mail.Stamp, reversePath string, content io.ReadSeeker) error {
 	// A client other than mailraft may send text without a header, or a Return-Path field.
 	overlay := mail.Overlay{Omit: []string{"Return-Path"}}
 	r, err := s.server.store.Deliver(maildir.Message{
 		Mailbox:     to.addr,
-		ID:          id,
-		Repeated:    true, // LMTP cannot tell us whether the message was sent before
+		ID:          stamp.ID,
+		Repeated:    stamp.Repeated,
 		ReversePath: reversePath,
 		Content:     overlay.Apply(content),
 	})

@@ -41,6 +41,7 @@ func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 	for _, resubmitted := range []bool{false, true} {
 		if resubmitted {
 			a.Header = []byte("X-Mailraft-Resubmit: 9\r\n")
+			a.Recipients[0].Repeated = true
 		}
 		for i, answer := range transport.Deliver(context.Background(), a) {
 			if answer.Reply.Code != 250 {
@@ -54,4 +55,8 @@ func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 	for _, folder := range []string{"alice", "a%20b", "j%c3%b6rg"} {
 		expectMessages(t, dir, folder, 1)
 	}
+
+	a.Again = true
+	transport.Deliver(t.Context(), a)
+	expectMessages(t, dir, "alice", 2)
 }

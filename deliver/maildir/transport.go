@@ -58,17 +58,18 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 		id := mailboxID(to)
 		if _, done := byMailbox[id]; !done {
-			byMailbox[id] = s.deliverTo(to, r.Repeated, a, header, content)
+			skipsDuplicate := r.Repeated && !a.Again
+			byMailbox[id] = s.deliverTo(to, skipsDuplicate, a, header, content)
 		}
 		answers[i] = byMailbox[id]
 	}
 	return answers
 }
 
-// deliverTo stores the message in one mailbox. repeated means that the mailbox may already have it.
+// deliverTo stores the message in one mailbox. With skipsDuplicate, it first searches the mailbox for the message.
 // The answer is empty if Attempt.Final has denied the delivery, so that the recipient stays due.
 func (s *Store) deliverTo(
-	to mail.Address, repeated bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
+	to mail.Address, skipsDuplicate bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
 ) deliver.RecipientResult {
 	if _, err := content.Seek(0, io.SeekStart); err != nil {
 		return unreadableAnswer(err)
@@ -82,7 +83,7 @@ func (s *Store) deliverTo(
 	r, err := s.Deliver(Message{
 		Mailbox:     to,
 		ID:          id,
-		Repeated:    repeated,
+		Repeated:    skipsDuplicate,
 		ReversePath: a.ReversePath,
 		Header:      header,
 		Content:     content,
@@ -94,7 +95,7 @@ func (s *Store) deliverTo(
 		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
 	case err == nil:
 		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
-		answer.Missing = repeated // only then was the mailbox searched for the message
+		answer.Missing = skipsDuplicate // only then was the mailbox searched for the message
 	case denied != nil && errors.Is(err, denied):
 		return deliver.RecipientResult{}
 	default:

@@ -116,6 +116,19 @@ func TestTransportReportsDuplicates(t *testing.T) {
 	}
 }
 
+func TestTransportStoresADuplicateOnRequest(t *testing.T) {
+	dir := t.TempDir()
+	tr := newTransport(dir)
+	a := newAttempt(dir, "alice@example.test")
+	wantCodes(t, tr.Deliver(t.Context(), a), 250)
+
+	a.Again, a.Recipients[0].Repeated = true, true
+	wantCodes(t, tr.Deliver(t.Context(), a), 250)
+	if n := len(newMessages(t, filepath.Join(dir, "example.test", "alice"))); n != 2 {
+		t.Errorf("the mailbox has %d messages, want 2", n)
+	}
+}
+
 func TestTransportWithoutLease(t *testing.T) {
 	dir := t.TempDir()
 	a := newAttempt(dir, "alice@example.test")

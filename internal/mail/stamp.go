@@ -51,13 +51,21 @@ const headerMax = 16 << 10
 
 // ReadStamp returns the topmost stamp in the header of a delivered message. It returns false if there is none.
 func ReadStamp(message io.Reader) (Stamp, bool) {
+	return ParseStamp(readTopField(message, StampField))
+}
+
+// IsResubmission reports whether a resubmit request has sent a delivered message.
+func IsResubmission(message io.Reader) bool { return readTopField(message, ResubmitField) != "" }
+
+// readTopField returns the value of the topmost header field with a name, or "".
+func readTopField(message io.Reader, field string) string {
 	lines := bufio.NewScanner(io.LimitReader(message, headerMax))
 	for lines.Scan() && lines.Text() != "" {
-		if name, value, _ := strings.Cut(lines.Text(), ":"); strings.EqualFold(name, StampField) {
-			return ParseStamp(value)
+		if name, value, _ := strings.Cut(lines.Text(), ":"); strings.EqualFold(name, field) {
+			return value
 		}
 	}
-	return Stamp{}, false
+	return ""
 }
 
 // ParseStamp parses the value of a StampField. It returns false if the value does not begin with a queue id.
