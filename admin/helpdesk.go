@@ -2,6 +2,7 @@ package admin
 
 import (
 	"net/http"
+	"reflect"
 
 	"mailraft/admin/api"
 	"mailraft/internal/directory"
@@ -56,13 +57,14 @@ func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequ
 		Recipient: order.Recipient,
 		OwnMail:   true,
 		Sender:    order.Sender,
+		IDs:       order.IDs,
 		MessageID: order.MessageID,
 		Start:     order.Start,
 		End:       order.End,
 		Again:     order.Again,
 	}
-	if order != allowed {
-		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the Message-ID and the time")
+	if !reflect.DeepEqual(order, allowed) {
+		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the messages and the time")
 	}
 
 	c.openView()

@@ -147,6 +147,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"recipient":            {value: `"cy@example.test"`, isAllowed: true},
 		"own_mail":             {value: `false`, isAllowed: true}, // is replaced
 		"sender":               {value: `"ann@client.test"`, isAllowed: true},
+		"ids":                  {value: `[]`, isAllowed: true},
 		"message_id":           {value: `"1@client.test"`, isAllowed: true},
 		"start":                {value: `"1h"`, isAllowed: true},
 		"end":                  {value: `"1m"`, isAllowed: true},

@@ -70,6 +70,12 @@ func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err
 	if err := c.openCurrentView(); err != nil {
 		return added, err
 	}
+	for _, id := range order.IDs {
+		if _, err := view.FindMessage(c.v, id); err != nil {
+			return added, err
+		}
+	}
+
 	added = api.AddedRequest{AsOf: c.asOf, DryRun: order.DryRun}
 	add := requestCommand(&order, c.now)
 	added.Warnings = warnUnmatched(c, add)
@@ -105,6 +111,7 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 	}
 
 	return command.RequestAdd{
+		IDs:          o.IDs,
 		Database:     o.Database,
 		Recipient:    o.Recipient,
 		Sender:       o.Sender,

@@ -651,6 +651,9 @@ func (s *script) request(a args) string {
 	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipient: a.get("recipient", ""), Sender: a.get("sender", ""), MessageID: a.get("message-id", ""),
 		ResubmitTo: a.get("to", ""), Unresponsive: a.get("unresponsive", ""), Correlation: a.get("correlation", ""), Rate: s.int(a.get("rate", "0")),
 		Again: a.word(2) == "again", OwnMail: a.word(2) == "own-mail", Returned: a.word(2) == "returned", Reason: a.get("reason", ""), By: a.get("by", "")}
+	if a.has("ids") {
+		c.IDs = s.idList(strings.Split(a.get("ids", ""), ","))
+	}
 	if a.has("start") {
 		c.Start = s.now.Add(s.span(a.get("start", "")))
 	}

@@ -246,6 +246,9 @@ func (w *world) requests() {
 	case n < 4 && open < 12:
 		c := command.RequestAdd{Database: pick("DB1", "DB1", "db2", ""), Recipient: pick("", "", "", "a@example.test", "small1@example.test"), Sender: pick("", "", "<>", "s@example.org"),
 			MessageID: pick("", "", "", "<1@x>"), ResubmitTo: pick("", "", "", "", "heir@example.test", "x@elsewhere.example"), Again: w.chance(3), Returned: w.chance(4)}
+		if w.chance(6) {
+			c.IDs = []mail.ID{w.id(), w.id(), w.id()}
+		}
 		if w.chance(2) {
 			c.Start = w.now.Add(-time.Duration(w.rng.IntN(120)) * time.Second)
 		}

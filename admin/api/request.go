@@ -1,6 +1,10 @@
 package api
 
-import "mailraft/internal/mail"
+import (
+	"fmt"
+
+	"mailraft/internal/mail"
+)
 
 // This file has the documents about resubmit requests. The Safety Net keeps delivered mail for a limited time, the
 // hold time. A delivery is one message that has reached one mailbox. A request counts in this order:
@@ -47,6 +51,7 @@ type Request struct {
 // RequestFilter selects the deliveries that a resubmit request sends again. They must match
 // all given fields.
 type RequestFilter struct {
+	IDs       []mail.ID `json:"ids,omitempty"` // queue IDs
 	Database  string    `json:"database,omitempty"`
 	Recipient string    `json:"recipient,omitempty"`
 	Sender    string    `json:"sender,omitempty"` // "<>" for the null reverse-path
@@ -54,6 +59,17 @@ type RequestFilter struct {
 	Start     mail.Time `json:"start,omitzero"`     // delivered at this time or later; none for everything that is kept
 	End       mail.Time `json:"end"`                // delivered before this time
 	Returned  bool      `json:"returned,omitempty"` // mail that was returned in that time, instead of delivered mail
+}
+
+// DescribeIDs names the messages that the filter selects by queue ID. It returns "" if there are none.
+func (f RequestFilter) DescribeIDs() string {
+	switch len(f.IDs) {
+	case 0:
+		return ""
+	case 1:
+		return f.IDs[0].String()
+	}
+	return fmt.Sprintf("%s and %d more", f.IDs[0], len(f.IDs)-1)
 }
 
 // Verb returns what has happened to the selected mail, for texts.
@@ -156,20 +172,21 @@ type RequestTotal struct {
 }
 
 // AddRequestOrder is the body of POST /v1/requests. It needs a database, a recipient, a
-// sender or a Message-ID.
+// sender, a Message-ID or queue IDs.
 type AddRequestOrder struct {
 	Order
-	Database      string `json:"database,omitempty"`
-	Recipient     string `json:"recipient,omitempty"`
-	Sender        string `json:"sender,omitempty"` // "<>" for the null reverse-path
-	MessageID     string `json:"message_id,omitempty"`
-	Start         Moment `json:"start,omitzero"`                 // delivered at this time or later; default: everything that is kept
-	End           Moment `json:"end,omitzero"`                   // delivered before this time; default: now
-	ResubmitTo    string `json:"resubmit_to,omitempty"`          // address of the mailbox that gets the mail instead
-	Unresponsive  string `json:"unresponsive_primary,omitempty"` // name of a member that the request does not wait for
-	CorrelationID string `json:"correlation_id,omitempty"`
-	Rate          int    `json:"rate,omitempty"`  // messages per second
-	Again         bool   `json:"again,omitempty"` // store the mail even if the mailbox has it
+	IDs           []mail.ID `json:"ids,omitempty"` // queue IDs
+	Database      string    `json:"database,omitempty"`
+	Recipient     string    `json:"recipient,omitempty"`
+	Sender        string    `json:"sender,omitempty"` // "<>" for the null reverse-path
+	MessageID     string    `json:"message_id,omitempty"`
+	Start         Moment    `json:"start,omitzero"`                 // delivered at this time or later; default: everything that is kept
+	End           Moment    `json:"end,omitzero"`                   // delivered before this time; default: now
+	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // address of the mailbox that gets the mail instead
+	Unresponsive  string    `json:"unresponsive_primary,omitempty"` // name of a member that the request does not wait for
+	CorrelationID string    `json:"correlation_id,omitempty"`
+	Rate          int       `json:"rate,omitempty"`  // messages per second
+	Again         bool      `json:"again,omitempty"` // store the mail even if the mailbox has it
 	// only the mail that the mailbox of recipient got itself, and no mail that this address has led to others or that
 	// is suspended or poison; always set for the role helpdesk
 	OwnMail bool `json:"own_mail,omitempty"`

@@ -37,7 +37,7 @@ func describeRequest(m moment, r *api.Request) requestLine {
 	l := requestLine{
 		Request:        *r,
 		Mark:           cmp.Or(requestMarks[r.State], markWarn),
-		Target:         cmp.Or(r.Database, r.Recipient, r.MessageID, r.Sender),
+		Target:         cmp.Or(r.Database, r.Recipient, r.MessageID, r.Sender, r.DescribeIDs()),
 		From:           m.Minute(r.Start),
 		Until:          m.Minute(r.End),
 		Asked:          m.Minute(r.Created),

@@ -119,6 +119,7 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 
 func requestFilter(r tables.Request) api.RequestFilter {
 	return api.RequestFilter{
+		IDs:       r.IDs,
 		Database:  r.Database,
 		Recipient: r.Recipient,
 		Sender:    r.Sender,

@@ -262,16 +262,24 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				To:       s.String("to"),
 				Text:     s.String("text"),
 			}
-			for _, text := range q["id"] {
-				id, err := mail.ParseID(text)
-				if err != nil {
-					return usageError("%w", err)
-				}
-				o.IDs = append(o.IDs, id)
+			if o.IDs, err = parseIDs(q["id"]); err != nil {
+				return err
 			}
 
 			q.Del("id") // ids are sent in the body, because a URL has a limited length
 			return s.sendChange(apiPath("messages", string(op)), q, &o)
 		},
 		filterFlags(append(own, all)...)...)
+}
+
+// parseIDs parses the queue ids that the user has typed.
+func parseIDs(texts []string) (ids []mail.ID, err error) {
+	for _, text := range texts {
+		id, err := mail.ParseID(text)
+		if err != nil {
+			return nil, usageError("%w", err)
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
 }

@@ -20,14 +20,15 @@ func resubmitCommand() *cli.Command {
 	return newGroup("resubmit",
 		"send delivered mail again from the Safety Net\n"+
 			"If you name several requests and one of them does not exist, none is changed.",
-		newChange("add",
+		newChange("add [ID…|-]",
 			"request that delivered mail is sent again\n"+
-				"The flags select deliveries to mailboxes. Each message is sent only to the recipients whose deliveries match.\n"+
+				"The ids of \"message list\" and the flags select deliveries to mailboxes. "+
+				"Each message is sent only to the recipients whose deliveries match.\n"+
 				"A message that the mailbox has is skipped, if the copy has an IMAP address or recognizes duplicates itself.\n"+
 				"Mail that users have deleted for good comes back.\n"+
 				"--dry-run counts the messages, and shows which are left out and why.\n"+
 				example("mailraft resubmit add --database DB1 --start 12h --dry-run"),
-			noArguments, addRequest, requestFlags()...),
+			anyArguments, addRequest, requestFlags()...),
 		newQuery("list", "list open requests",
 			noArguments, listRequests,
 			boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
@@ -36,12 +37,14 @@ func resubmitCommand() *cli.Command {
 		newQuery("show ID",
 			"show one request\n"+
 				"With --watch, the exit code is 0 if the request was completed, and otherwise 1.",
-			oneArgument, showRequest, boolFlag("watch", "show the progress until the request has ended")),
+			oneArgument, showRequest, watchFlag()),
 		requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
 		requestChange(ops.Resume, "continue suspended requests"),
 		requestChange(ops.Cancel, "end requests; messages that were already created are still delivered"),
 	)
 }
+
+func watchFlag() cli.Flag { return boolFlag("watch", "show the progress until the request has ended") }
 
 func requestFlags() []cli.Flag {
 	return []cli.Flag{
@@ -56,12 +59,23 @@ func requestFlags() []cli.Flag {
 		stringFlag("correlation-id", "`TEXT` that is stored with the request, such as a ticket number"),
 		stringFlag("rate", "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"),
 		boolFlag("returned", "select mail that was returned to its sender in that time, such as for a full mailbox, instead of delivered mail"),
-		boolFlag("again", "also send mail that the mailbox has, for example in its folder for deleted mail"),
+		boolFlag("again", "store mail once more that the mailbox has, for example in its folder for deleted mail"),
+		watchFlag(),
 	}
 }
 
 func addRequest(s *session) error {
+	names, err := s.readNames(0)
+	if err != nil {
+		return err
+	}
+	ids, err := parseIDs(names)
+	if err != nil {
+		return err
+	}
+
 	order := api.AddRequestOrder{
+		IDs:           ids,
 		Database:      s.String("database"),
 		Recipient:     s.String("recipient"),
 		Sender:        s.String("sender"),
@@ -72,12 +86,11 @@ func addRequest(s *session) error {
 		Again:         s.Bool("again"),
 		Returned:      s.Bool("returned"),
 	}
-	if cmp.Or(order.Database, order.Recipient, order.Sender, order.MessageID) == "" {
-		return usageError("select the mail to send again with --database, --recipient, --sender or --message-id")
+	if len(ids) == 0 && cmp.Or(order.Database, order.Recipient, order.Sender, order.MessageID) == "" {
+		return usageError("select the mail to send again with ids, --database, --recipient, --sender or --message-id")
 	}
 
 	s.warnOfPatterns("recipient", "sender")
-	var err error
 	if order.Start, err = s.parseMoment("start"); err != nil {
 		return err
 	}
@@ -95,6 +108,9 @@ func addRequest(s *session) error {
 		return err
 	}
 	s.printWarnings(added.Warnings...)
+	if s.Bool("watch") && !added.DryRun {
+		return watchRequest(s, added.ID)
+	}
 	return printDocument(s, added, added.ID, func(w screen) {
 		if added.Plan != nil {
 			printPlan(w, added.Plan)
@@ -143,6 +159,7 @@ func filterText(f api.RequestFilter) string {
 			parts = append(parts, name+" "+value)
 		}
 	}
+	add("message", f.DescribeIDs())
 	add("database", f.Database)
 	add("recipient", f.Recipient)
 	add("sender", f.Sender)

@@ -16,26 +16,25 @@ import (
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {
-		return watchRequest(s)
+		return watchRequest(s, s.argument)
 	}
-	request, err := getRequest(s)
+	request, err := getRequest(s, s.argument)
 	if err != nil {
 		return err
 	}
 	return printDocument(s, request, request.ID, func(w screen) { printRequest(w, &request) })
 }
 
-// getRequest returns the request that the first argument names.
-func getRequest(s *session) (api.OneRequest, error) {
-	return get[api.OneRequest](s, apiPath("requests", s.argument), nil)
+func getRequest(s *session, id string) (api.OneRequest, error) {
+	return get[api.OneRequest](s, apiPath("requests", id), nil)
 }
 
 // watchInterval is the time between two updates.
 const watchInterval = time.Second
 
 // watchRequest follows a request, and then prints it. It returns an error if the request has ended without being completed.
-func watchRequest(s *session) error {
-	request, err := followRequest(s)
+func watchRequest(s *session, id string) error {
+	request, err := followRequest(s, id)
 	if err == nil && s.output != outputLines {
 		err = printDocument(s, request, request.ID, func(w screen) {
 			w.println()
@@ -50,7 +49,7 @@ func watchRequest(s *session) error {
 
 // followRequest prints the progress of a request, and returns the request when it has ended. It draws a progress bar
 // on a terminal, and otherwise prints a line for each change.
-func followRequest(s *session) (api.OneRequest, error) {
+func followRequest(s *session, id string) (api.OneRequest, error) {
 	hasBar := s.output == outputTable && isTerminal(s.out)
 	if hasBar {
 		defer s.println()
@@ -58,7 +57,7 @@ func followRequest(s *session) (api.OneRequest, error) {
 
 	last := ""
 	for {
-		request, err := getRequest(s)
+		request, err := getRequest(s, id)
 		if err != nil {
 			return request, err
 		}
@@ -103,7 +102,7 @@ func progressText(request *api.OneRequest) string {
 		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
 
 	if total.Delivered > 0 {
-		text += " (" + findingsText(total) + ")"
+		text += " (" + findingsText(request) + ")"
 	}
 	if n := request.CountLeftOut(); n > 0 {
 		text += fmt.Sprintf(", %s left out", formatCount(n))
@@ -121,11 +120,16 @@ func progressText(request *api.OneRequest) string {
 	return text
 }
 
-// findingsText says how many of the delivered messages the mailboxes lacked, as far as this is known.
-func findingsText(c *api.RequestTotal) string {
+// findingsText says how many of the delivered messages were stored, and how many the mailboxes had, as far as this is known.
+func findingsText(request *api.OneRequest) string {
+	c := &request.Total
+	if request.Again && c.Duplicates == 0 {
+		return formatCount(c.Delivered) + " stored without asking the mailbox"
+	}
+
 	var parts []string
 	if c.Missing > 0 || c.Duplicates > 0 {
-		parts = append(parts, formatCount(c.Missing)+" really missing", formatCount(c.Duplicates)+" already in the mailbox")
+		parts = append(parts, formatCount(c.Missing)+" stored", formatCount(c.Duplicates)+" already in the mailbox")
 	}
 	if c.Unchecked() > 0 {
 		parts = append(parts, formatCount(c.Unchecked())+" without asking the mailbox")

@@ -9,8 +9,8 @@ import (
 // backup. The mail comes from the Safety Net, where members keep it for a while after its delivery.
 // Package safetynet applies these commands.
 
-// RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender and
-// MessageID is required. A delivery matches if it has all the given properties.
+// RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender,
+// MessageID and IDs is required. A delivery matches if it has all the given properties.
 type RequestAdd struct {
 	Database       string    `cbor:"1,keyasint,omitempty"`
 	Recipient      string    `cbor:"2,keyasint,omitempty"`
@@ -28,6 +28,7 @@ type RequestAdd struct {
 	IdempotencyKey string    `cbor:"14,keyasint,omitempty"` // a repeated command with this key creates no second request
 	OwnMail        bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
 	Returned       bool      `cbor:"16,keyasint,omitempty"` // select returned mail instead of delivered mail
+	IDs            []mail.ID `cbor:"17,keyasint,omitempty"` // queue ids
 }
 
 // Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so

@@ -73,6 +73,9 @@ func describeSelection(c command.RequestAdd) string {
 			text += " " + filter.name + "=" + filter.value
 		}
 	}
+	for _, id := range c.IDs {
+		text += " id=" + id.String()
+	}
 	return tables.Short(strings.TrimSpace(text))
 }
 
@@ -81,6 +84,7 @@ const (
 	requestsOpenMax = 1000 // each expiry checks all open requests
 	ownMailOpenMax  = 100  // leaves room for administrators, because a helpdesk cannot cancel its requests
 	requestTextMax  = 1024 // length of each text in a request
+	requestIDsMax   = 1000 // each change of a request rewrites its queue ids
 )
 
 // requestByKey finds the request that a command with the same key has created. Only
@@ -103,6 +107,7 @@ func requestByKey(t tables.Tables, key string) (r tables.Request, ok bool) {
 // parseRequest checks a command and returns the request that it asks for, with its gaps.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, refusal *mail.Reply) {
 	r = tables.Request{
+		IDs:            slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
 		Database:       c.Database,
 		MessageID:      c.MessageID,
 		OwnMail:        c.OwnMail,
@@ -130,11 +135,13 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 	}
 
-	hasFilter := c.Database != "" || c.Recipient != "" || c.Sender != "" || c.MessageID != ""
+	hasFilter := c.Database != "" || c.Recipient != "" || c.Sender != "" || r.NamesMessages()
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
 	case !hasFilter:
-		return r, mail.Replyf(501, "5.5.4", "name a database, a recipient, a sender or a Message-ID")
+		return r, mail.Replyf(501, "5.5.4", "name a database, a recipient, a sender, a Message-ID or queue ids")
+	case len(c.IDs) > requestIDsMax:
+		return r, mail.Replyf(501, "5.5.4", "%d queue ids are too many; name at most %d in each request", len(c.IDs), requestIDsMax)
 	case hasNegativeValue:
 		return r, mail.Replyf(501, "5.5.4", "times and rates must not be negative")
 	case r.Start >= r.End:
@@ -235,6 +242,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 	return tables.Request{
 		Parent:      r.ID,
 		OnBehalfOf:  part.member,
+		IDs:         r.IDs,
 		Database:    r.Database,
 		Recipient:   r.Recipient,
 		OwnMail:     r.OwnMail,

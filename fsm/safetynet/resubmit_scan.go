@@ -13,7 +13,7 @@ import (
 // The scan finds the deliveries that a resubmit request must send again. A delivery is the arrival of one message in one
 // mailbox. The scan goes through the index of the Safety Net, which lists the deliveries that can still be repeated: one
 // mailbox database after the other, each in order of delivery time. A request with a Message-ID goes through the index of
-// Message-IDs instead.
+// Message-IDs instead, and a request with queue ids through its own list.
 //
 // One log entry scans only a little. Request.Cursor is the last key that the scan has passed, and it moves
 // in the entry that creates the new messages, so a crash neither skips nor repeats a delivery.
@@ -37,7 +37,10 @@ func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 // nextDeliveries continues the scan by up to limit deliveries, and moves the cursor. It exceeds the limit only to
 // complete the deliveries of the last message. At the end of the scan it sets r.Scanned.
 func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessage {
-	if r.MessageID != "" {
+	switch {
+	case len(r.IDs) > 0:
+		return nextByID(t, r, limit)
+	case r.MessageID != "":
 		return nextByMessageID(t, r, limit)
 	}
 
@@ -84,6 +87,25 @@ func indexOf(r *tables.Request) tables.Key {
 	return tables.Tab(tables.TabSafetyNet)
 }
 
+// nextByID is nextDeliveries for a request with queue ids. Its cursor is the last id that the scan has passed.
+func nextByID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
+	for _, id := range r.IDs {
+		if bytes.Compare(id[:], r.Cursor) <= 0 {
+			continue
+		}
+		if len(found) == limit {
+			return found
+		}
+
+		if _, ok := t.Message(id); ok {
+			found = append(found, foundMessage{id: id})
+		}
+		r.Cursor = id[:]
+	}
+	r.Scanned = true
+	return found
+}
+
 // nextByMessageID is nextDeliveries for a request with a Message-ID. The index has
 // one key for each message, so all its recipients are found at once.
 func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
@@ -124,9 +146,9 @@ func nextDatabase(t tables.Tables, r *tables.Request, start tables.Key) tables.K
 // ScanProgress counts the deliveries in the request's interval that the scan has
 // passed, and those ahead of it, whether the request asks for them or not. It
 // returns false if there are more than limit, if the scan is finished, or if the
-// request has a Message-ID and therefore no interval to go through.
+// request names its messages and therefore has no interval to go through.
 func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead int, ok bool) {
-	if r.Scanned || r.MessageID != "" {
+	if r.Scanned || r.NamesMessages() {
 		return 0, 0, false
 	}
 
@@ -157,7 +179,10 @@ func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 	}
 
 	k := indexOf(r).Bytes(m.DeliverySuffix(i))
-	if r.MessageID != "" {
+	switch {
+	case len(r.IDs) > 0:
+		k = m.ID[:]
+	case r.MessageID != "":
 		k = tables.MessageIDPrefix(r.MessageID).Id(m.ID)
 	}
 	return bytes.Compare(k, r.Cursor) > 0
@@ -179,6 +204,8 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 	case rc.Done < r.Start || rc.Done >= r.End:
 		return false
 	case r.Database != "" && !tables.SameName(r.Database, rc.Database):
+		return false
+	case len(r.IDs) > 0 && !slices.Contains(r.IDs, m.ID):
 		return false
 	case r.MessageID != "" && r.MessageID != m.Fields.MessageID:
 		return false

@@ -22,8 +22,9 @@ type Request struct {
 	OnBehalfOf mail.MemberID `cbor:"3,keyasint,omitempty"` // a shadow request replaces the Primary Safety Net of this member
 	Children   []uint64      `cbor:"4,keyasint,omitempty"` // these are its shadow requests
 
-	// The filter. At least one of the first four is set, and empty ones match
+	// The filter. At least one of the first five is set, and empty ones match
 	// everything.
+	IDs       []mail.ID `cbor:"39,keyasint,omitempty"` // queue ids, sorted and unique
 	Database  string    `cbor:"5,keyasint,omitempty"`
 	Recipient string    `cbor:"6,keyasint,omitempty"` // mailbox address, or the envelope address that led to it
 	Sender    string    `cbor:"7,keyasint,omitempty"` // reverse-path; "<>" for the null reverse-path
@@ -173,6 +174,9 @@ func (r *Request) Done() mail.Time {
 // Name returns the number as it is shown to people and in header fields.
 func (r *Request) Name() string { return strconv.FormatUint(r.ID, 10) }
 
+// NamesMessages reports whether the request selects by queue id or Message-ID. Its scan then does not follow the delivery time.
+func (r *Request) NamesMessages() bool { return len(r.IDs) > 0 || r.MessageID != "" }
+
 // Position returns the delivery time that the scan has reached. It stays at the
 // start for a request without a database, because its scan begins anew in each
 // database.
@@ -180,7 +184,7 @@ func (r *Request) Position() mail.Time {
 	switch {
 	case r.Scanned:
 		return r.End
-	case r.Cursor == nil || r.Database == "" || r.MessageID != "":
+	case r.Cursor == nil || r.Database == "" || r.NamesMessages():
 		return r.Start
 	default:
 		return DeliveryOf(r.Cursor).At

@@ -34,11 +34,11 @@ func TestRestoreOneMailbox(t *testing.T) {
 		s.loseMailbox()
 		s.wantOutput(s.Block("database verify"), "ann@example.org: 3 of 3 messages not found")
 		s.wantMessages(0)
-		s.restore(s.Block("resubmit add --recipient"), "3 really missing, 0 already in the mailbox")
+		s.restore(s.Block("resubmit add --recipient"), "3 stored, 0 already in the mailbox")
 		s.wantMessages(3)
 	}
 	s.doveadm("expunge", "-u", "ann", "mailbox", "INBOX", "subject", "letter 1")
-	s.restore(s.Block("--restore"), "1 really missing")
+	s.restore(s.Block("--restore"), "1 stored")
 	s.wantMessages(3)
 
 	writeText(t, s.password, "wrong\n", 0o600)
