@@ -1,6 +1,8 @@
 package api
 
 import (
+	"cmp"
+
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -56,6 +58,9 @@ type MessageDetail struct {
 	Resubmitted []mail.ID                 `json:"resubmitted_as,omitempty"` // messages that were made from this one by resubmit requests
 	Recipients  []Recipient               `json:"recipients"`
 	Events      []Event                   `json:"events"`
+	// earliest time at which pending recipients fail, or a finished message leaves the Safety Net; none while it is suspended
+	Expires    mail.Time `json:"expires,omitzero"`
+	ShadowOnly bool      `json:"shadow_only,omitempty"` // it has expired in the Primary Safety Net, and only the shadow server keeps it
 }
 
 // Recipient is one recipient of a message, and the state of its delivery.
@@ -96,7 +101,16 @@ type Event struct {
 // Describe returns the text of the event. For a delivery attempt, it begins with the server.
 func (e *Event) Describe() string {
 	stored := tables.Event{Server: e.Server, TLS: e.TLS, Text: e.Text}
-	return stored.Describe()
+	return cmp.Or(stored.Describe(), eventMeanings[e.Event])
+}
+
+// eventMeanings explain the events that are stored without a text.
+var eventMeanings = map[EventName]string{
+	"HAREDIRECT":     "the primary server has sent it to a shadow server",
+	"HARECEIVE":      "the shadow server has it on disk",
+	"HAREDIRECTFAIL": "no member could become its shadow server",
+	"HADISCARD":      "the shadow server got the discard status, and will not deliver it",
+	"EXPIRE":         "its hold time in the Primary Safety Net is over",
 }
 
 // EventName is the name of an event in message tracking.

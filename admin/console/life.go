@@ -109,15 +109,15 @@ func describeFuture(m moment, x *api.Message, held bool) []lifeStep {
 	case !held:
 		return nil
 	case x.State == api.StateSafetyNet:
-		text := "When its hold time is over."
+		text := "Its hold time ends then."
 		if hasRecipient(x, api.StateDelivered) {
 			text += " Until then it can be sent again."
 		}
-		return []lifeStep{{Mark: markNone, Later: true, Title: "Removed from the Safety Net", Text: text}}
+		return []lifeStep{{Mark: markNone, Later: true, Time: m.Minute(x.Detail.Expires), Title: "Will leave the Safety Net", Text: text}}
 	case x.NextAttempt > m.Now:
 		return []lifeStep{
 			{Mark: markNone, Later: true, Time: m.At(x.NextAttempt), Title: "Next attempt in " + formatSpan(x.NextAttempt.Sub(m.Now))},
-			{Mark: markNone, Later: true, Title: "Returned to the sender, if no attempt succeeds"},
+			{Mark: markNone, Later: true, Title: "Will be returned to the sender if no attempt succeeds"},
 		}
 	}
 	return nil

@@ -117,6 +117,8 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		Holders:     n.Names(m.Holders),
 		Recipients:  []api.Recipient{},
 		Events:      Events(m, n),
+		Expires:     expiryOf(v, m),
+		ShadowOnly:  m.Status == tables.StatusShadowOnly,
 	}
 	if m.IsSuspended(tables.AsPoison) {
 		detail.Poison = m.Suspension
@@ -153,6 +155,18 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	}
 
 	return detail
+}
+
+// expiryOf returns the earliest time at which a message leaves the queue undelivered, or leaves the Safety Net. An outage
+// or an open resubmit request can delay that. It returns zero for a suspended message, which does not expire.
+func expiryOf(v *tables.View, m *tables.Message) mail.Time {
+	switch {
+	case !m.Active():
+		return max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime)
+	case m.Suspension != nil:
+		return 0
+	}
+	return m.Accepted.Add(v.Params().MessageExpirationTimeout)
 }
 
 // describeRedirect returns the address and destination that replace a recipient. It is empty if

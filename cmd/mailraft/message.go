@@ -29,7 +29,7 @@ func messageCommand() *cli.Command {
 				"Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n"+
 				example("mailraft message list --state deferred --older 1h"),
 			anyArguments, listMessages, filterFlags()...),
-		newQuery("show [ID…|-]", "show the envelope, recipients and holders of stored messages",
+		newQuery("show [ID…|-]", "show the recipients, servers, history and expiry of stored messages",
 			anyArguments, showMessages, filterFlags()...),
 		newQuery("cat ID", "print the content of a message as it is delivered", oneArgument, catMessage, raw),
 		trackCommand(),
@@ -168,8 +168,9 @@ func printMessage(w screen, m *api.Message) {
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
 	line("Earlier id", detail.ForwardedID)
 	line("Finished", m.Finished)
-	line("Primary", m.Primary)
-	line("Shadow", orDash(m.Shadow))
+	line("Primary", primaryText(m))
+	line("Shadow", shadowText(m))
+	line("Expires", expiryText(m))
 	linef("Content", "%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " "))
 	switch {
 	case m.Request != "":
@@ -208,6 +209,43 @@ func printMessage(w screen, m *api.Message) {
 		events.addRow(eventRow(0, e)...)
 	}
 	events.Flush()
+}
+
+// primaryText says what the primary server does with a message now.
+func primaryText(m *api.Message) string {
+	switch {
+	case m.State != api.StateSafetyNet:
+		return m.Primary + " must deliver it"
+	case m.Detail.ShadowOnly:
+		return m.Primary + " no longer has it in the Primary Safety Net"
+	}
+	return m.Primary + " keeps it in the Primary Safety Net"
+}
+
+// shadowText says what the shadow server does with a message now.
+func shadowText(m *api.Message) string {
+	switch {
+	case m.Shadow == "":
+		return "none"
+	case m.State != api.StateSafetyNet:
+		return m.Shadow + " takes over if " + m.Primary + " fails"
+	case m.Acknowledged:
+		return m.Shadow + " got the discard status, and keeps it in the Shadow Safety Net"
+	case m.Detail.ShadowOnly:
+		return m.Shadow + " never got the discard status, and so keeps it longer"
+	}
+	return m.Shadow + " keeps it, and moves it to the Shadow Safety Net when it gets the discard status"
+}
+
+// expiryText says when a message expires, and what happens then.
+func expiryText(m *api.Message) string {
+	switch {
+	case m.Detail.Expires.IsZero():
+		return "not while it is suspended"
+	case m.State == api.StateSafetyNet:
+		return formatTime(m.Detail.Expires) + ", when its hold time in the Safety Net ends"
+	}
+	return formatTime(m.Detail.Expires) + ", when pending recipients fail"
 }
 
 // repeatsReply reports whether the text of an event is a reply that the table of recipients already shows.
