@@ -57,7 +57,13 @@ func (ls *Listeners) AddSocket(path string, h http.Handler) {
 // AddHealth adds the TCP listener for health and metrics, which needs no authentication.
 func (ls *Listeners) AddHealth(addr string, h http.Handler) {
 	server := PublicServer(h, ls.Logger.Named("health"))
-	ls.Add("the HTTP listener", server, func() (net.Listener, error) { return net.Listen("tcp", addr) })
+	ls.Add("the HTTP listener", server, func() (net.Listener, error) {
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			return nil, fmt.Errorf("%w; set http.listen in the configuration file to a free address", err)
+		}
+		return l, nil
+	})
 }
 
 // AddMonitor adds the socket for monitoring, to which api.MonitorGroup can also connect. Those users are not

@@ -198,7 +198,8 @@ func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 	}
 	if old, ok := t.MemberNamed(m.Name); ok && old.ID != k.Replace {
 		return command.Refuse(550, "5.5.0",
-			"member %s already exists; choose another name, or, if it has lost its disk, create a token with --replace %s",
+			"member %s already exists; set another name in the configuration file, "+
+				"or, if that member has lost its disk, create a token with --replace %s",
 			old.Name, old.Name)
 	}
 	return command.Answer{}

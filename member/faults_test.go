@@ -62,7 +62,7 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 	c.Socket = filepath.Join(t.TempDir(), "run", "mailraft.sock") // in a directory that does not exist
 	h.start(0)
 	h.until("the member leads", func() bool { return h.members[0].node.Lease().Valid() })
-	for _, want := range []string{"SMTP listener " + c.SMTP.Listen + " is closed", "the HTTP listener is closed", "the socket for commands is closed"} {
+	for _, want := range []string{"SMTP listener " + c.SMTP.Listen + " is closed", "the HTTP listener is closed", "set http.listen", "the socket for commands is closed"} {
 		if got := h.faults(); !strings.Contains(got, want) {
 			t.Errorf("reported %q, want %q", got, want)
 		}

@@ -89,6 +89,9 @@ func (a *arrangement) addFlag(arg string) error {
 		flag = findFlag(a.command.Flags, name)
 	}
 
+	if flag == nil && name == "config" && a.asksMember() {
+		return usageError("this command has no --config; to choose a member, use --socket, or: export MAILRAFT_CONFIG=FILE")
+	}
 	if flag == nil && len(a.subcommands) > 0 {
 		flag = findFlag(memberFlags(), name)
 		if flag == nil && !slices.Contains([]string{"help", "h", "version", "v"}, name) {
@@ -103,6 +106,11 @@ func (a *arrangement) addFlag(arg string) error {
 		a.flags = append(a.flags, a.nextArgument())
 	}
 	return nil
+}
+
+// asksMember reports whether the command sends requests to a running member.
+func (a *arrangement) asksMember() bool {
+	return a.command != nil && findFlag(a.command.Flags, "socket") != nil
 }
 
 // findFlag returns the flag with a name or alias, or nil.

@@ -43,9 +43,9 @@ func (s *setup) describeHost(draft *config.Draft) error {
 			return err
 		}
 	}
-	if address != "" {
+	if withPort, _ := netip.ParseAddrPort(address); address != "" && !withPort.IsValid() {
 		if _, err := netip.ParseAddr(address); err != nil {
-			return usageError("--address: %w", err)
+			return usageError("--address %s: want an IP address, such as 192.0.2.11 or 192.0.2.11:8025", address)
 		}
 		_, port, _ := net.SplitHostPort(was.Cluster.Listen)
 		address = net.JoinHostPort(address, cmp.Or(port, defaultClusterPort))

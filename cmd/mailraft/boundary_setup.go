@@ -32,7 +32,7 @@ const setupDescription = "With systemd, run it as root: it also starts the servi
 func setupFlags() []cli.Flag {
 	return []cli.Flag{
 		configFlag(),
-		stringFlag("address", "`ADDRESS` of this host that the other members use; required in scripts if it has several"),
+		stringFlag("address", "IP `ADDRESS` of this host for the other members, with or without a port; required in scripts if it has several"),
 		stringFlag("hostname",
 			"full `NAME` of this host in SMTP, such as mx1.example.org; required in scripts if the system knows only a short one"),
 		stringFlag("smtp-listen", "`HOST:PORT` for mail, if another mail server keeps port 25"),
@@ -59,6 +59,9 @@ func newSetup(s *session) *setup {
 // prevent the start of the service.
 func (s *setup) prepare() error {
 	draft, err := config.LoadDraft(s.configPath())
+	if errors.Is(err, os.ErrNotExist) {
+		err = fmt.Errorf("%w\nInstall the package, or write a file with the line dir = \"/PATH/FOR/DATA\", and name it with --config", err)
+	}
 	if err != nil {
 		return configurationError(err)
 	}

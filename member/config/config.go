@@ -209,7 +209,7 @@ func (c *Config) Complete() error {
 		return fmt.Errorf("site: %q: want a single word of letters, digits, dot, - and _", c.Site)
 	}
 	if !filepath.IsAbs(c.Dir) {
-		return fmt.Errorf("dir: %q is not an absolute path", c.Dir)
+		return fmt.Errorf(`dir: %q is not an absolute path; name the data directory, such as dir = "/var/lib/mailraft"`, c.Dir)
 	}
 
 	if c.Hostname == "" {
