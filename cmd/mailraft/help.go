@@ -16,8 +16,10 @@ Everyday commands:
    message list	list the messages that wait
    message track	find out what became of a message
    resubmit add	send delivered mail again, to restore a mailbox
-   directory mailbox add	add the address of a user
    database activate	switch to another mailbox server
+   host compare	see how the two servers behind Postfix differ
+   dovecot quarantine	see mail that has vanished from the active Dovecot
+   directory mailbox add	add an address, if no Postfix is in front
    boundary events	see what happened, and who changed what
 
 All commands, by topic:

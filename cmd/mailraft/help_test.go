@@ -37,7 +37,7 @@ func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if len(everydayCommands) != 10 {
-		t.Errorf("there are %d everyday commands, want 10", len(everydayCommands))
+	if len(everydayCommands) != 12 {
+		t.Errorf("there are %d everyday commands, want 12", len(everydayCommands))
 	}
 }
