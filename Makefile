@@ -112,7 +112,7 @@ e2e:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 60m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
 # The scenarios that guard mail best: members die or lose their disks, and mailbox servers fail over or are damaged.
-GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack
+GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack|TestWalkOfTheReadme
 GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
 GUARDS := $(GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator|TestUsersGetTheSameAsFromPostfixAlone
 # The scenarios with the settings of real sites, which differ between the versions of Dovecot.

@@ -306,7 +306,7 @@ func (d *demo) printResult() error {
 	case audit.Accepted < demoMessages:
 		return fmt.Errorf("only %d of %d messages were accepted in time", audit.Accepted, demoMessages)
 	}
-	fmt.Fprintln(d.out, "\nNo mail was lost. To try it yourself: mailraft dev --dir DIR")
+	fmt.Fprintln(d.out, "\nNo mail was lost. To try it yourself, replace \"demo\" in your command by: dev --dir ~/mailraft-dev")
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/console"
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/mail"
 )
 
 // devParams shorten timeouts, so that takeover and failover can be seen in seconds.
@@ -23,7 +25,8 @@ func devCommand() *cli.Command {
 	return newCommand("dev",
 		"run a complete boundary on this host, for experiments\n"+
 			"The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n"+
-			"Maildirs in DIR/mail. If you start it again with the same DIR, it continues with the old data.",
+			"Maildirs in DIR/mail/DB1/a. Copy b of that database stays empty until a failover.\n"+
+			"If you start it again with the same DIR, it continues with the old data.",
 		expect(anyArguments, runDev),
 		requiredFlag("dir", "`DIR` for data, mail and logs"),
 		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
@@ -58,6 +61,7 @@ func runDev(s *session) error {
 		SMTPPort: s.Int("smtp-port"),
 		Domain:   s.String("domain"),
 		FrontEnd: s.Bool("front-end"),
+		Standby:  true,
 		Params:   devParams,
 		Wait:     2 * time.Minute,
 	})
@@ -66,6 +70,9 @@ func runDev(s *session) error {
 	}
 	defer b.Stop()
 
+	if err := writeDevEnv(b); err != nil {
+		return err
+	}
 	d, err := b.Describe(s.ctx)
 	if err != nil {
 		return err
@@ -75,7 +82,7 @@ func runDev(s *session) error {
 		notices = s.errs // so that standard output has only JSON
 		err = json.NewEncoder(s.out).Encode(d)
 	} else {
-		err = describeDev(s.out, d)
+		err = describeDev(s.out, dir, d)
 	}
 	if err != nil {
 		return err
@@ -92,8 +99,16 @@ func runDev(s *session) error {
 	return serveConsole(s.ctx, l, notices, console.Config{Clients: clients})
 }
 
+// writeDevEnv writes the file "env", which lets the command "mailraft" in a shell reach this boundary. It names the
+// running program, because that is not in the PATH after "go run".
+func writeDevEnv(b *loopback.Boundary) error {
+	text := fmt.Sprintf("%s\nmailraft() { %s \"$@\"; }\nunset MAILRAFT_ADDR\n",
+		mail.ShellCommand("export", "MAILRAFT_SOCKET="+b.Members[0].Socket), mail.ShellCommand("command", b.Exe))
+	return os.WriteFile(filepath.Join(b.Dir, "env"), []byte(text), 0o600)
+}
+
 // describeDev prints the addresses of the processes, and the first commands to try.
-func describeDev(w io.Writer, d loopback.Description) error {
+func describeDev(w io.Writer, dir string, d loopback.Description) error {
 	t := newTable(w, "member\tpid\tsmtp\thealth\tsocket")
 	addServer := func(name string, s loopback.ServerDescription) {
 		if s.Witness {
@@ -112,11 +127,15 @@ func describeDev(w io.Writer, d loopback.Description) error {
 		return err
 	}
 
-	first := d.Members[0]
 	_, err := fmt.Fprintf(w, `
-Send a message:    swaks --server %s --to alice@%s
-Look at it:        export MAILRAFT_SOCKET=%s; mailraft message list --state all
-Stop the boundary: Ctrl-C
-`, first.SMTP, d.Domain, first.Socket)
+In another terminal:  %s && . ./env
+Send a message:       echo 'Subject: Hello' | curl -sS -T - smtp://%s --mail-rcpt alice@%s
+See its life:         mailraft message show --state all
+Send it again:        mailraft resubmit add --database DB1 --again --watch
+Fail over to copy b:  mailraft database activate DB1 --copy b
+See the mail arrive:  grep -r Subject mail
+
+Ctrl-C stops the boundary.
+`, mail.ShellCommand("cd", dir), d.Members[0].SMTP, d.Domain)
 	return err
 }

@@ -37,6 +37,7 @@ type Options struct {
 	Wait     time.Duration     // maximum time until all members are ready; 0 means one minute
 	Pprof    bool              // enables profiling
 	FrontEnd bool              // also runs a front end, on the SMTP port after those of the members
+	Standby  bool              // gives DB1 a second copy, b, to which nothing is replicated
 
 	// Host returns the IP address of member i, from 0. Members with their own address
 	// use fixed ports. Without Host, all members use 127.0.0.1.
@@ -208,15 +209,26 @@ func (b *Boundary) configure(ctx context.Context) error {
 	if out, err := b.CLI(ctx, "database", "list", "-o", "id"); err != nil || out != "" {
 		return err // already configured by an earlier run
 	}
-	// There is only one domain. With this link, its mailboxes are directly in the directory of the copy.
-	mailboxes := filepath.Join(b.Dir, "mail", "DB1", "a")
-	if err := os.MkdirAll(mailboxes, 0o700); err != nil {
-		return err
+
+	copies := []string{"a"}
+	if b.Standby {
+		copies = append(copies, "b")
 	}
-	if err := os.Symlink(".", filepath.Join(mailboxes, b.Domain)); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
+
+	add := []string{"database", "add", "DB1"}
+	for _, name := range copies {
+		mailboxes := filepath.Join(b.Dir, "mail", "DB1", name)
+		if err := os.MkdirAll(mailboxes, 0o700); err != nil {
+			return err
+		}
+		// There is only one domain. With this link, its mailboxes are directly in the directory of the copy.
+		if err := os.Symlink(".", filepath.Join(mailboxes, b.Domain)); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		add = append(add, "--copy", name+"=maildir:"+mailboxes)
 	}
-	if _, err := b.CLI(ctx, "database", "add", "DB1", "--copy", "a=maildir:"+mailboxes); err != nil {
+
+	if _, err := b.CLI(ctx, add...); err != nil {
 		return err
 	}
 	_, err := b.CLI(ctx, "directory", "domain", "add", b.Domain, "--any-mailbox", "--database", "DB1")

@@ -1,0 +1,97 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bufio"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"mailraft/lab/page"
+)
+
+// The walk of the README gives the output that it shows. In that output, "…" stands for any text.
+func TestWalkOfTheReadme(t *testing.T) {
+	t.Parallel()
+	if !runInNamespace(t) {
+		return
+	}
+	readme := page.Read(t, "../README")
+	n := newNewcomer(t)
+	n.startDev(readme)
+
+	walk := "\n" + readme.Block("$ cd") + readme.Block("$ rm") + readme.Block("$ mailraft database activate")
+	steps := strings.Split(walk, "\n$ ")[1:]
+	for _, step := range steps[1:] {
+		command, shown, _ := strings.Cut(step, "\n")
+		want := strings.Join(strings.Fields(regexp.QuoteMeta(shown)), `\s+`)
+		n.expect(steps[0], command, strings.ReplaceAll(want, "…", ".*"))
+	}
+}
+
+// The hints of "mailraft dev" work as they are printed.
+func TestHintsOfDev(t *testing.T) {
+	t.Parallel()
+	if !runInNamespace(t) {
+		return
+	}
+	n := newNewcomer(t)
+	hints := n.startDev(page.Read(t, "../README"))
+
+	wants := []string{"^$", "Primary Safety Net", "1 stored", "was added", "mail/DB1/b/alice/new/"}
+	if len(hints) != 1+len(wants) {
+		t.Fatalf("the hints are %q", hints)
+	}
+	for i, want := range wants {
+		n.expect(hints[0], hints[i+1], want)
+	}
+}
+
+// startDev runs "mailraft dev" until the test ends, and returns the commands that it suggests. As after "go run", the
+// program is not in the PATH.
+func (n *newcomer) startDev(readme *page.Page) (hints []string) {
+	n.t.Helper()
+	n.path = "/usr/bin:/bin"
+	dev := n.shell(strings.Replace(readme.Block("mailraft dev"), "go run ./cmd/mailraft", "exec bin/mailraft", 1))
+	dev.Stderr = os.Stderr
+	out, err := dev.StdoutPipe()
+	if err == nil {
+		err = dev.Start()
+	}
+	if err != nil {
+		n.t.Fatal(err)
+	}
+
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		if strings.HasPrefix(lines.Text(), "Console: ") {
+			return hints
+		}
+		if _, hint, ok := strings.Cut(lines.Text(), ":  "); ok {
+			hints = append(hints, strings.TrimSpace(hint))
+		}
+	}
+	n.t.Fatal("mailraft dev has ended")
+	return nil
+}
+
+// expect runs a command after the shell's setup, and matches its output. It repeats only commands that change nothing.
+func (n *newcomer) expect(setup, command, want string) {
+	n.t.Helper()
+	try := func() error {
+		out, err := n.shell(setup + "\n" + command).CombinedOutput()
+		if err != nil || !regexp.MustCompile(want).Match(out) {
+			return fmt.Errorf("%s: error %v, want %q in:\n%s", command, err, want, out)
+		}
+		n.t.Logf("$ %s\n%s", command, out)
+		return nil
+	}
+
+	if strings.HasPrefix(command, "grep") || strings.HasPrefix(command, "mailraft message show") {
+		retry(n.t, try)
+	} else if err := try(); err != nil {
+		n.t.Fatal(err)
+	}
+}
