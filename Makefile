@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench site-cost growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint macos lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench site-cost growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -99,6 +99,10 @@ lint:
 	go vet -tags e2e ./...
 	go -C lab vet -tags e2e ./...
 	go -C lab tool staticcheck -tags e2e mailraft/...
+
+# Checks that the program and its tests compile for macOS. Nothing runs them there.
+macos:
+	GOOS=darwin GOARCH=arm64 go vet ./...
 
 # Checks the shell scripts, and the workflows of GitHub. Needs shellcheck, and so is no part of "make check".
 ACTIONLINT = github.com/rhysd/actionlint/cmd/actionlint@v1.7.12

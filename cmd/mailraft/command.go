@@ -41,3 +41,16 @@ func hide(c *cli.Command) *cli.Command {
 	c.Hidden = true
 	return c
 }
+
+// requireLinux lets the commands of a group fail on other operating systems. Their help still works.
+func requireLinux(group *cli.Command, system string) *cli.Command {
+	if system == "linux" {
+		return group
+	}
+	for _, c := range group.Subcommands {
+		c.Action = func(*cli.Context) error {
+			return usageError(`"%s %s" needs Linux; run it on the mail server`, group.Name, c.Name)
+		}
+	}
+	return group
+}

@@ -41,3 +41,11 @@ func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
 		t.Errorf("there are %d everyday commands, want 12", len(everydayCommands))
 	}
 }
+
+func TestCommandsOfAMailServerNeedLinux(t *testing.T) {
+	for _, c := range requireLinux(hostCommand(), "darwin").Subcommands {
+		if err := c.Action(nil); err == nil || !strings.Contains(err.Error(), "needs Linux") {
+			t.Errorf("host %s: got %v", c.Name, err)
+		}
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"runtime"
 	"slices"
 	"syscall"
 
@@ -39,7 +40,9 @@ func listCommands() []*cli.Command {
 		inCategory("Health", statusCommand(), checkCommand(), consoleCommand()),
 		inCategory("Mail", queueCommand(), messageCommand(), safetynetCommand(), resubmitCommand()),
 		inCategory("Members", boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), diskCommand()),
-		inCategory("Servers", serveCommand(), frontendCommand(), dovecotCommand(), hostCommand(), mailboxCommand(), versionCommand()),
+		inCategory("Servers", serveCommand(), frontendCommand(),
+			requireLinux(dovecotCommand(), runtime.GOOS), requireLinux(hostCommand(), runtime.GOOS),
+			mailboxCommand(), versionCommand()),
 		inCategory("Settings", configCommand(), directoryCommand(), databaseCommand(), userCommand()),
 		inCategory("Try it out", demoCommand(), devCommand()),
 	)

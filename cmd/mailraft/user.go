@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/platform"
 	"mailraft/smtpd/users"
 
 	"github.com/hashicorp/go-hclog"
@@ -147,7 +148,7 @@ func isTerminal(x any) bool {
 	if !ok {
 		return false
 	}
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
+	_, err := unix.IoctlGetTermios(int(f.Fd()), platform.GetTermios)
 	return err == nil
 }
 
@@ -155,15 +156,15 @@ func isTerminal(x any) bool {
 // hides the input.
 func readSecret(c *cli.Context, prompt string) (string, error) {
 	if f, ok := c.App.Reader.(*os.File); ok {
-		if was, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS); err == nil {
+		if was, err := unix.IoctlGetTermios(int(f.Fd()), platform.GetTermios); err == nil {
 			silent := *was
 			silent.Lflag &^= unix.ECHO
 			silent.Lflag |= unix.ECHONL
-			if err := unix.IoctlSetTermios(int(f.Fd()), unix.TCSETSF, &silent); err != nil {
+			if err := unix.IoctlSetTermios(int(f.Fd()), platform.FlushAndSetTermios, &silent); err != nil {
 				return "", fmt.Errorf("turn the echo off: %w", err)
 			}
 			// Restoring the echo fails only if the terminal is closed.
-			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), unix.TCSETS, was) }()
+			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), platform.SetTermios, was) }()
 		}
 	}
 	return readLine(c, prompt)

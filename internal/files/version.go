@@ -2,7 +2,8 @@ package files
 
 import (
 	"os"
-	"syscall"
+
+	"mailraft/internal/platform"
 )
 
 // IsSameVersion reports whether two results of os.Stat show that a file was neither replaced nor changed. Nil stands
@@ -13,5 +14,5 @@ func IsSameVersion(a, b os.FileInfo) bool {
 		return a == b
 	}
 	return os.SameFile(a, b) && a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size() &&
-		a.Sys().(*syscall.Stat_t).Ctim == b.Sys().(*syscall.Stat_t).Ctim
+		platform.ChangeTime(a).Equal(platform.ChangeTime(b))
 }

@@ -8,18 +8,12 @@
 package fixedport
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
 
-	"golang.org/x/sys/unix"
+	"mailraft/internal/platform"
 )
-
-// rangeFile contains the lowest and the highest port that the system picks itself,
-// see ip(7). Each network namespace has its own range.
-const rangeFile = "/proc/sys/net/ipv4/ip_local_port_range"
 
 // tries limits the number of ports that are checked before Addr gives up.
 const tries = 1000
@@ -29,7 +23,7 @@ func Addr() (string, error) { return AddrOfRange(1) }
 
 // AddrOfRange is like Addr, but reserves count consecutive ports, and returns the address of the first one.
 func AddrOfRange(count int) (string, error) {
-	text, err := os.ReadFile(rangeFile)
+	text, err := platform.ReadPortRange()
 	if err != nil {
 		return "", fmt.Errorf("find a port: %w", err)
 	}
@@ -38,7 +32,7 @@ func AddrOfRange(count int) (string, error) {
 	for range tries {
 		first, isFree := low+rand.IntN(high-low+2-count), true
 		for port := first; port < first+count && isFree; port++ {
-			ok, err := reserve(port)
+			ok, err := platform.ReservePort(port)
 			if err != nil {
 				return "", fmt.Errorf("reserve port %d: %w", port, err)
 			}
@@ -68,25 +62,6 @@ func outside(text string) (low, high int) {
 		return first, last
 	}
 	return low, high
-}
-
-// reserve reserves a port for this process, and returns false if another process has
-// reserved it. The reservation is an abstract Unix socket, because the system removes
-// it when the process ends, and it is valid in the same network namespace as the port.
-func reserve(port int) (bool, error) {
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return false, err
-	}
-	err = unix.Bind(fd, &unix.SockaddrUnix{Name: fmt.Sprintf("@mailraft-port-%d", port)})
-	if err == nil {
-		return true, nil // the socket stays open, because it is the reservation
-	}
-	_ = unix.Close(fd) // it was never used
-	if errors.Is(err, unix.EADDRINUSE) {
-		return false, nil
-	}
-	return false, err
 }
 
 // unused reports whether no program listens on the address.

@@ -3,12 +3,13 @@ package fixedport
 import (
 	"fmt"
 	"net"
-	"os"
 	"testing"
+
+	"mailraft/internal/platform"
 )
 
 func TestAddr(t *testing.T) {
-	text, err := os.ReadFile(rangeFile)
+	text, err := platform.ReadPortRange()
 	if err != nil {
 		t.Skip(err)
 	}
@@ -32,7 +33,7 @@ func TestAddr(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.Close()
-		if ok, err := reserve(a.Port); ok || err != nil {
+		if ok, err := platform.ReservePort(a.Port); ok || err != nil {
 			t.Errorf("%s can be reserved again: %v", addr, err)
 		}
 	}

@@ -20,7 +20,7 @@ var (
 	// MAILRAFT_TEST_CLOCK names a file with the error, such as 72h or -1h. The
 	// file may change while the process runs.
 	Clock = []Edit{
-		{"cluster/boot_linux.go", "func WallTime() time.Time { return time.Now() }", ""},
+		{"cluster/boot.go", "func WallTime() time.Time { return time.Now() }", ""},
 		{"cluster/testclock.go", "", clockFile},
 	}
 

@@ -4,8 +4,9 @@ import (
 	"io/fs"
 	"os"
 	"strings"
-	"syscall"
 	"time"
+
+	"mailraft/internal/platform"
 )
 
 // Deferred mail lies still for hours. A look at each of its files in each round would cost more than all other work, so this
@@ -30,7 +31,7 @@ func (q quietDirs) noteListing(dir string, info fs.FileInfo) {
 	q.forget(dir)
 
 	isDeferred := strings.HasPrefix(dir, deferred+"/")
-	if q != nil && isDeferred && isSettled(changeTimeOf(info), time.Now()) {
+	if q != nil && isDeferred && isSettled(platform.ChangeTime(info), time.Now()) {
 		q[dir] = &quietDir{info: info}
 	}
 }
@@ -40,7 +41,7 @@ func (q quietDirs) forget(dir string) { delete(q, dir) }
 // isUnchanged reports whether a directory with this state still has the entries of its last listing.
 func (q quietDirs) isUnchanged(dir string, info fs.FileInfo) bool {
 	d := q[dir]
-	return d != nil && os.SameFile(d.info, info) && changeTimeOf(d.info).Equal(changeTimeOf(info))
+	return d != nil && os.SameFile(d.info, info) && platform.ChangeTime(d.info).Equal(platform.ChangeTime(info))
 }
 
 // beginRound forgets the directories that have changed.
@@ -58,8 +59,4 @@ func (q quietDirs) beginRound(sp *spool) {
 func (q quietDirs) skipsFiles(dir string) bool {
 	d := q[dir]
 	return d != nil && d.rounds%fullLookRounds != 1
-}
-
-func changeTimeOf(info fs.FileInfo) time.Time {
-	return time.Unix(info.Sys().(*syscall.Stat_t).Ctim.Unix())
 }

@@ -223,7 +223,7 @@ func (w *waiting) refresh(sp *spool, name string) error {
 		return err
 	case !isUnchanged:
 		w.state, w.read = state, Version{}
-		w.isSettled = isSettled(time.Unix(state.changed.Sec, int64(state.changed.Nsec)), now)
+		w.isSettled = isSettled(state.changed, now)
 	case w.isListed:
 		return nil
 	default:

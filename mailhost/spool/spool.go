@@ -101,26 +101,13 @@ type Identity struct {
 // fileState has the fields of a queue file's inode.
 type fileState struct {
 	Identity
-	changed unix.StatxTimestamp
+	changed time.Time
 	mode    uint16
 	uid     int
 }
 
 func (s fileState) isRegular() bool { return s.mode&unix.S_IFMT == unix.S_IFREG }
 func (s fileState) isReady() bool   { return s.isRegular() && s.mode&modeReady == modeReady }
-
-func readState(f *os.File) (fileState, error) {
-	var x unix.Statx_t
-	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &x); err != nil {
-		return fileState{}, err
-	}
-
-	s := fileState{Identity: Identity{Size: int64(x.Size)}, changed: x.Ctime, mode: x.Mode, uid: int(x.Uid)}
-	if x.Mask&unix.STATX_BTIME != 0 {
-		s.Born = time.Unix(x.Btime.Sec, int64(x.Btime.Nsec)).UnixNano()
-	}
-	return s, nil
-}
 
 // spool is the open queue directory of this server.
 type spool struct {

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/platform"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 
@@ -158,8 +159,7 @@ func (s *server) startProxy(addr string, distance int) (stop func()) {
 // start runs a program, and waits until it listens on a port.
 func (s *server) start(port int, words ...string) (stop func()) {
 	cmd := exec.Command(words[0], words[1:]...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	must(s.t, cmd.Start())
+	must(s.t, platform.StartServer(cmd))
 	stop = func() {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		_ = cmd.Wait()

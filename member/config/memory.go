@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"golang.org/x/sys/unix"
+	"mailraft/internal/platform"
 )
 
 // memoryMax returns how much memory this process may use: the limit of its control group, or the memory of the
@@ -27,9 +27,8 @@ func memoryMax() int64 {
 		}
 	}
 
-	var s unix.Sysinfo_t
-	if unix.Sysinfo(&s) == nil {
-		limit = min(limit, int64(s.Totalram)*int64(s.Unit))
+	if total, err := platform.TotalMemory(); err == nil {
+		limit = min(limit, int64(total))
 	}
 
 	if limit == math.MaxInt64 {

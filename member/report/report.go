@@ -101,5 +101,5 @@ func DiskTotal(dir string) int64 {
 	if err := unix.Statfs(filepath.Clean(dir), &s); err != nil {
 		return api.DiskUnknown
 	}
-	return int64(s.Blocks) * s.Bsize
+	return int64(s.Blocks) * int64(s.Bsize)
 }

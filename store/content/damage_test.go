@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/platform"
 )
 
 // fileNames returns the sorted paths of the files with a suffix in the store's directory.
@@ -512,7 +513,7 @@ func TestFileThatTheDiskCannotOpenIsDamage(t *testing.T) {
 		{name: "index", suffix: indexSuffix, want: nil},
 		{name: "both", want: ErrNotFound},
 	} {
-		for _, errno := range []error{syscall.EIO, syscall.EUCLEAN, syscall.EBADMSG} {
+		for _, errno := range []error{syscall.EIO, platform.ErrBadInode, syscall.EBADMSG} {
 			t.Run(tt.name+"/"+errno.Error(), func(t *testing.T) {
 				fs := &unopenableFS{FS: vfs.NewMem()}
 				s := newFilledStore(t, fs, 25)

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/platform"
 )
 
 // A segment is a large file to which the contents of many messages are appended, so that they can
@@ -133,5 +134,5 @@ func isDiskFull(err error) bool {
 // isUnreadable reports whether a file cannot be opened because the disk or the file system is damaged. Linux reports
 // an invalid inode as EUCLEAN, and a wrong checksum of its own data as EBADMSG.
 func isUnreadable(err error) bool {
-	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
+	return errors.Is(err, syscall.EIO) || errors.Is(err, platform.ErrBadInode) || errors.Is(err, syscall.EBADMSG)
 }

@@ -5,7 +5,7 @@ import (
 	"math"
 	"os"
 
-	"golang.org/x/sys/unix"
+	"mailraft/internal/platform"
 )
 
 // Entries have the addresses and subjects of mail. When bbolt deletes or moves an entry, it only marks the old page
@@ -47,14 +47,13 @@ func (s *Store) EraseDeleted() error {
 
 // eraseUnvisited makes one hole for each run of pages that check has not visited.
 func (p *pages) eraseUnvisited(f *os.File) (err error) {
-	const punchHole = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
 	start := uint64(2) // of the run; 0 and 1 are the meta pages
 	for id := start; id <= p.end && err == nil; id++ {
 		if id < p.end && !p.wasVisited(id) {
 			continue
 		}
 		if id > start {
-			err = unix.Fallocate(int(f.Fd()), punchHole, int64(start*p.size), int64((id-start)*p.size))
+			err = platform.EraseRange(f, int64(start*p.size), int64((id-start)*p.size))
 		}
 		start = id + 1
 	}

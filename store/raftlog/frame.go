@@ -10,7 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
+
+	"mailraft/internal/platform"
 )
 
 // This file has the format of the journal, and reads the journal after a crash. The journal is a small
@@ -150,7 +151,7 @@ func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 // it is the end.
 func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	if fd := f.Fd(); fd != vfs.InvalidFd {
-		_ = unix.Fadvise(int(fd), 0, 0, unix.FADV_RANDOM) // makes the kernel cache single pages: see createJournal
+		platform.AdviseRandomAccess(fd) // makes the kernel cache single pages: see createJournal
 	}
 
 	b, err := readHalves(f)

@@ -4,11 +4,10 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"runtime"
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"mailraft/internal/platform"
 )
 
 // process is the child process of a member or a front end. Tests use it to stop, freeze or kill a server, and to start
@@ -33,10 +32,7 @@ func (p *process) start(name, logFile string, words ...string) error {
 
 	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Stdout, cmd.Stderr = log, log
-	// Use a separate process group, so that Ctrl-C does not reach the members directly.
-	// They get SIGTERM if this process is killed.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
-	if err := startWithTimerSlack(cmd); err != nil {
+	if err := platform.StartServer(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
 
@@ -47,19 +43,6 @@ func (p *process) start(name, logFile string, words ...string) error {
 		close(done)
 	}()
 	return nil
-}
-
-// startWithTimerSlack starts a command with the timer slack that
-// TimerSlackNSec= sets in the systemd unit. Without it, a member under load uses
-// about a tenth more processor time, because Go's runtime wakes up every 20 µs
-// while files are synced.
-func startWithTimerSlack(cmd *exec.Cmd) error {
-	const slack = 2 * time.Millisecond
-	runtime.LockOSThread() // the slack belongs to the thread, and the child inherits it
-	defer runtime.UnlockOSThread()
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(slack), 0, 0, 0)
-	defer func() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) }() // 0 is the default
-	return cmd.Start()
 }
 
 // PID returns the process ID, or 0 if the process is not running.

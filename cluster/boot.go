@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/platform"
 )
 
 // Clock provides the two times that a node needs: a steady time that measures leases (a member's
@@ -32,7 +33,7 @@ func (systemClock) Wall() mail.Time { return WallNow() }
 // BootTime returns the time since the host was started.
 func BootTime() time.Duration {
 	var t unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
+	if err := unix.ClockGettime(platform.BootClock, &t); err != nil {
 		panic(fmt.Sprintf("read boot-time clock: %v", err)) // Linux has it since 2.6.39
 	}
 	return time.Duration(t.Nano())
