@@ -45,7 +45,7 @@ func TestMetricsDocument(t *testing.T) {
 			t.Errorf("%s describes no metrics", g.dir)
 		}
 		slices.Sort(rows)
-		fmt.Fprintf(&b, "\n## %s\n\n| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n%s", g.title, strings.Join(rows, ""))
+		fmt.Fprintf(&b, "\n## %s\n\n| Metric | Meaning |\n|---|---|\n%s", g.title, strings.Join(rows, ""))
 	}
 	if b.String() == old {
 		return
@@ -75,10 +75,16 @@ func metricRows(f *structure.File) (rows []string) {
 		kind := strings.ToLower(method.Sel.Name)
 		var labels []string
 		for i := 3; i < len(call.Args) && kind != "histogram"; i += 2 { // after name, help and value
-			labels = append(labels, "`"+literal(call.Args[i])+"`")
+			labels = append(labels, literal(call.Args[i]))
 		}
 		name, help := literal(call.Args[0]), literal(call.Args[1])
-		rows = append(rows, fmt.Sprintf("| `mailraft_%s` | %s | %s | %s |\n", name, kind, strings.Join(labels, ", "), help))
+		if kind == "histogram" || strings.HasSuffix(name, "_total") != (kind == "counter") {
+			help += " A " + kind + "."
+		}
+		if len(labels) > 0 {
+			name += "{" + strings.Join(labels, ",") + "}"
+		}
+		rows = append(rows, fmt.Sprintf("| `mailraft_%s` | %s |\n", name, help))
 		return true
 	})
 	return rows

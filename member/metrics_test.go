@@ -18,7 +18,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 		name, kind, _ := strings.Cut(strings.TrimSpace(strings.TrimPrefix(line, "# TYPE ")), " ")
 		switch {
 		case !strings.HasPrefix(line, "# TYPE mailraft_"):
-		case strings.Contains(string(doc), "| `"+name+"` | "+kind+" |"):
+		case strings.Contains(string(doc), "| `"+name+"`"), strings.Contains(string(doc), "| `"+name+"{"):
 			documented++
 		default:
 			t.Errorf("docs/metrics.md does not list the %s %s", kind, name)

@@ -57,10 +57,9 @@ func TestCommandsDocument(t *testing.T) {
 	}
 }
 
-// tabulateCommands returns the everyday commands, and a row with the subcommands of each command.
+// tabulateCommands returns a row with the subcommands of each command, and the names of the filters.
 func tabulateCommands(all []*cli.Command) string {
 	var b strings.Builder
-	b.WriteString(describeEverydayCommands())
 	b.WriteString("\n## All commands\n\n| Command | Purpose | Subcommands |\n|---|---|---|\n")
 	for _, c := range all {
 		var names []string
@@ -73,8 +72,13 @@ func tabulateCommands(all []*cli.Command) string {
 			fmt.Fprintf(&b, "| `%s` | %s | %s |\n", c.Name, c.Usage, strings.Join(names, ", "))
 		}
 	}
-	fmt.Fprintf(&b, "\n## Filters\n\nA message must match all of these flags. A `TIME` is written as %s.\n\n", momentForms)
-	b.WriteString(strings.ReplaceAll(describeFlags(filterFlags()), ", such as "+momentForms, ""))
+
+	var filters []string
+	for _, f := range filterFlags() {
+		filters = append(filters, "`--"+f.Names()[0]+"`")
+	}
+	fmt.Fprintf(&b, "\n## Filters\n\nA message must match all that you give: %s. `mailraft message list --help` describes them.\n",
+		strings.Join(filters, ", "))
 	return b.String()
 }
 
