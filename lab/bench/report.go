@@ -130,7 +130,7 @@ func (r report) summary() string {
 		idle.median(idle.result), r.figures.Accepts.Seconds())
 }
 
-const summaryText = "With three members and the load generator on %d processors, mailraft " +
+const summaryText = "With three members and the load generator on %d processors, the queue alone " +
 	"[delivers](docs/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB on average, %.1f times the rate of Postfix " +
 	"with one disk), hands a single message to the mailbox server in **%.0f ms**, " +
 	"and accepts mail again **%.1f s** after its leader was killed."
