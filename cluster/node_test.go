@@ -43,6 +43,10 @@ func TestProposalsSucceedAfterTheLeaderFails(t *testing.T) {
 // Raft waits longer and longer between requests to a follower that does not answer. This
 // must not delay a follower that is back, because it accepts no mail before it has the log.
 func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	inWorld(t, 3, 7, func(w *world) {
 		lead := w.leader()
 		h := w.hosts[(lead.i+1)%3]
@@ -65,6 +69,10 @@ func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 // Each proposal must have one result that all members agree on, although leaders change and
 // proposals are repeated.
 func TestProposalsHaveOneResultDuringLeaderChanges(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	inWorld(t, 3, 2, func(w *world) {
 		w.slowTo(20 * time.Millisecond)
 		w.leader()

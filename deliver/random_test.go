@@ -17,6 +17,10 @@ import (
 // one final outcome. After a server has accepted a message for a recipient, it is
 // not sent to this recipient again. The limits are never exceeded.
 func TestRandomFailures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { randomRun(t, rand.New(rand.NewPCG(seed, 1))) })

@@ -77,6 +77,10 @@ func checkCoverage(f *FSM, v *tables.View) error {
 
 // The random commands of TestRandomCommands deliver few messages, so all of them are in the same span.
 func TestSumsOfTheSafetyNetFollowTheLog(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	m := newMachine(t)
 	m.boundary()
 	m.must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/y"}}})

@@ -21,7 +21,9 @@ func TestSafetyNet(t *testing.T) {
 			n := newNet(t)
 			s.test(n)
 			n.check()
-			n.again()
+			if !testing.Short() {
+				n.again()
+			}
 		})
 	}
 }

@@ -48,6 +48,7 @@ func TestScripts(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
+			s.check()
 			if !testing.Short() {
 				s.again()
 			}
@@ -119,7 +120,9 @@ func (s *script) command(line string) string {
 	s.used[name] = true
 	out := f(s, parseArgs(rest))
 	s.nameNew()
-	s.check()
+	if !testing.Short() { // the invariants cost more than the command
+		s.check()
+	}
 	if out != "" && !strings.HasSuffix(out, "\n") {
 		out += "\n"
 	}

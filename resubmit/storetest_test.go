@@ -146,6 +146,10 @@ func (s *testSite) expect(want string) {
 }
 
 func TestRefusalAtOneMemberLeadsToFailover(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for result, wait := range map[TestResult]time.Duration{TestRefused: 50 * time.Second, testHangs: 70 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")
@@ -201,6 +205,10 @@ func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 }
 
 func TestNoFailoverUnlessTheTestIsRefused(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for _, result := range []TestResult{TestStored, TestUnclear} {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")

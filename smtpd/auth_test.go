@@ -186,6 +186,10 @@ func TestGuessesOfManyAddressesAreLimited(t *testing.T) {
 }
 
 func TestGuessesMemoryIsLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	var g guesses
 	now := time.Now()
 	for i := range 3 * guessesKept {

@@ -168,6 +168,10 @@ func (c *stoppedConn) Close() error { return errors.Join(c.Conn.Close(), c.unrea
 
 // The content needs 13 seconds to reach the witness, so the commit-timeout alone would be too short.
 func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	const size, commitTimeout = 32 << 20, 10 * time.Second
 	b := randomBytes(size)
 	for name, frozenAt := range map[string]int{

@@ -51,6 +51,10 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 // All members upload at once while their connections keep breaking. Every holder
 // that an upload returns must have the content, and no member may have other bytes.
 func TestHoldersAreTrueWhileConnectionsBreak(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	var memory []*memoryDisk
 	var disks []Disk
 	for range 3 {

@@ -350,6 +350,10 @@ func TestManyRemovedRecipientsAreNoProblem(t *testing.T) {
 }
 
 func TestInventedRecipientsAreNotShared(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		for i := range questionsMax + 100 {
 			wantRcpt(t, v, fmt.Sprintf("invented%d@asked.example", i), 550)

@@ -206,6 +206,10 @@ func TestGroupChangesDuringExpansion(t *testing.T) {
 }
 
 func TestNumberOfGroupsIsLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	l := newTables()
 	l.domain(Domain{Name: "any.example", Kind: Accepted, AnyMailbox: true, Database: "DB1"})
 	for i := range groupsMax + 5 {

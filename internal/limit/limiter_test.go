@@ -77,6 +77,10 @@ func TestZeroRateAllowsEverything(t *testing.T) {
 
 // A single client must stay limited while 400,000 other networks fill the memory.
 func TestMemoryIsBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	heapSize := func() uint64 {
 		runtime.GC()
 		var m runtime.MemStats

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -39,6 +40,22 @@ func (f *File) Locate(n ast.Node) string {
 
 // ReadTree parses every Go file of the product and of the lab.
 func ReadTree(t *testing.T) []*File {
+	t.Helper()
+	parsed.Lock()
+	defer parsed.Unlock()
+	if parsed.files == nil {
+		parsed.files = parseTree(t)
+	}
+	return parsed.files
+}
+
+// parsed caches the files for all tests of a package, so the tests must not change them.
+var parsed struct {
+	sync.Mutex
+	files []*File
+}
+
+func parseTree(t *testing.T) []*File {
 	t.Helper()
 	tree := os.DirFS(findRoot(t))
 	var files []*File

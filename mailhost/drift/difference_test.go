@@ -63,6 +63,9 @@ userdb lookup: user gone@example.org doesn't exist
 // takeInventory returns the inventory of server 1 or 2. The settings of Postfix pass through the real postconf.
 func (s site) takeInventory(t *testing.T, number int) *Inventory {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("starts the programs of Postfix many times")
+	}
 	if _, err := exec.LookPath("postconf"); err != nil {
 		t.Skip("Postfix is not installed") // "go test ./..." must work with Go alone; .ci/run installs Postfix
 	}

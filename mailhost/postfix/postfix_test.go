@@ -25,6 +25,9 @@ dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipi
 // useConfig lets the programs of Postfix use a main.cf with this text.
 func useConfig(t *testing.T, text string) {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("starts the programs of Postfix many times")
+	}
 	if _, err := exec.LookPath("postconf"); err != nil {
 		t.Skip("Postfix is not installed") // "go test ./..." must work with Go alone; .ci/run installs Postfix
 	}

@@ -169,6 +169,10 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 }
 
 func TestStaleCopiesNeedConsent(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for choice, want := range map[Choice]counts{SendAll: {"old": 1}, Discard: {}} {
 		withPair(t, func(t *testing.T, a, b *server) {
 			a.accept("deferred", "old")
@@ -317,6 +321,10 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 }
 
 func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	withPair(t, func(t *testing.T, a, b *server) {
 		const size, disk = 20_000, 1_000_000
 		b.limitDisk(disk)

@@ -125,6 +125,10 @@ func (b *scheduleBench) costOfMessage(t *testing.T) int {
 }
 
 func TestDeadDomainsCostOtherMailNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	const domains = 2000
 	b := newScheduleBench(t)
 	b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "*", Kind: directory.Relay, NextHop: "mx:"}}})

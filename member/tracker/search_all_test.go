@@ -58,6 +58,10 @@ func searchAll(t *testing.T, tr *Tracker, limit int) (found api.Tracked, ids []m
 }
 
 func TestASearchFindsAllUpToItsLimitIfNoMemberHasAllRecords(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	here, there := newBoundary(t), newBoundary(t)
 	tr, other := here.newTracker(1), there.newTracker(2)
 	answerSearches(tr, other.HandleSearch)
@@ -105,6 +109,10 @@ func TestASearchNamesAMemberThatFailsAfterItsFirstPage(t *testing.T) {
 }
 
 func TestASearchSaysThatThereIsMoreIfItsResultGetsTooLarge(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	tr := newBoundary(t).newTracker(1)
 	left := 100
 	answerSearches(tr, func(context.Context, pki.Identity, api.Filter) (api.Tracked, error) {

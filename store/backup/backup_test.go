@@ -107,6 +107,10 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 }
 
 func TestTruncatedOrChangedFileIsRejected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	whole := sample(t)
 	refused := func(what string, at int, b []byte) {
 		t.Helper()
@@ -134,6 +138,10 @@ func TestTruncatedOrChangedFileIsRejected(t *testing.T) {
 }
 
 func TestMissingOrRepeatedRecordIsDetected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	whole := sample(t)
 	var starts []int
 	for at := len(magic); at < len(whole); {

@@ -107,6 +107,10 @@ func countIntact(t *testing.T, s *Store, contents map[int]int) int {
 // The open segment is cut at each byte of its last record. Only the last content may be
 // missing.
 func TestCrashDuringLastRecord(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	for _, last := range []struct{ size, record int }{{200, headerLen + 200}, {300 << 10, headerLen + 2*extentLen}} {
 		contents := map[int]int{1: 500, 2: 3000, 3: last.size}
 		segment, _, seg, _ := newSegmentFile(t, false, contents, []int{1, 2, 3})

@@ -18,6 +18,10 @@ import (
 // The test writes newer and newer versions of a few records, and makes a copy of the disk before each operation that
 // changes it. Each copy is a possible state after a power cut.
 func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
 	type crash struct {
 		disk     *vfs.MemFS
 		versions [3]int64 // that must have survived
