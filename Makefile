@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint macos lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench site-cost growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint macos lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench site-cost growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update move faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -220,6 +220,10 @@ handover:
 # Installs a package with other scripts and templates on such a site, and updates HAProxy and Dovecot. Requires root.
 update:
 	$(MAKE) hosts HOSTTEST='TestUpdateOnDebian1[23]' HOSTTIME=1h
+
+# Moves such a site to Debian 13 with docs/debian-13.md while users work. Requires root, mbsync and mpop.
+move:
+	$(MAKE) hosts HOSTTEST='TestMoveAnd.*' HOSTTIME=2h
 
 # Pauses, overloads, partitions and kills the hosts of such a site, counts the failovers, and audits the mailboxes. Requires root.
 faults:

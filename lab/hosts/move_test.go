@@ -1,0 +1,310 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/lab/page"
+)
+
+// An administrator follows docs/debian-13.md while mail arrives and users work. The tests differ in what becomes of the old
+// server. "make move" runs them.
+func TestMoveAndUpgrade(t *testing.T) { moveToDebian13(t, (*movingSite).upgradeOldServer) }
+func TestMoveAndLeave(t *testing.T)   { moveToDebian13(t, func(*movingSite) {}) }
+
+const oldHost, newHost = "host1", "host2"
+
+// movingSite has one server with Debian 12, and one with Debian 13.
+type movingSite struct {
+	*endurance
+	guide  *page.Page
+	cached []string // the files of the messages that mbsync has fetched before mailraft came
+	posts  int      // number of messages in the public folder
+	filed  int      // number of messages for Carl, whose rule files them
+}
+
+func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
+	t.Setenv("DEBIAN_RELEASE", "bookworm")
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+
+	m := newMovingSite(t, packages+"/this")
+	m.buildServers()
+	m.storeOldMail()
+	stopWork := runInBackground(t, m.users.work)
+	defer stopWork()
+
+	m.findTraps()
+	m.addMailraft()
+	m.copyOtherMail()
+	m.awaitHealthy()
+	for range 3 { // to the new server, back, and there again
+		m.moveUsers()
+	}
+	m.recoverIntoFullMailbox()
+	giveUpDebian12(m)
+	m.removeMailraft()
+
+	stopWork()
+	m.auditNewServer()
+}
+
+func newMovingSite(t *testing.T, packages string) *movingSite {
+	m := &movingSite{endurance: &endurance{site: newSite(t), users: newUsers(t), packages: packages}}
+	m.guide = page.Read(t, "debian-13").Replace("mbx2", newHost)
+	m.users.all = m.users.all[usersWithPrograms-1:][:3] // the first of these has mail programs
+	m.users.letterEvery, m.users.changeEvery = 4*time.Second, 12*time.Second
+	return m
+}
+
+// follow types a code block of the page on the old server.
+func (m *movingSite) follow(with string) string {
+	m.t.Helper()
+	return m.typeCommand(oldHost, "set -e; export DEBIAN_FRONTEND=noninteractive\n"+m.guide.Block(with))
+}
+
+// withdraw and publish stand for changes of DNS: senders and users reach only a published server.
+func (m *movingSite) withdraw(host string) {
+	m.runScript("client", "ip route add unreachable "+addressOf(host))
+}
+func (m *movingSite) publish(host string) {
+	m.runScript("client", "ip route delete unreachable "+addressOf(host))
+}
+
+func (m *movingSite) buildServers() {
+	m.withdraw(newHost)
+	m.t.Setenv("DEBIAN_RELEASE", "trixie")
+	debianHosts(m.t, "", "wipe", newHost)
+	debianHosts(m.t, "", "start", newHost)
+	m.build()
+
+	script, err := os.ReadFile("testdata/old-site.sh")
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	for _, host := range m.mailboxHosts() {
+		debianHosts(m.t, string(script), "run", host, "--", "sh")
+		m.addUsers(host)
+		m.users.trust(m.runScript(host, "cat /etc/dovecot/private/dovecot.pem") + "\n")
+	}
+
+	m.installPackages(oldHost, "rsync", "openssh-client")
+	m.installPackages(newHost, "rsync", "openssh-server")
+	key := m.runScript(oldHost, "mkdir -p .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && cat .ssh/id_ed25519.pub")
+	m.writeFile(newHost, "/root/.ssh/authorized_keys", key+"\n")
+	m.typeCommand(oldHost, "ssh-keyscan host2 >.ssh/known_hosts && rsync /etc/postfix/{main,master}.cf host2:/etc/postfix/")
+	m.typeCommand(newHost, "sed -i s/host1/host2/g /etc/postfix/main.cf && systemctl restart postfix")
+}
+
+// storeOldMail fills the old server, and the cache of mbsync.
+func (m *movingSite) storeOldMail() {
+	m.typeCommand(oldHost, `set -e
+		for user in former unlisted; do echo 'Subject: old' | doveadm save -u $user@example.org; done
+		echo 'require ["fileinto", "mailbox"]; fileinto :create "Filed";' | doveadm sieve put -u carl@example.org -a rules
+		doveadm mailbox create -u anna@example.org Public/News`)
+	m.changeUsers("insert into disabled values ('former@example.org')")
+	m.post(oldHost)
+
+	const oldLetters = 10
+	reader := m.users.all[0]
+	m.users.createFolders()
+	for range oldLetters {
+		m.users.send(reader)
+	}
+	m.awaitCount(oldHost, reader.address, "INBOX", oldLetters)
+	for _, l := range m.users.letters {
+		l.isReserved = true
+	}
+
+	retry(m.t, func() error { return m.users.runPrograms(reader) })
+	paths, _ := filepath.Glob(reader.programs + "/imap/INBOX/*/*") // the pattern is valid
+	if len(paths) != oldLetters {
+		m.t.Fatalf("mbsync has fetched %q, want %d messages", paths, oldLetters)
+	}
+	m.cached = paths
+}
+
+func (m *movingSite) changeUsers(statement string) {
+	for _, host := range m.mailboxHosts() {
+		debianHosts(m.t, "", "run", host, "--", "sqlite3", "-cmd", ".timeout 10000", "/etc/mail.db", statement)
+	}
+}
+
+func (m *movingSite) post(host string) {
+	m.posts++
+	m.typeCommand(host, fmt.Sprintf("echo 'Subject: post %d' | doveadm save -u anna@example.org -m Public/News", m.posts))
+}
+
+func (m *movingSite) awaitCount(host, user, folder string, want int) {
+	m.t.Helper()
+	retry(m.t, func() error {
+		out, err := tryDebianHosts("", "run", host, "--", "doveadm", "search", "-u", user, "mailbox", folder)
+		if got := strings.Count(out, "\n"); err == nil && got != want {
+			return fmt.Errorf("%s has %d messages in %s on %s, want %d", user, got, folder, host, want)
+		}
+		return err
+	})
+}
+
+// findTraps checks that each command of the page finds its trap, and is silent after the remedy.
+func (m *movingSite) findTraps() {
+	for _, trap := range []struct{ command, finding, remedy string }{
+		{command: "auth test", finding: "bert@example.org", remedy: "auth_allow_weak_schemes = yes"},
+		{command: "mailbox path", finding: "Maildir/.INBOX", remedy: "mail_inbox_path = ."},
+		{command: "sieve list", finding: "/rules", remedy: "sieve_script personal {\npath = ~/rules\nactive_path = ~/active.sieve\n}"},
+		{command: "ss -H", finding: "2000", remedy: "service managesieve-login {\ninet_listener sieve_deprecated {\nport = 0\n}\n}"},
+	} {
+		command := m.guide.Block(trap.command) + "true"
+		if !strings.Contains(m.typeCommand(oldHost, command), trap.finding) {
+			m.t.Fatalf("the command does not find %s", trap.finding)
+		}
+
+		m.typeCommand(newHost, "echo '"+trap.remedy+"' >>/etc/dovecot/local.conf && systemctl restart dovecot")
+		if m.typeCommand(oldHost, command) != "" {
+			m.t.Fatal("the command still prints something after the remedy")
+		}
+	}
+}
+
+func (m *movingSite) addMailraft() {
+	copyPackage(m.t, m.packages, allHosts...)
+	install := m.Section("Install")
+	m.play(oldHost, install[0])
+	m.play(oldHost, strings.Replace(install[1], "#", "--consent public #", 1))
+	m.play(oldHost, install[2])
+	m.token = m.lastToken
+	m.play(oldHost, install[3])
+	m.play(oldHost, install[4])
+	m.publish(newHost)
+
+	if !strings.Contains(m.follow("host compare"), "different versions") {
+		m.t.Error("the comparison does not say what it leaves out")
+	}
+}
+
+func (m *movingSite) copyOtherMail() {
+	m.expectOtherMail("former@example.org", "public", "unlisted@example.org")
+	m.changeUsers("delete from unlisted")
+	m.follow("rsync -aR")
+	m.follow("doveadm sync")
+	m.expectOtherMail("former@example.org", "public")
+}
+
+// expectOtherMail checks which directories in /var/vmail the page finds.
+func (m *movingSite) expectOtherMail(want ...string) {
+	var found []string
+	for line := range strings.Lines(m.follow("find /var/vmail")) {
+		name, _, _ := strings.Cut(strings.TrimPrefix(line, "/var/vmail/"), "/")
+		found = append(found, name)
+	}
+
+	slices.Sort(found)
+	if found = slices.Compact(found); !slices.Equal(found, want) {
+		m.t.Errorf("the page finds %q, want %q", found, want)
+	}
+}
+
+// moveUsers activates the passive server, and checks what users find there.
+func (m *movingSite) moveUsers() {
+	m.settle()
+	m.post(servers[m.active].host)
+
+	command := []string{"--away-from", "--back-to"}[m.active]
+	if move := m.failOver(command, func() { m.follow(command) }); move.Missing > 0 {
+		m.t.Errorf("users miss %d changes", move.Missing)
+	}
+	m.follow("doveadm sync")
+	m.checkOldFeatures(servers[m.active].host)
+}
+
+// checkOldFeatures tries the rule, the weak password, the account that was unlisted, and the public folder on the active server.
+func (m *movingSite) checkOldFeatures(host string) {
+	m.filed++
+	m.typeCommand("client", "swaks --silent 2 --server "+host+" --from you@example.net --to carl@example.org")
+	m.awaitCount(host, "carl@example.org", "Filed", m.filed)
+
+	m.typeCommand("client", "curl -ksS --user bert@example.org:secret imaps://"+host+"/")
+	m.awaitCount(host, "unlisted@example.org", "INBOX", 1)
+	m.awaitCount(host, "bert@example.org", "Public/News", m.posts)
+}
+
+// recoverIntoFullMailbox lets the service on the old server override the quota on the new one, where that setting has another name.
+func (m *movingSite) recoverIntoFullMailbox() {
+	const user = "full@example.org"
+	const save = "(echo Subject: $RANDOM; echo; seq 150) | doveadm -o quota_ignore=yes save -u " + user // more than half of the quota
+	m.typeCommand(newHost, save)
+	m.awaitComplete("a")
+
+	m.typeCommand(newHost, "rm $(grep -rl ^Subject /var/vmail/"+user+"/Maildir/{cur,new})")
+	m.await("the message is quarantined", oldHost, "mailraft dovecot quarantine | grep ^"+user)
+	m.typeCommand(newHost, save)
+	m.typeCommand(oldHost, "mailraft dovecot recover "+user)
+	m.awaitCount(newHost, user, "INBOX", 2)
+}
+
+func (m *movingSite) upgradeOldServer() {
+	m.typeCommand(oldHost, "sed -i s/bookworm/trixie/ /etc/apt/sources.list")
+	m.writeFile(oldHost, "/etc/apt/apt.conf.d/keep", `DPkg::Options { "--force-confold"; };`+"\n")
+	debianHosts(m.t, "", "download", oldHost)
+
+	m.withdraw(oldHost)
+	m.follow("apt full-upgrade")
+	m.follow("systemctl unmask")
+	debianHosts(m.t, "", "stop", oldHost)
+	debianHosts(m.t, "", "start", oldHost)
+
+	m.await("the status names the cause", oldHost, "mailraft status | grep 'still for Dovecot 2.3'")
+	if out := m.typeCommand(oldHost, "! mailraft status"); strings.Contains(out, "host renew") {
+		m.t.Error("the status names a second command")
+	}
+	m.follow("mailraft host connect")
+	m.follow("resume-activation")
+	m.awaitHealthy()
+	m.publish(oldHost)
+
+	m.moveUsers()
+	m.follow("host compare")
+	m.typeCommand(oldHost, "! find /var/vmail -name '*.mailraft-*' | grep .") // no mailbox was seeded again
+	m.moveUsers()
+}
+
+func (m *movingSite) removeMailraft() {
+	m.withdraw(oldHost)
+	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "former@example.org") {
+		m.t.Error("the refusal does not name the disabled account")
+	}
+	m.follow("copy remove")
+	m.follow("host disconnect")
+
+	for _, host := range allHosts {
+		m.play(host, m.Section("Go back to one server")[1])
+	}
+	m.typeCommand(newHost, "doveadm expunge -A mailbox Expunged all")
+}
+
+func (m *movingSite) auditNewServer() {
+	m.await("Postfix has no mail", newHost, `postqueue -f && test -z "$(postqueue -j)"`)
+	m.users.auditEverything()
+	m.checkOldFeatures(newHost)
+	m.changeUsers("delete from disabled")
+	m.awaitCount(newHost, "former@example.org", "INBOX", 1)
+
+	// mbsync gives a new name to each message that it fetches.
+	for _, path := range m.cached {
+		if _, err := os.Stat(path); err != nil {
+			m.t.Errorf("mbsync has fetched an old message again: %v", err)
+		}
+	}
+
+	accepted, changes := m.users.count()
+	m.t.Logf("the audit has covered %d accepted messages and %d changes", accepted, changes)
+}

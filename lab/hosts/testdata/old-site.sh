@@ -1,0 +1,35 @@
+#!/bin/sh
+# Adds to a server of site.sh what a site gathers over the years: a weak password, a disabled and an unlisted account, public
+# folders, and its own path for Sieve scripts. The settings for Dovecot 2.4 lack that path, as after a careless conversion.
+set -eu
+sqlite3 /etc/mail.db <<END
+insert into users values ('former@example.org', 'secret', '1G'), ('unlisted@example.org', 'secret', '1G');
+update users set password = '{MD5-CRYPT}$(openssl passwd -1 secret)' where name = 'bert@example.org';
+create table disabled (name);
+create table unlisted (name);
+insert into unlisted values ('unlisted@example.org');
+END
+
+if dovecot --version | grep -q '^2\.3'; then
+	queries=/etc/dovecot/sql.conf
+	location='location = maildir:/var/vmail/public'
+	printf 'plugin {\n  sieve = file:~/rules;active=~/active.sieve\n}\n' >>/etc/dovecot/local.conf
+else
+	queries=/etc/dovecot/local.conf
+	location='mail_path = /var/vmail/public'
+fi
+sed -i -e '/query = .* where /s/$/ and name not in disabled/' -e '/iterate_query/s/$/ where name not in unlisted/' $queries
+
+cat >>/etc/dovecot/local.conf <<END
+namespace inbox {
+  separator = /
+}
+namespace public {
+  type = public
+  prefix = Public/
+  separator = /
+  $location
+  subscriptions = no
+}
+END
+systemctl restart dovecot
