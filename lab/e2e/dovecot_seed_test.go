@@ -102,6 +102,7 @@ func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	a, b := start(), start()
 	a.saveBulkyMail("INBOX")
 	a.imap("CREATE Old", "CREATE Gone", "CREATE Trash", "SELECT INBOX", "COPY 1:* Trash", "MOVE 1 Gone", "MOVE 1:3 Old")
+	a.imap("CREATE Twice", "SELECT Old", "COPY 1 Twice")
 	a.writeOldMail(".Unopened", "1.old", "Subject: 20\n\ntext\n")
 	a.markUsed()
 
@@ -113,6 +114,8 @@ func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	b.loseFile("ann", "2") // rsync misses a file that Dovecot renames meanwhile
 
 	a.imap("DELETE Gone", "SELECT Trash", `STORE 1:* +FLAGS \Deleted`, "CLOSE", "SELECT INBOX", `STORE 1,3,* +FLAGS \Deleted`, "CLOSE")
+	a.imap("DELETE Twice", "CREATE Twice")
+	a.save("Twice", 22, "", "\ntext\n")
 	a.save("INBOX", 21, "", "\ntext\n")
 	want := a.listVisible()
 	b.mustSetUp()
@@ -125,4 +128,21 @@ func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	a.expectQuarantine()
 	a.expectVisible(want...)
 	b.expectReplica(a)
+}
+
+func TestDovecotSyncTakesItsOwnCopyForNoReplica(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.imap()
+	for n := range 3 {
+		a.save("INBOX", n, "", "\ntext\n")
+	}
+	a.mustSync(b)
+
+	a.loseFile("ann", "1")
+	runCommand(t, "rm", a.checkpointPath("ann"))
+	a.mustSync(b)
+	if b.doveadm("", "search", "-u", "ann", "mailbox", "Mailraft//Removed/quarantine-*") == "" {
+		t.Error("the lost message was not quarantined")
+	}
 }

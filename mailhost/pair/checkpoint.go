@@ -78,8 +78,9 @@ type checkpoint struct {
 	NotedIn            uint64
 
 	// These fields concern the first copy (firstcopy.go).
-	SeedSize  int64 // the bytes of the active mailbox at that time
-	IsAdopted bool  // the passive mailbox has no replica from before the installation, or that was brought up to date
+	SeedSize   int64 // the bytes of the active mailbox at that time
+	IsAdopted  bool  // the passive mailbox has no replica from before the installation, or that was brought up to date
+	IsAdopting bool  // the run of adoptReplica has begun, and may have copied Expunged
 
 	// These fields count the repairs of the passive mailbox (reseed.go).
 	Reseeds    int       // number of mailboxes that were archived since the last decision of an administrator, and are not deleted yet

@@ -3,6 +3,7 @@ package pair
 import (
 	"context"
 	"errors"
+	"maps"
 	"strings"
 
 	"mailraft/mailhost/doveadm"
@@ -57,30 +58,53 @@ func (a *account) adoptReplica(ctx context.Context, f folders) (folders, error) 
 		return f, nil
 	}
 
-	isReplica := f[a.passive].countMessages() > 0 && f[a.passive]["INBOX"].GUID == f[a.active]["INBOX"].GUID
-	if isReplica {
-		m, err := a.readMarker(ctx, a.passive)
-		if err = errors.Join(err, a.confirmRoles(ctx)); err != nil {
-			return f, err
-		}
-		isReplica = !m.exists
+	isReplica, err := a.isReplica(ctx, f)
+	if err == nil && isReplica {
+		f, err = a.updateReplica(ctx, f)
+	}
+	if err != nil {
+		return f, err
 	}
 
-	if isReplica {
-		err := a.measureFirstCopy(ctx, f)
-		if err == nil {
-			_, err = a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything)
-		}
-		if err == nil {
-			f, err = a.readAllFolders(ctx)
-		}
-		if err != nil {
-			return f, err
-		}
-	}
-
-	a.IsAdopted = true
+	a.IsAdopting, a.IsAdopted = false, true
 	return f, a.save()
+}
+
+// isReplica reports whether the passive mailbox is an unused copy from before our setup. A missing checkpoint is no proof, because
+// it may be lost. But a later copy has Expunged, and needs no adoption, because deletions have left tombstones since.
+func (a *account) isReplica(ctx context.Context, f folders) (bool, error) {
+	isCopy := f[a.passive].countMessages() > 0 && f[a.passive]["INBOX"].GUID == f[a.active]["INBOX"].GUID
+	predatesSetup := a.IsAdopting || f[a.passive].findExpunged().GUID == ""
+	if !isCopy || !predatesSetup {
+		return false, nil
+	}
+
+	m, err := a.readMarker(ctx, a.passive)
+	return !m.exists, errors.Join(err, a.confirmRoles(ctx))
+}
+
+// updateReplica does the run of adoptReplica, and returns the status afterwards.
+func (a *account) updateReplica(ctx context.Context, f folders) (folders, error) {
+	if err := a.measureFirstCopy(ctx, f); err != nil {
+		return f, err
+	}
+	a.IsAdopting = true
+	if err := a.save(); err != nil {
+		return f, err
+	}
+
+	// If the user has deleted a folder and created it again, the run would mix both, and give the old UIDVALIDITY to the new one.
+	replaced := f
+	replaced[a.passive] = maps.Clone(f[a.passive])
+	maps.DeleteFunc(replaced[a.passive], func(name string, old folder) bool { return f[a.active][name].UIDValidity <= old.UIDValidity })
+	if err := a.deleteStaleFolders(ctx, replaced); err != nil {
+		return f, err
+	}
+
+	if _, err := a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything); err != nil {
+		return f, err
+	}
+	return a.readAllFolders(ctx)
 }
 
 // resumeFirstCopy resets the passive folders that no push can complete, and returns the status afterwards. It takes their gaps out

@@ -164,7 +164,6 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 	if err := a.removeStaleMessages(ctx, before[a.passive]); err != nil {
 		return "", err
 	}
-	a.endListing() // a first copy may take hours
 
 	// Only the side that starts a run commits its messages in batches, which is up to ten times cheaper. The state of such a run
 	// belongs to that side, so it is not kept. A retry starts on the active server, whose errors name a bad file.

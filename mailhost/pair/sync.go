@@ -467,6 +467,8 @@ const longRun = false
 // Only a short run may use a connection to Dovecot's doveadm server. We cannot interrupt a run there, so it would go on after
 // a failover.
 func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ...string) (state string, err error) {
+	a.endListing() // a run may take hours
+
 	lockSeconds := "30" // how long doveadm waits for another synchronization of this user
 	if isShort {
 		lockSeconds = "1"
