@@ -19,7 +19,7 @@ const (
 	// verifyMax and verifyTime limit the names that one round asks for. 10,000 names need 100 rounds.
 	verifyMax  = 100
 	verifyTime = time.Second
-	// verifyTimeout ends a question that hangs.
+	// verifyTimeout ends the wait for an answer.
 	verifyTimeout = 5 * time.Second
 )
 
@@ -43,9 +43,7 @@ func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
 			return
 		}
 
-		limited, cancel := context.WithTimeout(ctx, verifyTimeout)
-		path, err := p.findPath(limited, current.active, j.account.user, "mailbox")
-		cancel()
+		path, err := p.findPathInTime(ctx, current.active, j.account.user)
 		if ctx.Err() != nil {
 			return
 		}
@@ -58,6 +56,25 @@ func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
 			j.doubtedAt = current.began
 		}
 		p.mu.Unlock()
+	}
+}
+
+// findPathInTime returns the directory of a user's INBOX, or errSlow after verifyTimeout. It does not cancel a late question,
+// because that would close the link, and so end the jobs of all other mailboxes.
+func (p *Pair) findPathInTime(ctx context.Context, s side, user string) (string, error) {
+	var path string
+	answered := make(chan error, 1)
+	go func() {
+		var err error
+		path, err = p.findPath(ctx, s, user, "mailbox")
+		answered <- err
+	}()
+
+	select {
+	case err := <-answered:
+		return path, err
+	case <-time.After(verifyTimeout):
+		return "", errSlow
 	}
 }
 

@@ -96,3 +96,31 @@ func TestRoundsVerifyManyNamesInTurn(t *testing.T) {
 		}
 	})
 }
+
+// slowServer answers after a minute, and reports whether its command was cancelled by then.
+type slowServer struct {
+	servers
+	cancelled chan error
+}
+
+func (s slowServer) execute(ctx context.Context, _ side, _ doveadm.Command) ([]byte, error) {
+	time.Sleep(time.Minute)
+	s.cancelled <- ctx.Err()
+	return nil, nil
+}
+
+func TestSlowAnswerDoesNotCloseTheLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(1)
+		slow := slowServer{cancelled: make(chan error, 1)}
+		p.servers, jobs[0].last.Locations[peer].Mail = slow, "/mail"
+
+		p.verifyLocations(t.Context(), jobs, round{active: peer, began: time.Now()})
+		if !jobs[0].mayHaveMoved() {
+			t.Error("the name counts as verified without an answer")
+		}
+		if err := <-slow.cancelled; err != nil {
+			t.Errorf("the question was cancelled: %v", err)
+		}
+	})
+}
