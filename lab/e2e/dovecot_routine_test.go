@@ -219,7 +219,7 @@ func startPairBeforeFullPush(t *testing.T, folder string) (a, b syncPeer) {
 	a.save(folder, 1, firstDelivery, "\ntext\n")
 	a.save(folder, 2, firstDelivery, "\ntext\n")
 	a.save("Work/Plans", 4, firstDelivery, "\ntext\n")
-	a.createFolder("Unused")
+	a.save("Unused", 5, firstDelivery, "\ntext\n") // the deletion of an empty folder needs no full push
 	a.mustSync(b)
 
 	a.save(folder, 3, firstDelivery, "\ntext\n")
