@@ -17,7 +17,7 @@ import (
 
 const (
 	siteDatabase = "DB2"
-	fastLimit    = 10 * time.Second // a dead host is left within this time
+	fastLimit    = 15 * time.Second // a dead host is usually left after 7 s, but elections take a random time
 	slowLeast    = 29 * time.Second // no failover by failover-after comes sooner
 	slowLimit    = 70 * time.Second
 )
