@@ -3,184 +3,180 @@
 package e2e
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
+
+	"mailraft/internal/ledger"
+	"mailraft/lab/page"
 )
 
-// The image must contain everything that three members need. The test replaces the container engine,
-// and runs the commands of docs/containers.md.
-func TestContainerImage(t *testing.T) {
+// An administrator follows docs/containers.md on three hosts with Podman. A container is killed while it has queued mail, and is
+// then replaced, as in an upgrade.
+func TestContainers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
 	}
+
 	newHosts(t, 3)
 	server := startSlowMailboxServer(t)
-	g := readGuide(t, server.addr)
-	image := unpackImage(t)
-	var containers []*container
-	token := ""
+	guide := page.Read(t, "containers", "install").Replace("mbx1.example.org:24", server.addr, "192.0.2.11", hostAddr(0))
+	hosts := startContainers(t, guide)
+	victim, survivor := hosts[0], hosts[1]
+	for command := range strings.Lines(guide.Block("mailraft database add")) {
+		survivor.run(inContainer+command, "")
+	}
+
+	const queued = 20
+	survivor.run(inContainer+"mailraft queue suspend db/DB1 --reason test", "")
+	for n := range queued {
+		victim.receive(n)
+	}
+	victim.run("docker compose kill", "")
+	survivor.await(inContainer + "mailraft queue resume db/DB1")
+	retry(t, func() error { return server.checkTotal(queued) })
+
+	victim.run("docker compose down && docker compose up --detach", "")
+	victim.await(inContainer + "mailraft check")
+	victim.receive(queued)
+	retry(t, func() error { return server.checkTotal(queued + 1) })
+
+	server.mu.Lock()
+	defer server.mu.Unlock()
+	if len(server.log) != queued+1 {
+		t.Errorf("%d deliveries, want %d", len(server.log), queued+1)
+	}
+}
+
+const inContainer = "docker compose exec mailraft "
+
+// startContainers creates a boundary on three hosts with the commands of the guide.
+func startContainers(t *testing.T, guide *page.Page) []*containerHost {
+	image := buildImage(t)
+
+	var hosts []*containerHost
 	for i := range 3 {
-		c := newContainer(t, image, i)
-		containers = append(containers, c)
-		block := g.Block("docker compose run --rm mailraft boundary init")
-		if i > 0 {
-			block = g.Block("docker compose run --rm mailraft boundary join")
-		}
-		for command := range strings.Lines(block) {
-			out := c.compose(strings.TrimSpace(command), token)
-			if m := printedToken.FindStringSubmatch(out); m != nil {
-				token = m[1]
-			}
-		}
+		h := startPodman(t, i)
+		h.run("cat >compose.yaml", guide.Block("network_mode"))
+		h.run("ln -s "+image+" . && "+guide.Block("docker load"), "")
+		hosts = append(hosts, h)
 	}
-	for command := range strings.Lines(g.Block("mailraft database add")) {
-		containers[1].compose("docker compose exec mailraft "+strings.TrimSpace(command), "")
+
+	start, invite, _ := strings.Cut(guide.Block("run --rm mailraft boundary init"), inContainer)
+	hosts[0].run(start, "")
+	token := printedToken.FindStringSubmatch(hosts[0].await(inContainer + invite))[1]
+	for _, h := range hosts[1:] {
+		h.run(guide.Block("run --rm mailraft boundary join"), token+"\n")
 	}
-	retry(t, func() error {
-		out, _ := containers[0].command("mailraft", "status").CombinedOutput() // fails until all members are voters
-		if !strings.Contains(string(out), "3 of 3 voters up") {
-			return fmt.Errorf("%s", out)
-		}
-		return nil
-	})
-	runCommand(t, "swaks", "--server", hostAddr(2), "--from", "you@example.net", "--to", "anna@example.org")
-	retry(t, func() error { return server.checkTotal(1) })
+
+	hosts[0].await(inContainer + "mailraft status | grep '3 of 3 voters up'")
+	return hosts
 }
 
-// image is an image with its layer unpacked.
-type image struct {
-	root   string // copied for each container
-	config struct {
-		Config struct{ Entrypoint, Cmd, Env []string }
-	}
-}
-
-// unpackImage writes the image as "make image" does, and unpacks it as a container engine does.
-func unpackImage(t *testing.T) *image {
-	t.Helper()
+// buildImage writes the image as "make image" does, and returns its path.
+func buildImage(t *testing.T) string {
 	dir := t.TempDir()
+	path := dir + "/mailraft-0.1.0-image-amd64.tar"
 	runCommand(t, "cp", exe, "../../cmd/mailraft/packaging/mailraft.toml", dir)
-	out, err := os.Create(filepath.Join(dir, "image.tar"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer out.Close()
-	cmd := exec.Command("go", "run", "../image", dir, runtime.GOARCH, "0.1.0")
-	cmd.Stdout, cmd.Stderr = out, os.Stderr
-	if err := cmd.Run(); err != nil {
-		t.Fatal(err)
-	}
-	runCommand(t, "tar", "-xf", out.Name(), "-C", dir)
-	i := &image{root: filepath.Join(dir, "root")}
-	var list []struct {
-		Config string
-		Layers []string
-	}
-	readJSON(t, filepath.Join(dir, "manifest.json"), &list)
-	readJSON(t, filepath.Join(dir, list[0].Config), &i.config)
-	runCommand(t, "mkdir", i.root)
-	for _, layer := range list[0].Layers {
-		runCommand(t, "tar", "-xf", filepath.Join(dir, layer), "-C", i.root)
-	}
-	return i
+	runCommand(t, "sh", "-c", `go run ../image "$0" "$1" 0.1.0 >"$2"`, dir, runtime.GOARCH, path)
+	return path
 }
 
-func readJSON(t *testing.T, path string, v any) {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, v)
-	}
-	if err != nil {
-		t.Fatalf("%s: %v", path, err)
-	}
-}
-
-// container plays "docker compose" on one host. The directories of the volumes are part of its root
-// directory, because this is never replaced.
-type container struct {
-	*image
+// containerHost is a host with its own name, network and Podman.
+type containerHost struct {
 	t    *testing.T
-	host int
-	dir  string
+	addr string
+	dir  string // has compose.yaml, and the socket and the storage of Podman
 }
 
-func newContainer(t *testing.T, i *image, host int) *container {
-	t.Helper()
-	c := &container{image: i, t: t, host: host, dir: filepath.Join(t.TempDir(), "root")}
-	runCommand(t, "cp", "-a", i.root, c.dir)
-	// A container engine provides these.
-	runCommand(t, "mkdir", c.dir+"/proc")
-	runCommand(t, "mount", "-t", "proc", "proc", c.dir+"/proc")
-	t.Cleanup(func() { runCommand(t, "umount", c.dir+"/proc") })
-	hosts := fmt.Sprintf("127.0.0.1 localhost\n%s mx%d.example.org mx%[2]d\n", hostAddr(host), host+1)
-	if err := os.WriteFile(c.dir+"/etc/hosts", []byte(hosts), 0o644); err != nil {
+// podmanScript runs in new namespaces, so that Podman shares no state with that of another host or of this machine.
+// The shell is the first process there, so all others end with it.
+const podmanScript = `
+	hostname $NAME
+	printf '127.0.0.1 localhost\n%s\n' "$ADDRESS $NAME.example.org $NAME" >hosts
+	mount --bind hosts /etc/hosts
+	mount -t tmpfs tmpfs /run
+	mount -t tmpfs tmpfs /dev/shm
+
+	# By default, Podman raises the limits of its containers, which some test machines do not permit.
+	printf '[containers]\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n' >containers.conf
+	export CONTAINERS_CONF=$PWD/containers.conf
+	podman --root "$PWD/storage" --runtime runc --cgroup-manager cgroupfs system service --time 0 "unix://$PWD/socket" &
+	wait`
+
+func startPodman(t *testing.T, i int) *containerHost {
+	h := &containerHost{t: t, addr: hostAddr(i), dir: t.TempDir()}
+	h.run("cat >docker && chmod +x docker", dockerScript)
+
+	podman := exec.Command("nsenter", fmt.Sprint("--net=/run/netns/h", i),
+		"unshare", "--uts", "--pid", "--mount-proc", "--kill-child", "sh", "-ec", podmanScript)
+	podman.Dir, podman.Stderr = h.dir, os.Stderr
+	podman.Env = append(os.Environ(), fmt.Sprint("NAME=mx", i+1), "ADDRESS="+h.addr)
+	if err := podman.Start(); err != nil {
 		t.Fatal(err)
 	}
-	return c
+
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(h.try("docker compose logs", ""))
+		}
+		_, err := h.try("docker rm --all --force --time 0", "")
+		if err := cmp.Or(err, podman.Process.Kill()); err != nil {
+			t.Error(err)
+		}
+		_ = podman.Wait() // reports the signal
+	})
+
+	h.await("docker version")
+	return h
 }
 
-// command returns a command in the container. It has the network and the name of the host.
-func (c *container) command(args ...string) *exec.Cmd {
-	start := fmt.Sprintf(`hostname mx%d && exec /usr/sbin/chroot "$0" "$@"`, c.host+1)
-	cmd := exec.CommandContext(c.t.Context(), "ip", append([]string{"netns", "exec", fmt.Sprintf("h%d", c.host), "unshare", "--uts", "sh", "-c", start, c.dir}, args...)...)
-	cmd.Env = c.config.Config.Env
-	return cmd
-}
+// dockerScript gives Debian's programs the name that the guide uses. "exec" needs -T, because the test has no terminal.
+const dockerScript = `#!/bin/bash
+case "$1 $2" in
+"compose exec") exec docker-compose exec -T "${@:3}" ;;
+compose*) exec docker-compose "${@:2}" ;;
+*) exec podman --url "$DOCKER_HOST" "$@" ;;
+esac
+`
 
-// compose runs a command of the document. stdin is the answer to its question.
-func (c *container) compose(command, stdin string) string {
-	c.t.Helper()
-	if command == "docker compose up --detach" {
-		c.start()
-		return ""
-	}
-	var cmd *exec.Cmd
-	if args, ok := strings.CutPrefix(command, "docker compose run --rm mailraft "); ok {
-		cmd = c.command(append(c.config.Config.Entrypoint, strings.Fields(args)...)...)
-	} else if args, ok := strings.CutPrefix(command, "docker compose exec mailraft "); ok {
-		cmd = c.command(strings.Fields(args)...)
-	} else {
-		c.t.Fatalf("unknown command: %s", command)
-	}
-	cmd.Stdin = strings.NewReader(stdin + "\n")
+// try runs shell commands on the host, and returns their output.
+func (h *containerHost) try(commands, stdin string) (string, error) {
+	cmd := exec.Command("timeout", "2m", "bash", "-ec", commands)
+	cmd.Dir, cmd.Stdin = h.dir, strings.NewReader(stdin)
+	cmd.Env = append(os.Environ(), "DOCKER_HOST=unix://"+h.dir+"/socket", "PATH="+h.dir+":"+os.Getenv("PATH"))
+
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		c.t.Fatalf("host %d: %s: %v\n%s", c.host, command, err, out)
+		return "", fmt.Errorf("%s: %s: %w\n%s", h.addr, commands, err, out)
 	}
-	return string(out)
+	return string(out), nil
 }
 
-// start runs the default command of the image until the test ends.
-func (c *container) start() {
-	c.t.Helper()
-	var log strings.Builder
-	member := c.command(append(c.config.Config.Entrypoint, c.config.Config.Cmd...)...)
-	member.Stdout, member.Stderr = &log, &log
-	member.Cancel = func() error { return member.Process.Signal(syscall.SIGTERM) }
-	member.WaitDelay = 30 * time.Second
-	if err := member.Start(); err != nil {
-		c.t.Fatal(err)
+func (h *containerHost) run(commands, stdin string) {
+	h.t.Helper()
+	if _, err := h.try(commands, stdin); err != nil {
+		h.t.Fatal(err)
 	}
-	c.t.Cleanup(func() {
-		if err := member.Wait(); member.ProcessState.ExitCode() != 0 || c.t.Failed() {
-			c.t.Errorf("host %d: %v\n%s", c.host, err, log.String())
-		}
+}
+
+// await retries a command until it succeeds, and returns its output.
+func (h *containerHost) await(command string) (out string) {
+	h.t.Helper()
+	retry(h.t, func() (err error) {
+		out, err = h.try(command, "")
+		return err
 	})
-	retry(c.t, func() error {
-		out, err := c.command("mailraft", "boundary", "members").CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("%w: %s", err, out)
-		}
-		return nil
-	})
+	return out
+}
+
+// receive lets the member accept the message with the given number.
+func (h *containerHost) receive(n int) {
+	h.t.Helper()
+	h.run(fmt.Sprintf("swaks --server %s --from you@example.net --to anna@example.org --add-header '%s: %d'", h.addr, ledger.Marker, n), "")
 }
