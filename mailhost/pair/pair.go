@@ -79,7 +79,7 @@ type Pair struct {
 	storedUsers          []string      // the content of usersFile
 	hasRoster            bool          // adoptRoster has succeeded
 
-	requests sync.Map // has a *pendingRequest for each user about whom a command waits
+	requests sync.Map // maps a user to the *pendingRequest of an administrator's command
 
 	removedMu sync.Mutex // protects removedFile
 	expiredAt time.Time  // when deleteRemoved was last started
@@ -459,7 +459,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
 
 	// Count the mailboxes by their state.
-	var known, emptied, withMail, neverCopied int
+	var known, emptied, withMail, neverCopied, unexplained int
 	isSeeding, loss := false, p.findMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
 		j := p.jobs[user]
@@ -498,6 +498,11 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		if lacksOldMail && !hasFailed {
 			isSeeding = true
 		}
+
+		// A bad file concerns one user, and must not cost the others their failover. Other failures may be those of the server.
+		if lacksOldMail && !errors.As(j.err, new(badFileError)) {
+			unexplained++
+		}
 	}
 
 	// A server that was seeded is new again if the list had only a few of the users then.
@@ -513,7 +518,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	isListCredible := known == len(p.jobs) || withMail > 0
 	hasGoodList := known > 0 && isListCredible
 	hasTriedAll := roundErr == nil && !isSeeding
-	lacksFew := emptied+neverCopied <= max(1, known/100) && r.Damage != Emptied
+	lacksFew := unexplained <= max(1, known/100) && r.Damage != Emptied
 	r.IsSeeded = hasGoodList && hasTriedAll && lacksFew
 
 	if roundErr != nil {

@@ -206,6 +206,31 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 	}
 }
 
+func TestBadFilesOfSomeUsersDoNotKeepAServerUnseeded(t *testing.T) {
+	copied := checkpoint{Activation: 1, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+	for name, c := range map[string]struct {
+		failing  int // of five mailboxes
+		failure  error
+		isSeeded bool
+	}{
+		"two bad files":      {failing: 2, failure: badFileError{}, isSeeded: true},
+		"three bad files":    {failing: 3, failure: badFileError{}},
+		"two other failures": {failing: 2, failure: errDiffers},
+	} {
+		p, jobs := newPairWithUsers(5)
+		for _, j := range jobs[:c.failing] {
+			j.err = c.failure
+		}
+		for _, j := range jobs[c.failing:] {
+			j.last = copied
+		}
+
+		if got := p.summarize(Roles{}, nil).IsSeeded; got != c.isSeeded {
+			t.Errorf("%s: seeded is %t, want %t", name, got, c.isSeeded)
+		}
+	}
+}
+
 func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
 	p, jobs := newPairWithUsers(5)
 	for _, j := range jobs {
