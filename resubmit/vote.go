@@ -102,7 +102,8 @@ type majority struct {
 	passedTest    bool // it has stored the test message that the active copy refuses
 }
 
-// judgeCopy returns the result of countVotes, corrected by what is known about the hosts. The caller holds mu.
+// judgeCopy decides whether a copy is healthy or dead. Pings of its host can overrule the votes of the slower probes.
+// The caller holds mu.
 func (m *Manager) judgeCopy(s *State, d *Database, c *Copy, now time.Time) majority {
 	found := m.countVotes(s, d.Name, c, now)
 	canTakeOver := func(other Copy) bool { return m.canTakeOverEarly(s, d, &other, now) }

@@ -23,6 +23,7 @@ func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the content as it is stored, without the fields that are added at delivery")
 	remove := messageChange(ops.Remove, "remove messages for all pending recipients, without a notice to the sender")
 	remove.Aliases = []string{"delete"}
+
 	return newGroup("message", "manage single messages, in the queue and in the Safety Net",
 		newQuery("list [ID…|-]",
 			"list messages\n"+

@@ -88,7 +88,8 @@ func (s *site) unmountAndDeliver(subject string) api.Status {
 func (s *site) missDiskWithoutFailover() {
 	s.typeCommand("host1", "mailraft database suspend-activation DB1")
 	st := s.unmountAndDeliver("hidden")
-	s.typeCommand("host1", "doveadm mailbox create -u anna@example.org Drafts; echo 'Subject: draft' | doveadm save -u anna@example.org -m Drafts")
+	s.typeCommand("host1", "doveadm mailbox create -u anna@example.org Drafts")
+	s.typeCommand("host1", "echo 'Subject: draft' | doveadm save -u anna@example.org -m Drafts")
 
 	s.applyRemedy(st.Actions[0], "host1")
 	s.awaitCount("host1", "anna", "hidden", 1)

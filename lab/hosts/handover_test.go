@@ -19,7 +19,7 @@ func TestHandoverOnDebian13(t *testing.T) { runOnSite(t, "trixie", checkHandover
 
 func checkHandoverRules(s *site) {
 	s.step("the witness tells only the active copy", s.askWitness)
-	s.step("restarts move nobody", s.restartServices)
+	s.step("restarted services cause no failover", s.restartServices)
 	s.step("Postfix resumes", s.cutOffPostfix)
 	s.step("a cut link leaves one active server", s.cutLinkToLeader)
 	s.step("either server hands over", s.rebootBothInTurn)

@@ -187,7 +187,7 @@ func (m *movingSite) addMailraft() {
 	m.publish(newHost)
 
 	if !strings.Contains(m.follow("host compare"), "different versions") {
-		m.t.Error("the comparison does not say what it leaves out")
+		m.t.Error("the comparison does not mention the different versions of Dovecot")
 	}
 }
 

@@ -195,7 +195,8 @@ func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
 // CheckDeliveredTo returns an error unless LMTP adds Delivered-To with the address of the mailbox, as Postfix does at present.
 func (s *Setup) CheckDeliveredTo() error {
 	if value := s.own.get("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
-		return errors.New("mail would lose the field Delivered-To, which Postfix adds at present; in Dovecot, set lmtp_hdr_delivery_address = final")
+		return errors.New("mail would lose the field Delivered-To, which Postfix adds at present; " +
+			"in Dovecot, set lmtp_hdr_delivery_address = final")
 	}
 	return nil
 }

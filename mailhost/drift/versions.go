@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Dovecot 2.4 has renamed most settings, and writes quotas in another way. Two servers that work alike would thus have hundreds of
-// differences during an upgrade, which hide those that matter. This file leaves only what has the same meaning in both versions.
+// Dovecot 2.4 has renamed most settings, and writes quotas in another way. A comparison with 2.3 would list hundreds of
+// harmless differences, and hide the real ones. This file reduces an inventory to the items that mean the same in both versions.
 
 // keepComparable returns the inventory without the settings of Dovecot, and with each quota as its limit in bytes.
 func (in *Inventory) keepComparable() *Inventory {

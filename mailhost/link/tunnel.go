@@ -29,7 +29,7 @@ type tunnel struct {
 	meters *sync.Map // has the Meter of each call of ForwardRemote, by the address of its port
 }
 
-// Meter is told the number of bytes that have just passed a forwarded port. It may be nil, and must be safe for concurrent use.
+// Meter counts the traffic of a forwarded port, in bytes. It may be nil, and must be safe for concurrent use.
 type Meter func(bytes int)
 
 // Write implements io.Writer.
