@@ -267,6 +267,7 @@ func (m *movingSite) upgradeOldServer() {
 		m.t.Error("the status names a second command")
 	}
 	m.follow("mailraft host connect")
+	m.follow("postconf")
 	m.follow("resume-activation")
 	m.awaitHealthy()
 	m.publish(oldHost)
