@@ -126,11 +126,20 @@ func (m *movingSite) storeOldMail() {
 	}
 
 	retry(m.t, func() error { return m.users.runPrograms(reader) })
-	paths, _ := filepath.Glob(reader.programs + "/imap/INBOX/*/*") // the pattern is valid
-	if len(paths) != oldLetters {
-		m.t.Fatalf("mbsync has fetched %q, want %d messages", paths, oldLetters)
+	if m.cached = m.listCached(); len(m.cached) != oldLetters {
+		m.t.Fatalf("mbsync has fetched %q, want %d messages", m.cached, oldLetters)
 	}
-	m.cached = paths
+}
+
+// listCached returns the names of the files in mbsync's inbox. Each fetch creates a new name. The flags are cut off, because POP3
+// marks messages as seen.
+func (m *movingSite) listCached() (names []string) {
+	paths, _ := filepath.Glob(m.users.all[0].programs + "/imap/INBOX/*/*") // the pattern is valid
+	for _, path := range paths {
+		name, _, _ := strings.Cut(filepath.Base(path), ":")
+		names = append(names, name)
+	}
+	return names
 }
 
 func (m *movingSite) changeUsers(statement string) {
@@ -299,10 +308,10 @@ func (m *movingSite) auditNewServer() {
 	m.changeUsers("delete from disabled")
 	m.awaitCount(newHost, "former@example.org", "INBOX", 1)
 
-	// mbsync gives a new name to each message that it fetches.
-	for _, path := range m.cached {
-		if _, err := os.Stat(path); err != nil {
-			m.t.Errorf("mbsync has fetched an old message again: %v", err)
+	cached := m.listCached()
+	for _, name := range m.cached {
+		if !slices.Contains(cached, name) {
+			m.t.Errorf("mbsync has fetched the old message %s again", name)
 		}
 	}
 
