@@ -135,6 +135,7 @@ Send it again:        mailraft resubmit add --database DB1 --again --watch
 Fail over to copy b:  mailraft database activate DB1 --copy b
 See the mail arrive:  grep -r Subject mail
 
+These commands ask m1. If you kill it, give them the --socket of another member.
 Ctrl-C stops the boundary.
 `, mail.ShellCommand("cd", dir), d.Members[0].SMTP, d.Domain)
 	return err

@@ -5,7 +5,9 @@ package e2e
 import (
 	"bufio"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -47,6 +49,21 @@ func TestHintsOfDev(t *testing.T) {
 	}
 	for i, want := range wants {
 		n.expect(hints[0], hints[i+1], want)
+	}
+}
+
+func TestDevRefusesAPortThatIsInUse(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+
+	port := fmt.Sprint(l.Addr().(*net.TCPAddr).Port)
+	out, _ := exec.Command("timeout", "1m", exe, "dev", "--dir", t.TempDir(), "--members", "1", "--smtp-port", port).CombinedOutput()
+	if !strings.Contains(string(out), "choose other ports with --smtp-port") {
+		t.Errorf("the output names no remedy:\n%s", out)
 	}
 }
 

@@ -90,6 +90,10 @@ func Start(ctx context.Context, o Options) (*Boundary, error) {
 }
 
 func (b *Boundary) start(ctx context.Context) error {
+	if err := b.checkPorts(); err != nil {
+		return err
+	}
+
 	err := b.createMembers()
 	if err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 
@@ -121,6 +122,22 @@ func (b *Boundary) smtpAddress(i int) string {
 		return ""
 	}
 	return fmt.Sprintf("127.0.0.1:%d", b.SMTPPort+i)
+}
+
+// checkPorts returns an error if a chosen SMTP port is in use. A member would start without it, and mail would go to the other program.
+func (b *Boundary) checkPorts() error {
+	if b.SMTPPort == 0 {
+		return nil
+	}
+
+	for i := range b.Options.Members {
+		l, err := net.Listen("tcp", b.smtpAddress(i))
+		if err != nil {
+			return fmt.Errorf("%w; stop the program that has this port, or choose other ports with --smtp-port", err)
+		}
+		l.Close()
+	}
+	return nil
 }
 
 // socketPath returns a path that fits into the 108 bytes of a Unix socket address.
