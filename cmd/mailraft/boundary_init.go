@@ -59,8 +59,9 @@ func (s *setup) found(name string) (st api.Status, err error) {
 		if err != nil {
 			return err
 		}
-		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\nthen create a token for the other members; for a witness, add --witness:\n\n  mailraft --socket %s boundary token --uses 2\n",
-			name, id.Boundary, id.Name, id.ID, s.startCommand(), s.cfg.Socket)
+		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\n"+
+			"then create a token for the other members; for a witness, add --witness:\n\n  %s boundary token --uses 2\n",
+			name, id.Boundary, id.Name, id.ID, s.startCommand(), mail.ShellCommand("mailraft --socket", s.cfg.Socket))
 		return nil
 	})
 	if err != nil || !s.service {

@@ -168,7 +168,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 }
 
 var (
-	copyAddr = regexp.MustCompile(`^(lmtps?://|smtp://|maildir:)[^ \r\n\x00]+$`) // where a copy gets its mail
+	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:[^ \r\n\x00][^\r\n\x00]*)$`) // where a copy gets its mail
 
 	// The first group of these two is the host.
 	imapAddr   = regexp.MustCompile(`^imaps?://(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?$`)

@@ -49,7 +49,7 @@ func newNewcomer(t *testing.T) *newcomer {
 	t.Helper()
 	runCommand(t, "ip", "link", "set", "lo", "up")
 
-	home, err := os.MkdirTemp("", "newcomer") // only root can enter t.TempDir
+	home, err := os.MkdirTemp("", "new comer") // only root can enter t.TempDir; the space tests our quoting
 	if err != nil {
 		t.Fatal(err)
 	}
