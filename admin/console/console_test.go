@@ -252,7 +252,7 @@ func TestPagesShowTheBoundary(t *testing.T) {
 		"/members/m2/drain":              {"no other member may fail"},
 		"/requests/new":                  {"Enter an address"},
 		"/requests/8/cancel":             {"5 deliveries that were found are not sent"},
-		"/messages/" + testID.String() + "/resend": {"12 deliveries are sent again"},
+		"/messages/" + testID.String() + "/resend": {"12 deliveries are sent again", "resubmit add " + testID.String()},
 	}
 	for _, path := range slices.Sorted(maps.Keys(pages)) {
 		code, text := c.get(c.base + path)

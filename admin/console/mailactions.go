@@ -159,15 +159,11 @@ func (r *pageRequest) planResend() (*action, error) {
 	if err != nil {
 		return nil, err
 	}
-	if doc.MessageID == "" {
-		return nil, api.Problemf(http.StatusUnprocessableEntity,
-			"this message has no Message-ID; send the mail of its recipient again instead, on the page “Resubmissions”")
-	}
 
 	a := &action{
 		Title:   "Send this message again",
 		Example: "the user has deleted it by mistake",
-		Command: mail.ShellCommand("mailraft resubmit add --message-id", doc.MessageID),
+		Command: mail.ShellCommand("mailraft resubmit add", doc.ID.String()),
 		back:    "/messages/" + doc.ID.String(),
 	}
 
@@ -190,7 +186,7 @@ func (r *pageRequest) planResend() (*action, error) {
 		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
 	}
 
-	return a, r.completeResubmission(a, api.AddRequestOrder{MessageID: doc.MessageID, Recipient: to})
+	return a, r.completeResubmission(a, api.AddRequestOrder{IDs: []mail.ID{doc.ID}, Recipient: to})
 }
 
 // planRequest sends the mail of one mailbox again.
@@ -248,7 +244,7 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	if !r.isPreview() {
 		return nil
 	}
-	if order.Recipient == "" && order.MessageID == "" {
+	if order.Recipient == "" && len(order.IDs) == 0 {
 		a.Steps = []string{"Enter an address to see how many messages match."}
 		return nil
 	}
