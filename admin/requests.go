@@ -78,7 +78,7 @@ func addRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err
 
 	added = api.AddedRequest{AsOf: c.asOf, DryRun: order.DryRun}
 	add := requestCommand(&order, c.now)
-	added.Warnings = warnUnmatched(c, add)
+	added.Warnings = append(warnUnmatched(c, add), warnUnmatchedIDs(c, add)...)
 
 	if order.DryRun {
 		isOver, cancel := limitPlanning(c.ctx)
@@ -159,6 +159,23 @@ func warnUnmatched(c *call, add command.RequestAdd) []string {
 	}
 	return []string{`nothing matches, because the Safety Net has no such mail of that time; "mailraft message track" also finds ` +
 		"mail that is queued, was rejected or is no longer kept"}
+}
+
+// warnUnmatchedIDs names the messages that a request leaves out although it has their ids. warnUnmatched covers a single id.
+func warnUnmatchedIDs(c *call, add command.RequestAdd) (warnings []string) {
+	if len(add.IDs) < 2 {
+		return nil
+	}
+
+	isOver := func() bool { return c.ctx.Err() != nil }
+	for _, id := range add.IDs {
+		single := add
+		single.IDs = []mail.ID{id}
+		if !safetynet.HasMatch(c.v.Tables, single, c.now, isOver) {
+			warnings = append(warnings, fmt.Sprintf("message %s is left out, because it has no matching delivery in the Safety Net", id))
+		}
+	}
+	return warnings
 }
 
 // warnExpired warns if a request starts before the time since which the Safety Net still has all delivered mail.

@@ -280,3 +280,13 @@ func TestRequestSaysWhyNothingMatches(t *testing.T) {
 		}
 	}
 }
+
+func TestRequestWarnsAboutANamedMessageThatItLeavesOut(t *testing.T) {
+	b := admintest.New(t)
+	delivered, _, queued, _ := b.AcceptSamples()
+
+	added := post[api.AddedRequest](t, newClient(t, b), "/v1/requests", nil, api.AddRequestOrder{IDs: []mail.ID{queued, delivered}})
+	if len(added.Warnings) != 1 || !strings.Contains(added.Warnings[0], queued.String()) {
+		t.Errorf("the warnings are %q, want one about %s", added.Warnings, queued)
+	}
+}

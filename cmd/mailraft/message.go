@@ -316,7 +316,7 @@ func parseIDs(texts []string) (ids []mail.ID, err error) {
 	for _, text := range texts {
 		id, err := mail.ParseID(text)
 		if err != nil {
-			return nil, usageError("%w", err)
+			return nil, usageError(`%w; "mailraft message list -o id" prints ids`, err)
 		}
 		ids = append(ids, id)
 	}
