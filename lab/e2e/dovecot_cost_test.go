@@ -26,6 +26,7 @@ const (
 	costText    = `
 Mailboxes, and not the queue, limit a site. These are milliseconds of processor time for both Dovecots and the synchronization,
 without idle time, members, Postfix and HAProxy. Commit %s, Dovecot %s, Maildirs in memory, messages of 3 KB in one folder.
+The idle time is estimated and subtracted, so the ratios of single changes with 1,000 messages can differ threefold between runs.
 
 | work | messages | one Dovecot | its replicator | mailraft | ratio to the replicator |
 |---|--:|--:|--:|--:|--:|
