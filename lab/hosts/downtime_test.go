@@ -116,10 +116,13 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 	}
 
 	var awaitCrowd func() time.Time
+	interval := time.Second / time.Duration(*loginRate)
 	if set.hasCrowd {
+		// While the crowd saturates two processors, Dovecot accepts only four connections a second. More logins would never drain.
+		interval = time.Second
 		awaitCrowd = s.connectCrowd(entrance)
 	}
-	stopLogins, stopWriting := s.logInSteadily(entrance, time.Second/time.Duration(*loginRate)), s.writeSteadily(survivor)
+	stopLogins, stopWriting := s.logInSteadily(entrance, interval), s.writeSteadily(survivor)
 	time.Sleep(steadyTime + rand.N(time.Second)) // otherwise each event would coincide with the start of a login
 
 	// Nothing can save a login that is in flight on a host at the moment when that host loses its power or the address.
