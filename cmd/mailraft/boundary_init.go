@@ -59,9 +59,11 @@ func (s *setup) found(name string) (st api.Status, err error) {
 		if err != nil {
 			return err
 		}
+
+		tokenCommand := mail.ShellCommand("mailraft boundary token --uses 2 --socket", s.cfg.Socket)
 		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\n"+
-			"then create a token for the other members; for a witness, add --witness:\n\n  %s boundary token --uses 2\n",
-			name, id.Boundary, id.Name, id.ID, s.startCommand(), mail.ShellCommand("mailraft --socket", s.cfg.Socket))
+			"then create a token for the other members; for a witness, add --witness:\n\n  %s\n",
+			name, id.Boundary, id.Name, id.ID, s.startCommand(), tokenCommand)
 		return nil
 	})
 	if err != nil || !s.service {

@@ -56,8 +56,8 @@ func recoverBoundary(s *session, cfg config.Config) error {
 		}
 		s.errs.printf("%s is now the only member of the boundary. Start it:\n\n  %s\n\n"+
 			"then create a token for each of the other members, which join again with %s:\n\n"+
-			"  %s boundary token --replace NAME\n",
-			r.Member, s.startCommand(), directories, mail.ShellCommand("mailraft --socket", cfg.Socket))
+			"  %s\n",
+			r.Member, s.startCommand(), directories, mail.ShellCommand("mailraft boundary token --replace NAME --socket", cfg.Socket))
 	case s.isDryRun:
 		s.errs.println("dry run: nothing was changed")
 	case err != nil:
