@@ -130,7 +130,12 @@ func (b *Boundary) checkPorts() error {
 		return nil
 	}
 
-	for i := range b.Options.Members {
+	ports := b.Options.Members
+	if b.Options.FrontEnd {
+		ports++
+	}
+
+	for i := range ports {
 		l, err := net.Listen("tcp", b.smtpAddress(i))
 		if err != nil {
 			return fmt.Errorf("%w; stop the program that has this port, or choose other ports with --smtp-port", err)
