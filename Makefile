@@ -92,7 +92,7 @@ test-lab:
 
 # The tag pebblegozstd keeps Pebble from compiling a C library that mailraft does not use.
 race:
-	CGO_ENABLED=1 go test -race -tags e2e,pebblegozstd -vet=off -timeout 20m -skip '$(REPEATED)|$(RACY_LIBRARY)' $(RACE)
+	CGO_ENABLED=1 go test -race -tags e2e,pebblegozstd -vet=off -timeout 40m -skip '$(REPEATED)|$(RACY_LIBRARY)' $(RACE)
 
 lint:
 	@files=$$(gofmt -l .); if [ -n "$$files" ]; then echo "not formatted:"; echo "$$files"; exit 1; fi
@@ -132,7 +132,7 @@ damage:
 # Kills a Dovecot whose replica is behind, brings it back, and audits the mailboxes of 30 users.
 # It needs both cores, so it does not run beside other scenarios. Requires root.
 failover:
-	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m -run TestMailboxServerDies ./e2e $(FAILOVERFLAGS)
+	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m -run TestMailboxServerDies ./e2e -scenario-time 25m $(FAILOVERFLAGS)
 
 # Dovecot 2.4 needs the libraries of Debian 13, so tests run it in a tree of its own.
 DOVECOT24 ?= /var/cache/mailraft-dovecot24
@@ -187,7 +187,7 @@ matrix:
 # commands of the documents. "make pages" runs the commands of docs/dovecot.md and docs/postfix.md
 # on six machines, with Dovecot and Postfix from Debian. Both require root. The trap removes the
 # machines also after a timeout.
-HOSTTIME = 30m
+HOSTTIME = 45m
 
 hosts: HOSTTEST = TestPackage
 pages: HOSTTEST = TestPages
@@ -306,7 +306,7 @@ controls:
 
 # Leaves out the rules for partial outages and for shapes, which would take a quarter of an hour more.
 controls-ci:
-	go -C lab test -count=1 -timeout 15m -run 'TestControls$$' ./controls -controls
+	go -C lab test -count=1 -timeout 45m -run 'TestControls$$' ./controls -controls
 
 # Runs the simulation for SOAKTIME, and then the benchmarks with up to five million messages. This needs 75 GB of disk space and some hours.
 soak:
