@@ -30,10 +30,10 @@ import (
 // switchoverTime limits the catch-up, and then how long users are kept out.
 const switchoverTime = 2 * time.Minute
 
-// forcedTime limits the wait of a forced switchover, and the age of the last report of a service that counts as working.
+// forcedTime limits the last run of a forced switchover, and the age of the last report of a service that counts as working.
 const forcedTime = 30 * time.Second
 
-// handoverTime replaces forcedTime for a host that shuts down, which waits only a little longer.
+// handoverTime limits both phases together for a host that shuts down, which waits only a little longer.
 const handoverTime = 20 * time.Second
 
 // urgency says why a switchover cannot wait for everything.
@@ -65,12 +65,12 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 
 	const margin = 5 * time.Second // the activation must come before users return
 	catchUpTime, lastRunTime := switchoverTime-margin, switchoverTime-margin
-	forcedEnd := time.Now().Add(forcedTime)
+	began := time.Now()
 	switch {
 	case u.isShutdown:
-		catchUpTime, forcedEnd = handoverTime/4, time.Now().Add(handoverTime)
+		catchUpTime = handoverTime / 4
 	case u.isForced:
-		catchUpTime = forcedTime / 2
+		catchUpTime, lastRunTime = forcedTime/2, forcedTime
 	}
 
 	// A busy server may never catch up while its users work. A shutdown locks them out anyway, so it goes on to the last run.
@@ -78,8 +78,8 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 		return err
 	}
 
-	if u.isForced {
-		lastRunTime = time.Until(forcedEnd)
+	if u.isForced && u.isShutdown {
+		lastRunTime = handoverTime - time.Since(began)
 	}
 	return c.runPhase(ops.Switchover, activate, lastRunTime, u.isForced)
 }
