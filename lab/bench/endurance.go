@@ -181,11 +181,13 @@ and writes this page.
 %d users got %d messages of [real mail](benchmarks.md). They read, moved, deleted or saved %d by IMAP, and some also ran mbsync and mpop.
 **No message was lost or doubled, and no UID named two messages.** Missing changes came back with the old server.
 
-| minute | event | seconds without login | users' changes in the minute before | missing afterwards |
+| minute | event | seconds until a login on the other server | users' changes in the minute before | missing afterwards |
 |--:|---|--:|--:|--:|
 `
 
 const enduranceGrowth = `
+The time of a planned switch includes up to 15 seconds in which users still work.
+
 In between, %s. During the whole run, one inbox was shared with a colleague, and one mailbox could not be synchronized.
 
 ![What the three hosts use during the run](pictures/endurance.svg)
