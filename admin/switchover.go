@@ -33,7 +33,8 @@ const switchoverTime = 2 * time.Minute
 // forcedTime limits the last run of a forced switchover, and the age of the last report of a service that counts as working.
 const forcedTime = 30 * time.Second
 
-// handoverTime limits both phases together for a host that shuts down, which waits only a little longer.
+// handoverTime limits both phases together if a host that shuts down forces the switchover. That host waits only a little longer.
+// A quarter of it limits the catch-up of each shutdown.
 const handoverTime = 20 * time.Second
 
 // urgency says why a switchover cannot wait for everything.
