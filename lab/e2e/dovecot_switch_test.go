@@ -66,25 +66,62 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := startSwitchSite(t, c.settings)
-			s.a.runIMAP(annAddress, "CREATE Work", "SELECT INBOX", "COPY 1 Work", "SELECT Work")
-			writeText(t, s.a.home(annAddress)+"/.dovecot.sieve", `require "fileinto"; fileinto "Work";`, 0o644)
+			folder := s.fileIntoWork()
 			if c.isSlow { // the marker is as old as after such a delivery
 				s.a.run("sed", "-i", "s/exec touch -c -h/exec true/", s.a.dir+"/mailraft/mailraft-mailbox")
 				s.a.run("touch", "-d", "1 minute ago", s.a.home(annAddress)+"/mailraft-used")
 			}
 			s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)
 
-			host, _ := os.Hostname()
-			lock := s.a.home(annAddress) + "/Maildir/.Work/dovecot-uidlist.lock"
-			writeText(t, lock, fmt.Sprintf("%d:%s", os.Getpid(), host), 0o644)
+			unlock := lockMaildir(t, folder)
 			s.send("locked", annAddress)
 
 			// A comparison that does not wait for the lock gets the time to end the switch.
-			defer time.AfterFunc(15*time.Second, func() { os.Remove(lock) }).Stop()
+			defer time.AfterFunc(15*time.Second, unlock).Stop()
 			if sent := s.switchTo("b"); c.settings != "" && sent != 3 {
 				t.Errorf("%d of 3 deliveries were sent again, although no comparison is a proof", sent)
 			}
 			s.expectSubjects(s.b, annAddress, "locked", "old", "old")
 		})
 	}
+}
+
+// If cur has changed too, "doveadm mailbox status" does not wait for the lock, and prints the old counters.
+func TestDovecotMergesADeliveryThatALockHasHiddenFromTheSwitch(t *testing.T) {
+	t.Parallel()
+	s := startSwitchSite(t, "")
+	folder := s.fileIntoWork()
+	s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)
+
+	unlock := lockMaildir(t, folder)
+	s.a.run("touch", folder+"/cur")
+	s.send("locked", annAddress)
+	defer time.AfterFunc(15*time.Second, unlock).Stop()
+	s.switchTo("b")
+	unlock()
+
+	s.eventually("the active server has the message", func() error {
+		return errorUnless(s.b.doveadm("", "search", "-u", annAddress, "mailbox", "Work", "subject", "locked") != "")
+	})
+	s.expectSubjects(s.b, annAddress, "locked", "old", "old")
+}
+
+// fileIntoWork lets a rule put Ann's mail into a new folder, and returns its directory on copy a.
+func (s *exceptionSite) fileIntoWork() string {
+	s.a.runIMAP(annAddress, "CREATE Work", "SELECT INBOX", "COPY 1 Work", "SELECT Work")
+	writeText(s.t, s.a.home(annAddress)+"/.dovecot.sieve", `require "fileinto"; fileinto "Work";`, 0o644)
+
+	// Dovecot takes a directory for changed until it has read it more than a second after the last change.
+	folder := s.a.home(annAddress) + "/Maildir/.Work"
+	s.a.run("touch", "-d", "1 minute ago", folder+"/cur", folder+"/new")
+	s.a.runIMAP(annAddress, "SELECT Work")
+	return folder
+}
+
+// lockMaildir takes the lock that Dovecot needs to give a message its UID.
+func lockMaildir(t *testing.T, folder string) (unlock func()) {
+	host, _ := os.Hostname()
+	lock := folder + "/dovecot-uidlist.lock"
+	writeText(t, lock, fmt.Sprintf("%d:%s", os.Getpid(), host), 0o644)
+	return func() { os.Remove(lock) }
 }
