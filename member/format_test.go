@@ -42,6 +42,10 @@ func TestOldDataDirectories(t *testing.T) {
 		t.Run(filepath.Base(filepath.Dir(file)), func(t *testing.T) { useDataDirectory(t, file) })
 	}
 	t.Run("this version", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("repeats the test with a new directory")
+		}
+
 		file := cmp.Or(*freeze, filepath.Join(t.TempDir(), "data.tar.gz"))
 		if _, err := os.Stat(file); err == nil {
 			t.Fatalf("%s exists, and the data directory of a release is never replaced", file)

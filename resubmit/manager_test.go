@@ -257,7 +257,12 @@ var operatorTests = []failoverTest{
 }
 
 func TestFailover(t *testing.T) {
-	for _, c := range slices.Concat(deadCopyTests, deadHostTests, majorityTests, otherCopyTests, operatorTests) {
+	tests := slices.Concat(deadCopyTests, deadHostTests)
+	if !testing.Short() {
+		tests = slices.Concat(tests, majorityTests, otherCopyTests, operatorTests)
+	}
+
+	for _, c := range tests {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				b := newTestBoundary(t, c.copies...)

@@ -20,7 +20,7 @@ import (
 func TestNoConfirmedMailIsLostWhenAnythingIsKilled(t *testing.T) {
 	seeds := 60
 	if testing.Short() {
-		seeds = 3
+		seeds = 1
 	}
 
 	var total tally
