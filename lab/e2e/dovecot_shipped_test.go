@@ -131,6 +131,10 @@ func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
 // mustSetUp returns when Dovecot has opened the ports of a pair.
 func (d *shippedDovecot) mustSetUp() {
 	d.t.Helper()
+
+	// Dovecot opens its ports before it runs its services, and doveadm 2.4 waits only five seconds for that of the statistics.
+	d.await("Dovecot runs its services", func() error { return d.command("doveadm", "-c", d.config(), "stats", "dump").Run() })
+
 	if out, err := d.setUp(); err != nil {
 		d.t.Fatalf("dovecot setup: %v\n%s", err, out)
 	}
