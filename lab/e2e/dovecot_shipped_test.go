@@ -131,10 +131,6 @@ func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
 // mustSetUp returns when Dovecot has opened the ports of a pair.
 func (d *shippedDovecot) mustSetUp() {
 	d.t.Helper()
-
-	// Dovecot opens its ports before it runs its services, and doveadm 2.4 waits only five seconds for that of the statistics.
-	d.await("Dovecot runs its services", func() error { return d.command("doveadm", "-c", d.config(), "stats", "dump").Run() })
-
 	if out, err := d.setUp(); err != nil {
 		d.t.Fatalf("dovecot setup: %v\n%s", err, out)
 	}
@@ -232,6 +228,10 @@ func (d *shippedDovecot) run(words ...string) string {
 
 func (d *shippedDovecot) launch() {
 	d.t.Helper()
+
+	// A Dovecot that is killed while it starts can leave this lock. The next one opens its ports, but answers only ten seconds later.
+	_ = os.Remove(filepath.Join(d.dir, "run", "instances.lock"))
+
 	d.cmd = d.command("dovecot", "-F", "-c", d.config())
 	d.cmd.Stderr = os.Stderr
 	if err := d.cmd.Start(); err != nil {
