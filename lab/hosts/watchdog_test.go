@@ -357,7 +357,7 @@ func (s *site) delayLookups() {
 	s.typeCommand("host2", "echo Subject: slow | sendmail anna@example.org bert@example.org")
 	s.awaitStatus("slow lookups", func(st api.Status) bool { return st.Servers[0].Has(api.FindingLookupSlow) })
 
-	s.typeCommand("host1", "mariadb mail -e 'select count(*) from users'; mailraft queue retry db/DB1")
+	s.typeCommand("host1", "mariadb mail -e 'select count(*) from users'; mailraft queue retry db/DB1 || true") // fails if no mail waits
 	s.awaitHealthy()
 	s.awaitActive("a")
 	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox ''")
