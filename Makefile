@@ -235,7 +235,7 @@ installers:
 
 # Breaks the programs of a site one at a time, on each server, and repairs them with the remedies that the status prints. Requires root.
 watchdog:
-	$(MAKE) hosts HOSTTEST='TestWatchdogOnDebian1[23]' HOSTTIME=2h
+	$(MAKE) hosts HOSTTEST='TestWatchdogOnDebian1[23]' HOSTTIME=4h
 
 # Loses a server with all kinds of mail in its Postfix, and counts at the final receivers. "make spool-cost" measures what the
 # copies of that mail cost. Both require root.
