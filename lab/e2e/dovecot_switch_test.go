@@ -56,11 +56,13 @@ func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
 // A delivery to a locked Maildir writes no index. If it is also slow, the fingerprints do not show it.
 func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 	for name, c := range map[string]struct {
-		settings string
-		isSlow   bool
+		settings   string
+		isSlow     bool
+		changesCur bool // "doveadm mailbox status" then prints the old counters at once
 	}{
 		"usual":           {},
 		"slow":            {isSlow: true},
+		"changed cur":     {changesCur: true},
 		"trusted indexes": {settings: "maildir_very_dirty_syncs = yes\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -74,6 +76,9 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 			s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)
 
 			unlock := lockMaildir(t, folder)
+			if c.changesCur {
+				s.a.run("touch", folder+"/cur")
+			}
 			s.send("locked", annAddress)
 
 			// A comparison that does not wait for the lock gets the time to end the switch.
@@ -86,23 +91,18 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 	}
 }
 
-// If cur has changed too, "doveadm mailbox status" does not wait for the lock, and prints the old counters.
-func TestDovecotMergesADeliveryThatALockHasHiddenFromTheSwitch(t *testing.T) {
+// Dovecot reports no error when it gives up on a lock, so only the boundary can bring that message.
+func TestDovecotSwitchSendsADeliveryAgainIfItsMaildirStaysLocked(t *testing.T) {
 	t.Parallel()
-	s := startSwitchSite(t, "")
+	s := startSwitchSite(t, "mail_max_lock_timeout = 2s\n")
 	folder := s.fileIntoWork()
 	s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)
 
 	unlock := lockMaildir(t, folder)
+	defer unlock()
 	s.a.run("touch", folder+"/cur")
 	s.send("locked", annAddress)
-	defer time.AfterFunc(15*time.Second, unlock).Stop()
 	s.switchTo("b")
-	unlock()
-
-	s.eventually("the active server has the message", func() error {
-		return errorUnless(s.b.doveadm("", "search", "-u", annAddress, "mailbox", "Work", "subject", "locked") != "")
-	})
 	s.expectSubjects(s.b, annAddress, "locked", "old", "old")
 }
 

@@ -36,7 +36,7 @@ type Layout struct {
 
 	Naming mail.Naming // how LMTP finds the name of a user
 
-	TrustsIndexes bool // doveadm may not look for new files in a Maildir
+	TrustsIndexes bool // doveadm may answer from the index of a Maildir, without having looked for new files
 
 	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
 	HasQuota     bool        // doveadm loads the plugin quota
@@ -100,7 +100,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 
 	l.Prefix = all.get("imap", l.inbox+"/prefix")
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
-	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs)
+	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
 	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
@@ -135,6 +135,11 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 // allowsDirtySyncs reports whether a setting lets Dovecot trust an index. Dovecot 2.4 prints the start of its name as a section.
 func allowsDirtySyncs(s setting) bool {
 	return strings.HasSuffix(s.name, "very_dirty_syncs") && s.value == "yes"
+}
+
+// limitsLockTimeout reports whether a setting lets Dovecot give up early on a locked folder. It then uses the index, without an error.
+func limitsLockTimeout(s setting) bool {
+	return s.name == "mail_max_lock_timeout" && s.value != "0"
 }
 
 // readNamespace returns the namespace to which a setting prefix belongs. home is the location of the user's mail.

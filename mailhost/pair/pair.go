@@ -111,6 +111,7 @@ type round struct {
 	mayPostpone bool         // a large first copy must leave its place to small ones
 	mustLocate  bool         // the name may lead to another mailbox by now
 	verifiedAt  time.Time    // when the name was last known to lead to this mailbox; the work advances it
+	isIndexed   bool         // the counters of the active server show all mail from before logTime; the work sets it
 }
 
 // waitsForJobs reports whether the round ends only with its last job, as for a switchover or a single round.
@@ -132,7 +133,7 @@ type job struct {
 	verifiedAt time.Time // the name led to last.Locations on the active server at this time
 	doubtedAt  time.Time // when that server last gave another answer, or none
 
-	comparedAfter mail.Time // logTime of the last job if that has found the mailboxes equal, and otherwise zero
+	comparedAfter mail.Time // logTime of the last job with isIndexed; zero unless it and all later jobs have succeeded
 
 	knownSince time.Time
 	isUnlisted bool // the last list of users has lacked it
@@ -405,11 +406,11 @@ func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current roun
 		j.isRunning, j.endedAt = false, time.Now()
 		j.last, j.err = j.account.checkpoint, err
 		j.verifiedAt = findLater(j.verifiedAt, j.account.verifiedAt)
-		j.comparedAfter = 0
+		j.noteComparison()
 		j.noteGain()
 		switch err {
 		case nil:
-			j.hadFiles, j.comparedAfter, j.copiedMax = [2]bool{}, current.logTime, 0
+			j.hadFiles, j.copiedMax = [2]bool{}, 0
 		case errPostponed:
 			j.isBulk, j.err, err = true, nil, nil
 		}

@@ -46,6 +46,7 @@ func playRounds(t *testing.T, p *Pair, jobs []*job, length time.Duration, work t
 
 func findEqual(a *account, _ context.Context) error {
 	a.Activation, a.Through, a.Fingerprints, a.checkedAt = 1, a.round.began, a.round.seen, a.round.began
+	a.isIndexed = true
 	return nil
 }
 

@@ -59,6 +59,16 @@ func (j *job) hasBacklog(began time.Time) bool {
 	return j.endedAt.Sub(j.startedAt) > shortJob && j.last.Through.Before(j.endedAt)
 }
 
+// noteComparison records what a job that has just ended proves about the deliveries to its mailbox.
+func (j *job) noteComparison() {
+	switch {
+	case j.err != nil:
+		j.comparedAfter = 0
+	case j.account.isIndexed:
+		j.comparedAfter = j.account.logTime
+	}
+}
+
 // listCompared returns the last comparisons of the healthy mailboxes, sorted by name. It returns none in any doubt.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	// If Dovecot trusts its indexes, even a comparison misses a delivery to a locked Maildir.

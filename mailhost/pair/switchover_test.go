@@ -2,6 +2,7 @@ package pair
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -113,4 +114,48 @@ func TestFingerprintsAreNoComparison(t *testing.T) {
 			t.Error("comparisons from before a damage count")
 		}
 	})
+}
+
+// lockedSite delays or fails the command with which a job opens the folders.
+type lockedSite struct {
+	*history
+	wait time.Duration
+	err  error
+}
+
+func (s lockedSite) execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
+	if c.Name == "fetch" && c.Columns == "uid" {
+		time.Sleep(s.wait)
+		return []byte("[]"), s.err
+	}
+	return s.history.execute(ctx, on, c)
+}
+
+func TestJobIsAComparisonOnlyIfItHasOpenedAllFolders(t *testing.T) {
+	for name, c := range map[string]struct {
+		site lockedSite
+		want mail.Time
+	}{
+		"the lock is released": {site: lockedSite{wait: 10 * time.Second}, want: closedLogTime},
+		"Dovecot gives up":     {site: lockedSite{wait: 2 * time.Minute}},
+		"a folder fails":       {site: lockedSite{err: errors.New("permission denied")}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := c.site
+			s.history = newModelHistory(1, time.Now)
+			s.send(s.addLetter(), false)
+			s.settle()
+			time.Sleep(testRound)
+
+			s.service.servers = s
+			err := s.service.runRound(t.Context(), Roles{Activation: 1, LogTime: closedLogTime}, 0)
+			j := s.service.jobs[modelUser]
+			if err := errors.Join(err, j.err); err != nil {
+				t.Fatalf("%s: %v", name, err)
+			}
+			if j.comparedAfter != c.want {
+				t.Errorf("%s: compared after %v, want %v", name, j.comparedAfter, c.want)
+			}
+		})
+	}
 }

@@ -43,6 +43,7 @@ func (e suspendedError) Error() string {
 // synchronize makes the passive mailbox equal to the active one. It sets Through if the passive server has all that the active
 // one had when the round began. It may return an error nevertheless.
 func (a *account) synchronize(ctx context.Context) (err error) {
+	mayHaveNewMail := a.seen[a.active] == 0 || a.seen[a.active] != a.Fingerprints[a.active]
 	a.Fingerprints = fingerprints{}
 
 	// Bring the checkpoint up to date with the roles. noteRemoved must run once in each activation, and sets NotedIn.
@@ -78,6 +79,10 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		}
 	}
 
+	// Opening all folders would cost too much in the hourly check of each mailbox.
+	if mayHaveNewMail {
+		a.isIndexed = a.indexDeliveries(ctx)
+	}
 	if err := a.attemptRepeatedly(ctx); err != nil {
 		return err
 	}

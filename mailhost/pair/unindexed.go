@@ -1,0 +1,29 @@
+package pair
+
+import (
+	"context"
+	"strings"
+	"time"
+)
+
+// A delivery to a Maildir folder that another process has locked stores its file, but writes no index. "doveadm mailbox status" may
+// not wait for that lock either, and then prints the old counters. A job would find the mailboxes equal, and a switchover would not
+// send that message again. "doveadm fetch" does wait, so a job first opens the folders with it.
+
+// indexDeliveries makes the active server index all delivered mail. It reports whether that is certain.
+func (a *account) indexDeliveries(ctx context.Context) (isCertain bool) {
+	if strings.HasSuffix(a.pair.Format, "dbox") { // each delivery writes the index
+		return true
+	}
+
+	began := time.Now()
+	for _, pattern := range a.pair.Patterns {
+		// A folder that cannot be opened must not stop the copying of the others.
+		if _, err := a.fetchFolders(ctx, []side{a.active}, "uid", pattern, "uid", "1"); err != nil {
+			return false
+		}
+	}
+
+	// After two minutes, Dovecot gives up on a lock without an error.
+	return time.Since(began) < patience
+}
