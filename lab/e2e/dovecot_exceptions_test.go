@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"cmp"
 	"fmt"
 	"net/smtp"
 	"os"
@@ -171,8 +172,9 @@ func startExceptionSiteWith(t *testing.T, site dovecotSite, flags ...string) *ex
 	params := map[string]string{"failover-after": "2s", "replication-slack": "1s", "retry-schedule": "1s"}
 	s := &exceptionSite{boundary: startWithOptions(t, loopback.Options{Members: 1, Params: params})}
 
-	site.userdb = byVersion(userdb23+"userdb {\n driver = passwd-file\n args = username_format=at-%d DIR/domains\n}\n",
-		userdb24+"userdb domains {\n driver = passwd-file\n passwd_file_path = DIR/domains\n auth_username_format = at-%{user | domain}\n}\n")
+	site.userdb = cmp.Or(site.userdb, byVersion(userdb23, userdb24))
+	site.userdb += byVersion("userdb {\n driver = passwd-file\n args = username_format=at-%d DIR/domains\n}\n",
+		"userdb domains {\n driver = passwd-file\n passwd_file_path = DIR/domains\n auth_username_format = at-%{user | domain}\n}\n")
 	for _, d := range []*syncPeer{&s.a, &s.b} {
 		d.shippedDovecot = startUnprepared(s.ctx, t, site)
 		alias := fmt.Sprintf("at-alias.example::65534:65534::%s::userdb_user=%s\n", d.home(annAddress), annAddress)

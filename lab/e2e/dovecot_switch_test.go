@@ -5,14 +5,15 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"mailraft/admin/api"
 )
 
-func startSwitchSite(t *testing.T, settings string) *exceptionSite {
-	s := startExceptionSiteWith(t, dovecotSite{settings: settings}, "--every", "1s")
+func startSwitchSite(t *testing.T, site dovecotSite) *exceptionSite {
+	s := startExceptionSiteWith(t, site, "--every", "1s")
 	for _, name := range []string{"a", "b"} {
 		s.cli("database", "copy", "set", "DB2", name, "--replication-slack", "10m")
 		s.awaitHealthyCopy("DB2", name)
@@ -37,7 +38,7 @@ func (s *exceptionSite) switchTo(name string) int {
 
 func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
 	t.Parallel()
-	s := startSwitchSite(t, "")
+	s := startSwitchSite(t, dovecotSite{})
 	s.send("new", annAddress, "BOB+x@example.org")
 	s.send("alias", "info@alias.example")
 	for _, user := range []string{annAddress, bobAddress} { // causes a comparison, however long the deliveries have taken
@@ -55,19 +56,23 @@ func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
 
 // A delivery to a locked Maildir writes no index. If it is also slow, the fingerprints do not show it.
 func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
+	maildirField := byVersion("default_fields = mail=maildir:~/Maildir", "fields {\n mail_driver = maildir\n}")
+	maildirUsers := strings.Replace(byVersion(userdb23, userdb24), "}", maildirField+"\n}", 1)
+
 	for name, c := range map[string]struct {
-		settings   string
+		site       dovecotSite
 		isSlow     bool
 		changesCur bool // "doveadm mailbox status" then prints the old counters at once
 	}{
-		"usual":           {},
-		"slow":            {isSlow: true},
-		"changed cur":     {changesCur: true},
-		"trusted indexes": {settings: "maildir_very_dirty_syncs = yes\n"},
+		"usual":                 {},
+		"slow":                  {isSlow: true},
+		"changed cur":           {changesCur: true},
+		"trusted indexes":       {site: dovecotSite{settings: "maildir_very_dirty_syncs = yes\n"}},
+		"mdbox in the settings": {site: dovecotSite{format: "mdbox", userdb: maildirUsers}, changesCur: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := startSwitchSite(t, c.settings)
+			s := startSwitchSite(t, c.site)
 			folder := s.fileIntoWork()
 			if c.isSlow { // the marker is as old as after such a delivery
 				s.a.run("sed", "-i", "s/exec touch -c -h/exec true/", s.a.dir+"/mailraft/mailraft-mailbox")
@@ -83,7 +88,7 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 
 			// A comparison that does not wait for the lock gets the time to end the switch.
 			defer time.AfterFunc(15*time.Second, unlock).Stop()
-			if sent := s.switchTo("b"); c.settings != "" && sent != 3 {
+			if sent := s.switchTo("b"); c.site.settings != "" && sent != 3 {
 				t.Errorf("%d of 3 deliveries were sent again, although no comparison is a proof", sent)
 			}
 			s.expectSubjects(s.b, annAddress, "locked", "old", "old")
@@ -94,7 +99,7 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 // Dovecot reports no error when it gives up on a lock, so only the boundary can bring that message.
 func TestDovecotSwitchSendsADeliveryAgainIfItsMaildirStaysLocked(t *testing.T) {
 	t.Parallel()
-	s := startSwitchSite(t, "mail_max_lock_timeout = 2s\n")
+	s := startSwitchSite(t, dovecotSite{settings: "mail_max_lock_timeout = 2s\n"})
 	folder := s.fileIntoWork()
 	s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)
 

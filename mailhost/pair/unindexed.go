@@ -12,7 +12,8 @@ import (
 
 // indexDeliveries makes the active server index all delivered mail. It reports whether that is certain.
 func (a *account) indexDeliveries(ctx context.Context) (isCertain bool) {
-	if strings.HasSuffix(a.pair.Format, "dbox") { // each delivery writes the index
+	// Each delivery to a dbox writes the index. The path decides, because the user database can override the format of the settings.
+	if strings.HasSuffix(a.Locations[a.active].Mail, "/dbox-Mails") {
 		return true
 	}
 
