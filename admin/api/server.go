@@ -98,6 +98,7 @@ const (
 	FindingDovecotSettings     = tables.FindingDovecotSettings
 	FindingUserList            = tables.FindingUserList
 	FindingLookupSlow          = tables.FindingLookupSlow
+	FindingUserReplication     = tables.FindingUserReplication
 	FindingRehearsal           = tables.FindingRehearsal
 	FindingCertificateExpiring = tables.FindingCertificateExpiring
 	FindingCertificateExpired  = tables.FindingCertificateExpired

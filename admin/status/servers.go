@@ -126,6 +126,13 @@ var faults = map[api.FindingKind]fault{
 		text: "Dovecot does not greet", part: dovecotPart, condition: failing("does not greet"),
 		remedies: []remedy{restartDovecot, advise("If that does not help, see why", "doveadm log errors")},
 	},
+	api.FindingUserReplication: {
+		text: "MariaDB does not replicate, so users and passwords may be stale",
+		remedies: []remedy{
+			advise("See why", `mariadb -e 'show all slaves status\G' | grep -E 'Running|Error'`),
+			advise("Repair the cause, and then start the replication", "mariadb -e 'stop all slaves; start all slaves'"),
+		},
+	},
 	api.FindingRehearsal: {
 		text: "the rehearsal with Dovecot has failed", part: dovecotPart, condition: doubtful("fails the rehearsal"),
 		remedies: []remedy{

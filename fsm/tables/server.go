@@ -82,6 +82,7 @@ const (
 	FindingDovecotSettings     FindingKind = "dovecot-settings"     // Dovecot has lost our settings, or they no longer fit its own
 	FindingUserList            FindingKind = "user-list"            // Dovecot cannot list its users, although it may serve some
 	FindingLookupSlow          FindingKind = "lookup-slow"          // Dovecot does not look up a user in time, but reaches its database
+	FindingUserReplication     FindingKind = "user-replication"     // the MariaDB of this host no longer fetches the changes of the other one
 	FindingRehearsal           FindingKind = "rehearsal"            // the rehearsal after a change of Dovecot's settings has failed
 	FindingCertificateExpiring FindingKind = "certificate-expiring" // the certificate of a port is about to expire
 	FindingCertificateExpired  FindingKind = "certificate-expired"  // it has expired, or is not valid yet
