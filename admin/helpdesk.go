@@ -53,27 +53,31 @@ func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequ
 
 	// Copy only the fields that a helpdesk may set. If the order has any other field, it differs from the copy.
 	allowed := api.AddRequestOrder{
-		Order:     order.Order,
-		Recipient: order.Recipient,
-		OwnMail:   true,
-		Sender:    order.Sender,
-		IDs:       order.IDs,
-		MessageID: order.MessageID,
-		Start:     order.Start,
-		End:       order.End,
-		Again:     order.Again,
+		Order:      order.Order,
+		Recipients: order.Recipients,
+		OwnMail:    true,
+		Sender:     order.Sender,
+		IDs:        order.IDs,
+		MessageID:  order.MessageID,
+		Start:      order.Start,
+		End:        order.End,
+		Again:      order.Again,
 	}
 	if !reflect.DeepEqual(order, allowed) {
 		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the messages and the time")
 	}
 
-	c.openView()
-	const listed = true
-	mailbox, ok := directory.Relocate(c.v, order.Recipient, listed)
-	if !ok || mailbox.Kind != directory.ToMailbox {
-		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user, and %q is none", order.Recipient)
+	if len(order.Recipients) != 1 {
+		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user")
 	}
 
-	order.Recipient = mailbox.Address // the caller may have named an alias
+	c.openView()
+	const listed = true
+	mailbox, ok := directory.Relocate(c.v, order.Recipients[0], listed)
+	if !ok || mailbox.Kind != directory.ToMailbox {
+		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user, and %q is none", order.Recipients[0])
+	}
+
+	order.Recipients[0] = mailbox.Address // the caller may have named an alias
 	return addRequest(c, order)
 }

@@ -47,7 +47,7 @@ func TestHelpdeskIsRefusedOnAllOtherRoutes(t *testing.T) {
 	for _, rt := range routes {
 		for _, op := range append([]ops.Op{ops.Retry}, rt.ops...) {
 			request := strings.Replace(rt.pattern, "{op}", string(op), 1)
-			if askAsHelpdesk(b, request, `{"recipient":"bob@example.test"}`).Code != http.StatusForbidden {
+			if askAsHelpdesk(b, request, `{"recipients":["bob@example.test"]}`).Code != http.StatusForbidden {
 				allowed = append(allowed, request)
 			}
 		}
@@ -110,7 +110,7 @@ func TestRetryOfAHelpdeskResumesNothing(t *testing.T) {
 	askAsHelpdesk(b, "POST /v1/messages/retry", `{"all":true}`)
 	askAsHelpdesk(b, "POST /v1/messages/retry?state=suspended,poison", `{}`)
 	askAsHelpdesk(b, "POST /v1/queues/retry", `{"all":true}`)
-	askAsHelpdesk(b, "POST /v1/requests", `{"recipient":"eve@example.test","again":true}`)
+	askAsHelpdesk(b, "POST /v1/requests", `{"recipients":["eve@example.test"],"again":true}`)
 	advance(b, 1)
 	if after := listAll(t, b, "state", "suspended,poison"); !reflect.DeepEqual(after, held) {
 		t.Errorf("the held messages are\n%+v, and were\n%+v", after, held)
@@ -144,7 +144,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"dry_run":              {value: `true`, isAllowed: true},
 		"reason":               {value: `"a call"`, isAllowed: true},
 		"by":                   {value: `"root"`, isAllowed: true}, // is replaced
-		"recipient":            {value: `"cy@example.test"`, isAllowed: true},
+		"recipients":           {value: `["cy@example.test"]`, isAllowed: true},
 		"own_mail":             {value: `false`, isAllowed: true}, // is replaced
 		"sender":               {value: `"ann@client.test"`, isAllowed: true},
 		"ids":                  {value: `[]`, isAllowed: true},
@@ -169,7 +169,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		if fields[name].isAllowed {
 			want = http.StatusOK
 		}
-		body := fmt.Sprintf(`{"recipient":"bob@example.test",%q:%s}`, name, fields[name].value)
+		body := fmt.Sprintf(`{"recipients":["bob@example.test"],%q:%s}`, name, fields[name].value)
 		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != want {
 			t.Errorf("%s: HTTP status %d, want %d: %s", body, w.Code, want, w.Body)
 		}
@@ -210,7 +210,7 @@ func TestHelpdeskSendsAMailboxOnlyItsOwnMail(t *testing.T) {
 		"*@example.test":    nil,
 	} {
 		b := newBoundaryWithAliases(t)
-		if w := askAsHelpdesk(b, "POST /v1/requests", fmt.Sprintf(`{"recipient":%q,"own_mail":false}`, recipient)); w.Code != http.StatusOK {
+		if w := askAsHelpdesk(b, "POST /v1/requests", fmt.Sprintf(`{"recipients":[%q],"own_mail":false}`, recipient)); w.Code != http.StatusOK {
 			t.Fatalf("%s: %s", recipient, w.Body)
 		}
 		advance(b, 1)
@@ -231,7 +231,7 @@ func TestHelpdeskMustNameOneMailbox(t *testing.T) {
 	for _, recipient := range []string{
 		"", "*", "@example.test", "team@example.test", "bob@partner.test", "bob@elsewhere.test", "bob@example.test,cy@example.test",
 	} {
-		body := fmt.Sprintf(`{"recipient":%q,"sender":"ann@client.test"}`, recipient)
+		body := fmt.Sprintf(`{"recipients":[%q],"sender":"ann@client.test"}`, recipient)
 		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusForbidden {
 			t.Errorf("%q: HTTP status %d: %s", recipient, w.Code, w.Body)
 		}
@@ -240,7 +240,7 @@ func TestHelpdeskMustNameOneMailbox(t *testing.T) {
 
 func TestEventsNameTheClientAndItsUser(t *testing.T) {
 	b := admintest.New(t)
-	askAsHelpdesk(b, "POST /v1/requests", `{"recipient":"bob@example.test","by":"root"}`)
+	askAsHelpdesk(b, "POST /v1/requests", `{"recipients":["bob@example.test"],"by":"root"}`)
 	for _, by := range []string{"client:web", "anna", "client:web for anna"} {
 		events := get[api.List[api.BoundaryEvent]](t, newClient(t, b), "/v1/events", "made_by", by).Items
 		if len(events) != 1 || events[0].By != "client:web for anna" {
@@ -249,7 +249,7 @@ func TestEventsNameTheClientAndItsUser(t *testing.T) {
 	}
 }
 
-const resendToBob = `{"recipient":"bob@example.test","again":true}`
+const resendToBob = `{"recipients":["bob@example.test"],"again":true}`
 
 // A resubmission is a new message, which would not be held.
 func TestHelpdeskDoesNotSendHeldMailAgain(t *testing.T) {

@@ -113,7 +113,7 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 	return command.RequestAdd{
 		IDs:          o.IDs,
 		Database:     o.Database,
-		Recipient:    o.Recipient,
+		Recipients:   o.Recipients,
 		Sender:       o.Sender,
 		MessageID:    id,
 		OwnMail:      o.OwnMail,

@@ -117,7 +117,7 @@ func TestRequestErrors(t *testing.T) {
 		{"/v1/messages", query("request", "99"), nil, 404},
 		{"/v1/requests", nil, api.AddRequestOrder{}, 422},
 		{"/v1/requests", nil, api.AddRequestOrder{Database: "DB9"}, 404},
-		{"/v1/requests", nil, api.AddRequestOrder{Recipient: "no address"}, 422},
+		{"/v1/requests", nil, api.AddRequestOrder{Recipients: []string{"no address"}}, 422},
 		{"/v1/requests", nil, api.AddRequestOrder{Database: "DB1", Unresponsive: "m9"}, 404},
 		{"/v1/requests", nil, map[string]string{"data_base": "DB1"}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "start": "soon"}, 400},
@@ -258,13 +258,13 @@ func TestRequestSaysWhyNothingMatches(t *testing.T) {
 		warning string
 		noMatch bool
 	}{
-		{api.AddRequestOrder{Recipient: "dan@example.test"}, "because this mail was returned", true},
-		{api.AddRequestOrder{Recipient: "bob@example.test", Start: at(b.Now)}, "only from other times", true},
-		{api.AddRequestOrder{Recipient: "bob@example.test", Returned: true}, "no such mail", true},
-		{api.AddRequestOrder{Recipient: "typo@example.test"}, "no such mail", true},
+		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}}, "because this mail was returned", true},
+		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Start: at(b.Now)}, "only from other times", true},
+		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Returned: true}, "no such mail", true},
+		{api.AddRequestOrder{Recipients: []string{"typo@example.test"}}, "no such mail", true},
 		{api.AddRequestOrder{Database: "DB1"}, "is left out", false},
-		{api.AddRequestOrder{Recipient: "bob@example.test"}, "", false},
-		{api.AddRequestOrder{Recipient: "dan@example.test", Returned: true}, "", false},
+		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}}, "", false},
+		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}, Returned: true}, "", false},
 	} {
 		var added api.AddedRequest
 		for _, row.order.DryRun = range []bool{true, false} {

@@ -84,7 +84,7 @@ var golden = map[command.Kind]struct {
 		Findings: []tables.Finding{{Kind: tables.FindingPostfixDown, Detail: "port 25"}}, Users: tables.UsersFailed, UsersError: "no database",
 		DiskFree: 5, DiskTotal: 9, Queued: 3, HasPostfix: true, Uncopied: 2, IsMirrorOff: true,
 		Comparison: &tables.Comparison{At: begin, Count: 2, First: []string{"user a"}}}}},
-	command.KindRequestAdd: {"request-add", command.RequestAdd{Database: "DB1", Recipient: "a@example.test", Sender: "<>", MessageID: "<1@example.org>", Start: begin,
+	command.KindRequestAdd: {"request-add", command.RequestAdd{Database: "DB1", Recipients: []string{"a@example.test"}, Sender: "<>", MessageID: "<1@example.org>", Start: begin,
 		End: begin.Add(time.Hour), ResubmitTo: "b@example.test", Unresponsive: "m2", Correlation: "ticket 7", Rate: 50, Again: true, Reason: "restored", By: "op"}},
 	command.KindAdvance:       {"advance", command.Advance{Request: 7, Rows: 64}},
 	command.KindRequestChange: {"request-change", command.RequestChange{Op: "suspend", Request: 7, ByBackPressure: true, Reason: "disk", By: "op"}},

@@ -51,14 +51,14 @@ type Request struct {
 // RequestFilter selects the deliveries that a resubmit request sends again. They must match
 // all given fields.
 type RequestFilter struct {
-	IDs       []mail.ID `json:"ids,omitempty"` // queue IDs
-	Database  string    `json:"database,omitempty"`
-	Recipient string    `json:"recipient,omitempty"`
-	Sender    string    `json:"sender,omitempty"` // "<>" for the null reverse-path
-	MessageID string    `json:"message_id,omitempty"`
-	Start     mail.Time `json:"start,omitzero"`     // delivered at this time or later; none for everything that is kept
-	End       mail.Time `json:"end"`                // delivered before this time
-	Returned  bool      `json:"returned,omitempty"` // mail that was returned in that time, instead of delivered mail
+	IDs        []mail.ID `json:"ids,omitempty"` // queue IDs
+	Database   string    `json:"database,omitempty"`
+	Recipients []string  `json:"recipients,omitempty"` // any of them
+	Sender     string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
+	MessageID  string    `json:"message_id,omitempty"`
+	Start      mail.Time `json:"start,omitzero"`     // delivered at this time or later; none for everything that is kept
+	End        mail.Time `json:"end"`                // delivered before this time
+	Returned   bool      `json:"returned,omitempty"` // mail that was returned in that time, instead of delivered mail
 }
 
 // DescribeIDs names the messages that the filter selects by queue ID. It returns "" if there are none.
@@ -177,8 +177,8 @@ type AddRequestOrder struct {
 	Order
 	IDs           []mail.ID `json:"ids,omitempty"` // queue IDs
 	Database      string    `json:"database,omitempty"`
-	Recipient     string    `json:"recipient,omitempty"`
-	Sender        string    `json:"sender,omitempty"` // "<>" for the null reverse-path
+	Recipients    []string  `json:"recipients,omitempty"` // any of them
+	Sender        string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
 	MessageID     string    `json:"message_id,omitempty"`
 	Start         Moment    `json:"start,omitzero"`                 // delivered at this time or later; default: everything that is kept
 	End           Moment    `json:"end,omitzero"`                   // delivered before this time; default: now
@@ -187,7 +187,7 @@ type AddRequestOrder struct {
 	CorrelationID string    `json:"correlation_id,omitempty"`
 	Rate          int       `json:"rate,omitempty"`  // messages per second
 	Again         bool      `json:"again,omitempty"` // store the mail even if the mailbox has it
-	// only the mail that the mailbox of recipient got itself, and no mail that this address has led to others or that
+	// only the mail that the mailbox in recipients got itself, and no mail that this address has led to others or that
 	// is suspended or poison; always set for the role helpdesk
 	OwnMail bool `json:"own_mail,omitempty"`
 	// mail for mailboxes that was returned to its sender, instead of delivered mail

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -182,11 +183,13 @@ func (r *pageRequest) planResend() (*action, error) {
 
 	to := cmp.Or(r.FormValue("recipient"), choices[0].Value)
 	a.Fields = []field{{Name: "recipient", Label: "To", Value: to, Options: choices}}
+	order := api.AddRequestOrder{IDs: []mail.ID{doc.ID}}
 	if to != "" {
 		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
+		order.Recipients = []string{to}
 	}
 
-	return a, r.completeResubmission(a, api.AddRequestOrder{IDs: []mail.ID{doc.ID}, Recipient: to})
+	return a, r.completeResubmission(a, order)
 }
 
 // planRequest sends the mail of one mailbox again.
@@ -214,7 +217,7 @@ func (r *pageRequest) planRequest() (*action, error) {
 		back: "/requests",
 	}
 
-	return a, r.completeResubmission(a, api.AddRequestOrder{Recipient: recipient, Start: from})
+	return a, r.completeResubmission(a, api.AddRequestOrder{Recipients: []string{recipient}, Start: from})
 }
 
 // completeResubmission completes the action a, so that it adds a resubmit request. In a preview, which only shows the
@@ -244,7 +247,7 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	if !r.isPreview() {
 		return nil
 	}
-	if order.Recipient == "" && len(order.IDs) == 0 {
+	if slices.Contains(order.Recipients, "") {
 		a.Steps = []string{"Enter an address to see how many messages match."}
 		return nil
 	}

@@ -119,14 +119,14 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 
 func requestFilter(r tables.Request) api.RequestFilter {
 	return api.RequestFilter{
-		IDs:       r.IDs,
-		Database:  r.Database,
-		Recipient: r.Recipient,
-		Sender:    r.Sender,
-		MessageID: r.MessageID,
-		Start:     r.Start,
-		End:       r.End,
-		Returned:  r.Returned,
+		IDs:        r.IDs,
+		Database:   r.Database,
+		Recipients: r.Recipients,
+		Sender:     r.Sender,
+		MessageID:  r.MessageID,
+		Start:      r.Start,
+		End:        r.End,
+		Returned:   r.Returned,
 	}
 }
 

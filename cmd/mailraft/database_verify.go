@@ -103,7 +103,7 @@ const progressInterval = 5 * time.Second
 
 // checkMailboxes prints the mailboxes that lack mail or cannot be read. With -o jsonl it prints all mailboxes.
 func checkMailboxes(s *session, copy string) (v verdict, err error) {
-	s.warnOfPatterns("recipient")
+	s.warnOfPattern("recipient", s.String("recipient"))
 	q, err := s.readQuery("recipient", "start")
 	if err != nil {
 		return v, err
@@ -153,7 +153,10 @@ func printVerdict(w screen, v verdict, database, copy string) {
 // restoreMail adds a resubmit request for the time in which messages were not found. The request asks the
 // mailboxes again, and sends only what they lack.
 func restoreMail(s *session, w screen, v verdict) error {
-	order := api.AddRequestOrder{Database: s.argument, Recipient: s.String("recipient")}
+	order := api.AddRequestOrder{Database: s.argument}
+	if s.IsSet("recipient") {
+		order.Recipients = []string{s.String("recipient")}
+	}
 	order.Start = api.MomentAt(v.first)
 	order.End = api.MomentAt(v.last + 1) // the end is exclusive
 	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &order)

@@ -106,12 +106,10 @@ func (s *session) limitTable(q url.Values) {
 	}
 }
 
-// warnOfPatterns warns if a flag that takes only one address has a pattern, which would select no mail.
+// warnOfPattern warns if a flag that takes only complete addresses has a pattern, which would select no mail.
 // It is no error, because an address may contain "*".
-func (s *session) warnOfPatterns(names ...string) {
-	for _, name := range names {
-		if strings.Contains(s.String(name), "*") {
-			s.printWarnings("--" + name + " takes one complete address here; * matches only itself")
-		}
+func (s *session) warnOfPattern(name string, values ...string) {
+	if strings.Contains(strings.Join(values, ""), "*") {
+		s.printWarnings("--" + name + " takes one complete address here; * matches only itself")
 	}
 }

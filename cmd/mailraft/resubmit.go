@@ -49,7 +49,7 @@ func watchFlag() cli.Flag { return boolFlag("watch", "show the progress until th
 func requestFlags() []cli.Flag {
 	return []cli.Flag{
 		stringFlag("database", "`NAME` of the mailbox database to which the mail was delivered"),
-		stringFlag("recipient", "complete `ADDRESS` of the recipient"),
+		listFlag("recipient", "complete `ADDRESS` of a recipient; can be repeated"),
 		stringFlag("sender", "complete `ADDRESS` of the sender, or <> for the null reverse-path"),
 		stringFlag("message-id", "`ID` in the Message-ID field"),
 		stringFlag("start", "delivered at `TIME` or later, such as "+momentForms),
@@ -77,7 +77,7 @@ func addRequest(s *session) error {
 	order := api.AddRequestOrder{
 		IDs:           ids,
 		Database:      s.String("database"),
-		Recipient:     s.String("recipient"),
+		Recipients:    s.StringSlice("recipient"),
 		Sender:        s.String("sender"),
 		MessageID:     s.String("message-id"),
 		ResubmitTo:    s.String("resubmit-to"),
@@ -86,11 +86,12 @@ func addRequest(s *session) error {
 		Again:         s.Bool("again"),
 		Returned:      s.Bool("returned"),
 	}
-	if len(ids) == 0 && cmp.Or(order.Database, order.Recipient, order.Sender, order.MessageID) == "" {
+	if len(ids) == 0 && len(order.Recipients) == 0 && cmp.Or(order.Database, order.Sender, order.MessageID) == "" {
 		return usageError("select the mail to send again with ids, --database, --recipient, --sender or --message-id")
 	}
 
-	s.warnOfPatterns("recipient", "sender")
+	s.warnOfPattern("recipient", order.Recipients...)
+	s.warnOfPattern("sender", order.Sender)
 	if order.Start, err = s.parseMoment("start"); err != nil {
 		return err
 	}
@@ -161,7 +162,7 @@ func filterText(f api.RequestFilter) string {
 	}
 	add("message", f.DescribeIDs())
 	add("database", f.Database)
-	add("recipient", f.Recipient)
+	add("recipient", strings.Join(f.Recipients, " or "))
 	add("sender", f.Sender)
 	add("message-id", f.MessageID)
 	if f.Returned {

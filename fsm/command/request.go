@@ -13,7 +13,7 @@ import (
 // MessageID and IDs is required. A delivery matches if it has all the given properties.
 type RequestAdd struct {
 	Database       string    `cbor:"1,keyasint,omitempty"`
-	Recipient      string    `cbor:"2,keyasint,omitempty"`
+	Recipients     []string  `cbor:"2,keyasint,omitempty"`
 	Sender         string    `cbor:"3,keyasint,omitempty"`
 	MessageID      string    `cbor:"4,keyasint,omitempty"`
 	Start          mail.Time `cbor:"5,keyasint,omitempty"`  // delivery time; zero: the oldest in the Safety Net

@@ -64,7 +64,7 @@ func describeSelection(c command.RequestAdd) string {
 	}
 	for _, filter := range []struct{ name, value string }{
 		{"database", c.Database},
-		{"recipient", c.Recipient},
+		{"recipient", strings.Join(c.Recipients, ",")},
 		{"sender", c.Sender},
 		{"message-id", c.MessageID},
 		{"resubmit-to", c.ResubmitTo},
@@ -84,7 +84,7 @@ const (
 	requestsOpenMax = 1000 // each expiry checks all open requests
 	ownMailOpenMax  = 100  // leaves room for administrators, because a helpdesk cannot cancel its requests
 	requestTextMax  = 1024 // length of each text in a request
-	requestIDsMax   = 1000 // each change of a request rewrites its queue ids
+	requestListMax  = 1000 // each change of a request rewrites its queue ids and recipients
 )
 
 // requestByKey finds the request that a command with the same key has created. Only
@@ -126,22 +126,24 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	}
 
 	texts := []string{
-		c.Database, c.Recipient, c.Sender, c.MessageID, c.ResubmitTo,
+		c.Database, c.Sender, c.MessageID, c.ResubmitTo,
 		c.Unresponsive, c.Correlation, c.Reason, c.By, c.IdempotencyKey,
 	}
-	for _, s := range texts {
+	for _, s := range append(texts, c.Recipients...) {
 		if len(s) > requestTextMax {
 			return r, mail.Replyf(501, "5.5.4", "text too long: %d bytes, at most %d", len(s), requestTextMax)
 		}
 	}
 
-	hasFilter := c.Database != "" || c.Recipient != "" || c.Sender != "" || r.NamesMessages()
+	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.NamesMessages()
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
 	case !hasFilter:
 		return r, mail.Replyf(501, "5.5.4", "name a database, a recipient, a sender, a Message-ID or queue ids")
-	case len(c.IDs) > requestIDsMax:
-		return r, mail.Replyf(501, "5.5.4", "%d queue ids are too many; name at most %d in each request", len(c.IDs), requestIDsMax)
+	case len(c.IDs) > requestListMax:
+		return r, mail.Replyf(501, "5.5.4", "%d queue ids are too many; name at most %d in each request", len(c.IDs), requestListMax)
+	case len(c.Recipients) > requestListMax:
+		return r, mail.Replyf(501, "5.5.4", "%d recipients are too many; name at most %d in each request", len(c.Recipients), requestListMax)
 	case hasNegativeValue:
 		return r, mail.Replyf(501, "5.5.4", "times and rates must not be negative")
 	case r.Start >= r.End:
@@ -175,12 +177,12 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 // parseAddresses sets the addresses of the request, in the form in which they are
 // compared.
 func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *mail.Reply {
-	if c.Recipient != "" {
-		a, err := mail.ParseAddress(c.Recipient)
+	for _, recipient := range c.Recipients {
+		a, err := mail.ParseAddress(recipient)
 		if err != nil {
-			return mail.Replyf(501, "5.1.3", "recipient %q is not an address", c.Recipient)
+			return mail.Replyf(501, "5.1.3", "recipient %q is not an address", recipient)
 		}
-		r.Recipient = directory.Key(a)
+		r.Recipients = append(r.Recipients, directory.Key(a))
 	}
 
 	switch c.Sender {
@@ -244,7 +246,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		OnBehalfOf:  part.member,
 		IDs:         r.IDs,
 		Database:    r.Database,
-		Recipient:   r.Recipient,
+		Recipients:  r.Recipients,
 		OwnMail:     r.OwnMail,
 		Returned:    r.Returned,
 		Sender:      r.Sender,

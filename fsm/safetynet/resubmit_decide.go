@@ -306,9 +306,9 @@ func (d *decider) findContentBringer(m *tables.Message) mail.MemberID {
 
 // selectSameRecipients sends the message to its previous recipients. It skips
 // mailboxes that were removed. It also skips those that are in another database now,
-// unless the request restores one mailbox, wherever that is.
+// unless the request restores named mailboxes, wherever they are.
 func (d *decider) selectSameRecipients(c *choice) {
-	followsMailbox := d.request.Recipient != "" && d.request.Database == ""
+	followsMailbox := len(d.request.Recipients) > 0 && d.request.Database == ""
 
 	for _, i := range c.matched {
 		rc := &c.message.Recipients[i]

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"mailraft/fsm/tables"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -211,9 +210,9 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case r.Sender != "" && r.Sender != tables.SenderKey(m.Envelope.ReversePath):
 		return false
-	case r.Recipient != "" && !isAddressedTo(rc, r.Recipient):
+	case len(r.Recipients) > 0 && !r.NamesRecipient(rc.Address) && !r.NamesRecipient(rc.Original):
 		return false
-	case r.OwnMail && r.Recipient != directory.AddressKey(rc.Address):
+	case r.OwnMail && !r.NamesRecipient(rc.Address):
 		// A helpdesk may only restore the mail that the named mailbox got itself, and not that of a group's members.
 		return false
 	case r.OwnMail && m.Suspension != nil:
@@ -225,9 +224,4 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	}
 	return true
-}
-
-// isAddressedTo reports whether an address is the mailbox of a recipient, or the envelope address that has led to it.
-func isAddressedTo(rc *tables.Recipient, addressKey string) bool {
-	return addressKey == directory.AddressKey(rc.Address) || addressKey == directory.AddressKey(rc.Original)
 }

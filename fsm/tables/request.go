@@ -24,14 +24,14 @@ type Request struct {
 
 	// The filter. At least one of the first five is set, and empty ones match
 	// everything.
-	IDs       []mail.ID `cbor:"39,keyasint,omitempty"` // queue ids, sorted and unique
-	Database  string    `cbor:"5,keyasint,omitempty"`
-	Recipient string    `cbor:"6,keyasint,omitempty"` // mailbox address, or the envelope address that led to it
-	Sender    string    `cbor:"7,keyasint,omitempty"` // reverse-path; "<>" for the null reverse-path
-	MessageID string    `cbor:"8,keyasint,omitempty"`
-	Start     mail.Time `cbor:"9,keyasint,omitempty"` // it selects deliveries from this time on; zero means from the oldest one
-	End       mail.Time `cbor:"10,keyasint"`          // it selects deliveries before this time
-	// OwnMail limits the request to the mail that the mailbox Recipient got itself. No other mailbox gets anything,
+	IDs        []mail.ID `cbor:"39,keyasint,omitempty"` // queue ids, sorted and unique
+	Database   string    `cbor:"5,keyasint,omitempty"`
+	Recipients []string  `cbor:"6,keyasint,omitempty"` // mailbox addresses, or the envelope addresses that led to them
+	Sender     string    `cbor:"7,keyasint,omitempty"` // reverse-path; "<>" for the null reverse-path
+	MessageID  string    `cbor:"8,keyasint,omitempty"`
+	Start      mail.Time `cbor:"9,keyasint,omitempty"` // it selects deliveries from this time on; zero means from the oldest one
+	End        mail.Time `cbor:"10,keyasint"`          // it selects deliveries before this time
+	// OwnMail limits the request to the mail that the mailbox in Recipients got itself. No other mailbox gets anything,
 	// wherever the envelope has led or leads now. Such a request comes from a helpdesk, so it resumes no suspended mail,
 	// and other requests have priority.
 	OwnMail bool `cbor:"36,keyasint,omitempty"`
@@ -196,7 +196,12 @@ func (r *Request) Position() mail.Time {
 func (r *Request) Wants(x directory.Resolved) bool {
 	return x.Kind == directory.ToMailbox &&
 		(r.Database == "" || SameName(r.Database, x.Database)) &&
-		(r.Recipient == "" || r.Recipient == directory.AddressKey(x.Address) || r.Recipient == directory.AddressKey(x.Original))
+		(len(r.Recipients) == 0 || r.NamesRecipient(x.Address) || r.NamesRecipient(x.Original))
+}
+
+// NamesRecipient reports whether an address is one of the request's Recipients.
+func (r *Request) NamesRecipient(address string) bool {
+	return slices.Contains(r.Recipients, directory.AddressKey(address))
 }
 
 // WaitingKey returns the prefix of the keys of those deliveries that w counts.
