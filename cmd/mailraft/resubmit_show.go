@@ -35,6 +35,10 @@ const watchInterval = time.Second
 // watchRequest follows a request, and then prints it. It returns an error if the request has ended without being completed.
 func watchRequest(s *session, id string) error {
 	request, err := followRequest(s, id)
+	if err != nil && s.ctx.Err() != nil {
+		return fmt.Errorf("interrupted, but request %s goes on; to cancel it: %s", id, mail.ShellCommand("mailraft resubmit cancel", id))
+	}
+
 	if err == nil && s.output != outputLines {
 		err = printDocument(s, request, request.ID, func(w screen) {
 			w.println()
