@@ -59,6 +59,9 @@ var FilterNames = []string{
 // TimeFilters are the filters whose value is a Moment.
 var TimeFilters = []string{"newer", "older", "start", "end"}
 
+// listFilters are the filters that can be repeated.
+var listFilters = []string{"id", "queue", "state"}
+
 // Filter selects messages that match all fields. An empty field matches every message. FilterHelp describes the
 // fields, and view.Selection compares them with messages.
 type Filter struct {
@@ -100,6 +103,9 @@ const wildcardsMax = 8
 func ParseFilter(q url.Values) (Filter, error) {
 	var f Filter
 	for _, name := range FilterNames {
+		if len(q[name]) > 1 && !slices.Contains(listFilters, name) {
+			return Filter{}, BadRequestf("%s takes one value", strings.ReplaceAll(name, "_", "-"))
+		}
 		for _, text := range q[name] {
 			if strings.TrimSpace(text) == "" { // probably an unset variable of a script, which must not select everything
 				return Filter{}, BadRequestf("%s is empty", strings.ReplaceAll(name, "_", "-"))

@@ -22,6 +22,8 @@ func TestAFilterThatFindsNothingIsRefused(t *testing.T) {
 		"older=3d":                   "",
 		"subject=€":                  "has no word",
 		"state=failed,expired":       "",
+		"sender=a@x&sender=b@x":      "takes one value",
+		"state=active&state=failed":  "",
 		"state=bounced":              "is not one of",
 		"recipient=*@example.org":    "",
 		"newer=2026-03-02T12:00:00Z": "",

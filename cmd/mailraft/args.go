@@ -9,11 +9,15 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// This file checks each command line before a command sees it, so that no command ignores or widens what was typed.
+// The parser would keep only the last value of a repeated flag. And an unset variable of a script gives an empty value,
+// which would mean "everything" for a flag such as --recipient.
+
 // arrangeArguments lets users place flags anywhere on the command line. It sorts the arguments into the only order
 // that the flag parser supports: command, flags, other arguments. args[0] is the name of the program.
 // It also returns the name of the command, such as "queue list", even with an error.
 func arrangeArguments(app *cli.App, args []string) (sorted []string, name string, err error) {
-	a := arrangement{app: app, subcommands: app.Commands, unread: args[1:]}
+	a := arrangement{app: app, subcommands: app.Commands, unread: args[1:], values: map[string]string{}}
 	for len(a.unread) > 0 {
 		err = cmp.Or(err, a.sortArgument(a.nextArgument()))
 	}
@@ -34,6 +38,8 @@ type arrangement struct {
 	words    []string // the name of the command, such as "queue" and "list"
 	flags    []string // with their values
 	operands []string // all other arguments
+
+	values map[string]string // of the flags so far, by their main name
 }
 
 func (a *arrangement) nextArgument() string {
@@ -83,7 +89,7 @@ func (a *arrangement) explainUnknown(word string) error {
 // addFlag adds a flag, and also the next argument if that is the value of the flag. Before the name of the command is
 // complete, it accepts only the flags that most commands share, because it cannot know whether another flag has a value.
 func (a *arrangement) addFlag(arg string) error {
-	name, _, includesValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	name, value, includesValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 	var flag cli.Flag
 	if a.command != nil {
 		flag = findFlag(a.command.Flags, name)
@@ -101,12 +107,47 @@ func (a *arrangement) addFlag(arg string) error {
 
 	a.flags = append(a.flags, arg)
 	_, isBool := flag.(*cli.BoolFlag)
-	needsValue := flag != nil && !isBool && !includesValue
-	if needsValue && len(a.unread) > 0 {
-		a.flags = append(a.flags, a.nextArgument())
+	switch {
+	case flag == nil:
+		return nil // the parser prints the help, or refuses the flag
+	case includesValue:
+	case isBool:
+		value = "true"
+	case len(a.unread) == 0 || a.isOwnFlag(a.unread[0]):
+		// With an unset variable, "--reason $WHY --dry-run" would make the change.
+		return usageError("%s needs a value", arg)
+	default:
+		value = a.nextArgument()
+		a.flags = append(a.flags, value)
+	}
+	return a.recordValue(flag, value)
+}
+
+// isOwnFlag reports whether an argument is a flag of the command.
+func (a *arrangement) isOwnFlag(arg string) bool {
+	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	return strings.HasPrefix(arg, "-") && a.command != nil && findFlag(a.command.Flags, name) != nil
+}
+
+// recordValue returns an error if the value of a flag is empty, or would replace another one.
+func (a *arrangement) recordValue(flag cli.Flag, value string) error {
+	name := flag.Names()[0]
+	earlier, isRepeated := a.values[name]
+	a.values[name] = value
+
+	_, isList := flag.(*cli.StringSliceFlag)
+	_, isClearable := flag.(clearable)
+	switch {
+	case isBlank(value) && !isClearable:
+		return usageError("--%s is empty", name)
+	case isRepeated && !isList && value != earlier:
+		return usageError("--%s takes one value, but has %q and %q; see: %s %s --help",
+			name, earlier, value, a.app.Name, strings.Join(a.words, " "))
 	}
 	return nil
 }
+
+func isBlank(text string) bool { return strings.TrimSpace(text) == "" }
 
 // asksMember reports whether the command sends requests to a running member.
 func (a *arrangement) asksMember() bool {
@@ -124,7 +165,10 @@ func findFlag(flags []cli.Flag, name string) cli.Flag {
 }
 
 // arity is the number of arguments that a command takes, not counting flags.
-type arity struct{ least, most int }
+type arity struct {
+	least, most int
+	allowsEmpty bool // an argument may be empty
+}
 
 var (
 	noArguments      = arity{}
@@ -132,9 +176,10 @@ var (
 	optionalArgument = arity{most: 1}
 	anyArguments     = arity{most: math.MaxInt}
 	someArguments    = arity{least: 1, most: math.MaxInt}
+	someValues       = arity{least: 1, most: math.MaxInt, allowsEmpty: true}
 )
 
-// check returns an error if a command has too few or too many arguments.
+// check returns an error if a command has too few, too many or empty arguments.
 func (a arity) check(c *cli.Context) error {
 	switch {
 	case c.NArg() < a.least:
@@ -142,16 +187,23 @@ func (a arity) check(c *cli.Context) error {
 		return usageError("missing argument: %s; see: %s --help", missing, c.Command.HelpName)
 	case c.NArg() > a.most:
 		return usageError("unexpected argument %q; see: %s --help", c.Args().Get(a.most), c.Command.HelpName)
+	case !a.allowsEmpty && slices.ContainsFunc(c.Args().Slice(), isBlank):
+		return usageError("an argument is empty; see: %s --help", c.Command.HelpName)
 	}
 	return nil
 }
 
-// expect returns an action that checks the number of arguments, and then calls run with a session that has no client.
-func expect(arguments arity, run func(*session) error) cli.ActionFunc {
+// guard returns an action that checks the arguments, and then calls action.
+func (a arity) guard(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		if err := arguments.check(c); err != nil {
+		if err := a.check(c); err != nil {
 			return err
 		}
-		return run(newSession(c, nil))
+		return action(c)
 	}
+}
+
+// expect returns an action that checks the number of arguments, and then calls run with a session that has no client.
+func expect(arguments arity, run func(*session) error) cli.ActionFunc {
+	return arguments.guard(func(c *cli.Context) error { return run(newSession(c, nil)) })
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -27,9 +26,6 @@ const usualBoundaryName = "mailraft"
 func initBoundary(base *session) error {
 	s := newSetup(base)
 	s.Parameters = s.StringSlice("set")
-	if strings.TrimSpace(s.String("name")) == "" {
-		return usageError("--name must not be empty, because some commands ask for the name as a confirmation")
-	}
 
 	st, err := s.found(s.String("name"))
 	if err != nil || !s.service {

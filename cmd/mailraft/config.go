@@ -26,7 +26,7 @@ func configCommand() *cli.Command {
 		newChange("set NAME=VALUE…",
 			"set parameters; NAME= restores the default\n"+
 				"If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
-			someArguments, setConfig, consent),
+			someValues, setConfig, consent),
 		hide(newChange("preset exchange",
 			"set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
 			oneArgument, func(s *session) error {

@@ -20,7 +20,7 @@ func databaseCommand() *cli.Command {
 	address := stringFlag("address", "new `ADDRESS`, such as lmtp://mbx1:24")
 	verify := boolFlag("verify",
 		"ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
-	testMailbox := stringFlag("test-mailbox",
+	testMailbox := clearableFlag("test-mailbox",
 		"`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it")
 
 	commands := []*cli.Command{
@@ -59,8 +59,8 @@ const dataThroughUsage = "the copy has all mail delivered before `TIME`, such as
 // copyFlags returns the own flags of a command, followed by those that describe one copy.
 func copyFlags(own ...cli.Flag) []cli.Flag {
 	return append(own,
-		stringFlag("imap", "`ADDRESS` at which members ask the copy which mail it has, such as imaps://mbx1; \"\" removes it"),
-		stringFlag("site", "`SITE` of the copy"),
+		clearableFlag("imap", "`ADDRESS` at which members ask the copy which mail it has, such as imaps://mbx1; \"\" removes it"),
+		clearableFlag("site", "`SITE` of the copy"),
 		stringFlag("lag", "replay lag of the copy: `TIME`, at most 14d"),
 		intFlag("preference", "activation preference `N`; the lowest is activated first"),
 		stringFlag("replication-slack",

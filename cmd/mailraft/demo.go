@@ -32,11 +32,11 @@ func demoCommand() *cli.Command {
 	return newCommand("demo",
 		"break a boundary on this host, and count lost mail\n"+
 			"It starts three members, kills the leader, wipes a disk, and fails over a mailbox database.",
-		func(c *cli.Context) error {
-			ctx, cancel := context.WithTimeout(c.Context, demoTimeout)
+		expect(noArguments, func(s *session) error {
+			ctx, cancel := context.WithTimeout(s.ctx, demoTimeout)
 			defer cancel()
-			return runDemo(ctx, c.App.Writer)
-		})
+			return runDemo(ctx, s.out)
+		}))
 }
 
 // demo is the state of one run.

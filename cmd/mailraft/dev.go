@@ -27,7 +27,7 @@ func devCommand() *cli.Command {
 			"The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n"+
 			"Maildirs in DIR/mail/DB1/a. Copy b of that database stays empty until a failover.\n"+
 			"If you start it again with the same DIR, it continues with the old data.",
-		expect(anyArguments, runDev),
+		expect(noArguments, runDev),
 		requiredFlag("dir", "`DIR` for data, mail and logs"),
 		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
 		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided (experimental)"},

@@ -128,11 +128,11 @@ func domainKind() objectKind[api.Domain] {
 		example:  "example.org --database DB1 --any-mailbox",
 		usage:    "A domain has its mailboxes here, or a next hop to another mail system. The domain * is the default route for all other domains.",
 		flags: []cli.Flag{
-			stringFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
+			clearableFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "ask the mailbox server or next hop whether a recipient exists that the directory does not list"),
 			boolFlag("has-list", "relay only the mail for recipients that the directory lists, as a backup MX should"),
-			stringFlag("delimiters", "`CHARACTERS` that separate a user from a detail, such as +-; + if not set"),
+			clearableFlag("delimiters", "`CHARACTERS` that separate a user from a detail, such as +-; + if not set"),
 			stringFlag("next-hop",
 				"`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
 		},
@@ -191,7 +191,7 @@ func mailboxKind() objectKind[api.Mailbox] {
 		argument: "ADDRESS",
 		example:  "anna@example.org --database DB1 --alias a.smith@example.org",
 		flags: []cli.Flag{
-			stringFlag("database", "`NAME` of the mailbox database, if not that of the domain"),
+			clearableFlag("database", "`NAME` of the mailbox database, if not that of the domain"),
 			listFlag("alias", "`ADDRESS` of an alias; can be repeated; \"set\" replaces all aliases"),
 			listFlag("add-alias", "`ADDRESS` of an additional alias"),
 			listFlag("remove-alias", "`ADDRESS` of an alias to remove"),

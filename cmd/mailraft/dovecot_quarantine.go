@@ -22,18 +22,15 @@ func dovecotQuarantineCommand() *cli.Command {
 		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
 		"It also lists the mailboxes of removed users. Run it on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
-	return newCommand("quarantine [USER]", help, controlService(func(c *cli.Context, service pair.Control) error {
-		switch c.NArg() {
-		case 0:
-			affected, removed, err := service.ListMailboxes(c.Context)
-			if err != nil {
-				return err
-			}
-			return errors.Join(printAffectedMailboxes(c, affected), printRemovedMailboxes(c, removed))
-		case 1:
+	return newCommand("quarantine [USER]", help, controlService(optionalArgument, func(c *cli.Context, service pair.Control) error {
+		if c.Args().Present() {
 			return printMissingMessages(c, service, c.Args().First())
 		}
-		return usageError("name at most one user")
+		affected, removed, err := service.ListMailboxes(c.Context)
+		if err != nil {
+			return err
+		}
+		return errors.Join(printAffectedMailboxes(c, affected), printRemovedMailboxes(c, removed))
 	}), dovecotConfigFlag)
 }
 
@@ -42,7 +39,7 @@ func dovecotRecoverCommand() *cli.Command {
 		`Run it on either server, for the mailboxes that "mailraft status" names. ` +
 		"The messages return to their folders, and a suspended mailbox is copied again. It deletes no mail.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
-	return newCommand("recover USER...", help, controlService(recoverMail),
+	return newCommand("recover USER...", help, controlService(someArguments, recoverMail),
 		boolFlag("accepted", `recover the mail whose loss "mailraft dovecot accept" has accepted`), dovecotConfigFlag)
 }
 
@@ -51,7 +48,7 @@ func dovecotAcceptCommand() *cli.Command {
 		"Run it on either server. It ends the warning or the suspension. " +
 		"The mail that the user does not have is kept for 30 days. Without --consent, it only counts that mail.\n\n" +
 		example("mailraft dovecot accept --consent anna@example.org anna@example.org")
-	return newCommand("accept USER", help, controlService(acceptLoss),
+	return newCommand("accept USER", help, controlService(oneArgument, acceptLoss),
 		consentFlag("user", "the mail is deleted after 30 days"), dovecotConfigFlag)
 }
 
@@ -60,19 +57,19 @@ func dovecotCleanedCommand() *cli.Command {
 		"A message that vanishes from such a folder of any user counts as deleted, and causes no warning. " +
 		"Run it on either server.\n\n" +
 		example("mailraft dovecot cleaned Junk")
-	return newCommand("cleaned [FOLDER...]", help, controlService(declareCleaned),
+	return newCommand("cleaned [FOLDER...]", help, controlService(anyArguments, declareCleaned),
 		boolFlag("remove", "take the declaration of these folders back"), dovecotConfigFlag)
 }
 
 // controlService returns an action that needs the synchronization of the pair.
-func controlService(run func(*cli.Context, pair.Control) error) cli.ActionFunc {
-	return func(c *cli.Context) error {
+func controlService(arguments arity, run func(*cli.Context, pair.Control) error) cli.ActionFunc {
+	return arguments.guard(func(c *cli.Context) error {
 		service, err := pair.OpenControl(c.Context, localDovecot(c))
 		if err != nil {
 			return err
 		}
 		return run(c, service)
-	}
+	})
 }
 
 func printWaiting(c *cli.Context) {
@@ -131,9 +128,6 @@ func printMissingMessages(c *cli.Context, service pair.Control, user string) err
 }
 
 func recoverMail(c *cli.Context, service pair.Control) (err error) {
-	if c.NArg() == 0 {
-		return usageError("name a user")
-	}
 	restore := service.Recover
 	if c.Bool("accepted") {
 		restore = service.RecoverAccepted
@@ -151,9 +145,6 @@ func recoverMail(c *cli.Context, service pair.Control) (err error) {
 }
 
 func acceptLoss(c *cli.Context, service pair.Control) error {
-	if c.NArg() != 1 {
-		return usageError("name one user")
-	}
 	user := c.Args().First()
 	printWaiting(c)
 

@@ -13,18 +13,14 @@ func dovecotRaiseCommand() *cli.Command {
 	help := "raise the UIDs of the mailbox of $USER when a program asks for that\n" +
 		"The login script starts it at the first login after an activation.\n\n" +
 		example("mailraft dovecot raise --doveadm-socket /run/dovecot/doveadm-server --block 4 --pattern '*' --expunged Expunged ./script")
-	return hide(newCommand("raise PROGRAM...", help, raiseUIDs,
+	return hide(newCommand("raise PROGRAM...", help, someValues.guard(raiseUIDs),
 		stringFlag("doveadm-socket", "`PATH` of the socket of the doveadm server"),
 		&cli.Uint64Flag{Name: "block", Usage: "`NUMBER` of the first block of UIDs for this server"},
 		&cli.StringSliceFlag{Name: "pattern", Usage: "`PATTERN` that matches the user's own folders"},
-		stringFlag("expunged", "`NAME` of the folder for deleted mail")))
+		clearableFlag("expunged", "`NAME` of the folder for deleted mail")))
 }
 
 func raiseUIDs(c *cli.Context) error {
-	if c.NArg() == 0 {
-		return usageError("name a program")
-	}
-
 	raise := doveadm.Raise{
 		Socket:   c.String("doveadm-socket"),
 		User:     os.Getenv("USER"),

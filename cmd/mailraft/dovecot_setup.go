@@ -33,7 +33,7 @@ func dovecotSetupCommand() *cli.Command {
 			DefaultText: "none",
 			Usage:       "`PORT` for the other server of a pair, which also uses the next port; with --peer, the peer's is the default; 0 closes it",
 		},
-		stringFlag("listen", "IP `ADDRESS` of these ports; default: Dovecot's setting listen"),
+		clearableFlag("listen", "IP `ADDRESS` of these ports; default: Dovecot's setting listen"),
 		&cli.IntFlag{
 			Name:        "keep-deleted-days",
 			DefaultText: "7",

@@ -25,7 +25,7 @@ func dovecotSyncCommand() *cli.Command {
 	help := "keep two Dovecot servers synchronized, remove duplicates, and report to the boundary\n" +
 		"\"host serve\" runs it on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
 		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
-	return hide(newCommand("sync", help, syncDovecot, append([]cli.Flag{
+	return hide(newCommand("sync", help, noArguments.guard(syncDovecot), append([]cli.Flag{
 		stringFlag("peer", "`HOST:PORT` of doveadm on the other server; - runs that server's commands from standard input"),
 		stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
@@ -53,10 +53,6 @@ func printRound(c *cli.Context, r pair.Result) error {
 }
 
 func syncDovecot(c *cli.Context) error {
-	if err := noArguments.check(c); err != nil {
-		return err
-	}
-
 	peer := strings.TrimPrefix(c.String("peer"), "tcp:") // as doveadm sync wants it
 	_, _, invalid := net.SplitHostPort(peer)
 	namesCopies := c.String("copy") != "" && c.String("peer-copy") != ""

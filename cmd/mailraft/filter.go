@@ -59,8 +59,6 @@ func (s *session) readQuery(filters ...string) (url.Values, error) {
 		case !s.IsSet(name):
 		case filter == "state" || filter == "kind":
 			q[filter] = s.StringSlice(name)
-		case s.String(name) == "": // probably an unset variable of a script, which must not select everything
-			return nil, usageError("--%s is empty", name)
 		case slices.Contains(api.TimeFilters, filter):
 			m, err := s.parseMoment(name)
 			if err != nil {

@@ -83,7 +83,7 @@ func hostCommand() *cli.Command {
 			"turn the copying of the mail that waits in Postfix on or off\n"+
 				"It is on after the installation. If it is off on either server, neither sends copies to the other.\n\n"+
 				example("mailraft host mirror off"),
-			surviveHangup(setMirror)),
+			surviveHangup(oneArgument.guard(setMirror))),
 		newCommand("disconnect",
 			"go back to one server without mailraft\n"+
 				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
@@ -110,7 +110,7 @@ func hostCommand() *cli.Command {
 				"After \"host connect\", it also tries Postfix, HAProxy, Dovecot and the disk, "+
 				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
 				example("mailraft host serve"),
-			serveHost, dovecotConfigFlag,
+			noArguments.guard(serveHost), dovecotConfigFlag,
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
 			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which a dead server's Postfix counts as lost"})),
 	)
@@ -118,16 +118,13 @@ func hostCommand() *cli.Command {
 
 func setMirror(c *cli.Context) error {
 	choice := c.Args().First()
-	if c.NArg() != 1 || (choice != "on" && choice != "off") {
+	if choice != "on" && choice != "off" {
 		return usageError("the argument must be on or off")
 	}
 	return install.SetMirror(c.Context, install.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
 }
 
 func serveHost(c *cli.Context) error {
-	if err := noArguments.check(c); err != nil {
-		return err
-	}
 	if c.Duration("every") < time.Second {
 		return usageError("--every must be at least 1s")
 	}

@@ -18,5 +18,5 @@ func nowFlag(steps string) cli.Flag {
 // consentFlag accepts that mail may be lost or delivered twice. Its value is the name of an object, so that
 // a command line that was copied from elsewhere does not work.
 func consentFlag(object, risk string) cli.Flag {
-	return stringFlag("consent", "`NAME` of the "+object+", to accept that "+risk)
+	return clearableFlag("consent", "`NAME` of the "+object+", to accept that "+risk)
 }

@@ -20,7 +20,7 @@ func mailboxCommand() *cli.Command {
 			"The server is a copy of a mailbox database, with the address lmtp://ADDR.\n"+
 			"There is no authentication: only members must be able to connect to ADDR.\n"+
 			"To add the address of a user, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
-		serveMailbox,
+		noArguments.guard(serveMailbox),
 		presetFlag("listen", "127.0.0.1:2424", "`ADDR` on which the server listens"),
 		requiredFlag("dir", "`DIR` with a Maildir for each mailbox; missing ones are created"))
 }

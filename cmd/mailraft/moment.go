@@ -13,9 +13,6 @@ const momentForms = "2h for two hours ago, 13:50, today, yesterday, friday or 20
 // parseMoment parses the value of a flag that is a time. See momentForms.
 func (s *session) parseMoment(name string) (api.Moment, error) {
 	text := s.String(name)
-	if s.IsSet(name) && text == "" {
-		return api.Moment{}, usageError("--%s must not be empty", name)
-	}
 	edge := api.Beginning // also for data-through, after which mail is sent again
 	if name == "end" || name == flagName("older") {
 		edge = api.End

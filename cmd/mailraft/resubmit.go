@@ -56,7 +56,7 @@ func requestFlags() []cli.Flag {
 		stringFlag("end", "delivered before `TIME`; default: now"),
 		stringFlag("resubmit-to", "`ADDRESS` of a mailbox that gets the mail instead of the original recipients"),
 		stringFlag("unresponsive-primary", "`NAME` of a member that is down: do not wait for it, use its shadow servers"),
-		stringFlag("correlation-id", "`TEXT` that is stored with the request, such as a ticket number"),
+		clearableFlag("correlation-id", "`TEXT` that is stored with the request, such as a ticket number"),
 		stringFlag("rate", "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"),
 		boolFlag("returned", "select mail that was returned to its sender in that time, such as for a full mailbox, instead of delivered mail"),
 		boolFlag("again", "store mail once more that the mailbox has, for example in its folder for deleted mail"),

@@ -18,7 +18,7 @@ func serveCommand() *cli.Command {
 	return newCommand("serve",
 		"run a member\n"+
 			"It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
-		expect(anyArguments, func(s *session) error { return runDaemon(s.ctx, s.loadMember, s.reloadMember, startMember) }),
+		expect(noArguments, func(s *session) error { return runDaemon(s.ctx, s.loadMember, s.reloadMember, startMember) }),
 		configFlag())
 }
 

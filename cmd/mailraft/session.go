@@ -88,16 +88,21 @@ func changeFlags() []cli.Flag {
 	}
 }
 
-var reasonFlag = &cli.StringFlag{
+var reasonFlag = clearable{&cli.StringFlag{
 	Name:     "reason",
 	Category: flagsChange,
 	Usage:    "`TEXT` that is recorded with your name and the time",
-}
+}}
 
 // These functions define the many flags that have only a name and a help text. A word in backquotes
 // in the help text names the value of the flag.
 
 func stringFlag(name, usage string) *cli.StringFlag { return &cli.StringFlag{Name: name, Usage: usage} }
+
+// clearable is a flag whose value may be empty, which means "none". No flag that selects something may be clearable.
+type clearable struct{ *cli.StringFlag }
+
+func clearableFlag(name, usage string) cli.Flag { return clearable{stringFlag(name, usage)} }
 
 // presetFlag defines a flag whose value is preset unless the user gives another one.
 func presetFlag(name, preset, usage string) cli.Flag {

@@ -338,7 +338,10 @@ func (d *shippedDovecot) startService(command []string) *syncService {
 		d.t.Fatal(err)
 	}
 	defer log.Close()
-	s.cmd = d.command(slices.Concat(command[:3], []string{"--every", "1s"}, command[3:])...)
+	if !slices.Contains(command, "--every") {
+		command = slices.Concat(command, []string{"--every", "1s"})
+	}
+	s.cmd = d.command(command...)
 	s.cmd.Stdout, s.cmd.Stderr = log, log
 	if err := s.cmd.Start(); err != nil {
 		d.t.Fatal(err)

@@ -43,7 +43,10 @@ import (
 // newToken returns a token for several hosts, unless the flags say otherwise.
 func (b *boundary) newToken(role string, flags ...string) string {
 	b.t.Helper()
-	return b.cli(append([]string{"boundary", "token", "--role", role, "--uses", "9", "-o", "id"}, flags...)...)
+	if !slices.Contains(flags, "--uses") {
+		flags = append(flags, "--uses", "9")
+	}
+	return b.cli(append([]string{"boundary", "token", "--role", role, "-o", "id"}, flags...)...)
 }
 
 // replacePin returns the token with the same secret for another CA. The pin of a CA is public.

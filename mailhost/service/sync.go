@@ -63,7 +63,10 @@ func (o Options) runSync(ctx context.Context, stdio io.ReadWriter, flags ...stri
 	if err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, self, append([]string{"dovecot", "sync", "--dovecot-config=" + o.Dovecot.Config}, flags...)...)
+	if o.Dovecot.Config != "" {
+		flags = append(flags, "--dovecot-config", o.Dovecot.Config)
+	}
+	cmd := exec.CommandContext(ctx, self, append([]string{"dovecot", "sync"}, flags...)...)
 	cmd.Stdout, cmd.Stderr = stdio, os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = stopTimeout

@@ -1,0 +1,115 @@
+package main
+
+import (
+	"context"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/urfave/cli/v2"
+)
+
+// clearableFlags are the only flags that may be empty, by the beginning of their commands.
+var clearableFlags = map[string][]string{
+	"":                   {"reason", "consent"},
+	"database":           {"imap", "site", "test-mailbox"},
+	"directory domain":   {"database", "delimiters"},
+	"directory mailbox":  {"database"},
+	"directory next-hop": {"ca", "tls-name", "credential", "hello"},
+	"dovecot raise":      {"expunged"},
+	"dovecot setup":      {"listen"},
+	"resubmit add":       {"correlation-id"},
+}
+
+func mayBeEmpty(command, flag string) bool {
+	for prefix, flags := range clearableFlags {
+		if strings.HasPrefix(command, prefix) && slices.Contains(flags, flag) {
+			return true
+		}
+	}
+	return false
+}
+
+// walkCommands calls visit for each command that has no subcommands, with its complete name.
+func walkCommands(prefix string, commands []*cli.Command, visit func(name string, c *cli.Command)) {
+	for _, c := range commands {
+		if len(c.Subcommands) == 0 {
+			visit(prefix+c.Name, c)
+		}
+		walkCommands(prefix+c.Name+" ", c.Subcommands, visit)
+	}
+}
+
+func TestNoCommandIgnoresOrWidensWhatWasTyped(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("MAILRAFT_SOCKET", filepath.Join(t.TempDir(), "no.sock"))
+	walkCommands("", listCommands(), func(name string, c *cli.Command) {
+		t.Run(name, func(t *testing.T) {
+			for _, flag := range c.Flags {
+				checkFlagValues(t, name, flag)
+			}
+			checkArguments(t, name, c)
+		})
+	})
+}
+
+func checkFlagValues(t *testing.T, command string, flag cli.Flag) {
+	app := newApp(nil, io.Discard, io.Discard)
+	expect := func(wantsRefusal bool, args ...string) {
+		t.Helper()
+		_, _, err := arrangeArguments(app, slices.Concat([]string{app.Name}, strings.Fields(command), args))
+		if isRefused := exitCode(err) == exitUsage; isRefused != wantsRefusal {
+			t.Errorf("%q: got %v, want a refusal: %t", args, err, wantsRefusal)
+		}
+	}
+
+	names := flag.Names()
+	name, alias := "--"+names[0], "-"+names[len(names)-1]
+	if _, isBool := flag.(*cli.BoolFlag); isBool {
+		expect(true, name, alias+"=false")
+		return
+	}
+
+	_, isList := flag.(*cli.StringSliceFlag)
+	expect(!isList, name, "1", alias+"=2")
+	expect(false, name, "1", name, "1")
+
+	needsText := !mayBeEmpty(command, names[0])
+	expect(needsText, name, "")
+	expect(needsText, alias, " ")
+	expect(needsText, name+"=")
+	expect(true, name)
+	expect(true, name, name, "1")
+}
+
+// checkArguments runs a command with empty arguments, and with more than its synopsis has.
+func checkArguments(t *testing.T, name string, c *cli.Command) {
+	expectRefusal := func(want string, arguments ...string) {
+		t.Helper()
+		args := strings.Fields("mailraft " + name)
+		for _, flag := range c.Flags {
+			if flag.(cli.RequiredFlag).IsRequired() {
+				args = append(args, "--"+flag.Names()[0], "x")
+			}
+		}
+
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel() // a command that accepts the arguments must do nothing
+		var out strings.Builder
+		run(ctx, append(args, arguments...), strings.NewReader(""), &out, &out)
+		if !strings.Contains(out.String(), want) && !strings.Contains(out.String(), "needs Linux") {
+			t.Errorf("%q: got %q, want %q", arguments, out.String(), want)
+		}
+	}
+
+	// An empty value restores the default of a parameter, and the arguments of a program are its own business.
+	takesValues := name == "config set" || name == "dovecot raise"
+	if count := len(strings.Fields(c.ArgsUsage)); count > 0 && !takesValues {
+		expectRefusal("an argument is empty", append(slices.Repeat([]string{"x"}, count-1), "")...)
+	}
+	if isList := strings.Contains(c.ArgsUsage, "…") || strings.Contains(c.ArgsUsage, "..."); !isList {
+		expectRefusal("unexpected argument", "a", "b", "c", "d")
+	}
+}
