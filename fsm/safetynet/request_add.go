@@ -143,7 +143,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	case len(c.IDs) > requestListMax:
 		return r, mail.Replyf(501, "5.5.4", "%d queue ids are too many; name at most %d in each request", len(c.IDs), requestListMax)
 	case len(c.Recipients) > requestListMax:
-		return r, mail.Replyf(501, "5.5.4", "%d recipients are too many; name at most %d in each request", len(c.Recipients), requestListMax)
+		return r, mail.Replyf(501, "5.5.4", "%d recipients are too many; name at most %d", len(c.Recipients), requestListMax)
 	case hasNegativeValue:
 		return r, mail.Replyf(501, "5.5.4", "times and rates must not be negative")
 	case r.Start >= r.End:
