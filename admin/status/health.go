@@ -22,7 +22,8 @@ import (
 //
 //	/livez                   200 if the process replies
 //	/readyz                  200 if the member accepts mail, else 503 and the reasons; ?verbose lists all checks
-//	/active/DATABASE/COPY    200 if this copy is active, 404 while users leave it, 409 if passive, 503 without a quorum
+//	/active/DATABASE/COPY    200 if this copy is active, 404 while users leave it, 409 if passive, 503 without a quorum;
+//	                         ?last answers without a quorum too
 //	/metrics                 metrics for Prometheus
 func (r *Reporter) Health() http.Handler {
 	mux := http.NewServeMux()
@@ -101,10 +102,20 @@ const drainTime = 2 * time.Second
 // A load balancer may close the users' sessions with a copy that has become passive. It must not do that only because this
 // member has no quorum. So the two cases have different codes, 409 and 503. With 404, HAProxy drains a copy: it keeps the
 // sessions, and holds new connections.
+//
+// A load balancer that has just started remembers no active copy, and would lock all users out without a quorum. It adds the
+// parameter "last" to get the copy that was active last. A member that has had no quorum since its start gives no such answer,
+// because the others may have activated another copy while its host was off.
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	ctx, cancel := context.WithTimeout(req.Context(), catchUpTime)
 	defer cancel()
-	if r.CatchUp != nil && r.CatchUp(ctx) != nil {
+	isCurrent := r.CatchUp == nil || r.CatchUp(ctx) == nil
+	if isCurrent {
+		r.hasHadQuorum.Store(true)
+	}
+
+	mayBeStale := req.URL.Query().Has("last") && r.hasHadQuorum.Load()
+	if !isCurrent && !mayBeStale {
 		http.Error(w, "this member has no contact to a quorum; ask another member", http.StatusServiceUnavailable)
 		return
 	}
@@ -113,7 +124,7 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	defer v.Close()
 	d, ok := v.Database(req.PathValue("database"))
 	name := req.PathValue("copy")
-	isClosing := d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
+	isClosing := isCurrent && d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
 	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.Since.Std()).Abs() < drainTime
 
 	switch {

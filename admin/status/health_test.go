@@ -90,6 +90,29 @@ func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {
 	}
 }
 
+func TestNewLoadBalancerLearnsTheLastActiveCopyWithoutAQuorum(t *testing.T) {
+	r := newReporter(admintest.NewSite(t))
+	var quorum error
+	r.CatchUp = func(context.Context) error { return quorum }
+	expect := func(when, path string, want int) {
+		t.Helper()
+		if got, _ := fetch(r.Active(), path); got != want {
+			t.Errorf("%s: %s has the code %d, want %d", when, path, got, want)
+		}
+	}
+
+	quorum = context.DeadlineExceeded
+	expect("after a boot", "/active/DB1/a?last", http.StatusServiceUnavailable)
+
+	quorum = nil
+	expect("with a quorum", "/active/DB1/a", http.StatusOK)
+
+	quorum = context.DeadlineExceeded
+	expect("after its loss", "/active/DB1/a?last", http.StatusOK)
+	expect("after its loss", "/active/DB1/b?last", http.StatusConflict)
+	expect("after its loss", "/active/DB1/a", http.StatusServiceUnavailable)
+}
+
 func newReporter(b *admintest.Boundary) *Reporter {
 	return &Reporter{State: b, Host: b, CA: b}
 }

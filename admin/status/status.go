@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -45,6 +46,8 @@ type Reporter struct {
 	scans   scans         // the last totals of the queue
 	history answerHistory // the last answers, to tell since when they hold
 	day     dayCounter    // the mail of the last 24 hours
+
+	hasHadQuorum atomic.Bool // a load balancer has got a current answer
 }
 
 // Status returns the status of the boundary as of v. If the queue is long, its numbers may be some seconds old.
