@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/admin/status"
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
@@ -30,6 +29,13 @@ func activateCopy(c *call, order api.ActivateOrder) (api.Activation, error) {
 	if err != nil || order.DryRun {
 		return reply, err
 	}
+	if reply.IsDesignation {
+		item := api.ChangeItem{Kind: ops.Database, Name: reply.Database, Action: ops.Set, To: "designated copy " + reply.Copy}
+		done, err := c.propose(command.KindActivate, activate, item)
+		reply.Index = done.Index
+		return reply, err
+	}
+
 	if err := c.prepareSwitchover(activate, urgency{isForced: order.Force}); err != nil {
 		return reply, err
 	}
@@ -68,7 +74,6 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		return reply, activate, problem
 	}
 
-	start := failover.MissingSince(c.v.Tables, d, order.Copy, activate.DataThrough, c.now)
 	reply = api.Activation{
 		AsOf:           c.asOf,
 		DryRun:         order.DryRun,
@@ -76,26 +81,21 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		From:           d.Active,
 		FromActivation: d.Activation,
 		Copy:           order.Copy,
-		Activation:     d.Activation + 1,
-		DataThrough:    start.Through,
-		Start:          start.Earliest,
-		StartReason:    start.Text,
-		End:            c.now + 1,
+		Activation:     d.Activation,
+		IsDesignation:  failover.IsDesignation(d, activate),
+	}
+	if reply.IsDesignation {
+		return reply, activate, nil
 	}
 
-	if !isKnownHealthy(c.v, d, order.Copy) {
-		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
-	}
-	if d.ReplicationOf(order.Copy).Unseeded {
-		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not seeded yet, so users may not see their older mail there")
-	}
-	if order.Copy != d.Active && failover.MayBeEmpty(c.v.Tables, d, *d.Copy(order.Copy)) {
-		reply.Warnings = append(reply.Warnings, "the server of copy "+order.Copy+" may be empty, so users may miss their older mail")
-	}
+	start := failover.MissingSince(c.v.Tables, d, order.Copy, activate.DataThrough, c.now)
+	reply.Activation++
+	reply.DataThrough, reply.Start, reply.StartReason, reply.End = start.Through, start.Earliest, start.Text, c.now+1
+
+	reply.Warnings = listRatingWarnings(c.v, d, *d.Copy(order.Copy), c.now)
 	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
 	}
-	reply.Warnings = append(reply.Warnings, status.ListActivationWarnings(c.v, d.Name, order.Copy, c.now)...)
 
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
 	known := failover.MissingSince(c.v.Tables, d, order.Copy, 0, c.now).Through // 0: ignore the claim
@@ -123,6 +123,16 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 		reply.StartReason += ", including mail that an earlier activation has not sent yet"
 	}
 	return reply, activate, nil
+}
+
+// listRatingWarnings returns a sentence about each fault that users would meet on a copy.
+func listRatingWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
+	for _, f := range failover.RateCopy(v.Tables, d, c, now) {
+		if f.Grade != failover.Ready {
+			warnings = append(warnings, f.Describe(failover.NameServer(c.Name)))
+		}
+	}
+	return warnings
 }
 
 // isKnownHealthy reports whether the members have checked a copy, and have found it healthy.

@@ -5,7 +5,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
@@ -19,7 +18,7 @@ import (
 // afterwards (ops.Return). To move a database means to activate its copy on another server. During the
 // maintenance, automatic failover to the copies on the host is suspended. These suspensions are marked as
 // Vacated, so that the return ends only them, and not a suspension that an administrator has set by hand.
-// ops.Resume ends the suspensions like ops.Return, but moves no database.
+// ops.Resume ends the suspensions like ops.Return, but moves no database. reboot.go has the operations that a server asks for itself.
 type hostPlan struct {
 	*plan
 	host   string
@@ -29,12 +28,19 @@ type hostPlan struct {
 // planMailboxHost plans the operation in the path for all copies on a host.
 func planMailboxHost(base *plan, order api.HostOrder) error {
 	p := hostPlan{plan: base, host: base.r.PathValue("host")}
-	p.urgency = urgency{isForced: order.Force, isShutdown: order.Shutdown}
+	p.urgency = urgency{isShutdown: p.op == ops.Handover, isUnattended: p.op == ops.Handover || p.op == ops.Failback}
+	p.isForced = order.Force && !p.isUnattended
 	p.reason = "back to " + p.host
-	if p.op == ops.Vacate {
+	if p.op == ops.Vacate || p.op == ops.Handover {
 		p.reason = "away from " + strings.ToLower(p.host)
 	}
 	p.reason += mail.Prefix(": ", order.Reason)
+
+	if p.op == ops.Handover {
+		if err := p.awaitStandby(); err != nil {
+			return err
+		}
+	}
 
 	var others []string // hosts of the other copies, as a hint if the name is misspelled
 	found := false
@@ -47,11 +53,7 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 				continue
 			}
 			found = true
-			if p.op == ops.Vacate {
-				p.vacate(d, c)
-			} else {
-				p.resumeCopy(d, c)
-			}
+			p.planCopy(d, c)
 		}
 	}
 
@@ -64,6 +66,22 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 	return nil
 }
 
+// planCopy plans the operation for one copy on the host.
+func (p *hostPlan) planCopy(d tables.Database, c api.Copy) {
+	switch p.op {
+	case ops.Vacate:
+		p.vacate(d, c)
+	case ops.Return, ops.Resume:
+		p.resumeCopy(d, c)
+	case ops.Shutdown, ops.Boot:
+		p.announce(d, c)
+	case ops.Handover:
+		p.handOver(d, c)
+	case ops.Failback:
+		p.failBack(d, c)
+	}
+}
+
 // isOnHost reports whether a copy is on a host, which may be given with its port.
 func isOnHost(c api.Copy, host string) bool {
 	u, err := url.Parse(c.Addr)
@@ -74,11 +92,10 @@ func isOnHost(c api.Copy, host string) bool {
 }
 
 // vacate suspends the automatic activation of a copy on the host. If that copy is active, vacate
-// activates the best copy on another host. That copy must be healthy, must not be suspended, and must have no lag,
+// activates the best copy on another host. That copy must be usable, must not be suspended, and must have no lag,
 // which is a delay with which it follows the active copy on purpose.
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
-	// An administrator takes over the suspension of a shutdown, so that it outlasts the boot.
-	if c.Suspended == nil || c.Suspended.Shutdown {
+	if c.Suspended == nil {
 		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
 	}
 	if c.Name != d.Active {
@@ -87,82 +104,44 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 
 	for _, x := range failover.RankCopies(p.v.Tables, d, p.now) {
 		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
-		switch {
-		case !isAllowed || !p.isReady(d, x.Name):
-			continue
-		case p.isShutdown:
-			p.handOver(d, x)
-		default:
+		if isAllowed && p.isUsable(d, x) {
 			p.activate(d, x)
+			return
 		}
-		return
 	}
 	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy with all old mail; its mail waits while %[1]s is down", p.host))
-}
-
-// handoverLagMax is how far a copy may be behind, and still get the users of a server that shuts down.
-const handoverLagMax = time.Minute
-
-// handOver activates a healthy copy for a server that shuts down. No administrator has chosen this activation, so it obeys
-// all suspensions of automatic ones, and needs a copy that can catch up within seconds.
-func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
-	r := d.ReplicationOf(c.Name)
-	isFollowing := d.ArePartners(d.Active, c.Name) && isWorking(r, p.now)
-	isCurrent := max(c.DataThrough, r.HealthyThrough) > p.now.Add(-handoverLagMax)
-
-	switch {
-	case d.Suspended != nil || p.v.Settings().Boundary.Restored.Suspended():
-		p.stay(d, "its automatic activation is suspended")
-	case p.v.ServerOf(d.Name, c.Name).Report.Users == tables.UsersFailed:
-		p.stay(d, "the server of copy "+c.Name+" can serve no user")
-	case !isFollowing || !isCurrent:
-		p.stay(d, "copy "+c.Name+" is not current")
-	default:
-		// A mailbox that keeps failing must not cost all other users a failover. It gets its mail from the Safety Net.
-		p.isForced = r.Failures > 0
-		p.activate(d, c)
-	}
 }
 
 // resumeCopy allows the automatic activation of a copy again. For ops.Return, it also activates the
 // copy if the copy was active before.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
-	// If the quorum has ended during a handover, the shutdown could not cancel its switchover, which still keeps users out.
-	isUnfinished := c.Name == d.Active && c.Suspended != nil && c.Suspended.Shutdown
-	if p.isShutdown && isUnfinished {
-		p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: d.Name})
-	}
-
-	isVacated := c.Suspended != nil && c.Suspended.Vacated
-	if isVacated && (c.Suspended.Shutdown || !p.isShutdown) {
+	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}
-	hasLeft := c.Name == d.Previous || slices.Contains(d.Vacated, c.Name)
+	hasLeft := c.Name == d.Previous || c.Name == d.Designated() || slices.Contains(d.Vacated, c.Name)
 	shouldReturn := p.op == ops.Return && c.Name != d.Active && hasLeft
 	switch {
 	case !shouldReturn:
-	case p.isReady(d, c.Name):
+	case p.isUsable(d, c):
 		p.activate(d, c)
 	default:
 		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet, or not seeded; repeat the command later", d.Active, c.Name))
 	}
 }
 
-// isReady reports whether a copy is healthy, and has the mail that is older than the Safety Net.
-func (p *hostPlan) isReady(d tables.Database, copy string) bool {
-	lacksMail := d.ReplicationOf(copy).Unseeded || failover.MayBeEmpty(p.v.Tables, d, *d.Copy(copy))
-	return isKnownHealthy(p.v, d, copy) && !lacksMail
+// isUsable reports whether a copy is good enough for an administrator who has not named it.
+func (p *hostPlan) isUsable(d tables.Database, c api.Copy) bool {
+	return failover.RateCopy(p.v.Tables, d, c, p.now).Grade() != failover.Unusable
 }
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
 	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
-		Op:       op,
-		Name:     d.Name,
-		Copies:   []api.Copy{{Name: c.Name}},
-		By:       p.order.By,
-		Reason:   p.reason,
-		Vacate:   p.op == ops.Vacate,
-		Shutdown: p.isShutdown,
+		Op:     op,
+		Name:   d.Name,
+		Copies: []api.Copy{{Name: c.Name}},
+		By:     p.order.By,
+		Reason: p.reason,
+		Vacate: p.op == ops.Vacate,
 	})
 }
 
@@ -180,6 +159,10 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
 	}
 
+	for _, warning := range listRatingWarnings(p.v, d, c, p.now) {
+		p.warnf("database %s: %s", d.Name, warning)
+	}
+
 	to := fmt.Sprintf("%s, with the mail delivered since %s", c.Name, missing.At)
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
 	p.warnResends(d, c)
@@ -191,6 +174,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		By:         p.order.By,
 		Reason:     p.reason,
 		Vacate:     p.op == ops.Vacate,
+		IsHandover: p.op == ops.Handover,
 	})
 }
 

@@ -106,7 +106,7 @@ var routeDocs = map[string]routeDoc{
 	},
 	"POST /v1/databases":                 {summary: "Add, change and remove databases and copies"},
 	"POST /v1/databases/{name}/activate": {summary: "Activate a copy of a database"},
-	"POST /v1/mailbox-hosts/{host}/{op}": {summary: "Move databases away from a mailbox server, or back"},
+	"POST /v1/mailbox-hosts/{host}/{op}": {summary: "Move databases away from a mailbox server, or back; announce its reboot"},
 	"POST /v1/databases/{name}/report":   {summary: "Report up to which time a copy is complete"},
 	"POST /v1/databases/{name}/server":   {summary: "Report what the server on this member's host has found about its programs"},
 	"GET /v1/requests": {

@@ -1,11 +1,13 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
@@ -33,14 +35,14 @@ const switchoverTime = 2 * time.Minute
 // forcedTime limits the last run of a forced switchover, and the age of the last report of a service that counts as working.
 const forcedTime = 30 * time.Second
 
-// handoverTime limits both phases together if a host that shuts down forces the switchover. That host waits only a little longer.
-// A quarter of it limits the catch-up of each shutdown.
-const handoverTime = 20 * time.Second
+// shutdownCatchUpTime limits the catch-up of a handover, because its host waits only for seconds.
+const shutdownCatchUpTime = 5 * time.Second
 
-// urgency says why a switchover cannot wait for everything.
+// urgency says what a switchover waits for.
 type urgency struct {
-	isForced   bool // the copy is activated even if the last run fails
-	isShutdown bool // the order comes from the shutdown or the boot of a host, and not from an administrator
+	isForced     bool // the copy is activated even if the last run fails
+	isShutdown   bool // the active server is shutting down
+	isUnattended bool // a server has asked for it, so it obeys the suspensions of automatic activations
 }
 
 // reportInterval is the pause between two looks for the report, during which users may be kept out.
@@ -66,27 +68,21 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 
 	const margin = 5 * time.Second // the activation must come before users return
 	catchUpTime, lastRunTime := switchoverTime-margin, switchoverTime-margin
-	began := time.Now()
 	switch {
 	case u.isShutdown:
-		catchUpTime = handoverTime / 4
+		catchUpTime = shutdownCatchUpTime
 	case u.isForced:
 		catchUpTime, lastRunTime = forcedTime/2, forcedTime
 	}
 
-	// A busy server may never catch up while its users work. A shutdown locks them out anyway, so it goes on to the last run.
-	if err := c.runPhase(ops.CatchUp, activate, catchUpTime, u.isForced || u.isShutdown); err != nil {
+	if err := c.runPhase(ops.CatchUp, activate, catchUpTime, u); err != nil {
 		return err
 	}
-
-	if u.isForced && u.isShutdown {
-		lastRunTime = handoverTime - time.Since(began)
-	}
-	return c.runPhase(ops.Switchover, activate, lastRunTime, u.isForced)
+	return c.runPhase(ops.Switchover, activate, lastRunTime, u)
 }
 
 // runPhase asks the service for the catch-up or for the last run, and returns nil if the switchover may go on.
-func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Duration, mayFail bool) error {
+func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Duration, u urgency) error {
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
 	if d.Activation != activate.Activation { // it will be refused, and must not close the copy that is active now
@@ -97,15 +93,18 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Dura
 	if _, err := c.propose(command.KindDatabase, change); err != nil {
 		return err
 	}
-	fault := c.awaitReport(phase, activate, limit)
+
+	// A busy server may never catch up while its users work. A shutdown locks them out anyway, so it goes on to the last run.
+	mayFail := u.isForced || u.isShutdown && phase == ops.CatchUp
+	fault, details := c.awaitReport(phase, activate, limit, u)
 	if fault == "" || mayFail && c.ctx.Err() == nil {
 		return nil
 	}
 
-	change.Wait = 0
+	change.Wait, change.Reason = 0, fault
 	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline passes
 	problem := api.Conflictf("the users of %s stay on copy %s, because %s; "+
-		"to switch without the changes that could not be copied, add --force", d.Name, activate.From, fault)
+		"to switch without the changes that could not be copied, add --force", d.Name, activate.From, cmp.Or(details, fault))
 	problem.Forceable = true
 	return problem
 }
@@ -118,7 +117,8 @@ func isWorking(r *tables.Replication, now mail.Time) bool {
 
 // awaitReport waits for the report that answers a phase. It returns why users would miss something on the new
 // copy, or "". It also returns "" after another activation, which makes the state machine refuse this one.
-func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.Duration) (fault string) {
+// fault names no user. If mailboxes have failed, details is the same text with their names and errors.
+func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.Duration, u urgency) (fault, details string) {
 	ctx, cancel := context.WithTimeout(c.ctx, limit)
 	defer cancel()
 
@@ -126,6 +126,7 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.D
 		c.openView()
 		d, _ := c.v.Database(activate.Database)
 		isSourceHealthy := isKnownHealthy(c.v, d, activate.From)
+		isBarred := u.isUnattended && c.isBarred(d, activate)
 		c.closeView()
 
 		r := d.ReplicationOf(activate.Copy)
@@ -136,21 +137,29 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.D
 
 		switch {
 		case d.Activation != activate.Activation:
-			return ""
+			return "", ""
 		case asked == 0:
-			return "another switchover of this database has interfered"
+			return "another switchover of this database has interfered", ""
+		case isBarred:
+			return "the other copy may no longer be activated", ""
 		case answered == asked && r.Failures == 0:
-			return ""
+			return "", ""
 		case answered == asked:
-			return (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
+			return "mailboxes could not be copied", (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
 		case !isSourceHealthy:
-			return "that copy has stopped answering"
+			return "the active copy has stopped answering", ""
 		}
 
 		if !await.Sleep(ctx, reportInterval) {
-			return "the synchronization has not ended a round in time"
+			return "the synchronization has not ended a round in time", ""
 		}
 	}
+}
+
+// isBarred reports whether the target of a switchover was suspended meanwhile, or its server has begun to shut down.
+func (c *call) isBarred(d tables.Database, activate command.Activate) bool {
+	target := d.Copy(activate.Copy)
+	return target == nil || failover.IsSuspended(c.v.Tables, d, *target) || c.v.ServerOf(d.Name, target.Name).Reboot.IsDown()
 }
 
 // showRoles tells the replication which copy is active. The reply needs a quorum, because the replication replaces

@@ -1,15 +1,12 @@
 package admin
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"mailraft/admin/admintest"
@@ -226,33 +223,14 @@ func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
 }
 
 // A busy server never catches up while its users work. It then needs the time of the last run most.
-func TestCatchUpShortensTheLastRunOnlyInAShutdown(t *testing.T) {
-	for isShutdown, want := range map[bool]time.Duration{false: forcedTime/2 + forcedTime, true: handoverTime} {
-		synctest.Test(t, func(t *testing.T) {
-			b := admintest.New(t)
-			addCopy(b, tables.Copy{Name: "b"})
-			b.SetHealth("DB1", "a", true)
-			b.SetHealth("DB1", "b", true)
+func TestForcedCatchUpDoesNotShortenTheLastRun(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		began := time.Now()
+		request := httptest.NewRequest(http.MethodPost, "/v1/mailbox-hosts/127.0.0.1/vacate", strings.NewReader(`{"force":true}`))
+		s.handler.ServeHTTP(httptest.NewRecorder(), request)
 
-			// A socket would keep the virtual time from passing.
-			handler := newServer(b).API()
-			send := func(path string, order any) {
-				body, _ := json.Marshal(order)
-				reply := httptest.NewRecorder()
-				handler.ServeHTTP(reply, httptest.NewRequest(http.MethodPost, path, bytes.NewReader(body)))
-				if reply.Code != http.StatusOK {
-					t.Fatalf("%s: %s", path, reply.Body)
-				}
-			}
-			send("/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"})
-			failed := []api.FailedMailbox{{Mailbox: "anna"}} // so a shutdown forces the switchover too
-			send(reportPath, api.CopyReport{Failed: failed, RunState: api.RunState{Prepares: true}})
-
-			began := time.Now()
-			send("/v1/mailbox-hosts/b.example.test/vacate", api.HostOrder{Force: !isShutdown, Shutdown: isShutdown})
-			if got := time.Since(began); got != want {
-				t.Errorf("shutdown %t: the service has got %s of virtual time, want %s", isShutdown, got, want)
-			}
-		})
-	}
+		if got, want := time.Since(began), forcedTime/2+forcedTime; got != want {
+			t.Errorf("the service has got %s of virtual time, want %s", got, want)
+		}
+	})
 }

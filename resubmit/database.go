@@ -33,6 +33,9 @@ type Database struct {
 	// IsHostDead is set if a majority of the voters has had no answer from the host of the active copy for host-failover-after.
 	IsHostDead bool
 
+	// RebootDeadline is set while the active server reboots and the other copies are impaired. No copy is activated before it.
+	RebootDeadline mail.Time
+
 	// Serving names a passive copy that serves users while the active one answers, but serves none. It is usually empty.
 	Serving    string
 	UsersError string // why the active copy serves no user
@@ -42,9 +45,12 @@ type Database struct {
 type Copy struct {
 	Name       string
 	Addr       string
-	Suspended  bool // it is not activated automatically
-	Unseeded   bool // it is new or was emptied, so it is not activated automatically either
-	MayBeEmpty bool // its server may be a new machine, or lacks its disk, which has the same effect
+	Suspended  bool   // it is not activated automatically
+	IsUnusable bool   // the state rates it so, which has the same effect
+	Fault      string // a sentence about the worst reason for its rating
+
+	// HasBooted is set from the boot of its server after an announced shutdown until the next healthy verdict.
+	HasBooted bool
 
 	IsHostSilent bool // the leader has had no answer from its host for host-failover-after
 	WasInSync    bool // its replication has worked until the active host died; set only with Database.IsHostDead

@@ -145,6 +145,8 @@ func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 				v.Text, v.StoresNothing = found.text, found.storesNothing
 			case found.healthy && !c.Judged, found.steady && !c.Healthy:
 			// A copy without a verdict is declared healthy at once, but a dead one only when it is steady.
+			case found.healthy && c.HasBooted:
+				// The outage was announced, so it is no sign of a copy that fails again and again.
 			case found.healthy && c.Healthy && now.Sub(m.refreshed[k]) >= refreshInterval:
 				// The verdict is repeated.
 			default:
@@ -220,12 +222,10 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		case c.Name == d.Active, servesNobody && c.Name != d.Serving:
 		case c.Suspended:
 			obstacles = append(obstacles, c.Name+": automatic activation is suspended")
-		case c.Unseeded:
-			obstacles = append(obstacles, c.Name+": it is new or was emptied, and is not seeded yet")
-		case c.MayBeEmpty:
-			obstacles = append(obstacles, c.Name+": its server lacks a disk, or has not reported since it returned, and may be empty")
 		case !found.steady || !c.Healthy:
 			obstacles = append(obstacles, c.Name+": "+found.obstacle())
+		case c.IsUnusable:
+			obstacles = append(obstacles, c.Fault)
 		case activeVotes.isEarly && !c.WasInSync:
 			obstacles = append(obstacles, c.Name+": it was not in sync")
 		case activeVotes.storesNothing && !found.passedTest:
@@ -244,6 +244,12 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		return nil, Stuck{Reason: "it has no other copy"}
 	case best == nil:
 		return nil, Stuck{Reason: "no other copy can be activated", Text: strings.Join(obstacles, "; ")}
+	case d.RebootDeadline != 0:
+		return nil, Stuck{
+			Reason:            "the active server reboots, and the other copy is impaired",
+			Text:              fmt.Sprintf("waits until %s", d.RebootDeadline),
+			ActivationPending: true,
+		}
 	case s.Now < next && !d.IsHostDead:
 		return nil, Stuck{
 			Reason:            "the last activation was a short time ago",

@@ -55,10 +55,10 @@ var deadCopyTests = []failoverTest{
 		})
 		sleep(time.Minute)
 	}, "1m0s a>c", ""},
-	{"only an unseeded copy serves users", []Copy{{Name: "b", Unseeded: true}}, func(b *testBoundary) {
+	{"only an unseeded copy serves users", []Copy{{Name: "b", IsUnusable: true, Fault: "b is not seeded"}}, func(b *testBoundary) {
 		b.set(func(d *Database) { d.Serving = "b" })
 		sleep(time.Hour)
-	}, "", noOther + "b: it is new or was emptied, and is not seeded yet"},
+	}, "", noOther + "b is not seeded"},
 	{"the active copy gets another address", copies("b"), func(b *testBoundary) {
 		b.stop("a")
 		sleep(failoverAfter - 2*time.Second)
@@ -114,7 +114,25 @@ var deadHostTests = []failoverTest{
 		sleep(5 * time.Second)
 		loseHost(b)
 	}, "", ""},
-	{"a host dies, and the other copy may be empty", []Copy{{Name: "b", WasInSync: true, MayBeEmpty: true}}, func(b *testBoundary) {
+	{"a host reboots beside an impaired copy", []Copy{{Name: "b", WasInSync: true}}, func(b *testBoundary) {
+		sleep(time.Minute)
+		b.set(func(d *Database) { d.RebootDeadline = 1 })
+		loseHost(b)
+		sleep(time.Minute - time.Second)
+		b.set(func(d *Database) { d.RebootDeadline = 0 })
+		sleep(time.Second)
+	}, "2m0s a>b", ""},
+	{"a copy is healthy as soon as it answers after its reboot", copies("b"), func(b *testBoundary) {
+		b.stop("b")
+		sleep(time.Minute)
+		b.set(func(d *Database) { d.copy("b").HasBooted = true })
+		b.restart("b")
+		sleep(2 * Interval(failoverAfter))
+		if !b.State().Databases[0].copy("b").Healthy {
+			b.t.Error("the copy still counts as dead")
+		}
+	}, "", ""},
+	{"a host dies, and the other copy may be empty", []Copy{{Name: "b", WasInSync: true, IsUnusable: true}}, func(b *testBoundary) {
 		sleep(time.Minute)
 		loseHost(b)
 	}, "", ""},

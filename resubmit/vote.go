@@ -123,7 +123,7 @@ func (m *Manager) judgeCopy(s *State, d *Database, c *Copy, now time.Time) major
 // canTakeOverEarly reports whether a copy may replace the one on a dead host before failover-after. The dead member still
 // counts as a judge, and a new leader has no long votes. So the recorded verdict stands if all current votes confirm it.
 func (m *Manager) canTakeOverEarly(s *State, d *Database, c *Copy, now time.Time) bool {
-	isBarred := d.Suspended || c.Suspended || c.Unseeded || c.MayBeEmpty || c.IsHostSilent
+	isBarred := d.Suspended || c.Suspended || c.IsUnusable || c.IsHostSilent
 	if !d.IsHostDead || !c.WasInSync || isBarred {
 		return false
 	}

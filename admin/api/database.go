@@ -25,6 +25,9 @@ type Database struct {
 	Copies     []DatabaseCopy `json:"copies"`
 	Reported   mail.Time      `json:"reported,omitzero"` // time of the last report about any of its copies
 
+	// the copy to which the users return after a reboot; missing if that is the active copy
+	Designated string `json:"designated,omitempty"`
+
 	TestMailbox string `json:"test_mailbox,omitempty"` // gets a test message if a copy seems to store no mail
 
 	// a planned activation waits for the replication, and users and mail wait with it, until this time at the latest
@@ -203,8 +206,10 @@ type Activation struct {
 	StartReason    string    `json:"start_reason"`
 	End            mail.Time `json:"end"`               // mail delivered before this time is sent again
 	Request        string    `json:"request,omitempty"` // the resubmit request; none after a dry run
-	Plan           *Plan     `json:"plan,omitempty"`    // expected result of the resubmit request; only after a dry run
-	Warnings       []string  `json:"warnings,omitempty"`
+	// the copy was active since a reboot, and has only become the designated one, so no mail is sent again
+	IsDesignation bool     `json:"designation,omitempty"`
+	Plan          *Plan    `json:"plan,omitempty"` // expected result of the resubmit request; only after a dry run
+	Warnings      []string `json:"warnings,omitempty"`
 }
 
 // CopyReport is the body of POST /v1/databases/{name}/report. The program that replicates the
@@ -285,10 +290,7 @@ type Roles struct {
 // HostOrder is the body of POST /v1/mailbox-hosts/{host}/{op}.
 type HostOrder struct {
 	Order
-	Force bool `json:"force,omitempty"` // switch even if the last run of the replication fails
-	// the host itself asks: "vacate" at its shutdown moves users only to a current copy, and "resume" at its boot ends only the
-	// suspensions of a shutdown
-	Shutdown bool `json:"shutdown,omitempty"`
+	Force bool `json:"force,omitempty"` // for vacate and return: switch even if the last run of the replication fails
 }
 
 // FailedMailbox is a mailbox that could not be replicated, and the reason.

@@ -2,7 +2,6 @@ package status
 
 import (
 	"mailraft/admin/api"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/metric"
 )
@@ -24,32 +23,6 @@ func explainFindings(servers []api.Server) {
 			servers[i].Problems = append(servers[i].Problems, sentence(describeFinding(f)))
 		}
 	}
-}
-
-// ListActivationWarnings returns the faults that users would meet on the server of a copy. It returns none if that server
-// does not report.
-func ListActivationWarnings(v *tables.View, database, copy string, now mail.Time) (warnings []string) {
-	for _, r := range v.Servers(database) {
-		isOutdated := now.Sub(r.Reported) > silenceMax
-		if r.Copy != copy || isOutdated {
-			continue
-		}
-
-		// A failed lookup of users is a field of the report, and not one of its findings.
-		findings := r.Report.Findings
-		if r.Report.Users == api.UsersFailed {
-			findings = append([]api.Finding{{Kind: findingUsersFail, Detail: r.Report.UsersError}}, findings...)
-		}
-
-		// Users notice a program that fails, and an expired certificate. They do not notice a disk that is only nearly full.
-		for _, f := range findings {
-			breaksProgram := faultOfKind(f.Kind).condition.Value == api.ValueNo
-			if breaksProgram || f.Kind == api.FindingCertificateExpired {
-				warnings = append(warnings, "on the server of copy "+copy+", "+describeFinding(f))
-			}
-		}
-	}
-	return warnings
 }
 
 // writeServers writes the metrics of a site's servers. It leaves out the details of findings, which may name users.

@@ -189,6 +189,7 @@ func faultOfKind(kind api.FindingKind) fault {
 // names their cause.
 func (j *judgement) judgeSites() {
 	for _, s := range j.sites {
+		j.judgeRebootWait(s)
 		for _, srv := range s.servers {
 			j.judgeSilence(srv)
 			for _, f := range srv.causes {
@@ -197,6 +198,7 @@ func (j *judgement) judgeSites() {
 		}
 		j.judgeSyncSilence(s)
 		j.judgeDifferences(s)
+		j.judgeFailback(s)
 	}
 }
 

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -19,18 +21,15 @@ import (
 // fault as a finding. This file joins these reports with what the members know, and answers two more questions of the status:
 // can users read their mail, and would a failover work? servers.go turns the findings into problems.
 
-const (
-	// silenceMax is how long a server may send no report. It sends one every ten seconds.
-	silenceMax = 90 * time.Second
-	// syncSilenceMax is how long the service that copies the mailboxes may send no report. Its first round can take minutes.
-	syncSilenceMax = 10 * time.Minute
-)
+// syncSilenceMax is how long the service that copies the mailboxes may send no report before the status advises its restart.
+// Its first round can take minutes.
+const syncSilenceMax = 10 * time.Minute
 
 // site is a database with its servers.
 type site struct {
 	*api.Database
+	siteRecords
 	servers      []*server
-	isFailedOver bool // its present activation was automatic
 	isSyncSilent bool // the service that copies its mailboxes has stopped reporting
 }
 
@@ -48,18 +47,39 @@ type server struct {
 
 // siteRecords is what the state has about a site.
 type siteRecords struct {
-	servers      []tables.ServerRecord
-	isFailedOver bool
+	reports      []tables.ServerRecord
+	ratings      map[string]failover.Rating // by the name of a passive copy
+	isFailedOver bool                       // its present activation was automatic
+
+	rebootDeadline   mail.Time // until when the failover waits for the reboot of the active server; zero if it does not
+	failbackObstacle string    // why the users cannot return to the designated copy now; empty if they can, or are there
 }
 
 // findSiteRecords returns the records of all sites, by the names of their databases.
 func findSiteRecords(v *tables.View) map[string]siteRecords {
+	now := v.Applied().Time
 	found := map[string]siteRecords{}
 	for d := range v.Databases() {
-		if servers := v.Servers(d.Name); len(servers) > 0 {
-			// Since is the time of the last activation, and Failovers has the times of the automatic ones.
-			found[d.Name] = siteRecords{servers: servers, isFailedOver: d.IsFailover}
+		r := siteRecords{reports: v.Servers(d.Name), ratings: map[string]failover.Rating{}, isFailedOver: d.IsFailover}
+		if len(r.reports) == 0 {
+			continue
 		}
+
+		for _, c := range d.Copies {
+			if c.Name != d.Active {
+				r.ratings[c.Name] = failover.RateCopy(v.Tables, d, c, now)
+			}
+		}
+
+		r.rebootDeadline = failover.FindRebootDeadline(v.Tables, d, now)
+		if d.Failback != nil {
+			server := failover.NameServer(d.Designated())
+			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
+				server = m.Name
+			}
+			r.failbackObstacle = failover.FindFailbackObstacle(v.Tables, d, server, now)
+		}
+		found[d.Name] = r
 	}
 	return found
 }
@@ -73,16 +93,16 @@ func (j *judgement) describeSites() (sites []*site) {
 			continue
 		}
 
-		s := &site{Database: d, isFailedOver: records.isFailedOver}
+		s := &site{Database: d, siteRecords: records}
 		// The database's Reported is the last report of the replication, which is separate from the reports of the servers.
 		hasSync := len(d.Copies) > 1 && d.Reported != 0
 		s.isSyncSilent = hasSync && j.now.Sub(d.Reported) > syncSilenceMax
 
 		for _, c := range d.Copies {
-			k := slices.IndexFunc(records.servers, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
+			k := slices.IndexFunc(records.reports, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
 			switch {
 			case k >= 0:
-				s.servers = append(s.servers, j.describeServer(d, c, records.servers[k]))
+				s.servers = append(s.servers, j.describeServer(d, c, records.reports[k]))
 			case len(d.Copies) == 2:
 				// The second server of a pair should report too, so show it even if it never has.
 				s.servers = append(s.servers, j.describeServer(d, c, tables.ServerRecord{}))
@@ -110,7 +130,7 @@ func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables
 
 	// An old report proves nothing, so keep only whether the server has a Postfix. A new report needs the member and a leader.
 	canReport := !srv.isMemberAway && j.hasLeader()
-	srv.Silent = !canReport || j.now.Sub(r.Reported) > silenceMax
+	srv.Silent = !canReport || j.now.Sub(r.Reported) > failover.ServerSilenceMax
 	if srv.Silent {
 		srv.HasPostfix = r.Report.HasPostfix
 	} else {
@@ -230,84 +250,34 @@ func (j *judgement) answerFailover(s *site) api.StatusAnswer {
 	if passive == nil {
 		return answerNo(unknownSince, s.Name+" has no second server.")
 	}
-	if obstacle := j.findFailoverObstacle(s, passive); obstacle != "" {
-		return answerNo(unknownSince, obstacle)
-	}
-	if passive.Silent {
+
+	// The first case that applies gives the answer. The rating cannot know about the members, which only the status asks.
+	switch rating := s.ratings[passive.Copy]; {
+	case !j.hasLeader():
+		return answerNo(unknownSince, "A failover needs a quorum.")
+	case passive.isLost():
+		return answerNo(unknownSince, passive.Name+" is down.")
+	case passive.copy.IsDead():
+		return answerNo(unknownSince, "Dovecot on "+passive.Name+" "+faultOf(passive.copy)+".")
+	case len(rating) > 0 && rating[0].HitsAll:
+		return answerNo(unknownSince, rating.Describe(passive.Name))
+	case s.Suspended != nil || passive.copy.Suspended != nil:
+		return answerNo(unknownSince, "Automatic activation is suspended.")
+	case j.Boundary.Tolerance == 0: // the active server would take its member with it
+		return answerNo(unknownSince, "Mail would stop if a whole server failed, because no further member may fail.")
+	case passive.Silent:
 		return answerUnknown(passive.Name + " does not report.")
-	}
-	if weakness := findFailoverWeakness(s, passive); weakness != "" {
-		return answerDegraded(unknownSince, weakness)
+	case rating.Grade() == failover.Impaired:
+		return answerDegraded(unknownSince, rating.Describe(passive.Name)+" In a reboot, users would wait for the active server.")
+	case len(rating) > 0:
+		return answerDegraded(unknownSince, rating.Describe(passive.Name))
+	case s.isSyncSilent || passive.copy.Replication.Stale:
+		return answerDegraded(unknownSince, "The mailboxes on "+passive.Name+" are far behind.")
 	}
 
 	text := fmt.Sprintf("%s would take over. Its mailboxes are %s behind, and the mail of that time would be sent again.",
 		passive.Name, formatSpan(passive.Behind.Std()))
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, to " + passive.Name, Text: text}
-}
-
-// findFailoverObstacle returns a sentence about why the passive server could not take over alone, or "".
-func (j *judgement) findFailoverObstacle(s *site, passive *server) string {
-	on := " on " + passive.Name
-	switch {
-	case !j.hasLeader():
-		return "A failover needs a quorum."
-	case passive.isLost():
-		return passive.Name + " is down."
-	case passive.copy.IsDead():
-		return "Dovecot" + on + " " + faultOf(passive.copy) + "."
-	case passive.Has(api.FindingDiskMissing):
-		return "A disk with mailboxes" + on + " is missing."
-	case passive.Users == api.UsersFailed:
-		return "Dovecot" + on + " can serve no user."
-	case passive.Has(api.FindingUserList, api.FindingLookupSlow):
-		return "Dovecot" + on + " cannot list its users."
-	case passive.Behind == nil:
-		return "The mailboxes" + on + " are not seeded yet."
-	case passive.copy.Replication.MayBeEmpty:
-		return passive.Name + " has not reported since its Dovecot returned, and may be a new, empty machine."
-	case s.Suspended != nil || passive.copy.Suspended != nil:
-		return "Automatic activation is suspended."
-	case j.Boundary.Tolerance == 0: // the active server would take its member with it
-		return "Mail would stop if a whole server failed, because no further member may fail."
-	case passive.Has(api.FindingDovecotPort):
-		return "Dovecot" + on + " does not answer on all its ports."
-	case passive.Has(api.FindingDovecotSettings):
-		return "Dovecot" + on + " lacks the settings of mailraft."
-	case passive.Has(api.FindingCertificateExpired):
-		return "A certificate" + on + " is not valid."
-	case passive.Has(api.FindingDiskUnusable):
-		return "The disk with the mailboxes" + on + " stores nothing."
-	case !passive.proxyMayWork():
-		return "Mail programs would not get through HAProxy" + on + "."
-	case passive.refusesMail():
-		return "Postfix" + on + " would accept no mail."
-	}
-	return ""
-}
-
-// findFailoverWeakness returns a sentence about what some users may lack after a failover, or "". The caller has found no
-// obstacle, so the passive server is seeded, and its Replication is not nil.
-func findFailoverWeakness(s *site, passive *server) string {
-	r := passive.copy.Replication
-	isCopyBehind := s.isSyncSilent || r.Stale
-	hasMailboxesBehind := r.Failures > 0 || r.NeedsRepair()
-	isUncompared := func(srv *server) bool { return srv.Has(api.FindingUncompared) }
-
-	switch {
-	case isCopyBehind || hasMailboxesBehind:
-		return "Some or all mailboxes on " + passive.Name + " are not being copied, so users would lack their latest changes."
-	case passive.Has(api.FindingRehearsal): // a trial with a temporary mailbox, which shows whether Dovecot discards duplicates
-		return "The rehearsal on " + passive.Name + " has failed, so users may get mail twice."
-	case passive.Has(api.FindingPostfixBypass):
-		return "Postfix on " + passive.Name + " passes mailraft by."
-	case passive.Has(api.FindingDiskLow):
-		return "The disk with the mailboxes on " + passive.Name + " is nearly full."
-	case s.findComparison().Count > 0:
-		return "The servers differ, so some users may get other results."
-	case s.find(isUncompared) != nil:
-		return "It is not known whether the servers are equal."
-	}
-	return ""
 }
 
 // findComparison returns the newest comparison of the servers' settings and users, or an empty one. Each server compares on its

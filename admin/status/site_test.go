@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail/ops"
 )
@@ -53,7 +54,7 @@ func stopSecondMember(b *admintest.Boundary) {
 }
 
 func silenceSecondServer(b *admintest.Boundary) {
-	b.Pass(silenceMax + time.Second)
+	b.Pass(failover.ServerSilenceMax + time.Second)
 	b.ReportReplication(command.DatabaseChange{})
 	find("a")(b)
 }

@@ -43,6 +43,10 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Copies:      []api.DatabaseCopy{},
 	}
 
+	if d.Failback != nil {
+		doc.Designated = d.Failback.Copy
+	}
+
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		described := api.DatabaseCopy{Copy: c, Unreplicated: d.ReplicationOf(c.Name).Unreplicated}

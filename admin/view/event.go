@@ -118,6 +118,8 @@ var changeTexts = map[ops.Op]string{
 	ops.Cancel:        "was canceled",
 	ops.GiveUp:        "was given up",
 	ops.Forget:        "was forgotten",
+	ops.Shutdown:      "shuts down with its server",
+	ops.Boot:          "is back after the boot of its server",
 	ops.Drain:         "is being drained",
 	ops.Undrain:       "is in service again",
 	ops.Lead:          "was made the leader",

@@ -113,6 +113,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 		Suspended:  d.Suspended != nil || v.Settings().Boundary.Restored.Suspended(),
 	}
 	out.Serving, out.UsersError = failover.FindServingCopy(v.Tables, d, now)
+	out.RebootDeadline = failover.FindRebootDeadline(v.Tables, d, now)
 
 	known := map[string]tables.CopyRecord{}
 	for _, r := range v.Health(d.Name) {
@@ -125,12 +126,14 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 	}
 	for _, c := range copies {
 		record, judged := known[c.Name] // a copy is judged once the state has a verdict about its health
+		rating := failover.RateCopy(v.Tables, d, c, now)
 		out.Copies = append(out.Copies, resubmit.Copy{
 			Name:          c.Name,
 			Addr:          c.Addr,
 			Suspended:     c.Suspended != nil,
-			Unseeded:      d.ReplicationOf(c.Name).Unseeded,
-			MayBeEmpty:    failover.MayBeEmpty(v.Tables, d, c),
+			IsUnusable:    rating.Grade() == failover.Unusable,
+			Fault:         rating.Describe(failover.NameServer(c.Name)),
+			HasBooted:     record.LastHealthy < v.ServerOf(d.Name, c.Name).Reboot.BootedAt,
 			Judged:        judged,
 			Healthy:       record.Healthy,
 			StoresNothing: record.StoresNothing,

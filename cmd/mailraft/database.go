@@ -263,6 +263,9 @@ func showDatabase(s *session) error {
 	if d.TestMailbox != "" {
 		s.printf("if a copy seems to store no mail, a test message is sent to %s\n", d.TestMailbox)
 	}
+	if d.Designated != "" {
+		s.printf("the users return to the designated copy %s when it is ready; see: mailraft status\n", d.Designated)
+	}
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}

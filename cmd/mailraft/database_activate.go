@@ -59,6 +59,15 @@ func changeHost(s *session, host string, op ops.Op) error {
 }
 
 func printActivation(w screen, a *api.Activation) {
+	switch {
+	case a.IsDesignation && a.DryRun:
+		w.printf("dry run: copy %s of %s is already active, and would become the designated copy\n", a.Copy, a.Database)
+		return
+	case a.IsDesignation:
+		w.printf("%s: copy %s is already active, and is now the designated copy\n", a.Database, a.Copy)
+		return
+	}
+
 	w.printf("%s: copy %s, activation %d, replaces copy %s, activation %d\n",
 		a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
 	w.printf("mail delivered from %s to %s is sent again: %s\n",

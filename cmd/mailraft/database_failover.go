@@ -23,6 +23,7 @@ func activationCommands() []*cli.Command {
 				"If that time is unknown, everything in the Safety Net is sent again.\n"+
 				"If mailraft synchronizes two Dovecots and the active one runs, the users' sessions end first, and their last changes are copied.\n"+
 				"After you have restored the active copy from a backup, activate it again with --data-through.\n"+
+				"After a reboot, users return to the copy that you have activated last.\n"+
 				"--dry-run shows how much would be sent, from which time, and why.\n"+
 				example("mailraft database activate DB1 --copy b --dry-run"),
 			optionalArgument, activateCopy,

@@ -97,7 +97,7 @@ func hostCommand() *cli.Command {
 				example("mailraft host fence"),
 			expect(noArguments, func(s *session) error { return service.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("hand-over",
-			"move the users to the other server, if this host is shutting down\n"+
+			"move the users to the other server, if that is ready and this host is shutting down\n"+
 				"It runs when mailraft-handover.service stops, and takes at most 30 seconds. At any other time it does nothing.\n\n"+
 				example("mailraft host hand-over"),
 			askMember(noArguments, func(s *session) error {

@@ -10,8 +10,9 @@ import (
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	// Op is put, remove, report, catch-up, switchover, suspend-activation or resume-activation. Put adds the database unless it exists,
-	// adds or replaces the given copies, and leaves the others alone. It is the only way to change the settings of a database.
+	// Op is put, remove, report, catch-up, switchover, shutdown, boot, suspend-activation or resume-activation. Put adds the database
+	// unless it exists, adds or replaces the given copies, and leaves the others alone. It is the only way to change the settings
+	// of a database.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
@@ -23,8 +24,7 @@ type DatabaseChange struct {
 	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
 	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
 
-	Vacate   bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
-	Shutdown bool `cbor:"30,keyasint,omitempty"` // suspend-activation: the next boot of the server ends the suspension
+	Vacate bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
 
 	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
 	// the copies that the run has filled, with the time at which it began as DataThrough.
@@ -42,7 +42,8 @@ type DatabaseChange struct {
 	// Compared is set only if the run answers a switchover.
 	Compared *tables.Compared `cbor:"27,keyasint,omitempty"`
 
-	// ops.CatchUp and ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up
+	// ops.CatchUp and ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up,
+	// and Reason then says why
 	Wait mail.Duration `cbor:"21,keyasint,omitempty"`
 }
 
@@ -61,6 +62,9 @@ type Activate struct {
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`
 	Vacate     bool   `cbor:"10,keyasint,omitempty"` // the server of From is vacated for maintenance
+
+	// IsHandover is set if the server of From only reboots, so that the designated copy stays the same.
+	IsHandover bool `cbor:"11,keyasint,omitempty"`
 }
 
 // Health records which database copies a majority of the members finds healthy. The

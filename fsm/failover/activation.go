@@ -37,6 +37,12 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 		return command.Answer{Refused: refusal}
 	}
 
+	if IsDesignation(d, c) {
+		d.Failback, d.CatchUp, d.Switchover = nil, 0, 0 // this also ends a failback that is under way
+		t.PutDatabase(d)
+		return command.Changed
+	}
+
 	// Request the mail that the new copy lacks. The same entry activates the copy, so no crash can separate the two.
 	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
 	spareCompared(t, d, c, &start)
@@ -58,6 +64,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	}
 
 	// Make the copy the active one.
+	designate(t, &d, c)
 	d.Active, d.Activation = next.Name, r.Activation
 	d.Since, d.CatchUp, d.Switchover = t.Now(), 0, 0
 	d.Request, d.MissingFrom = r.ID, 0
@@ -121,6 +128,8 @@ func CheckActivation(d tables.Database, c command.Activate, now mail.Time) *mail
 			d.Name, d.Active, d.Activation, d.Since, c.From, c.Activation)
 	case c.DataThrough < 0:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Copy, d.Name)
+	case IsDesignation(d, c):
+		return nil
 	case c.Copy == d.Active && (c.DataThrough == 0 || c.Auto): // an operator may do so after restoring the copy
 		return mail.Replyf(550, "5.5.0",
 			"copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME",
@@ -129,9 +138,16 @@ func CheckActivation(d tables.Database, c command.Activate, now mail.Time) *mail
 	return checkDataThrough(d.Name, c.Copy, c.DataThrough, now)
 }
 
+// IsDesignation reports whether an administrator activates the copy to which a reboot has moved the users. That copy then becomes
+// the designated one, and nothing else changes.
+func IsDesignation(d tables.Database, c command.Activate) bool {
+	return d.Failback != nil && c.Copy == d.Active && c.DataThrough == 0 && !c.Auto
+}
+
 // checkAutomatic refuses an automatic activation unless it is still allowed and necessary.
 func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.Reply {
 	serving, _ := FindServingCopy(t.Tables, d, t.Now())
+	rating := RateCopy(t.Tables, d, *d.Copy(c.Copy), t.Now())
 	switch {
 	case c.Term != t.At.Term:
 		return mail.Replyf(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
@@ -142,12 +158,10 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 			"no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
 	case d.Suspended != nil || d.Copy(c.Copy).Suspended != nil:
 		return mail.Replyf(450, "4.3.2", "automatic activation of copy %s of %s is suspended", c.Copy, d.Name)
-	case d.ReplicationOf(c.Copy).Unseeded:
-		return mail.Replyf(450, "4.3.2", "copy %s of %s is not seeded yet", c.Copy, d.Name)
-	case MayBeEmpty(t.Tables, d, *d.Copy(c.Copy)):
-		return mail.Replyf(450, "4.3.2", "the server of copy %s of %s may be empty", c.Copy, d.Name)
-	case !t.HealthOf(d, c.Copy).Healthy:
-		return mail.Replyf(450, "4.3.2", "copy %s of %s was not seen healthy", c.Copy, d.Name)
+	case rating.Grade() == Unusable:
+		return mail.Replyf(450, "4.3.2", "database %s: %s", d.Name, rating.Describe(NameServer(c.Copy)))
+	case FindRebootDeadline(t.Tables, d, t.Now()) != 0:
+		return mail.Replyf(450, "4.3.2", "the users of %s wait for the reboot of the active server", d.Name)
 	case t.HealthOf(d, d.Active).Healthy && serving != c.Copy:
 		return mail.Replyf(450, "4.3.2", "the active copy %s of %s is healthy", d.Active, d.Name)
 	}

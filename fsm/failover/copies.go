@@ -79,6 +79,9 @@ func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 			return unknownCopy(&e.Database, name)
 		}
 		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == name })
+		if name == e.Designated() {
+			e.Failback = nil
+		}
 	}
 	return nil
 }

@@ -90,16 +90,20 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		if c.Wait > 0 {
 			e.CatchUp = t.Now().Add(c.Wait.Std())
 		}
+		recordPhase(t, e, c)
 		return nil
 	case ops.Switchover:
 		e.CatchUp, e.Switchover = 0, 0
 		if c.Wait > 0 {
 			e.Switchover = t.Now().Add(c.Wait.Std())
 		}
+		recordPhase(t, e, c)
 		return nil
+	case ops.Shutdown, ops.Boot:
+		return recordReboot(t, e, c)
 	case ops.SuspendActivation:
 		// No automatic failover may choose these copies. Vacate says that their server was cleared for maintenance.
-		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate, Shutdown: c.Shutdown}
+		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}
 		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:
 		return e.setSuspended(c.Copies, nil)

@@ -32,15 +32,8 @@ func Server(t *tables.Tx, c command.ServerReport) command.Answer {
 		return command.Answer{Refused: unknownCopy(&d, c.Copy)}
 	}
 
-	records := t.Servers(d.Name)
-	i, isKnown := slices.BinarySearchFunc(records, reporting.Name, func(r tables.ServerRecord, name string) int {
-		return strings.Compare(r.Copy, name)
-	})
-	if !isKnown {
-		records = slices.Insert(records, i, tables.ServerRecord{Copy: reporting.Name, Addr: reporting.Addr})
-	}
-
-	last, r := records[i], &records[i]
+	records, r := findServerRecord(t, d, *reporting)
+	last := *r
 	hasGap := t.Now().Sub(r.Reported) > reportGapMax
 	if hasGap || r.Report.Users != c.Report.Users {
 		r.UsersSince = t.Now()
@@ -53,6 +46,18 @@ func Server(t *tables.Tx, c command.ServerReport) command.Answer {
 	}
 	t.PutServers(d.Name, records)
 	return command.Changed
+}
+
+// findServerRecord returns the records of the servers of a database, and among them that of a copy, which it adds if necessary.
+func findServerRecord(t *tables.Tx, d tables.Database, c tables.Copy) ([]tables.ServerRecord, *tables.ServerRecord) {
+	records := t.Servers(d.Name)
+	i, isKnown := slices.BinarySearchFunc(records, c.Name, func(r tables.ServerRecord, name string) int {
+		return strings.Compare(r.Copy, name)
+	})
+	if !isKnown {
+		records = slices.Insert(records, i, tables.ServerRecord{Copy: c.Name, Addr: c.Addr})
+	}
+	return records, &records[i]
 }
 
 // dropOldServers removes the records of copies that were removed or have another address now.

@@ -56,6 +56,26 @@ type Database struct {
 
 	// UnservedAt is the time of the last failover from a copy that answered, but served no user.
 	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`
+
+	// Failback is set while a reboot has taken the users away from the designated copy.
+	Failback *Failback `cbor:"24,keyasint,omitempty"`
+}
+
+// Failback is the pending return of a database to its designated copy.
+type Failback struct {
+	Copy     string    `cbor:"1,keyasint"`
+	TriedAt  mail.Time `cbor:"2,keyasint,omitempty"` // when a phase of a switchover has last begun or failed; zero: never
+	Closings int       `cbor:"3,keyasint,omitempty"` // number of switchovers that have ended the users' sessions
+	Error    string    `cbor:"4,keyasint,omitempty"` // why the last switchover has failed, if that is known; it names no user
+}
+
+// Designated returns the name of the copy to which the users return after a reboot. That is the active copy, unless a reboot has
+// moved them.
+func (d *Database) Designated() string {
+	if d.Failback != nil {
+		return d.Failback.Copy
+	}
+	return d.Active
 }
 
 // PendingSwitchover returns the deadline of the switchover for which users and mail wait at the given time, or zero.
@@ -112,8 +132,6 @@ type Stop struct {
 
 	// Vacated means that the copy is suspended because its mailbox server was vacated for maintenance.
 	Vacated bool `cbor:"4,keyasint,omitempty" json:"vacated,omitempty"`
-	// Shutdown means that the server has vacated itself when it shut down. Its next boot ends the suspension.
-	Shutdown bool `cbor:"5,keyasint,omitempty" json:"shutdown,omitempty"`
 }
 
 // Copy returns the named copy, or nil.

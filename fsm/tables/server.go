@@ -21,7 +21,20 @@ type ServerRecord struct {
 	UsersSince mail.Time `cbor:"6,keyasint,omitempty"`
 	// DiskMissingSince is set while the active server lacks a mail disk. It is the last time at which the disk was there.
 	DiskMissingSince mail.Time `cbor:"7,keyasint,omitempty"`
+
+	Reboot Reboot `cbor:"8,keyasint,omitempty"`
 }
+
+// Reboot is the last shutdown that a server has announced. It is empty if there was none.
+type Reboot struct {
+	ShutDownAt mail.Time `cbor:"1,keyasint,omitempty"`
+	BootedAt   mail.Time `cbor:"2,keyasint,omitempty"` // zero until the server is back
+	// IsAwaited is set if the server was active, and the other copy impaired. The automatic failover then waits for the boot.
+	IsAwaited bool `cbor:"3,keyasint,omitempty"`
+}
+
+// IsDown reports whether the server has announced a shutdown, and has not booted since.
+func (r Reboot) IsDown() bool { return r.ShutDownAt != 0 && r.BootedAt == 0 }
 
 // ServerReport is what a server has found about its own programs. It has no passwords, and no values of settings.
 type ServerReport struct {
@@ -82,7 +95,7 @@ const (
 	FindingDovecotSettings     FindingKind = "dovecot-settings"     // Dovecot has lost our settings, or they no longer fit its own
 	FindingUserList            FindingKind = "user-list"            // Dovecot cannot list its users, although it may serve some
 	FindingLookupSlow          FindingKind = "lookup-slow"          // Dovecot does not look up a user in time, but reaches its database
-	FindingUserReplication     FindingKind = "user-replication"     // the MariaDB of this host no longer fetches the changes of the other one
+	FindingUserReplication     FindingKind = "user-replication"     // this MariaDB no longer fetches the changes of the other one
 	FindingRehearsal           FindingKind = "rehearsal"            // the rehearsal after a change of Dovecot's settings has failed
 	FindingCertificateExpiring FindingKind = "certificate-expiring" // the certificate of a port is about to expire
 	FindingCertificateExpired  FindingKind = "certificate-expired"  // it has expired, or is not valid yet

@@ -88,7 +88,7 @@ func measureDowntimes(s *site) {
 			s.step(set.name+", "+string(event), func() {
 				prepared.Do(set.prepare)
 
-				// Users stay where a run has left them, so the servers take turns.
+				// Users return only after a reboot, so the servers take turns in the other events.
 				var seconds []float64
 				var all loginAttempts
 				for range set.runs {
@@ -166,7 +166,11 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 		s.awaitEachOnce(survivor, subjects)
 	}
 	debianHosts(s.t, "", "start", active)
-	s.awaitComplete(copyOn(active))
+	if event == ordinaryReboot {
+		s.awaitActive(copyOn(active))
+	} else {
+		s.awaitComplete(copyOn(active))
+	}
 	s.awaitEachOnce(survivor, subjects)
 	return downtime, attempts
 }

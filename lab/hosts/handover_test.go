@@ -4,12 +4,14 @@ package hosts
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/lab/page"
 )
 
 // These tests check when a server gives up its users and when it does not, and that Postfix resumes after an outage.
@@ -22,7 +24,11 @@ func checkHandoverRules(s *site) {
 	s.step("restarted services cause no failover", s.restartServices)
 	s.step("Postfix resumes", s.cutOffPostfix)
 	s.step("a cut link leaves one active server", s.cutLinkToLeader)
-	s.step("either server hands over", s.rebootBothInTurn)
+	s.step("users return after a reboot", s.rebootActiveServer)
+	s.step("two reboots in a row", s.rebootBothInARow)
+	s.step("a full disk gets no users", s.rebootBesideFullDisk)
+	s.step("an administrator ends the wait", s.endWaitForReboot)
+	s.step("a lone server keeps its users", s.restartProxyWithoutQuorum)
 	s.step("a boot keeps a suspension", s.rebootSuspendedServer)
 	s.step("a hanging server gets no users", s.rebootBesideHangingServer)
 	s.step("all hosts shut down", s.shutDownAllHosts)
@@ -116,17 +122,101 @@ func (s *site) expectHandover(host string, want bool) {
 	}
 }
 
-func (s *site) rebootBothInTurn() {
-	for range 2 {
-		active, passive := s.awaitStandby()
-		debianHosts(s.t, "", "stop", active)
-		debianHosts(s.t, "", "start", active)
-		s.expectHandover(active, true)
+// reboot shuts a host down, and boots it when the other hosts have given it up.
+func (s *site) reboot(host string) {
+	debianHosts(s.t, "", "stop", host)
+	s.awaitDatabase("the copy is dead", func(db api.Database) bool { return db.FindCopy(copyOn(host)).IsDead() })
+	debianHosts(s.t, "", "start", host)
+}
 
-		if now, _ := s.awaitStandby(); now != passive { // a suspension would keep the site from being healthy
-			s.t.Errorf("the users have moved back to %s", now)
-		}
+// expectActiveAfterCheck waits as the guide tells a script to do, and checks where the users are then.
+func (s *site) expectActiveAfterCheck(host string) {
+	s.t.Helper()
+	s.runScript(host, "timeout 600 sh -c '"+page.Read(s.t, "everyday").Block("until mailraft check")+"'")
+	if got := s.showDatabase().Active; got != copyOn(host) {
+		s.t.Errorf("the users are on copy %s, want them on %s", got, host)
 	}
+}
+
+func (s *site) rebootActiveServer() {
+	active, passive := s.awaitStandby()
+	stopWriting := s.writeSteadily(passive)
+	s.reboot(active)
+	s.expectHandover(active, true)
+
+	s.expectActiveAfterCheck(active)
+	s.awaitEachOnce(active, stopWriting())
+}
+
+// rebootBothInARow acts like a script that only waits until the first server has booted.
+func (s *site) rebootBothInARow() {
+	first, second := s.awaitStandby()
+	s.reboot(first)
+	s.reboot(second)
+	s.expectHandover(second, true)
+	s.expectActiveAfterCheck(first)
+}
+
+func (s *site) rebootBesideFullDisk() {
+	active, passive := s.awaitStandby()
+	before := s.showDatabase().Activation
+	s.typeCommand(passive, "mount -t tmpfs -o size=100M none /mnt && cp -a /var/vmail/. /mnt && mount --bind /mnt /var/vmail && "+
+		"! cat /dev/zero >/var/vmail/filler && systemctl reload mailraft-host")
+	s.awaitStatus("a full disk", func(st api.Status) bool { return strings.Contains(st.Answers.Failover.Text, "stores nothing") })
+
+	s.reboot(active)
+	s.awaitLogin(passive)
+	s.typeCommand(passive, "rm /var/vmail/filler")
+	s.expectActiveAfterCheck(active)
+	if got := s.showDatabase().Activation; got != before {
+		s.t.Errorf("the users have moved %d times", got-before)
+	}
+
+	// A later reboot must find the mail on the ordinary disk.
+	s.typeCommand(passive, "systemctl stop mailraft-host dovecot && umount /var/vmail && rm -r /var/vmail/* && cp -a /mnt/. /var/vmail && "+
+		"umount /mnt && rm -f /var/lib/dovecot/mailraft/disks.json && systemctl start dovecot mailraft-host")
+}
+
+// endWaitForReboot lets one mailbox fail just before a shutdown, so that only the handover finds it.
+func (s *site) endWaitForReboot() {
+	const home = "/var/vmail/" + writingUser
+	active, passive := s.awaitStandby()
+	s.typeCommand(passive, "chmod 0 "+home)
+	if err := appendToInbox(active, writingUser, []byte("Subject: last\r\n\r\nHello\r\n")); err != nil {
+		s.t.Fatal(err)
+	}
+	debianHosts(s.t, "", "stop", active)
+
+	isDead := func(st api.Status) bool { return st.Databases[0].FindCopy(copyOn(active)).IsDead() }
+	st := s.awaitStatus("users who wait", isDead)
+	i := slices.IndexFunc(st.Actions, func(a api.Action) bool { return strings.HasPrefix(a.Label, "To end the wait") })
+	if i < 0 {
+		s.t.Fatalf("the remedies are %v", st.Actions)
+	}
+
+	s.typeCommand(passive, "chmod 700 "+home+" && "+st.Actions[i].Command)
+	s.awaitLogin(passive)
+	debianHosts(s.t, "", "start", active)
+	s.awaitEachOnce(passive, []string{"last"})
+	s.expectActiveAfterCheck(passive)
+}
+
+func (s *site) restartProxyWithoutQuorum() {
+	active, passive := s.awaitStandby()
+	s.cutPower("host3")
+	s.cutPower(passive)
+	s.awaitOnHost(active, "! curl -sf http://127.0.0.1:8125/active/DB1/"+copyOn(active))
+
+	s.typeCommand(active, "systemctl restart mailraft-haproxy")
+	s.awaitLogin(active)
+
+	// The other hosts could have failed over while this one was off.
+	s.cutPower(active)
+	debianHosts(s.t, "", "start", active)
+	s.typeCommand("client", "! curl -ks --max-time 20 --user anna@example.org:secret imaps://"+active)
+
+	debianHosts(s.t, "", "start", "host3")
+	debianHosts(s.t, "", "start", passive)
 }
 
 func (s *site) rebootSuspendedServer() {
@@ -146,17 +236,18 @@ func (s *site) rebootSuspendedServer() {
 	s.typeCommand(passive, "mailraft database resume-activation DB1 --copy "+copyOn(passive))
 }
 
-// rebootBesideHangingServer lets the handover begin, but not end. The usual failover must follow.
+// rebootBesideHangingServer lets the handover begin, but not end. Whether a failover follows depends on how soon the
+// synchronization reports the fault. The users must be back in any case.
 func (s *site) rebootBesideHangingServer() {
 	active, passive := s.awaitStandby()
 	s.typeCommand(passive, "systemctl kill --signal=STOP dovecot mailraft-host")
 	debianHosts(s.t, "", "stop", active)
 	s.typeCommand(passive, "systemctl kill --signal=CONT dovecot mailraft-host")
 
-	s.awaitActive(copyOn(passive))
-	s.awaitLogin(passive)
+	s.awaitDatabase("the copy is dead", func(db api.Database) bool { return db.FindCopy(copyOn(active)).IsDead() })
 	debianHosts(s.t, "", "start", active)
 	s.expectHandover(active, false)
+	s.expectActiveAfterCheck(active)
 }
 
 // shutDownAllHosts lets each host be the first one, and then shuts all down at once.
@@ -194,5 +285,8 @@ func (s *site) shutDownAllHosts() {
 
 		runAtOnce("start", active, passive, witness)
 		s.awaitEachOnce(hosts[active], subjects)
+		if len(order) > 1 && order[0][0] != witness { // otherwise the quorum may end before the shutdown is announced
+			s.expectActiveAfterCheck(hosts[active])
+		}
 	}
 }

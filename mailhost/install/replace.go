@@ -208,6 +208,14 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
 	h.status.Members[i].Address = net.JoinHostPort(addr, usualClusterPort)
 
+	// If the lost server has handed its users over, they must not return to a new server that the administrator has not tried.
+	if h.Database.Designated != "" {
+		route, order := "/v1/databases/"+url.PathEscape(h.Database.Name)+"/activate", &api.ActivateOrder{Copy: h.Servers.Self().Copy}
+		if err := h.changeBoundary("keep the users on this server", route, order); err != nil {
+			return err
+		}
+	}
+
 	// A planned switch may have suspended the old copy. The new one needs no suspension, once it counts as empty.
 	if err := h.reportEmpty(other); err != nil || old.Suspended == nil {
 		return err

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"strings"
@@ -15,7 +16,7 @@ import (
 )
 
 // To the other hosts, a reboot looks like a crash, in which users wait and miss their last changes. So a server that shuts down
-// asks for a switchover, and suspends the activation of its copy until its next boot. The members decide whether users move.
+// announces that, and asks for a handover. After its boot, it asks for the failback. The members decide whether users move.
 
 // The sum of these times stays below TimeoutStopSec of mailraft-handover.service.
 const (
@@ -27,7 +28,7 @@ const (
 
 // HandOver moves the users to the other server if this host is shutting down. It needs only the member and the logger.
 func HandOver(ctx context.Context, o Options) error {
-	if !site.IsConnected() { // no boot would end the suspension
+	if !site.IsConnected() { // no service would announce the boot
 		return nil
 	}
 
@@ -40,7 +41,10 @@ func HandOver(ctx context.Context, o Options) error {
 
 	limited, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
-	change, err := o.changeOwnHost(limited, ops.Vacate, "it has shut down")
+	change, err := o.changeOwnHost(limited, ops.Shutdown, "")
+	if err == nil {
+		change, err = o.changeOwnHost(limited, ops.Handover, "it has shut down")
+	}
 	if err != nil && limited.Err() != nil { // the client would blame the member
 		err = fmt.Errorf("the switchover has not ended within %s", handoverTimeout)
 	}
@@ -69,12 +73,35 @@ func releaseAddress(ctx context.Context) {
 	_, _ = program.Run(ctx, "", "systemctl", "stop", "--job-mode=ignore-dependencies", "keepalived")
 }
 
-// resumeActivation ends the suspension of the last shutdown, if there is one. It retries until the member has a quorum.
-func (o Options) resumeActivation(ctx context.Context) {
-	for {
-		if _, err := o.changeOwnHost(ctx, ops.Resume, "it has booted"); err == nil || !await.Sleep(ctx, 2*time.Second) {
-			return
+// The pauses between two requests for the failback.
+const (
+	failbackPause = 3 * time.Second
+	// idlePause applies while the users are where they belong. They can still leave if Dovecot fails to start after the boot.
+	idlePause = time.Minute
+)
+
+// reclaimUsers announces the boot, and then asks for the users whenever a reboot has left them on the other server.
+func (o Options) reclaimUsers(ctx context.Context) {
+	for { // the member may need minutes for a quorum
+		if _, err := o.changeOwnHost(ctx, ops.Boot, ""); err == nil || !await.Sleep(ctx, time.Second) {
+			break
 		}
+	}
+
+	for ctx.Err() == nil {
+		change, err := o.changeOwnHost(ctx, ops.Failback, "it has booted")
+
+		// The status shows each obstacle, so only the results of switchovers are logged.
+		pause := failbackPause
+		switch problem, isProblem := errors.AsType[*api.Problem](err); {
+		case isProblem && problem.Forceable:
+			o.Logger.Warn("users cannot return to this server", "error", err)
+		case change.Count > 0:
+			o.Logger.Info("users have returned to this server")
+		case err == nil && len(change.Items) == 0:
+			pause = idlePause
+		}
+		await.Sleep(ctx, pause)
 	}
 }
 
@@ -89,7 +116,7 @@ func (o Options) changeOwnHost(ctx context.Context, op ops.Op, reason string) (c
 		return change, err
 	}
 
-	order := api.HostOrder{Order: api.Order{Reason: reason}, Shutdown: true}
+	order := api.HostOrder{Order: api.Order{Reason: reason}}
 	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(own.Hostname())+"/"+string(op), nil, order, &change)
 	return change, err
 }

@@ -91,7 +91,7 @@ func (o Options) startConnectedParts(ctx context.Context, saved site.Host, metho
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // fails only for a type without methods
 	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
-	go o.resumeActivation(ctx)
+	go o.reclaimUsers(ctx)
 	go resumePostfix(ctx, o.Logger, saved)
 
 	send := func(ctx context.Context, database string, order api.ServerOrder) error {

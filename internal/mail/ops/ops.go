@@ -46,6 +46,14 @@ const (
 	Return            Op = "return" // undo Vacate: activate the copies on this server again
 )
 
+// Operations that a mailbox server asks for around its own reboot, in this order.
+const (
+	Shutdown Op = "shutdown" // no copy on this server may be activated until its boot
+	Handover Op = "handover" // activate copies on other servers if these are ready
+	Boot     Op = "boot"
+	Failback Op = "failback" // activate the designated copies on this server if these are ready
+)
+
 // Operations on members, clients and the boundary.
 const (
 	Drain         Op = "drain"

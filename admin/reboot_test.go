@@ -1,0 +1,486 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// testSite is a site whose copy a is active, with a service that answers each phase of a switchover. It runs in virtual time.
+type testSite struct {
+	*admintest.Boundary
+	t       *testing.T
+	handler http.Handler
+
+	failedIn ops.Op // the phase in which a mailbox fails
+	closings int    // how often the service has ended the users' sessions
+}
+
+// runOnSite calls a test with a healthy site.
+func runOnSite(t *testing.T, test func(s *testSite)) {
+	synctest.Test(t, func(t *testing.T) {
+		b := admintest.NewSite(t)
+		s := &testSite{Boundary: b, t: t, handler: newServer(b).API()}
+		s.reportRun(command.DatabaseChange{})
+		test(s)
+	})
+}
+
+func (s *testSite) database() tables.Database {
+	v := s.View()
+	defer v.Close()
+	d, _ := v.Database("DB1")
+	return d
+}
+
+func (s *testSite) reportRun(c command.DatabaseChange) {
+	c.Run.Prepares = true
+	s.ReportReplication(c)
+}
+
+func (s *testSite) failMailbox(run tables.RunState) {
+	s.reportRun(command.DatabaseChange{Run: run, Failures: 1, Failed: []api.FailedMailbox{{Mailbox: "anna@example.test"}}})
+}
+
+// work lets the time of the log pass, after which both servers and the replication report no fault.
+func (s *testSite) work(d time.Duration) {
+	s.Pass(d)
+	s.ReportServer("a", admintest.HealthyServer())
+	s.ReportServer("b", admintest.HealthyServer())
+	s.reportRun(command.DatabaseChange{})
+}
+
+// answerPhases plays the service of the pair until ctx ends.
+func (s *testSite) answerPhases(ctx context.Context) {
+	for ctx.Err() == nil {
+		d := s.database()
+		phase, run := ops.None, tables.RunState{CatchUp: d.CatchUp, Switchover: d.Switchover}
+		if d.CatchUp != 0 {
+			phase = ops.CatchUp
+		}
+		if d.Switchover != 0 {
+			phase = ops.Switchover
+			s.closings++
+		}
+
+		switch phase {
+		case ops.None:
+		case s.failedIn:
+			s.failMailbox(run)
+		default:
+			s.reportRun(command.DatabaseChange{Run: run})
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+// send makes a request while the service runs, and returns the reply. A socket would keep the virtual time from passing.
+func (s *testSite) send(method, path string, order any) *httptest.ResponseRecorder {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	go s.answerPhases(ctx)
+	defer time.Sleep(time.Second)
+	defer cancel()
+	synctest.Wait()
+
+	body, _ := json.Marshal(order)
+	reply := httptest.NewRecorder()
+	s.handler.ServeHTTP(reply, httptest.NewRequest(method, path, bytes.NewReader(body)))
+	return reply
+}
+
+// ask sends operations for the host of a copy.
+func (s *testSite) ask(copy string, operations ...ops.Op) {
+	host := map[string]string{"a": "127.0.0.1", "b": "127.0.0.2"}[copy]
+	for _, op := range operations {
+		s.send(http.MethodPost, "/v1/mailbox-hosts/"+host+"/"+string(op), api.HostOrder{})
+	}
+}
+
+func (s *testSite) shutDown(copy string) { s.ask(copy, ops.Shutdown, ops.Handover) }
+
+// boot lets a server return, and stay up until it may get the users.
+func (s *testSite) boot(copy string) {
+	s.ask(copy, ops.Boot)
+	s.SetHealth("DB1", copy, true)
+	s.work(time.Minute)
+}
+
+// failOver lets the active copy die, and reports whether the leader can activate the other one.
+func (s *testSite) failOver() bool {
+	d := s.database()
+	s.SetHealth("DB1", d.Active, false)
+	other := map[string]string{"a": "b", "b": "a"}[d.Active]
+	activate := command.Activate{Database: "DB1", Copy: other, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
+	answer, _ := s.Propose(s.t.Context(), command.KindActivate, activate)
+	return answer.Refused == nil
+}
+
+func (s *testSite) status() (st api.Status) {
+	if err := json.Unmarshal(s.send(http.MethodGet, "/v1/status", nil).Body.Bytes(), &st); err != nil {
+		s.t.Fatal(err)
+	}
+	return st
+}
+
+func (s *testSite) expectActive(want string) {
+	s.t.Helper()
+	if got := s.database().Active; got != want {
+		s.t.Errorf("copy %s is active, want %s", got, want)
+	}
+}
+
+func (s *testSite) expectProblem(text string) {
+	s.t.Helper()
+	if reasons := s.status().Reasons; !strings.Contains(strings.Join(reasons, "\n"), text) {
+		s.t.Errorf("the problems %q lack %q", reasons, text)
+	}
+}
+
+// outcome is what each event does with a passive copy.
+type outcome struct {
+	status             string // the short answer to "Would a failover work now?"
+	handover, failback bool
+	failoverInReboot   bool // a failover follows at once if the active server shuts down and stays off
+	failoverAfterCrash bool
+	plannedSwitch      bool // "--away-from"
+}
+
+func TestEachEventFollowsTheRating(t *testing.T) {
+	ready := outcome{
+		status: "Yes", handover: true, failback: true, failoverInReboot: true, failoverAfterCrash: true, plannedSwitch: true,
+	}
+	remarkable := ready
+	remarkable.status = "Yes, but"
+	impaired := outcome{status: "Yes, but", failoverAfterCrash: true, plannedSwitch: true}
+	impairedForAll, silent := impaired, impaired
+	impairedForAll.status, silent.status = "No", "Unknown"
+	unusable := outcome{status: "No"}
+
+	type fault func(s *testSite, passive string)
+	find := func(kind api.FindingKind) fault {
+		return func(s *testSite, passive string) { s.ReportServer(passive, admintest.HealthyServer(kind)) }
+	}
+	report := func(c command.DatabaseChange) fault { return func(s *testSite, _ string) { s.reportRun(c) } }
+
+	for name, tt := range map[string]struct {
+		cause fault
+		want  outcome
+	}{
+		"no fault":             {func(*testSite, string) {}, ready},
+		"an outdated file":     {find(api.FindingOutdated), ready},
+		"a disabled account":   {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1, Disabled: 1}}), ready},
+		"a nearly full disk":   {find(api.FindingDiskLow), remarkable},
+		"no comparison":        {find(api.FindingUncompared), remarkable},
+		"a failing mailbox":    {func(s *testSite, _ string) { s.failMailbox(tables.RunState{}) }, impaired},
+		"a mailbox far behind": {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1}}), impaired},
+		"waiting mailboxes":    {report(command.DatabaseChange{Run: tables.RunState{Waiting: 3}}), impaired},
+		"stale passwords":      {find(api.FindingUserReplication), impaired},
+		"a failed rehearsal":   {find(api.FindingRehearsal), impaired},
+		"a bypass in Postfix":  {find(api.FindingPostfixBypass), impaired},
+		"different settings": {func(s *testSite, passive string) {
+			s.ReportServer(passive, api.ServerReport{Comparison: &api.Comparison{At: s.Now, Count: 1}})
+		}, impaired},
+		"a silent replication": {func(s *testSite, _ string) { s.Pass(61 * time.Second) }, impaired},
+		"a silent server": {func(s *testSite, _ string) {
+			s.Pass(2 * time.Minute)
+			s.reportRun(command.DatabaseChange{})
+		}, silent},
+		"a full disk":            {find(api.FindingDiskUnusable), impairedForAll},
+		"a missing small disk":   {find(api.FindingDiskMissing), impairedForAll},
+		"a dead Postfix":         {find(api.FindingPostfixDown), impairedForAll},
+		"a dead HAProxy":         {find(api.FindingProxyDown), impairedForAll},
+		"a dead port of Dovecot": {find(api.FindingDovecotPort), impairedForAll},
+		"lost settings":          {find(api.FindingDovecotSettings), impairedForAll},
+		"no list of users":       {find(api.FindingUserList), impairedForAll},
+		"an expired certificate": {find(api.FindingCertificateExpired), impairedForAll},
+		"a dead user database": {func(s *testSite, passive string) {
+			s.ReportServer(passive, api.ServerReport{Users: api.UsersFailed})
+		}, impairedForAll},
+		"a dead Dovecot":    {func(s *testSite, passive string) { s.SetHealth("DB1", passive, false) }, unusable},
+		"a shutdown":        {func(s *testSite, passive string) { s.shutDown(passive) }, unusable},
+		"an emptied server": {report(command.DatabaseChange{Run: tables.RunState{Damage: tables.Emptied}}), unusable},
+		"a missing disk": {func(s *testSite, passive string) {
+			s.ReportServer(passive, api.ServerReport{Users: api.UsersFailed, Findings: []api.Finding{{Kind: api.FindingDiskMissing}}})
+		}, unusable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var got outcome
+			runOnSite(t, func(s *testSite) {
+				tt.cause(s, "b")
+				got.status = strings.TrimSuffix(s.status().Answers.Failover.Short, ", to m2")
+				got.failoverAfterCrash = s.failOver()
+			})
+			runOnSite(t, func(s *testSite) {
+				tt.cause(s, "b")
+				s.shutDown("a")
+				got.handover = s.database().Active == "b"
+				got.failoverInReboot = got.handover || s.failOver()
+			})
+			runOnSite(t, func(s *testSite) {
+				tt.cause(s, "b")
+				s.ask("a", ops.Vacate)
+				got.plannedSwitch = s.database().Active == "b"
+			})
+			runOnSite(t, func(s *testSite) {
+				s.shutDown("a")
+				s.boot("a")
+				tt.cause(s, "a")
+				s.ask("a", ops.Failback)
+				got.failback = s.database().Active == "a"
+			})
+
+			if got != tt.want {
+				t.Errorf("got  %+v\nwant %+v", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestRebootsInEitherOrderLeaveTheSiteAsItWas(t *testing.T) {
+	for _, order := range []string{"a", "b", "ab", "ba", "aa", "aba"} {
+		runOnSite(t, func(s *testSite) {
+			for _, copy := range strings.Split(order, "") {
+				s.shutDown(copy)
+				s.boot(copy)
+			}
+			s.ask("b", ops.Failback)
+			s.ask("a", ops.Failback)
+			s.work(time.Second)
+
+			s.expectActive("a")
+			if st := s.status(); st.Health != "healthy" {
+				t.Errorf("the order %s has left %q", order, st.Reasons)
+			}
+		})
+	}
+}
+
+func TestUsersWaitTenMinutesForARebootIfTheStandbyIsImpaired(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.failMailbox(tables.RunState{})
+		s.shutDown("a")
+		s.Pass(9 * time.Minute)
+		if s.failOver() {
+			t.Error("the failover has not waited")
+		}
+		if got, want := s.status().Actions[0].Command, "mailraft database activate DB1 --copy b --force"; got != want {
+			t.Errorf("the first remedy is %q, want %q", got, want)
+		}
+
+		s.Pass(time.Minute)
+		if !s.failOver() {
+			t.Error("the failover still waits")
+		}
+
+		s.boot("a")
+		s.ask("a", ops.Failback)
+		s.expectActive("a")
+	})
+}
+
+func TestWaitForARebootEndsWhenDovecotIsBack(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.failMailbox(tables.RunState{})
+		s.shutDown("a")
+		s.Pass(time.Second)
+		s.ask("a", ops.Boot)
+		if s.failOver() {
+			t.Error("the failover has come between the boot and the start of Dovecot")
+		}
+
+		s.SetHealth("DB1", "a", true)
+		if !s.failOver() {
+			t.Error("a crash after the reboot causes no failover")
+		}
+	})
+}
+
+func TestUsersWaitForARebootIfTheHandoverFindsAFailingMailbox(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.failedIn = ops.Switchover
+		s.shutDown("a")
+		s.expectActive("a")
+		if s.failOver() {
+			t.Error("the failover has not waited")
+		}
+	})
+}
+
+func TestReplicationThatEndsWithTheShutdownDelaysNoFailover(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.ask("a", ops.Shutdown)
+		s.reportRun(command.DatabaseChange{Failures: 1, Failed: []api.FailedMailbox{{Mailbox: api.AllMailboxes}}})
+		if !s.failOver() {
+			t.Error("the failover waits")
+		}
+	})
+}
+
+func TestHandoverWaitsForAServerThatIsBooting(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.shutDown("a")
+		s.SetHealth("DB1", "a", false)
+		time.AfterFunc(standbyPatience/2, func() {
+			s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Boot, Name: "DB1", Copies: []tables.Copy{{Name: "a"}}})
+			s.SetHealth("DB1", "a", true)
+		})
+
+		s.shutDown("b")
+		s.expectActive("a")
+	})
+}
+
+func TestHandoverGoesOnAfterAFailedCatchUp(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.failedIn = ops.CatchUp
+		s.shutDown("a")
+		s.expectActive("b")
+	})
+}
+
+func TestUsersDoNotReturn(t *testing.T) {
+	activateB := func(s *testSite) { s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}) }
+	for name, leave := range map[string]func(*testSite){
+		"after a crash":                          func(s *testSite) { s.failOver() },
+		"after an administrator's switch":        func(s *testSite) { activateB(s); s.shutDown("a") },
+		"if an administrator keeps them":         func(s *testSite) { s.shutDown("a"); activateB(s) },
+		"after a crash that follows a reboot":    func(s *testSite) { s.ask("a", ops.Shutdown); s.boot("a"); s.failOver() },
+		"after an administrator ends their wait": func(s *testSite) { s.ask("a", ops.Shutdown); activateB(s) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runOnSite(t, func(s *testSite) {
+				leave(s)
+				s.boot("a")
+				s.ask("a", ops.Failback)
+
+				s.expectActive("b")
+				if st := s.status(); st.Health != "healthy" {
+					s.t.Errorf("the problems are %q", st.Reasons)
+				}
+			})
+		})
+	}
+}
+
+func TestRebootObeysSuspensions(t *testing.T) {
+	change := func(s *testSite, op ops.Op, copies []tables.Copy) {
+		s.Must(command.KindDatabase, command.DatabaseChange{Op: op, Name: "DB1", Copies: copies})
+	}
+
+	for _, copies := range [][]tables.Copy{nil, {{Name: "a"}, {Name: "b"}}} {
+		runOnSite(t, func(s *testSite) {
+			change(s, ops.SuspendActivation, copies)
+			s.shutDown("a")
+			s.expectActive("a")
+		})
+
+		runOnSite(t, func(s *testSite) {
+			s.shutDown("a")
+			change(s, ops.SuspendActivation, copies)
+			s.boot("a")
+			s.ask("a", ops.Failback)
+			s.expectActive("b")
+			s.expectProblem("have not returned to m1 since its shutdown: Automatic activation is suspended.")
+
+			change(s, ops.ResumeActivation, copies)
+			s.ask("a", ops.Failback)
+			s.expectActive("a")
+		})
+	}
+}
+
+func TestFailbackEndsIfItsServerShutsDownAgain(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.shutDown("a")
+		s.boot("a")
+		time.AfterFunc(time.Second/2, func() {
+			s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Shutdown, Name: "DB1", Copies: []tables.Copy{{Name: "a"}}})
+		})
+
+		s.ask("a", ops.Failback)
+		s.expectActive("b")
+	})
+}
+
+func TestFailbackWaitsUntilTheServerHasStayedUp(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.shutDown("a")
+		s.ask("a", ops.Boot)
+		s.work(time.Second)
+		s.ask("a", ops.Failback)
+		s.expectProblem("m1 has just booted")
+	})
+}
+
+func TestFailedFailbackEndsSessionsOnlyThreeTimes(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.shutDown("a")
+		s.boot("a")
+
+		s.failedIn, s.closings = ops.Switchover, 0
+		for minute := range 3 * 60 {
+			s.ask("a", ops.Failback)
+			s.work(time.Minute)
+			if minute == 5 && s.closings != 1 {
+				t.Errorf("the sessions were ended %d times in the first minutes", s.closings)
+			}
+		}
+
+		if s.closings != 3 {
+			t.Errorf("the sessions were ended %d times", s.closings)
+		}
+		s.expectProblem("3 attempts have failed, because mailboxes could not be copied")
+	})
+}
+
+func TestFailbackThatFailsBeforeItEndsSessionsIsRepeated(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.shutDown("a")
+		s.boot("a")
+
+		s.failedIn = ops.CatchUp
+		for range 5 {
+			s.ask("a", ops.Failback)
+			s.work(time.Minute)
+		}
+
+		s.failedIn = ""
+		s.ask("a", ops.Failback)
+		s.expectActive("a")
+	})
+}
+
+func TestBootCancelsAnUnfinishedHandover(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.ask("a", ops.Shutdown)
+		s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(time.Minute)})
+
+		s.ask("a", ops.Boot)
+		if s.database().Switchover != 0 {
+			t.Error("users still wait")
+		}
+	})
+}
+
+func TestSwitchToAnImpairedServerWarns(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.ReportServer("b", admintest.HealthyServer(api.FindingUserReplication))
+		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}).Body.String()
+		if !strings.Contains(reply, "old passwords") {
+			t.Errorf("the reply is %s", reply)
+		}
+	})
+}

@@ -1,0 +1,50 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+
+	"mailraft/fsm/failover"
+)
+
+// A reboot can keep the users of a site waiting, or leave them on the other server for a while. Both end by themselves, but an
+// administrator must learn why it takes long, and how to decide otherwise. fsm/failover/reboot.go has the rules.
+
+// judgeRebootWait reports that users wait for the reboot of the active server, because the other one is impaired.
+func (j *judgement) judgeRebootWait(s *site) {
+	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
+	if s.rebootDeadline == 0 || active == nil || passive == nil {
+		return
+	}
+
+	key := fmt.Sprintf("users wait for the reboot of %s, because %s was impaired at its shutdown", active.Name, passive.Name)
+	text := key + "; a failover follows in " + formatSpan(s.rebootDeadline.Sub(j.now))
+	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownSince, sentence(text))}
+
+	// An unusable copy would not be activated after the wait either, and may be empty.
+	if s.ratings[passive.Copy].Grade() == failover.Unusable {
+		p.text = key
+	} else {
+		label := "To end the wait, move the users to " + passive.Name
+		activate := advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force")
+		p.remedies = []remedy{activate.withEffect("They stay there until you move them back.")}
+	}
+	j.add(p)
+}
+
+// judgeFailback reports that the users have not returned to the designated copy after a reboot, and why.
+func (j *judgement) judgeFailback(s *site) {
+	active := s.find((*server).isActive)
+	designated := s.find(func(srv *server) bool { return srv.Copy == s.Designated })
+	if active == nil || designated == nil {
+		return
+	}
+
+	key := fmt.Sprintf("users are on %s, and have not returned to %s since its shutdown", active.Name, designated.Name)
+	p := problem{key: key, text: key + ": " + cmp.Or(s.failbackObstacle, "They are about to return.")}
+	if s.ratings[designated.Copy].Grade() == failover.Ready {
+		p.remedies = append(p.remedies, advise("To move them now", "mailraft database activate", s.Name, "--copy", designated.Copy))
+	}
+	p.remedies = append(p.remedies, advise("To keep them on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy))
+	j.add(p)
+}

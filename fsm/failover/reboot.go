@@ -1,0 +1,177 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// A reboot must leave a site as it was. So each server announces its shutdown and its boot, and this file has the rules for
+// the time in between:
+//
+//  1. If the passive copy is ready, the active server hands its users over by a switchover.
+//  2. If the passive copy is impaired, the users wait for the boot, as with a single server. The failover is held off.
+//  3. Neither a handover nor a failover during the reboot changes the designated copy. When that copy is ready again, a further
+//     switchover returns the users to it. That is the failback.
+//
+// Package admin runs the switchovers when a server asks for them.
+
+// rebootTime is how long users wait for a server that has shut down, if the other one is impaired.
+const rebootTime = 10 * time.Minute
+
+// settleTime is how long a server must have been up before it gets its users back.
+const settleTime = 30 * time.Second
+
+// failbackPauses has the pause after a failed failback, by the number of attempts that have ended the users' sessions.
+// After more of these attempts, only an administrator moves the users.
+var failbackPauses = [...]time.Duration{time.Minute, 10 * time.Minute, time.Hour}
+
+// recordReboot applies ops.Shutdown or ops.Boot to the server of a copy.
+func recordReboot(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
+	if len(c.Copies) != 1 || e.Copy(c.Copies[0].Name) == nil {
+		return mail.Replyf(501, "5.5.4", "%s: name one copy of %s", c.Op, e.Name)
+	}
+	own := *e.Copy(c.Copies[0].Name)
+	records, r := findServerRecord(t, e.Database, own)
+
+	switch {
+	case c.Op == ops.Shutdown:
+		r.Reboot = tables.Reboot{ShutDownAt: t.Now()}
+	case r.Reboot.IsDown():
+		r.Reboot.BootedAt = t.Now()
+
+		// If the quorum has ended during a handover, the shutdown could not cancel its switchover, which still keeps users out.
+		if own.Name == e.Active {
+			e.CatchUp, e.Switchover = 0, 0
+		}
+		// The administrator may have rebooted the server to repair it, so it gets new attempts.
+		if e.Failback != nil && e.Failback.Copy == own.Name {
+			e.Failback = &tables.Failback{Copy: own.Name}
+		}
+	}
+	t.PutServers(e.Name, records)
+
+	if c.Op == ops.Shutdown && own.Name == e.Active {
+		decideWait(t, e.Database)
+	}
+	return nil
+}
+
+// recordPhase notes the beginning or the cancellation of a phase of a switchover, for the reboot that may have caused it.
+func recordPhase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) {
+	isCanceled := c.Wait <= 0
+	if isCanceled && e.Active != "" { // a failed handover may have found failing mailboxes that no report had shown
+		decideWait(t, e.Database)
+	}
+
+	// An attempt counts when it begins, because the member that runs it may die.
+	if f := e.Failback; f != nil {
+		f.TriedAt, f.Error = t.Now(), tables.Short(c.Reason)
+		if c.Op == ops.Switchover && !isCanceled {
+			f.Closings++
+		}
+	}
+}
+
+// decideWait records whether users wait for an active server that is shutting down. The rating must be taken now, because each
+// passive copy looks impaired once its source is gone.
+func decideWait(t *tables.Tx, d tables.Database) {
+	records, r := findServerRecord(t, d, *d.ActiveCopy())
+	if !r.Reboot.IsDown() {
+		return
+	}
+
+	// A copy that is still booting is unusable now, but its other faults will remain.
+	isImpairment := func(f Fault) bool { return f.Grade == Impaired }
+	r.Reboot.IsAwaited = false
+	for _, c := range d.Copies {
+		if c.Name == d.Active {
+			continue
+		}
+		rating := RateCopy(t.Tables, d, c, t.Now())
+		if rating.Grade() == Ready {
+			r.Reboot.IsAwaited = false
+			break
+		}
+		r.Reboot.IsAwaited = r.Reboot.IsAwaited || slices.ContainsFunc(rating, isImpairment)
+	}
+	t.PutServers(d.Name, records)
+}
+
+// IsRebooting reports whether the server of a copy has announced a shutdown, and the copy was not found healthy after its boot yet.
+func IsRebooting(t tables.Tables, d tables.Database, copy string) bool {
+	reboot := t.ServerOf(d.Name, copy).Reboot
+	return reboot.IsDown() || t.HealthOf(d, copy).LastHealthy < reboot.BootedAt
+}
+
+// FindRebootDeadline returns until when the automatic failover waits for the reboot of the active server, or zero if it does not.
+func FindRebootDeadline(t tables.Tables, d tables.Database, now mail.Time) mail.Time {
+	reboot := t.ServerOf(d.Name, d.Active).Reboot
+	deadline := reboot.ShutDownAt.Add(rebootTime)
+	if !reboot.IsAwaited || deadline <= now || !IsRebooting(t, d, d.Active) {
+		return 0
+	}
+	return deadline
+}
+
+// designate updates the designated copy for an activation that is about to be applied.
+func designate(t *tables.Tx, d *tables.Database, c command.Activate) {
+	isForReboot := c.IsHandover || c.Auto && IsRebooting(t.Tables, *d, d.Active)
+	designated := d.Designated()
+
+	d.Failback = nil
+	if isForReboot && c.Copy != designated {
+		d.Failback = &tables.Failback{Copy: designated}
+	}
+}
+
+// IsSuspended reports whether an administrator forbids every activation of a copy that the boundary would choose by itself.
+func IsSuspended(t tables.Tables, d tables.Database, c tables.Copy) bool {
+	return d.Suspended != nil || c.Suspended != nil || t.Settings().Boundary.Restored.Suspended()
+}
+
+// FindHandoverObstacle returns a sentence about why a copy must not get the users without an administrator while the active copy
+// still works, or "". server is the name of the copy's server in that sentence.
+func FindHandoverObstacle(t tables.Tables, d tables.Database, c tables.Copy, server string, now mail.Time) string {
+	switch rating := RateCopy(t, d, c, now); {
+	case IsSuspended(t, d, c):
+		return "Automatic activation is suspended."
+	case rating.Grade() != Ready:
+		return rating.Describe(server)
+	case c.Lag != 0 || !d.ArePartners(d.Active, c.Name):
+		return "No service would copy the last changes to " + server + "."
+	}
+	return ""
+}
+
+// FindFailbackObstacle returns a sentence about why the users must not return to the designated copy now, or "". The database must
+// have a Failback. server is the name of the designated copy's server in that sentence.
+func FindFailbackObstacle(t tables.Tables, d tables.Database, server string, now mail.Time) string {
+	f := d.Failback
+	record := t.ServerOf(d.Name, f.Copy)
+	isSettled := record.Reported >= record.Reboot.BootedAt && now.Sub(record.Reboot.BootedAt) >= settleTime
+	cause := mail.Prefix(", because ", f.Error)
+
+	switch obstacle := FindHandoverObstacle(t, d, *d.Copy(f.Copy), server, now); {
+	case d.CatchUp > now || d.PendingSwitchover(now) != 0:
+		return "A planned switch is under way."
+	case obstacle != "":
+		return obstacle
+	case !t.HealthOf(d, d.Active).Healthy: // a switchover needs both servers
+		return "The active copy is not healthy."
+	case !isSettled:
+		return server + " has just booted."
+	case f.Closings >= len(failbackPauses):
+		return fmt.Sprintf("%d attempts have failed%s. No further one follows, because each ends the users' sessions.", f.Closings, cause)
+	}
+
+	if pause := f.TriedAt.Add(failbackPauses[f.Closings]).Sub(now); pause > 0 {
+		return fmt.Sprintf("An attempt has failed%s. The next one follows in %s.", cause, mail.FormatDuration(pause.Round(time.Second)))
+	}
+	return ""
+}
