@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"mailraft/mailhost/dovecot"
 )
 
 // After a failover, both mailboxes of a user have changes that the other lacks: the old server has the last changes before
@@ -37,11 +39,15 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.deduplicateMoves(ctx, f, all)); err != nil {
 		return err
 	}
+	hidden, err := a.readStatus(ctx, a.active, removedPattern)
+	if err != nil {
+		return err
+	}
 
-	// Synchronize. Even a run that fails can have removed mail, so look for such mail in any case.
+	// Synchronize. Even a run that fails can have removed or doubled mail, so look for such mail in any case.
 	_, syncErr := a.runSync(ctx, a.active, longRun, syncEverything)
 	f, err = a.keepSlipped(ctx, all)
-	syncErr = errors.Join(syncErr, err)
+	syncErr = errors.Join(syncErr, err, a.removeReappeared(ctx, all, hidden[dovecot.RemovedFolder]))
 
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.

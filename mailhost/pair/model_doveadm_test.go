@@ -41,6 +41,8 @@ func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, err
 	case "mailbox status":
 		return s.printStatus(args[1:]), nil
 	case "mailbox list": // the user subscribes to nothing
+	case "mailbox path":
+		return []byte("/home/ann/Maildir\n"), nil
 	case "mailbox create":
 		s.openFolder(args[0])
 	case "mailbox delete":

@@ -12,8 +12,8 @@ import (
 
 // indexDeliveries makes the active server index all delivered mail. It reports whether that is certain.
 func (a *account) indexDeliveries(ctx context.Context) (isCertain bool) {
-	// Each delivery to a dbox writes the index. The path decides, because the user database can override the format of the settings.
-	if strings.HasSuffix(a.Locations[a.active].Mail, "/dbox-Mails") {
+	// Each delivery to a dbox writes the index.
+	if isDbox(a.Locations[a.active].Mail) {
 		return true
 	}
 
@@ -28,3 +28,6 @@ func (a *account) indexDeliveries(ctx context.Context) (isCertain bool) {
 	// After two minutes, Dovecot gives up on a lock without an error.
 	return time.Since(began) < patience
 }
+
+// isDbox reports whether the path of an inbox is that of a dbox. The user database can override the format of the settings.
+func isDbox(path string) bool { return strings.HasSuffix(path, "/dbox-Mails") }
