@@ -266,7 +266,9 @@ func (a *account) resolve(ctx context.Context, f folders, found findings, isPass
 
 	// A login or a delivery leaves a marker. Without one, no user has made the changes of the passive mailbox.
 	isJustUsed := marker.exists && isPassiveChanged
-	isUsed := a.NeedsMerge || isJustUsed
+	// A failover can also leave mail behind that was never copied, and is older than our markers.
+	isLeftBehind := a.IsOnlyOn[passive] && len(found.own) > 0
+	isUsed := a.NeedsMerge || isJustUsed || isLeftBehind
 	isPassiveDamaged := found.isDamaged(passive) || a.needsReseed()
 	if isPassiveDamaged {
 		a.markDamage(RolledBack)
