@@ -49,16 +49,22 @@ func (a *account) markUnused(ctx context.Context, err error) error {
 	}
 	answer := lookUp(a.active)
 	isDenied := doveadm.HasExitCode(answer, doveadm.ExitUnknownUser)
+	isDeniedByPassive := doveadm.HasExitCode(lookUp(a.passive), doveadm.ExitUnknownUser)
 
 	switch {
-	case isDenied && doveadm.HasExitCode(lookUp(a.passive), doveadm.ExitUnknownUser):
+	case isDenied && isDeniedByPassive:
 		return fmt.Errorf("%w: %w", errDenied, err)
+	case isDenied && a.IsOnlyOn[a.passive]:
+		// The user was not deleted here, but left behind by a failover.
+		return fmt.Errorf("the active server does not know this user, whose mail is on the passive one; create the user on both: %w", err)
 	case isDenied:
 		return fmt.Errorf("%w: %w", errUnusable, err)
-	case answer != nil || !isNeverCopied:
-		// The lookup has failed, or the mailbox has worked before. A user may miss its mail, so the failure counts.
-	case a.isUnreadable(ctx):
+	case answer != nil:
+		// The lookup has failed. A user may miss the mail, so the failure counts.
+	case isNeverCopied && a.isUnreadable(ctx):
 		return fmt.Errorf("%w: %w", errUnusable, err)
+	case isDeniedByPassive:
+		return fmt.Errorf("the passive server does not know this user; create the user there too: %w", err)
 	}
 	return err
 }

@@ -104,7 +104,7 @@ func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
 	for _, listed := range [][]string{{"ann", "bob"}, {"bob"}} {
 		p := &Pair{Logger: hclog.NewNullLogger()}
 		p.attach(denyingServers{listed: listed}, files)
-		jobs, _ = p.listJobs(t.Context())
+		jobs, _ = p.listJobs(t.Context(), local)
 	}
 	if len(jobs) != 2 {
 		t.Errorf("%d mailboxes have a job", len(jobs))
@@ -119,7 +119,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 		jobs[0].seen, jobs[0].err = seen, errDenied
 		jobs[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
-		if left, _ := p.listJobs(t.Context()); (len(left) == 2) != isKept {
+		if left, _ := p.listJobs(t.Context(), local); (len(left) == 2) != isKept {
 			t.Errorf("with the fingerprints %v, %d mailboxes have a job", seen, len(left))
 		}
 	}
@@ -318,7 +318,7 @@ func TestDisabledNameThatIsListedAgainIsNotJudgedByItsOldFiles(t *testing.T) {
 		j := jobs[0]
 		j.last.Fingerprints, j.err, j.isUnlisted = j.seen, errDenied, true
 
-		_, _ = p.listJobs(t.Context())
+		_, _ = p.listJobs(t.Context(), local)
 		if q := p.chooseJobs(jobs, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !j.last.Through.IsZero() {
 			t.Errorf("the mailbox has %d jobs, and counts as complete up to %v", len(q[background]), j.last.Through)
 		}

@@ -193,8 +193,10 @@ const usersFile = "users"
 
 // listJobs returns the jobs of all users, in the order of their names. A list can be incomplete without an error, and may
 // lack disabled accounts. So a user who was listed once keeps the job, until the mailbox is gone.
-func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
-	listed, err := doveadm.ParseUsers(p.servers.execute(ctx, local, doveadm.UserList))
+//
+// The list comes from the active server, because its users are those who get mail.
+func (p *Pair) listJobs(ctx context.Context, active side) (all []*job, err error) {
+	listed, err := doveadm.ParseUsers(p.servers.execute(ctx, active, doveadm.UserList))
 	if err != nil {
 		return nil, err
 	}

@@ -362,7 +362,13 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	if err == nil && p.looksAtFiles && !p.hasRoster {
 		err = p.adoptRoster(ctx)
 	}
-	jobs, listErr := p.listJobs(ctx)
+	if err != nil && current.active == peer { // the peer cannot list its users, so the report is about the known ones
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.loadJobs()
+		return err
+	}
+	jobs, listErr := p.listJobs(ctx, current.active)
 	if err = errors.Join(err, listErr); err != nil {
 		return err
 	}
@@ -375,6 +381,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	if p.looksAtFiles {
 		if err := p.look(ctx, jobs, &current); err != nil {
 			return err
+		}
+		if roles.CatchUp != 0 || roles.Switchover != 0 { // first, because verifyLocations would end the doubt
+			p.doubtUnlisted(ctx, jobs, current)
 		}
 		if p.hasExceptions {
 			p.verifyLocations(ctx, jobs, current)

@@ -2,10 +2,12 @@ package pair
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost/doveadm"
 )
 
 // A switchover has two phases. During the catch-up, users still work, and the service runs ordinary rounds until no mailbox has a
@@ -57,6 +59,24 @@ func (j *job) hasBacklog(began time.Time) bool {
 
 	// The user may have added as much again during a long job. Only a later round shows that.
 	return j.endedAt.Sub(j.startedAt) > shortJob && j.last.Through.Before(j.endedAt)
+}
+
+// doubtUnlisted causes a job for each user whom only the active server lists. Fingerprints do not show that the passive server has
+// lost an account, and would return its mail after the switch. It is best effort, because the watchdog reports a missing list.
+func (p *Pair) doubtUnlisted(ctx context.Context, all []*job, current round) {
+	listed, err := doveadm.ParseUsers(p.servers.execute(ctx, current.passive, doveadm.UserList))
+	if err != nil {
+		return
+	}
+	slices.Sort(listed)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, j := range all {
+		if _, isListed := slices.BinarySearch(listed, j.account.user); !isListed && !j.isUnlisted {
+			j.doubtedAt = current.began
+		}
+	}
 }
 
 // noteComparison records what a job that has just ended proves about the deliveries to its mailbox.

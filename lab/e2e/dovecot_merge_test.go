@@ -1,0 +1,145 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+
+	"github.com/emersion/go-imap/v2"
+)
+
+// Deliveries take the UIDs that the merge has planned for the old server's mail. Ann copies each fifth of them within her inbox.
+func TestDovecotSyncDoublesNoMailThatArrivesDuringAMerge(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{format: format})
+			a.mustSync(b)
+			want := b.appendMany(1000, 200)
+			a.imap("SELECT INBOX")
+			a.doveadm("", "mailbox", "update", "-u", "ann", "--min-next-uid", "1000000", "INBOX") // as a failover does
+
+			merged := make(chan string, 1)
+			go func() {
+				out, _ := a.sync(b, "") // the deliveries may keep it from verifying its push
+				merged <- out
+			}()
+			for n := 0; len(merged) == 0; n++ {
+				subject := fmt.Sprintf("new%d.", n)
+				a.deliverByLMTP("ann", subject)
+				want = append(want, subject+" INBOX")
+				if n%5 == 4 && a.copyWithinInbox(subject) {
+					want = append(want, subject+" INBOX")
+				}
+			}
+			t.Logf("%d duplicates were removed", strings.Count(<-merged, "removing a duplicate"))
+
+			a.mustSync(b)
+			a.expectVisible(want...)
+			b.expectVisible(want...)
+		})
+	}
+}
+
+// copyWithinInbox copies a message of Ann. It returns false if the message has just got another UID.
+func (d syncPeer) copyWithinInbox(subject string) bool {
+	c, err := d.logIn("ann")
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	defer c.Close()
+
+	_, selectErr := c.Select("INBOX", nil).Wait()
+	found, err := c.UIDSearch(&imap.SearchCriteria{Text: []string{subject}}, nil).Wait()
+	if selectErr != nil || err != nil || len(found.AllUIDs()) == 0 {
+		return false
+	}
+	copied, err := c.Copy(imap.UIDSetNum(found.AllUIDs()[0]), "INBOX").Wait()
+	return err == nil && len(copied.DestUIDs) > 0
+}
+
+// Carl's old mail is from before the installation, and he has not logged in since.
+func TestDovecotMergesAnUncopiedMailboxAfterItsBadFileIsRepaired(t *testing.T) {
+	t.Parallel()
+	s := startSwitchSite(t, dovecotSite{})
+	inbox := s.a.home(carlAddress) + "/Maildir/cur"
+	runCommand(t, "mkdir", "-p", inbox, inbox+"/../new", inbox+"/../tmp")
+	for _, name := range []string{"1", "2", "3"} {
+		writeText(t, inbox+"/"+name+".old:2,", "Subject: "+name+"\n\ntext\n", 0o600)
+	}
+	s.a.addUsers(map[string]string{carlAddress: ""})
+	runCommand(t, "chown", "0", inbox+"/2.old:2,")
+	s.b.addUsers(map[string]string{carlAddress: ""})
+	s.awaitFailure("b", carlAddress, "on the active server, the owner of the mailbox cannot read")
+
+	s.cli("database", "activate", "DB2", "--copy", "b", "--force")
+	s.send("new", carlAddress)
+	s.awaitFailure("a", carlAddress, "on the passive server, the owner of the mailbox cannot read")
+
+	if err := os.Chown(inbox+"/2.old:2,", 65534, 65534); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitNoFailure("a")
+	s.expectSubjects(s.b, carlAddress, "1", "2", "3", "new")
+}
+
+// The service runs on server a.
+func TestDovecotNamesAUserWhomOnlyOneServerKnows(t *testing.T) {
+	t.Parallel()
+	s := startSwitchSite(t, dovecotSite{})
+	s.switchTo("b")
+	expectRefusal := func(user string) {
+		t.Helper()
+		if _, err := s.Ask(s.ctx, s.Members[0], "database", "activate", "DB2", "--copy", "a"); !strings.Contains(fmt.Sprint(err), user) {
+			t.Fatalf("want a refusal that names %s, got %v", user, err)
+		}
+	}
+
+	// Bob's mailbox is copied, and does not change.
+	s.disable(s.a, bobAddress)
+	expectRefusal(bobAddress)
+	s.a.addUsers(map[string]string{bobAddress: ""})
+	s.awaitNoFailure("a")
+
+	s.b.addUsers(map[string]string{carlAddress: ""})
+	expectRefusal(carlAddress)
+	s.send("first", carlAddress)
+	s.awaitFailure("a", carlAddress, "the passive server does not know this user")
+
+	s.cli("database", "activate", "DB2", "--copy", "a", "--force")
+	s.awaitFailure("b", carlAddress, "the active server does not know this user")
+	s.a.addUsers(map[string]string{carlAddress: ""})
+	s.awaitNoFailure("b")
+	s.expectSubjects(s.a, carlAddress, "first")
+}
+
+const carlAddress = "carl@example.org"
+
+// awaitFailure waits until the report about a copy has a text in the error of a mailbox.
+func (s *exceptionSite) awaitFailure(name, user, text string) {
+	s.t.Helper()
+	isExpected := func(f api.FailedMailbox) bool { return f.Mailbox == user && strings.Contains(f.Error, text) }
+	s.eventually("the report says: "+text, func() error {
+		if r := s.readCopy("DB2", name).Replication; r == nil || !slices.ContainsFunc(r.Failed, isExpected) {
+			return fmt.Errorf("%w: %+v", errNotYet, r)
+		}
+		return nil
+	})
+}
+
+func (s *exceptionSite) awaitNoFailure(name string) {
+	s.t.Helper()
+	s.eventually("no mailbox fails", func() error {
+		if r := s.readCopy("DB2", name).Replication; r == nil || r.Failures > 0 {
+			return fmt.Errorf("%w: %+v", errNotYet, r)
+		}
+		return nil
+	})
+}
