@@ -53,6 +53,7 @@ const (
 const (
 	connectHost   = "mailraft host connect"
 	reloadWatcher = "systemctl reload mailraft-host" // lets the service try everything at once
+	showWarnings  = "journalctl -n 20 -p warning --facility mail"
 )
 
 var (
@@ -71,11 +72,11 @@ var (
 var faults = map[api.FindingKind]fault{
 	api.FindingPostfixDown: {
 		text: "Postfix does not greet", part: postfixPart, condition: failing("does not greet"),
-		remedies: []remedy{advise("Restart Postfix", "systemctl restart postfix")},
+		remedies: []remedy{advise("Restart Postfix", "systemctl restart postfix"), advise("If that does not last, see why", showWarnings)},
 	},
 	api.FindingPostfixDefers: {
 		text: "Postfix accepts no mail", part: postfixPart, condition: failing("accepts no mail"),
-		remedies: []remedy{advise("Find and repair the failed milter, table, key or disk", "journalctl -n 20 -p warning --facility mail")},
+		remedies: []remedy{advise("Find and repair the failed milter, table, key, SASL socket or disk", showWarnings)},
 	},
 	api.FindingPostfixBypass: {
 		text: "Postfix no longer passes the mail for mailboxes to mailraft", part: postfixPart, condition: failing("passes mailraft by"),

@@ -171,7 +171,7 @@ func TestSMTPProbeFindsOnlyLocalFaultsInATransaction(t *testing.T) {
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		must(t, err)
-		go playReplies(l, []string{"220 mx\r\n", "250 mx\r\n", "250 mx\r\n", "250 Ok\r\n", reply + "\r\n", "221 bye\r\n"})
+		go playReplies(l, []string{"220 mx\r\n", "250 mx\r\n", "250 Ok\r\n", reply + "\r\n", "221 bye\r\n"})
 
 		o := probe{dialect: smtpDialect, host: "127.0.0.1", port: l.Addr().(*net.TCPAddr).Port, recipient: "a@b"}.run(t.Context())
 		if errors.As(o.err, new(deferralError)) != isFault || (o.err != nil) != isFault {

@@ -83,7 +83,13 @@ func tryListener(ctx context.Context, l postfix.Listener, recipient string) outc
 	if l.Port == smtpPort { // the other ports want a login first
 		p.recipient = recipient
 	}
-	return p.run(ctx)
+	o := p.run(ctx)
+
+	// With smtpd_delay_reject = no, or at a limit for connections, the site's rules already refuse the greeting or the first EHLO.
+	if refusal, isRefused := o.err.(refusalError); isRefused && siteRule.MatchString(refusal.reply) {
+		o.err = nil
+	}
+	return o
 }
 
 // findBypass checks the settings, and the entries of some users. It takes other users each time, unless it has found a fault.

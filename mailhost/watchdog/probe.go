@@ -143,7 +143,8 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		return certificate, err
 	}
 
-	if !p.hasTLS && strings.Contains(features, p.tlsFeature) {
+	offersTLS := !p.hasTLS && strings.Contains(features, p.tlsFeature)
+	if offersTLS {
 		if reply, err := s.ask(p.startTLS, p.tlsAccepted); err != nil {
 			err = fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
 			if strings.HasPrefix(reply, "454") { // Postfix cannot read its key, or a milter is dead
@@ -156,9 +157,15 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		}
 	}
 
-	if p.recipient != "" {
-		err = s.beginMail(p.recipient)
+	// Postfix may first reach its service for logins after the handshake, and dies if that is missing.
+	var commands []string
+	if isSecured := p.hasTLS || offersTLS; isSecured && p.dialect == smtpDialect {
+		commands = append(commands, p.askFeatures)
 	}
+	if p.recipient != "" {
+		commands = append(commands, "MAIL FROM:<>", "RCPT TO:<"+p.recipient+">")
+	}
+	err = s.beginMail(commands)
 
 	_, _ = s.ask(p.quit, p.quitAccepted) // without it, the server would log a lost connection
 	return certificate, err
@@ -191,28 +198,41 @@ func (s *session) ask(command, last string) (reply string, err error) {
 		case strings.HasPrefix(line, last):
 			return reply, nil
 		case s.refusal.MatchString(line):
-			return line, fmt.Errorf("it answers %.80q", strings.TrimSpace(line))
+			return line, refusalError{reply: line}
 		}
 	}
 }
+
+// refusalError means that the server has refused the connection or a command.
+type refusalError struct{ reply string }
+
+func (e refusalError) Error() string {
+	return fmt.Sprintf("it answers %.80q", strings.TrimSpace(e.reply))
+}
+
+// siteRule matches the replies by which Postfix enforces its restrictions and limits, or asks for a client certificate.
+// With 421, only the class 4.7 means a policy (RFC 3463 §3.8).
+var siteRule = regexp.MustCompile(`^(5|450|421 4\.7\.)`)
 
 // deferralError means that an SMTP server greets, but can accept no mail now.
 type deferralError struct{ error }
 
 func (e deferralError) Unwrap() error { return e.error }
 
-// beginMail returns an error if the server hangs, or has a local fault: a dead milter or table (451), or a full disk (452).
-// Other refusals are rules of the site, which may apply only to the probe.
-func (s *session) beginMail(recipient string) error {
-	// After STARTTLS, the server has forgotten the first EHLO.
-	for _, command := range []string{smtpDialect.askFeatures, "MAIL FROM:<>", "RCPT TO:<" + recipient + ">"} {
+// beginMail sends SMTP commands up to the first refusal. It returns an error if the server hangs or dies, or has a local fault:
+// a dead milter or table (451), or a full disk (452). Other refusals are rules of the site, which may apply only to the probe.
+func (s *session) beginMail(commands []string) error {
+	for _, command := range commands {
 		reply, err := s.ask(command, "250 ")
 		isLocalFault := strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452")
 		switch {
-		case isLocalFault, errors.Is(err, os.ErrDeadlineExceeded):
+		case isLocalFault:
 			return deferralError{err}
-		case err != nil:
+		case errors.As(err, new(refusalError)):
 			return nil
+		case err != nil: // Postfix replies before it drops a client on purpose
+			verb, _, _ := strings.Cut(command, " ")
+			return deferralError{fmt.Errorf("%s: %s", verb, describe(err))}
 		}
 	}
 	return nil
