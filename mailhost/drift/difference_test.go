@@ -227,6 +227,20 @@ service hook {
 	}
 }
 
+func TestHarmlessValuesAreShown(t *testing.T) {
+	first := site{main: "append_dot_mydomain = yes\nmynetworks_style = host\nsmtpd_timeout = 60s\nsmtpd_tls_protocols = >=TLSv1.2\n"}
+	second := site{main: "smtpd_tls_protocols = >=TLSv1\n"}
+
+	want := []string{
+		"Postfix append_dot_mydomain | yes | no",
+		"Postfix smtpd_timeout | 60s | ${stress?{10}:{300}}s",
+		"Postfix smtpd_tls_protocols | >=TLSv1.2 | >=TLSv1",
+	}
+	if got := compareSites(t, first, second); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestLongListsShowWhereTheyDiffer(t *testing.T) {
 	const before, after = "permit_mynetworks permit_sasl_authenticated ", "reject_unauth_destination permit"
 	a, b := dropCommonWords(before+"reject_unlisted_sender "+after, before+after)

@@ -70,6 +70,12 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 	for name, value := range parseParameters(out.all) {
 		_, isBuiltIn := builtIn[name]
 		_, isSet := own[name]
+
+		// Such a default is a formula. Debian 12 sets its result for some parameters, and Debian 13 for others.
+		if !isSet && strings.Contains(value, "$compatibility_level") {
+			value = expanded[name]
+		}
+
 		item := describeParameter(name, value, isBuiltIn)
 		item.Parent, item.IsDefault = "Postfix", !isSet
 		in.Items["Postfix "+name] = item

@@ -16,9 +16,12 @@ var (
 	plainValue = regexp.MustCompile(`(?i)^(|yes|no|` + present + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
 	quotaRule  = regexp.MustCompile(`^[\w*/. -]+:(ignore|((storage|bytes|messages)=[+-]?\d+[a-zA-Z%]*:?)+)$`)
 
-	// plainWord matches a keyword or a path, a table in a file, an address with its mask or port, and a Unix socket.
-	plainWord = regexp.MustCompile(`^([\w$!%~\\/.()*+<>-]+|(proxy:)?[a-z]+:[/~$][\w${}%/.-]*|` +
+	// plainWord matches a keyword or a path, a version of TLS, a table in a file, an address with its mask or port, and a Unix socket.
+	plainWord = regexp.MustCompile(`^([\w$!%~\\/.()*+<>-]+|[<>]=TLSv[\d.]+|(proxy:)?[a-z]+:[/~$][\w${}%/.-]*|` +
 		`[\d.]+:\d+|[\da-f]*::[\da-f:/]*|([\w-]+:)?\[[\w.:-]+]([:/]\d+)?|(lmtp:)?(unix:[\w/.-]+|inet:[\w.-]+:\d+))$`)
+
+	// plainChoice matches a choice between two keywords, such as "${stress?{10}:{300}}".
+	plainChoice = regexp.MustCompile(`\$\{\w+\?\{[\w$]*}:\{[\w$]*}}`)
 
 	// After such a word, the words of a list of Postfix can be data instead of keywords.
 	inlineData = regexp.MustCompile(`(^|[^$])\{|static:|://`)
@@ -63,13 +66,14 @@ func showQuota(value string) string {
 func showWords(value string, hidesDomains bool) string {
 	var shown []string
 	for _, word := range splitList(value) {
-		if inlineData.MatchString(word) {
+		form := plainChoice.ReplaceAllString(word, "keyword")
+		if inlineData.MatchString(form) {
 			return strings.Join(append(shown, hidden), " ")
 		}
 
 		isDomain := strings.Contains(word, ".") && !strings.Contains(word, "/")
 		mayHaveKey := hidesDomains && isDomain
-		if !plainWord.MatchString(word) || mayHaveKey {
+		if !plainWord.MatchString(form) || mayHaveKey {
 			word = hidden
 		}
 		shown = append(shown, word)
