@@ -63,15 +63,7 @@ func hostCommand() *cli.Command {
 				example("mailraft host renew"),
 			expect(noArguments, func(s *session) error { return install.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
 			dovecotConfigFlag),
-		newCommand("compare",
-			"show the differences between the two servers\n"+
-				"It compares the settings of Postfix and Dovecot, the users with their quotas, and the names in the certificates. "+
-				"It does not compare passwords, aliases, other contents of tables, DKIM keys or filters. "+
-				"The exit code is 0 only if each difference is accepted.\n\n"+
-				example("mailraft host compare --accept 'Postfix relayhost'"),
-			onHost(install.Compare),
-			listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
-			boolFlag("accept-all", "accept all differences that the servers have now")),
+		hostCompareCommand(),
 		newCommand("take-over",
 			"send the mail that has waited in the Postfix of the other server\n"+
 				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
@@ -114,6 +106,23 @@ func hostCommand() *cli.Command {
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
 			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which a dead server's Postfix counts as lost"})),
 	)
+}
+
+func hostCompareCommand() *cli.Command {
+	return newCommand("compare",
+		"show the differences between the two servers\n"+
+			"It compares the settings of Postfix and Dovecot, the users with the quotas that Dovecot enforces, "+
+			"and the names in the certificates. "+
+			"It does not compare passwords, aliases, other contents of tables, DKIM keys or filters. "+
+			"The exit code is 0 only if each difference is accepted.\n\n"+
+			"With --try, it asks for a password, or reads it from standard input. It then shows for both servers the logins at "+
+			"Dovecot and at submission, whether LMTP accepts the address, the quota, and the active Sieve script. "+
+			"It stores neither mail nor the password. The exit code is 0 only if all steps work alike.\n\n"+
+			example("mailraft host compare --accept 'Postfix relayhost'"),
+		onHost(install.Compare),
+		listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
+		boolFlag("accept-all", "accept all differences that the servers have now"),
+		stringFlag("try", "`USER` whose real account is tried on both servers, instead of comparing the settings"))
 }
 
 func setMirror(c *cli.Context) error {
@@ -180,10 +189,12 @@ func (s *session) readHostOptions() install.Options {
 		IsDryRun:     s.isDryRun,
 		Accept:       s.StringSlice("accept"),
 		AcceptsAll:   s.Bool("accept-all"),
+		TriedUser:    s.String("try"),
 		Screen:       s.screen,
 		Out:          details,
 		Member:       s.client,
 		ReadToken:    s.readToken,
+		ReadPassword: func() (string, error) { return readSecret(s.Context, "Password: ") },
 		CreateMember: s.createHostMember,
 	}
 }

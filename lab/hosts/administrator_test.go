@@ -22,6 +22,9 @@ type administrator struct {
 	killsCommands bool // each installing command is killed several times before it may end
 }
 
+// usersPassword is the password of all users of the tests' sites.
+const usersPassword = "secret"
+
 var (
 	printedToken  = regexp.MustCompile(`(?m)^(mailraft(-host)?1\.\S+)$`)
 	printedSecret = regexp.MustCompile(`(?m)^[A-Z2-7]{26}$`)
@@ -72,6 +75,9 @@ func (a *administrator) typeCommand(host, command string) string {
 	answers := a.token + "\n"
 	if strings.Contains(command, "dovecot setup --peer") {
 		answers = a.secret + "\n" + answers
+	}
+	if strings.Contains(command, "host compare --try") {
+		answers = usersPassword + "\n"
 	}
 	if a.killsCommands && installingCommand.MatchString(command) {
 		a.killCommand(host, command, answers)

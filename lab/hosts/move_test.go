@@ -46,6 +46,8 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 	m.findTraps()
 	m.addMailraft()
 	m.copyOtherMail()
+	m.compareBehaviour()
+	m.follow("host compare --try")
 	m.awaitHealthy()
 	for range 3 { // to the new server, back, and there again
 		m.moveUsers()

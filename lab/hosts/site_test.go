@@ -16,7 +16,7 @@ import (
 )
 
 // siteCommandsMax is what docs/behind-postfix.md may need on all hosts, up to a tested failover.
-const siteCommandsMax = 9
+const siteCommandsMax = 10
 
 // wantedResults is what testdata/probes.py prints for a site that works.
 const wantedResults = `mailbox: 250 1
@@ -185,6 +185,7 @@ func (s *site) followPage() {
 	}
 	s.awaitComplete("b")
 	s.awaitHealthy()
+	s.play("host1", s.Section("Try an account")[0])
 	for i, block := range s.Section("Test a failover") {
 		s.play("host1", block)
 		s.awaitActive([]string{"b", "a"}[i])

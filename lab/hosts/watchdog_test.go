@@ -43,6 +43,7 @@ func watchSite(t *testing.T, release string) {
 	s.quickenChecks()
 	s.step("the probes log few lines", s.countLogLines)
 	s.step("no alarm", s.doOrdinaryThings)
+	s.step("the site refuses the probes", s.refuseProbes)
 	s.step("lookups are slow", s.delayLookups)
 	s.step("MariaDB stops on the active server", s.stopActiveDatabase)
 	s.step("a difference is accepted", s.acceptDifference)
@@ -83,6 +84,9 @@ var siteFaults = []siteFault{
 	{name: "Postfix stops", cause: "systemctl stop postfix", problem: "HOST: Postfix does not greet"},
 	{name: "a milter stops", cause: "postconf smtpd_milters=inet:127.0.0.1:11332 milter_default_action=tempfail && postfix reload",
 		problem: "HOST: Postfix accepts no mail", repair: "postconf -X smtpd_milters milter_default_action && postfix reload"},
+	{name: "submission dies after STARTTLS", cause: "postconf smtpd_sasl_path=private/gone && postfix reload", isOnlyPassive: true,
+		problem: "HOST: Postfix (accepts no mail|does not greet): port 587", // after a crash, Postfix starts no smtpd for a minute
+		repair:  "postconf smtpd_sasl_path=private/auth && systemctl restart postfix"},
 	{name: "Postfix has a wrong SQL password", cause: "sed -i s/sql-password/wrong/ /etc/postfix/users.cf && postfix reload",
 		problem: "HOST: Postfix accepts no mail", repair: "sed -i s/wrong/sql-password/ /etc/postfix/users.cf && postfix reload"},
 	{name: "an installer resets the transport", cause: "postconf virtual_transport=" + dovecotLMTP + " && postfix reload",

@@ -59,3 +59,14 @@ func TestOnlyADiskAboveTheHomeIsMissed(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyMailboxesWithFilesAreStored(t *testing.T) {
+	s := Surveyor{StateDir: t.TempDir()}
+	s.Survey(SurveyRequest{Locations: []Location{
+		{User: "anna", Mail: t.TempDir()}, {User: "uncopied", Mail: t.TempDir() + "/Maildir"}, {User: "unlocated"},
+	}})
+
+	if got := ListStored(s.StateDir); !slices.Equal(got, []string{"anna"}) {
+		t.Errorf("got %q", got)
+	}
+}

@@ -102,6 +102,17 @@ func (s *Surveyor) updateDisks(loss MassLoss) Disks {
 	return d
 }
 
+// ListStored returns the users of the roster whose INBOX is on this server. It leaves out those of a missing disk.
+func ListStored(stateDir string) (users []string) {
+	unmounted := ReadDisks(stateDir).ListUnmounted()
+	for _, l := range readJSON[[]Location](filepath.Join(stateDir, rosterFile)) {
+		if _, err := os.Stat(l.Mail); err == nil && l.FindMount(unmounted) == "" {
+			users = append(users, l.User)
+		}
+	}
+	return users
+}
+
 // readJSON returns the zero value if the file is missing or corrupt.
 func readJSON[T any](path string) (value T) {
 	text, _ := os.ReadFile(path)

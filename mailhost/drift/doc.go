@@ -4,4 +4,7 @@
 // Each server takes an inventory: the settings of Postfix and Dovecot, the users with their quotas, and the names in the
 // certificates. The servers exchange their inventories over their own link, so no member sees one. The package changes nothing.
 // It does not read the tables and files that the settings name, such as aliases, passwords and filters.
+//
+// Equal settings need not have equal effects, above all between versions of Dovecot. So the package also asks for the quotas that
+// Dovecot enforces, and lets an administrator try one real account on both servers.
 package drift

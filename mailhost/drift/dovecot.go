@@ -2,6 +2,7 @@ package drift
 
 import (
 	"context"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -29,12 +30,26 @@ var (
 
 func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "-n")
-	if err != nil {
+	mechanisms, failure := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "auth_mechanisms")
+	if err != nil || failure != nil {
 		return explainFailure("doveconf -n")
 	}
 
 	in.addDovecot(out)
+	in.addMechanisms(mechanisms)
 	return nil
+}
+
+// noMechanism matches all but the enabled mechanisms in a list. Dovecot 2.4 may print it as a section with a line for each.
+var noMechanism = regexp.MustCompile(`auth_mechanisms|\S+ = no\b|= yes\b|[={}]`)
+
+// addMechanisms adds the output of "doveconf auth_mechanisms", in place of the setting. Unlike that, it includes the default.
+func (in *Inventory) addMechanisms(text string) {
+	const name, isUnordered = "Dovecot auth_mechanisms", true
+	maps.DeleteFunc(in.Items, func(other string, _ Item) bool { return strings.HasPrefix(other, name) })
+
+	list := normalizeList(noMechanism.ReplaceAllString(strings.ToLower(text), ""), isUnordered)
+	in.Items[name] = Item{Kind: behaviorItem, Value: list, Shown: list}
 }
 
 // addDovecot adds the output of "doveconf -n". A setting gets a name such as "Dovecot service imap/process_limit".

@@ -21,7 +21,8 @@ type Inventory struct {
 	Items     map[string]Item // by a name that has no secret, such as "Postfix message_size_limit"
 	HostNames []string        // short and full, in lower case
 	Addresses []string
-	Version   string // of Dovecot, such as "2.3"
+	Version   string   // of Dovecot, such as "2.3"
+	Stored    []string // the users whose mailbox is on this server
 
 	Accepted []string // IDs of the differences that an administrator has accepted on this server
 	Lasting  []string // IDs of the differences that have counted in the last comparison of this server
@@ -49,6 +50,7 @@ const (
 	userItem
 	quotaItem
 	certificateItem
+	behaviorItem // something that Dovecot does, in words that are the same for all its versions
 )
 
 const (
@@ -58,11 +60,11 @@ const (
 
 // readPrograms reads all programs of this host.
 func readPrograms(ctx context.Context) (*Inventory, error) {
-	d, err := dovecot.FindConfig(ctx, doveadm.Server{})
+	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
 		return nil, explainFailure("doveconf -n")
 	}
-	inventory := &Inventory{Items: map[string]Item{}}
+	inventory := &Inventory{Items: map[string]Item{}, Stored: doveadm.ListStored(l.StateDir)}
 
 	name, err := os.Hostname()
 	if err != nil {
@@ -83,10 +85,10 @@ func readPrograms(ctx context.Context) (*Inventory, error) {
 	if err := inventory.readPostfix(ctx); err != nil {
 		return nil, err
 	}
-	if err := inventory.readDovecot(ctx, d); err != nil {
+	if err := inventory.readDovecot(ctx, l.Server()); err != nil {
 		return nil, err
 	}
-	return inventory, inventory.readUsers(ctx, d)
+	return inventory, inventory.readUsers(ctx, l.Server())
 }
 
 // explainFailure returns the error for a command that has failed. It leaves out the command's messages, which can quote a secret.

@@ -30,6 +30,7 @@ type Server struct {
 	acceptedFile string
 	readLink     func(context.Context) (link.Config, error)
 	readPrograms func(context.Context) (*Inventory, error)
+	readLimits   func(ctx context.Context, users []string) (map[string]Item, error)
 
 	mu      sync.Mutex
 	seen    []string // IDs of the unaccepted differences in the last comparison
@@ -45,7 +46,7 @@ type Peer struct {
 
 // NewServer returns this host. The file has the differences that were accepted on either server.
 func NewServer(readLink func(context.Context) (link.Config, error), acceptedFile string) *Server {
-	return &Server{acceptedFile: acceptedFile, readLink: readLink, readPrograms: readPrograms}
+	return &Server{acceptedFile: acceptedFile, readLink: readLink, readPrograms: readPrograms, readLimits: readLimits}
 }
 
 // Register offers the inventory to the other server, until ctx ends.
@@ -65,6 +66,18 @@ func (o *offer) TakeInventory(_ struct{}, reply *Inventory) error {
 	if err == nil {
 		*reply = *inventory
 	}
+	return err
+}
+
+// ReadLimits asks the Dovecot of this host for the quotas of some users.
+func (o *offer) ReadLimits(users []string, reply *map[string]Item) (err error) {
+	*reply, err = o.server.readLimits(o.ctx, users)
+	return err
+}
+
+// TryAccount tries an account on this host.
+func (o *offer) TryAccount(a Account, reply *[]Outcome) (err error) {
+	*reply, err = tryAccount(o.ctx, a)
 	return err
 }
 
@@ -101,7 +114,7 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 	return c, len(s.seen) == 0, nil
 }
 
-// ListDifferences returns all differences that the servers have now, also the accepted ones, in the order of their names.
+// ListDifferences returns all differences that the servers have now, also the accepted ones, in a fixed order.
 // isMixed reports that the servers have different versions of Dovecot, whose settings were therefore not compared.
 func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference, isMixed bool, _ error) {
 	var other Inventory
@@ -117,7 +130,13 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 	if err != nil {
 		return nil, false, err
 	}
-	return findDifferences(own, &other, peer.IsFirst), own.Version != other.Version, nil
+
+	differences := findDifferences(own, &other, peer.IsFirst)
+	enforced, err := s.compareLimits(ctx, peer, *own, other, chooseSample(own, &other, differences))
+	if err != nil {
+		return nil, false, err
+	}
+	return append(differences, enforced...), own.Version != other.Version, nil
 }
 
 func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {

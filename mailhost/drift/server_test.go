@@ -19,7 +19,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// testServer is a host that has only one setting.
+// testServer is a host that has only one setting, and one user.
 type testServer struct {
 	*Server
 	t    *testing.T
@@ -27,6 +27,7 @@ type testServer struct {
 
 	mu      sync.Mutex
 	limit   string
+	quota   string // that Dovecot enforces; empty if it tells none
 	failure error
 }
 
@@ -47,6 +48,7 @@ func startPair(t *testing.T) (a, b *testServer, end link.Config) {
 			acceptedFile: filepath.Join(t.TempDir(), "accepted.json"),
 			readLink:     func(context.Context) (link.Config, error) { return own, nil },
 			readPrograms: s.readLimit,
+			readLimits:   s.readQuota,
 		}
 		methods := rpc.NewServer()
 		s.Register(t.Context(), methods)
@@ -63,7 +65,24 @@ func startPair(t *testing.T) (a, b *testServer, end link.Config) {
 func (s *testServer) readLimit(context.Context) (*Inventory, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &Inventory{Items: map[string]Item{"limit": {Value: s.limit}}}, s.failure
+	in := storeUsers(map[string]string{"anna": "1G"})
+	in.Items["limit"] = Item{Value: s.limit}
+	return in, s.failure
+}
+
+func (s *testServer) readQuota(_ context.Context, users []string) (map[string]Item, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.quota == "" {
+		return map[string]Item{}, nil
+	}
+	return map[string]Item{"enforced quota of " + users[0]: {Kind: behaviorItem, Value: s.quota}}, nil
+}
+
+func (s *testServer) enforce(quota string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.quota = quota
 }
 
 func (s *testServer) set(limit string, failure error) {

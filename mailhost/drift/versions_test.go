@@ -45,3 +45,20 @@ func TestStorageLimitsOfBothVersions(t *testing.T) {
 		}
 	}
 }
+
+func TestMechanismsAreComparedBetweenVersions(t *testing.T) {
+	for printed, differs := range map[string]bool{
+		"auth_mechanisms = plain\n":                            true,
+		"auth_mechanisms = LOGIN plain\n":                      false,
+		"auth_mechanisms {\n  plain = yes\n  login = yes\n}\n": false,
+		"auth_mechanisms {\n  plain = yes\n  login = no\n}\n":  true,
+	} {
+		old, upgraded := &Inventory{Items: map[string]Item{}, Version: "2.3"}, &Inventory{Items: map[string]Item{}, Version: "2.4"}
+		old.addMechanisms("auth_mechanisms = plain login\n")
+		upgraded.addMechanisms(printed)
+
+		if got := findDifferences(old, upgraded, false); (len(got) > 0) != differs {
+			t.Errorf("%q gives %v", printed, got)
+		}
+	}
+}

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"text/tabwriter"
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/drift"
+	"mailraft/mailhost/link"
 	"mailraft/mailhost/site"
 
 	"github.com/dustin/go-humanize/english"
@@ -19,16 +21,85 @@ import (
 
 const notCompared = `
 Not compared: passwords, aliases and all other contents of SQL, LDAP and map files, the files with their queries,
-DKIM keys, and filters. Keep these equal yourself.
+DKIM keys, and filters. Keep these equal yourself. To try one account: mailraft host compare --try USER
 `
 
 const notComparable = `
-The servers have different versions of Dovecot, so its settings are not compared. Of the quotas, only the sizes
-from the user database are. docs/debian-13.md shows how to check passwords and paths.
+The servers have different versions of Dovecot, so its settings are not compared, except for the
+mechanisms for logins. docs/debian-13.md shows how to check passwords and paths.
 `
 
 // Compare shows the differences between the two servers. It returns an error if one of them is not accepted.
-func Compare(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*host).compare) }
+// With a TriedUser, it returns an error unless that account works alike on both servers.
+func Compare(ctx context.Context, o Options) error {
+	switch {
+	case o.TriedUser == "":
+		return runOnHost(ctx, o, (*host).compare)
+	case o.AcceptsAll || len(o.Accept) > 0:
+		return UsageError{errors.New("--try accepts no difference; use one flag at a time")}
+	}
+	return runOnHost(ctx, o, (*host).tryAccount)
+}
+
+// tryAccount shows side by side what the servers do for one user.
+func (h *host) tryAccount() error {
+	if len(h.saved.Servers) != 2 {
+		return errors.New(`this host has no second server yet; run "mailraft host init" or "mailraft host connect"`)
+	}
+	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
+
+	// Until "host connect", the first server has the secret of the pair only in its own file.
+	readLink := site.ReadLink
+	if todo := h.saved.Pairing; todo != nil {
+		readLink = func(context.Context) (link.Config, error) {
+			return link.Config{Port: link.Port{Number: todo.DoveadmPort}, Secret: todo.Secret}, nil
+		}
+	}
+
+	password, err := h.ReadPassword()
+	if err != nil {
+		return fmt.Errorf("read the password: %w", err)
+	}
+	account := drift.Account{User: h.TriedUser, Password: password}
+	own, other, err := drift.NewServer(readLink, system.Path(site.AcceptedFile)).TryAccount(h.ctx, peer, account)
+	if err != nil {
+		return fmt.Errorf("cannot try the account: %w", err)
+	}
+
+	if faulty := h.printOutcomes(own, other); len(faulty) > 0 {
+		return fmt.Errorf("move no users yet, because these steps fail or differ: %s; the mail logs may show why",
+			strings.Join(faulty, ", "))
+	}
+	h.printf("\n%s works alike on both servers.\n", h.TriedUser)
+	return nil
+}
+
+// printOutcomes prints a table, and the errors below it. It returns the steps that fail or differ.
+func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
+	peer, table := h.saved.Servers.Peer().Addr, h.newTable()
+	var failures string
+	describe := func(o drift.Outcome, place string) string {
+		if o.Works {
+			return o.Text
+		}
+		failures += fmt.Sprintf("\n%s %s: %s", o.Step, place, o.Text)
+		return "FAILS"
+	}
+
+	fmt.Fprintf(table, "STEP\tHERE\tON %s\n", peer)
+	for i, here := range own {
+		fmt.Fprintf(table, "%s\t%s\t%s\n", here.Step, describe(here, "here"), describe(other[i], "on "+peer))
+		if !here.Works || here != other[i] {
+			faulty = append(faulty, here.Step)
+		}
+	}
+	table.Flush()
+
+	if failures != "" {
+		h.println(failures)
+	}
+	return faulty
+}
 
 func (h *host) compare() error {
 	if h.findDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
@@ -90,9 +161,13 @@ func (h *host) acceptDifferences(server *drift.Server, differences []drift.Diffe
 	return server.Accept(h.ctx, h.DescribePeer(), chosen)
 }
 
-func (h *host) printDifferences(differences []drift.Difference) {
+func (h *host) newTable() *tabwriter.Writer {
 	const tabWidth, padding = 8, 2
-	table := tabwriter.NewWriter(h.Screen, 0, tabWidth, padding, ' ', 0)
+	return tabwriter.NewWriter(h.Screen, 0, tabWidth, padding, ' ', 0)
+}
+
+func (h *host) printDifferences(differences []drift.Difference) {
+	table := h.newTable()
 	fmt.Fprintf(table, "NAME\tHERE\tON %s\tACCEPTED\n", h.Servers.Peer().Addr)
 	for _, d := range differences {
 		accepted := "no"

@@ -48,12 +48,16 @@ type Options struct {
 	// Accept has the names of the differences that Compare accepts. With AcceptsAll, it accepts all that it finds.
 	Accept     []string
 	AcceptsAll bool
+	// TriedUser lets Compare try this account on both servers, instead of comparing their settings.
+	TriedUser string
 
 	Screen io.Writer   // for the summary; it may replace control characters
 	Out    io.Writer   // for each step, and for the lines of files, which keep their tabs
 	Member *api.Client // of the member on this host
 	// ReadToken asks the administrator for the token of Join.
 	ReadToken func() (string, error)
+	// ReadPassword asks the administrator for the password of TriedUser.
+	ReadPassword func() (string, error)
 	// CreateMember creates the member of this host, and starts it. It is idempotent.
 	CreateMember func(MemberOptions) error
 }

@@ -1,0 +1,64 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"regexp"
+	"strings"
+)
+
+// compareBehaviour gives the passive server with Dovecot 2.4 the faults that equal user databases and equal settings of Postfix
+// hide. "host compare" must show them, and must not use the passive mailbox.
+func (s *site) compareBehaviour() {
+	const try = "mailraft host compare --try carl@example.org"
+	const faults = `printf 'auth_mechanisms = plain login\nquota user {\n storage_size = 300K\n}\n' >>/etc/dovecot/local.conf`
+	const setPassword = `sqlite3 -cmd '.timeout 10000' /etc/mail.db "update users set password = 'NEW' where name = 'carl@example.org'"`
+	const restart = " && systemctl restart dovecot && postfix reload"
+
+	s.awaitComplete("b")
+	s.expectLines(s.typeCommand("host2", try), `active Sieve script +"rules", checksum \w+ +"rules"`)
+	s.expectLines(s.typeCommand("host1", "! mailraft host compare --try unknown@example.org"), `address at LMTP +FAILS +FAILS`)
+
+	s.typeCommand("host2", "cp /etc/dovecot/local.conf . && "+faults+restart)
+	s.expectLines(s.typeCommand("host1", "! mailraft host compare"),
+		`Dovecot auth_mechanisms +plain +login plain`, `enforced quota of \S+ +1048576 KiB +300 KiB`)
+	s.expectLines(s.typeCommand("host1", "! "+try),
+		`login at submission .*587 accepts \(PLAIN\) .*587 accepts \(LOGIN PLAIN\)`, `quota +1048576 KiB +300 KiB`)
+	s.typeCommand("host2", "cp local.conf /etc/dovecot/"+restart)
+
+	s.typeCommand("host2", strings.Replace(setPassword, "NEW", "stale", 1))
+	s.expectLines(s.typeCommand("host1", "! "+try), `login at Dovecot +accepted +FAILS`, `login at submission .*accepts.* FAILS`)
+	s.typeCommand("host2", strings.Replace(setPassword, "NEW", usersPassword, 1))
+
+	s.typeCommand("host1", "mailraft host compare")
+	s.typeCommand("host2", "test ! -e /var/vmail/carl@example.org/mailraft-used")
+}
+
+// expectLines checks that each regular expression matches at the start of a line.
+func (s *site) expectLines(text string, patterns ...string) {
+	s.t.Helper()
+	for _, pattern := range patterns {
+		if !regexp.MustCompile("(?m)^" + pattern).MatchString(text) {
+			s.t.Errorf("no line matches %q", pattern)
+		}
+	}
+}
+
+// refusingPorts are lines of master.cf whose rules refuse the probes, at each stage of a session.
+const refusingPorts = `5001 inet n - n - - smtpd -o smtpd_tls_security_level=encrypt -o smtpd_tls_req_ccert=yes
+5002 inet n - n - - smtpd -o smtpd_tls_wrappermode=yes -o smtpd_tls_req_ccert=yes
+5003 inet n - n - - smtpd -o smtpd_delay_reject=no -o smtpd_client_restrictions=reject
+5004 inet n - n - - smtpd -o smtpd_delay_reject=no -o smtpd_helo_restrictions=reject_non_fqdn_helo_hostname
+5005 inet n - n - - smtpd -o smtpd_client_event_limit_exceptions= -o smtpd_client_connection_rate_limit=1
+`
+
+// refuseProbes checks that the site's own refusals raise no alarm.
+func (s *site) refuseProbes() {
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "cp /etc/postfix/master.cf . && printf '"+refusingPorts+"' >>/etc/postfix/master.cf && postfix reload")
+	}
+	s.stayHealthy()
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, "cp master.cf /etc/postfix/ && postfix reload")
+	}
+}
