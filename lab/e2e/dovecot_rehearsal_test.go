@@ -52,6 +52,10 @@ func TestDovecotRehearsalRefusesScriptsThatFailInSilence(t *testing.T) {
 			script: keys, settings: encryption, want: "/key: Permission denied", remedy: "chown 65534 key", isOnlyFor23: true,
 		},
 		"only root can read the settings": {script: "chmod 600 dovecot.conf", want: "Permission denied", remedy: "chmod 644 dovecot.conf"},
+		"only root can read an included file": {
+			script: "echo >secret.conf; chmod 600 secret.conf", settings: "log_debug = category=sieve\n!include DIR/secret.conf\n",
+			want: "secret.conf: Permission denied", remedy: "sed -i 's/^!include .*secret/!include_try secret/' dovecot.conf",
+		},
 		"only root can look up users": {
 			settings: "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n", want: "auth-userdb",
 			remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
@@ -246,5 +250,17 @@ func TestDovecotSetupAsksOnceForConsentToPublicFolders(t *testing.T) {
 		if out, err := d.setUpWithConsent(consent); err != nil {
 			t.Fatalf("with the consent %q: %v\n%s", consent, err, out)
 		}
+	}
+}
+
+// Debian 13 comes with this setting, which suits only system users.
+func TestDovecotSetupNamesAnLMTPThatCutsOffTheDomain(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "", "protocol lmtp {\n auth_username_format = "+byVersion("%Ln", "%{user | username | lower}")+"\n}\n", "")
+	d.editFile("users", "ann:", "ann@example.org:")
+	d.startAnew()
+
+	if out, err := d.setUp(); err == nil || !strings.Contains(out, "remove auth_username_format") {
+		t.Fatalf("want a refusal that names the setting, got %v:\n%s", err, out[max(0, len(out)-600):])
 	}
 }

@@ -142,12 +142,10 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		}
 	}
 
-	isUnknown := func(name string) bool {
-		_, err := s.Server().Doveadm(ctx, "user", "-u", "-x", asLMTP[s.Version], "--", name)
-		return doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
-	}
 	for _, address := range addresses {
-		if isUnknown(address) {
+		if err := s.CheckDomainKept(ctx, []string{address}); err != nil {
+			found.add("%w", err)
+		} else if s.isUnknownToLMTP(ctx, address) {
 			dropsDomain := map[string]string{"2.3": "%Ln", "2.4": "%{user | username | lower}"}[s.Version]
 			found.add("mail to %s would bounce, because Dovecot's LMTP knows no user with that name; "+
 				"for system users, set auth_username_format = %s", address, dropsDomain)
@@ -159,6 +157,30 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		found.add("mail to an address with a detail would bounce; give Dovecot the value of Postfix: recipient_delimiter = %s", delimiters)
 	}
 	return found.join()
+}
+
+// ErrDomainCut names a default of Debian 13 that suits only system users.
+var ErrDomainCut = errors.New("Dovecot's LMTP cuts the domain off each address, and so finds no user; " +
+	`remove auth_username_format from "protocol lmtp", on Debian 13 in /etc/dovecot/conf.d/20-lmtp.conf, and reload Dovecot`)
+
+// CheckDomainKept returns ErrDomainCut if LMTP cuts the domain off the address of one of these users, and then finds no user.
+func (l Layout) CheckDomainKept(ctx context.Context, users []string) error {
+	for _, name := range users {
+		losesDomain := l.Naming.DropsDomain && strings.Contains(name, "@")
+		if !losesDomain || !l.isUnknownToLMTP(ctx, name) {
+			continue
+		}
+
+		if _, err := l.Server().Doveadm(ctx, "user", "-u", "--", name); err == nil { // otherwise the account is disabled
+			return ErrDomainCut
+		}
+	}
+	return nil
+}
+
+func (l Layout) isUnknownToLMTP(ctx context.Context, name string) bool {
+	_, err := l.Server().Doveadm(ctx, "user", "-u", "-x", asLMTP[l.Version], "--", name)
+	return doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
 }
 
 // asLMTP lets "doveadm user" look up a user as a delivery does, by version.

@@ -59,7 +59,8 @@ func (a *additions) checkUserList(ctx context.Context) error {
 	if err != nil {
 		return a.explainUserList(err)
 	}
-	return errors.Join(a.checkSystemAccounts(users), a.checkSomeUsers(ctx, users), a.checkHomes(ctx, users))
+	return errors.Join(a.checkSystemAccounts(users), a.checkSomeUsers(ctx, users), a.checkHomes(ctx, users),
+		a.CheckDomainKept(ctx, SampleUsers(users)))
 }
 
 // The range of the uids of people on Debian, and on most other systems.

@@ -79,6 +79,8 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 
 	err = r.chooseUser(ctx)
 	switch {
+	case errors.Is(err, dovecot.ErrDomainCut) && r.IsPair:
+		return err
 	case err != nil && !r.IsPair:
 		return fmt.Errorf("%w, because Dovecot lists no user that it knows", ErrSkipped)
 	case err != nil:
@@ -146,6 +148,7 @@ func (r *rehearsal) runDoveadm(ctx context.Context, args ...string) (string, err
 
 // explain returns the error for a step, with the cause that the messages of Dovecot and of our scripts show.
 func (r *rehearsal) explain(failure, messages string) error {
+	messages = debugLine.ReplaceAllString(messages, "")
 	if !errorLine.MatchString(messages) {
 		return fmt.Errorf(`the rehearsal %s, because our Sieve script did not run first, or failed; `+
 			`remove fields for Sieve and mail_plugins from the user database, and run "mailraft dovecot setup"`, failure)
@@ -153,6 +156,9 @@ func (r *rehearsal) explain(failure, messages string) error {
 	return fmt.Errorf("the rehearsal %s: %s; repair this for the system user %s, which runs our scripts and doveadm",
 		failure, findCause(messages), r.user.owner)
 }
+
+// debugLine matches the lines that a site with debugging adds. Many of them look like errors, such as a script that is "not found".
+var debugLine = regexp.MustCompile(`(?m)^.*\bDebug: .*\n?`)
 
 // errorLine matches an error of Dovecot, of a shell, or of a step in this package. Its group leaves out Dovecot's prefixes.
 var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic): )(.+)|^(.*(?:Permission denied|not found|LMTP answers).*)`)

@@ -84,7 +84,7 @@ func (r *rehearsal) chooseModel(ctx context.Context) (model string, fields map[s
 	}
 
 	if model == "" {
-		return "", nil, err
+		return "", nil, cmp.Or(r.CheckDomainKept(ctx, dovecot.SampleUsers(users)), err)
 	}
 	return model, fields, nil
 }
