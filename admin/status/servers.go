@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/failover"
 	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
@@ -130,7 +131,7 @@ var faults = map[api.FindingKind]fault{
 	api.FindingUserReplication: {
 		text: "MariaDB does not replicate, so users and passwords may be stale",
 		remedies: []remedy{
-			advise("See why", `mariadb -e 'show all slaves status\G' | grep -E 'Running|Error'`),
+			advise("See why", `mariadb -e 'show all slaves status\G'`),
 			advise("Repair the cause, and then start the replication", "mariadb -e 'stop all slaves; start all slaves'"),
 		},
 	},
@@ -192,7 +193,7 @@ func (j *judgement) judgeSites() {
 	for _, s := range j.sites {
 		j.judgeRebootWait(s)
 		for _, srv := range s.servers {
-			j.judgeSilence(srv)
+			j.judgeSilence(s, srv)
 			for _, f := range srv.causes {
 				j.reportFinding(s, srv, f)
 			}
@@ -204,13 +205,17 @@ func (j *judgement) judgeSites() {
 }
 
 // judgeSilence reports a server that sends no reports.
-func (j *judgement) judgeSilence(srv *server) {
+func (j *judgement) judgeSilence(s *site, srv *server) {
 	key := srv.Name + ": the service mailraft-host does not report"
 	switch {
 	case !srv.Silent:
 		// The server reports.
 	case srv.isMemberAway:
 		// The service reports through the member on its host, and that member is down, which is a problem of its own.
+	case srv.Reported == 0 && j.now.Sub(s.Since) <= failover.ServerSilenceMax:
+		// "host connect" has just added the database, and the service first completes its checks.
+		j.warnWithKey(key, srv.Name+": the service mailraft-host has not sent its first report yet",
+			advise("Look again in a minute", "mailraft status"))
 	case srv.Reported == 0:
 		j.warnWithKey(key, srv.Name+": the service mailraft-host has never reported, so its Postfix, HAProxy and Dovecot are not watched",
 			advise("Connect this server", connectHost).on(srv.host))

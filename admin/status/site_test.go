@@ -255,9 +255,14 @@ func TestServerThatHasNeverReportedIsAProblem(t *testing.T) {
 	moved := []tables.Copy{{Name: "b", Addr: "lmtp://127.0.0.3:24"}}
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB1", Copies: moved})
 
-	st := currentStatus(t, b)
-	if !slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Host == "127.0.0.3" && a.Command == connectHost }) {
-		t.Errorf("the remedies are %v", st.Actions)
+	isConnect := func(a api.Action) bool { return a.Host == "127.0.0.3" && a.Command == connectHost }
+	if st := currentStatus(t, b); len(st.Reasons) == 0 || slices.ContainsFunc(st.Actions, isConnect) {
+		t.Errorf("just after the installation, the problems %q have the remedies %v", st.Reasons, st.Actions)
+	}
+
+	b.Pass(failover.ServerSilenceMax + time.Second)
+	if st := currentStatus(t, b); !slices.ContainsFunc(st.Actions, isConnect) {
+		t.Errorf("later, the remedies are %v", st.Actions)
 	}
 }
 
