@@ -169,6 +169,9 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 			hasDovecotFault := s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
 			found.IsActiveFaulty = s.Silent || hasDovecotFault
 		}
+		if s.Database == db.Name && s.Copy != own.Copy {
+			found.IsPeerUp = !s.Silent && s.Users != api.UsersFailed
+		}
 	}
 	return found, nil
 }

@@ -1,5 +1,5 @@
-// Package watchdog runs synthetic health checks. It tries what users use on one server: Postfix, HAProxy, Dovecot, the
-// firewall and the disk. It reports its findings to the member of this host, which judges them.
+// Package watchdog runs synthetic health checks. It tries what users use on one server: Postfix, HAProxy, Dovecot, MariaDB,
+// the firewall and the disk. It reports its findings to the member of this host, which judges them.
 //
 // It changes nothing but our own table of the firewall. It never logs in, opens no user's mailbox, and sends no mail.
 package watchdog
@@ -68,6 +68,8 @@ type Site struct {
 	ActiveAddr     string // the IP address of the active server; empty while the users move, or if no server is active
 	// IsActiveFaulty is set if the active server itself reports that its Dovecot does not work.
 	IsActiveFaulty bool
+	// IsPeerUp is set if the other server reports, and its user database answers.
+	IsPeerUp bool
 }
 
 func (s Site) isActive() bool { return s.ActiveAddr != "" && s.ActiveAddr == s.OwnAddr }
@@ -108,6 +110,7 @@ func (w *Watchdog) listChecks() []*check {
 		newCheck(api.FindingProxyDown, ports.tryProxy),
 		newCheck(api.FindingDovecotPort, ports.tryPassiveDovecot),
 		newCheck(api.FindingUserList, w.checkUserList),
+		newCheck(api.FindingUserReplication, (&replicationCheck{Watchdog: w}).run),
 		newCheck(api.FindingDiskUnusable, w.checkDisks),
 	}
 	if len(w.Postfix) > 0 {

@@ -1,0 +1,101 @@
+package watchdog
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+)
+
+// fakeMariaDB is both systemctl and the client. "make recipes" tries the real programs.
+const fakeMariaDB = `[ "$1" != show ] || exec cat $dir/state
+echo >>$dir/logins
+[ ! -e $dir/denied ] || { echo "ERROR 1698 (28000): Access denied for user 'root'@'localhost'" >&2; exit 1; }
+cat $dir/table`
+
+// These are rows below the heading in setReplication.
+const (
+	working    = "peer Yes Yes 0 0 -"
+	connecting = "peer Connecting Yes 2003 0 -"
+)
+
+func newReplicationCheck(t *testing.T, isPeerUp *bool) *replicationCheck {
+	w := replaceProgram(t, "mariadb", fakeMariaDB)
+	must(t, os.Symlink("mariadb", filepath.Join(w.StateDir, "systemctl")))
+	writeState(t, w, "state", "active\n")
+	w.Locate = func(context.Context) (Site, error) { return Site{IsPeerUp: *isPeerUp}, nil }
+	return &replicationCheck{Watchdog: w}
+}
+
+func setReplication(t *testing.T, c *replicationCheck, rows string) {
+	const heading = "Master_Host Slave_IO_Running Slave_SQL_Running Last_IO_Errno Last_SQL_Errno Last_SQL_Error\n"
+	writeState(t, c.Watchdog, "table", strings.ReplaceAll(heading+rows+"\n", " ", "\t"))
+}
+
+func TestFailedReplicationIsAFindingAtOnce(t *testing.T) {
+	for rows, want := range map[string]string{
+		"peer Yes No 0 1060 password":          "error 1060 has stopped it",
+		"peer No Yes 1236 0 -":                 "error 1236 has stopped it",
+		working + "\nother Yes No 0 1146 text": "error 1146 has stopped it",
+	} {
+		c := newReplicationCheck(t, new(bool))
+		setReplication(t, c, rows)
+		if found := c.run(t.Context(), turn{}); len(found) != 1 || found[0].Detail != want {
+			t.Errorf("%q gives %v, want %q", rows, found, want)
+		}
+	}
+}
+
+func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
+	for _, row := range []string{connecting, "peer No No 0 0 -"} {
+		var isPeerUp bool
+		c := newReplicationCheck(t, &isPeerUp)
+		runAfter := func(d time.Duration) []api.Finding {
+			c.run(t.Context(), turn{})
+			if !c.idleAt.IsZero() {
+				c.idleAt = c.idleAt.Add(-d)
+			}
+			return c.run(t.Context(), turn{})
+		}
+
+		setReplication(t, c, row)
+		expect(t, "the other server is down", runAfter(time.Hour), "", "")
+		isPeerUp = true
+		expect(t, "it has just returned", runAfter(time.Minute), "", "")
+		expect(t, "it has been up for long", runAfter(4*time.Minute), api.FindingUserReplication, "cannot connect to peer")
+
+		c = &replicationCheck{Watchdog: c.Watchdog}
+		writeState(t, c.Watchdog, "state", "activating\n")
+		expect(t, "this server boots", runAfter(0), "", "")
+		writeState(t, c.Watchdog, "state", "active\n")
+		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "cannot connect to peer")
+
+		setReplication(t, c, working)
+		expect(t, "the replication works", runAfter(time.Hour), "", "")
+		setReplication(t, c, row)
+		expect(t, "the next outage is short", runAfter(time.Minute), "", "")
+	}
+}
+
+func TestMariaDBThatShowsNoReplicationIsLeftAlone(t *testing.T) {
+	c := newReplicationCheck(t, new(bool))
+	writeState(t, c.Watchdog, "table", "")
+	expect(t, "it replicates nothing", c.run(t.Context(), turn{}), "", "")
+
+	writeState(t, c.Watchdog, "state", "inactive\n")
+	expect(t, "it is stopped, or not installed", c.run(t.Context(), turn{}), "", "")
+
+	writeState(t, c.Watchdog, "state", "active\n")
+	writeState(t, c.Watchdog, "denied", "")
+	for range 3 {
+		expect(t, "it denies root", c.run(t.Context(), turn{}), "", "")
+	}
+
+	if logins, _ := os.ReadFile(filepath.Join(c.StateDir, "logins")); len(logins) != 2 {
+		t.Errorf("it got %d logins, want one that succeeds, and one that it denies", len(logins))
+	}
+}
