@@ -12,9 +12,12 @@ import (
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mariadb"
 	"mailraft/mailhost/postfix"
 	"mailraft/mailhost/site"
 	"mailraft/member/config"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // disconnect takes mailraft off this host. Invariant: when it has run on both servers, only the active one accepts mail,
@@ -68,10 +71,22 @@ This host no longer uses mailraft. These data are left:
   %s: checkpoints of the synchronization
   in each mailbox: the folder %s with deleted mail, which users now see, which counts for the quota, and which never expires
   in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
-To empty that folder: doveadm expunge -A mailbox %[3]s all
+To delete that folder: cd / && doveadm mailbox delete -A -s %[3]s
+That command prints a harmless error for each user who lacks the folder.
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
+	h.warnOfReplication()
+
 	return errors.Join(system.RemoveAll(site.HostFile), system.RemoveAll(site.AcceptedFile), system.RemoveAll(site.FirewallFile),
 		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir), site.WriteSync(doveadm.Server{}, nil))
+}
+
+// warnOfReplication names a MariaDB that would follow when the administrator clears out the other server.
+func (h *host) warnOfReplication() {
+	sources, _ := mariadb.ListSources(h.ctx) // the site may not use this MariaDB
+	for _, s := range sources {
+		h.printf("\nMariaDB still replicates from %s, so a database that you drop there is dropped here too.\n"+
+			"See \"End the replication\" in docs/second-server.md.\n", s.Host)
+	}
 }
 
 // retireService ends the service and its mirror. It would report the next steps as faults, and would load the firewall again.
@@ -97,14 +112,21 @@ func (h *host) retirePostfix() error {
 		return nil
 	}
 
-	return h.await(`Postfix has an empty queue; see "postqueue -p" and postsuper(1)`, func() (bool, error) {
-		n, err := postfix.CountQueued(h.ctx)
+	var drain postfix.Drain
+	return h.await(`Postfix has an empty queue; see "postqueue -p"`, func() (bool, error) {
+		n, stuck, err := drain.Flush(h.ctx)
+		if stuck > 0 { // such mail can wait for days
+			return false, fmt.Errorf(`Postfix still has %s that it has deferred or holds, as "postqueue -p" shows; give that mail to %s `+
+				`with "Pass on the queue" in docs/behind-postfix.md, and repeat this command`,
+				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
+		}
+
 		if n == 0 && err == nil {
 			if err := h.runSystemctl("disable", "--now", "postfix"); err != nil {
 				return false, err
 			}
 			_ = h.runProgram("postfix", "stop") // systemd may return before the instances have ended
-			n, err = postfix.CountQueued(h.ctx) // a message may have arrived meanwhile
+			n, _, err = drain.Flush(h.ctx)      // a message may have arrived meanwhile
 		}
 
 		// Only a running Postfix can get rid of its mail.

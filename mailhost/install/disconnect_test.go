@@ -1,10 +1,13 @@
 package install
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost/site"
 )
 
 func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
@@ -27,5 +30,26 @@ func TestDisconnectNamesQuarantinedMail(t *testing.T) {
 	quarantine := &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "carl", Messages: 2}}}
 	if err := checkQuarantine(quarantine); err == nil || !strings.Contains(err.Error(), "carl") {
 		t.Errorf("want a refusal that names the mailbox, got %v", err)
+	}
+}
+
+func TestDisconnectRefusesSoonIfMailIsStuckInPostfix(t *testing.T) {
+	for _, queue := range []string{"deferred", "hold"} {
+		s := newJoinedServer(t, "a")
+		s.Answers["postqueue -j"] = `{"queue_name": "` + queue + `", "queue_id": "4C1B2DE52D"}` + "\n"
+		h := &host{Options: s.options}
+		var err error
+		h.saved, err = site.ReadHost()
+		s.Must(err)
+
+		synctest.Test(t, func(t *testing.T) {
+			h.ctx = t.Context()
+			if err := h.retirePostfix(); err == nil || !strings.Contains(err.Error(), "Pass on the queue") {
+				t.Errorf("with mail in %s, want a refusal that names the remedy, got %v", queue, err)
+			}
+		})
+		if slices.Contains(s.Changes, "postfix stop") {
+			t.Errorf("with mail in %s, Postfix was stopped", queue)
+		}
 	}
 }

@@ -342,13 +342,6 @@ func setParameters(ctx context.Context, plan Settings) error {
 	return configure(ctx, "-X", removed...)
 }
 
-// CountQueued lets Postfix try all its mail, and returns the number of messages that it has. That works also if it is stopped.
-func CountQueued(ctx context.Context) (int, error) {
-	_, _ = program.Run(ctx, "", "postqueue", "-f") // fails if Postfix is stopped
-	out, err := program.Run(ctx, "", "postqueue", "-j")
-	return strings.Count(out, "\n"), err
-}
-
 func configure(ctx context.Context, flag string, settings ...string) error {
 	if len(settings) == 0 {
 		return nil
