@@ -247,7 +247,7 @@ spool-cost:
 
 # Follows docs/second-server.md on a site, and lets its servers fail. Requires root and mbsync.
 recipes:
-	$(MAKE) hosts HOSTTEST='TestRecipesOnDebian1[23]' HOSTTIME=1h
+	$(MAKE) hosts HOSTTEST='TestRecipes.*' HOSTTIME=2h
 
 # Tests a witness and shards with much mail, and prints the figures of docs/sizing.md. SHAPEFLAGS=-short sends
 # a tenth of the mail. Then it cuts the power of one of two fresh servers with a witness. Requires root.

@@ -84,9 +84,7 @@ func (m *movingSite) publish(host string) {
 
 func (m *movingSite) buildServers() {
 	m.withdraw(newHost)
-	m.t.Setenv("DEBIAN_RELEASE", "trixie")
-	debianHosts(m.t, "", "wipe", newHost)
-	debianHosts(m.t, "", "start", newHost)
+	m.giveDebian13(newHost)
 	m.build()
 
 	script, err := os.ReadFile("testdata/old-site.sh")
@@ -103,8 +101,22 @@ func (m *movingSite) buildServers() {
 	m.installPackages(newHost, "rsync", "openssh-server")
 	key := m.runScript(oldHost, "mkdir -p .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && cat .ssh/id_ed25519.pub")
 	m.writeFile(newHost, "/root/.ssh/authorized_keys", key+"\n")
-	m.typeCommand(oldHost, "ssh-keyscan host2 >.ssh/known_hosts && rsync /etc/postfix/{main,master}.cf host2:/etc/postfix/")
-	m.typeCommand(newHost, "sed -i s/host1/host2/g /etc/postfix/main.cf && systemctl restart postfix")
+	m.typeCommand(oldHost, "ssh-keyscan host2 >.ssh/known_hosts")
+	m.copyPostfixSettings()
+}
+
+func (s *site) giveDebian13(host string) {
+	s.t.Setenv("DEBIAN_RELEASE", "trixie")
+	debianHosts(s.t, "", "wipe", host)
+	debianHosts(s.t, "", "start", host)
+}
+
+// copyPostfixSettings gives the new server the files of the old one, because the releases write different defaults into them.
+func (s *site) copyPostfixSettings() {
+	for _, path := range []string{"/etc/postfix/main.cf", "/etc/postfix/master.cf"} {
+		s.writeFile(newHost, path, strings.ReplaceAll(s.runScript(oldHost, "cat "+path), oldHost, newHost)+"\n")
+	}
+	s.typeCommand(newHost, "systemctl restart postfix")
 }
 
 // storeOldMail fills the old server, and the cache of mbsync.
@@ -166,20 +178,28 @@ func (m *movingSite) awaitCount(host, user, folder string, want int) {
 	})
 }
 
+const closePort2000 = "service managesieve-login {\ninet_listener sieve_deprecated {\nport = 0\n}\n}"
+
 // findTraps checks that each command of the page finds its trap, and is silent after the remedy.
 func (m *movingSite) findTraps() {
+	set := func(lines string) string { return "echo '" + lines + "' >>local.conf" }
+	const learnInJunk = `sed -i -e '1i mailbox Junk {' -e '1a cause = copy' -e '$a }' conf.d/99-learn.conf`
+
 	for _, trap := range []struct{ command, finding, remedy string }{
-		{command: "auth test", finding: "bert@example.org", remedy: "auth_allow_weak_schemes = yes"},
-		{command: "mailbox path", finding: "Maildir/.INBOX", remedy: "mail_inbox_path = ."},
-		{command: "sieve list", finding: "/rules", remedy: "sieve_script personal {\npath = ~/rules\nactive_path = ~/active.sieve\n}"},
-		{command: "ss -H", finding: "2000", remedy: "service managesieve-login {\ninet_listener sieve_deprecated {\nport = 0\n}\n}"},
+		{command: "auth test", finding: "bert@example.org", remedy: set("auth_allow_weak_schemes = yes")},
+		{command: "mailbox path", finding: "Maildir/.INBOX", remedy: set("mail_inbox_path = .")},
+		{command: "sieve list", finding: "/rules", remedy: set("sieve_script personal {\npath = ~/rules\nactive_path = ~/active.sieve\n}")},
+		{command: "ss -H", finding: "2000", remedy: set(closePort2000)},
+		{command: "auth_username_format", finding: "username", remedy: "sed -i /auth_username_format/d conf.d/20-lmtp.conf"},
+		{command: "imapsieve", finding: "learn.sieve", remedy: learnInJunk},
+		{command: "runuser", finding: "99-ispmail-sql.conf", remedy: strings.TrimSpace(page.Read(m.t, "installers").Block("!include_try"))},
 	} {
 		command := m.guide.Block(trap.command) + "true"
 		if !strings.Contains(m.typeCommand(oldHost, command), trap.finding) {
 			m.t.Fatalf("the command does not find %s", trap.finding)
 		}
 
-		m.typeCommand(newHost, "echo '"+trap.remedy+"' >>/etc/dovecot/local.conf && systemctl restart dovecot")
+		m.typeCommand(newHost, "cd /etc/dovecot && "+trap.remedy+" && systemctl restart dovecot")
 		if m.typeCommand(oldHost, command) != "" {
 			m.t.Fatal("the command still prints something after the remedy")
 		}
@@ -291,16 +311,39 @@ func (m *movingSite) upgradeOldServer() {
 
 func (m *movingSite) removeMailraft() {
 	m.withdraw(oldHost)
+	m.passOnQueue()
 	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "former@example.org") {
 		m.t.Error("the refusal does not name the disabled account")
 	}
 	m.follow("copy remove")
-	m.follow("host disconnect")
+	_, deleteFolder, _ := strings.Cut(m.follow("host disconnect"), "To delete that folder: ")
+	deleteFolder, _, _ = strings.Cut(deleteFolder, "\n")
 
 	for _, host := range allHosts {
 		m.play(host, m.Section("Go back to one server")[1])
 	}
-	m.typeCommand(newHost, "doveadm expunge -A mailbox Expunged all")
+	m.typeCommand(newHost, "doveadm mailbox list -A | grep Expunged")
+	m.typeCommand(newHost, deleteFolder+"; ! doveadm mailbox list -A | grep Expunged")
+	m.typeCommand(newHost, "! find /var/vmail -name '*DOVECOT-TRASHED' | grep .")
+}
+
+// passOnQueue gives the old server a message that it holds, and one that it cannot deliver. The new server must deliver each once.
+func (m *movingSite) passOnQueue() {
+	const user = "dora@example.com"
+	const send = "echo | sendmail " + user + " && timeout 60 sh -c 'until postqueue -j | grep deferred.*" + user + "; do sleep 1; done'"
+	transport := m.runScript(oldHost, "postconf virtual_transport")
+	m.typeCommand(oldHost, "postconf -e virtual_transport=retry:down && postfix reload")
+	m.typeCommand(oldHost, send+" && postsuper -h ALL && "+send)
+
+	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "Pass on the queue") {
+		m.t.Error("the refusal does not name the way to pass on the queue")
+	}
+	m.play(oldHost, strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(m.Section("Pass on the queue")[0]))
+	m.typeCommand(oldHost, "! postqueue -j | grep "+user+" && postconf -e '"+transport+"'")
+
+	m.awaitCount(newHost, user, "INBOX", 1)
+	m.typeCommand(newHost, "postqueue -j | grep hold.*"+user+" && postsuper -H ALL && postqueue -f")
+	m.awaitCount(newHost, user, "INBOX", 2)
 }
 
 func (m *movingSite) auditNewServer() {

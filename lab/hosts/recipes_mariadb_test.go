@@ -7,9 +7,42 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"testing"
 )
 
 // Users must keep their newest password whichever server fails. This file follows the recipe for MariaDB, and breaks its replication.
+
+// During a move, the first server has Debian 12, and the second one Debian 13. "make recipes" runs this test.
+func TestRecipesBetweenReleases(t *testing.T) {
+	t.Setenv("DEBIAN_RELEASE", "bookworm")
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+
+	r := newRecipes(t)
+	r.giveDebian13(newHost)
+	r.buildWithMariaDB()
+	r.copyPostfixSettings()
+	r.typeCommand(newHost, "echo '"+closePort2000+"' >>/etc/dovecot/local.conf && systemctl restart dovecot")
+	r.prepareHosts()
+	r.buildTunnel()
+	r.replicateDatabases()
+	r.checkBothDirections()
+
+	copyPackage(t, packages+"/this", allHosts...)
+	r.followPage()
+	r.quickenChecks()
+
+	r.step("the replication breaks", r.breakReplication)
+	r.step("the replication is stopped", r.stopReplication)
+	r.step("the new server demands TLS", r.demandTLS)
+	r.step("the old server is replaced", r.replaceKeyAndDatabase)
+
+	r.typeCommand(oldHost, "mailraft host disconnect")
+	r.typeCommand(newHost, "mailraft host disconnect | grep 'MariaDB still replicates from 10.25.0.11'")
+	r.endReplication()
+}
 
 func (r *recipes) replicateDatabases() {
 	tables, err := os.ReadFile("testdata/tables.sql")
@@ -84,13 +117,60 @@ func (r *recipes) breakReplication() {
 	r.runSQL("host1", change)
 	r.setPassword("host1", "while-it-is-broken")
 
-	r.awaitCommand("host2", "! "+r.guide.Block("Slave_running"))
-	r.typeCommand("host2", `mariadb -e 'show slave status\G' | grep 'Duplicate column'`)
-	r.typeCommand("host2", "mailraft host compare && mailraft check")
+	remedies := r.awaitStaleUsers("host2", "error 1060 has stopped it")
+	r.typeCommand("host2", remedies[0]+" | grep 'Duplicate column'")
 
 	r.copyDatabases("host1")
 	r.awaitPassword("host2", "while-it-is-broken")
 	r.checkBothDirections()
+}
+
+// awaitStaleUsers waits until the status names the replication of a server, and returns the commands that it advises.
+func (r *recipes) awaitStaleUsers(host, detail string) (remedies []string) {
+	r.t.Helper()
+	for _, a := range r.awaitProblem(host + ": MariaDB does not replicate.*" + detail).Actions {
+		remedies = append(remedies, a.Command)
+	}
+	return remedies
+}
+
+// demandTLS gives Debian 13 its default, with which it cannot connect to Debian 12. A crash must still cause a failover.
+func (r *recipes) demandTLS() {
+	r.runSQL(newHost, "stop slave; change master to master_ssl=1; start slave")
+	r.awaitStaleUsers(newHost, "cannot connect to 10.25.0.11")
+	r.awaitComplete("b")
+
+	debianHosts(r.t, "", "kill", oldHost)
+	r.awaitActive("b")
+	r.awaitLogin(newHost)
+	r.awaitCommand("host3", "! mailraft status | grep MariaDB") // the other server is down
+
+	debianHosts(r.t, "", "start", oldHost)
+	remedies := r.awaitStaleUsers(newHost, "cannot connect")
+	r.runSQL(newHost, "stop slave; change master to master_ssl=0")
+	r.typeCommand(newHost, remedies[1])
+	r.checkBothDirections()
+}
+
+// stopReplication stops the replication of Debian 12 by hand. A MariaDB that does not let root in raises no alarm.
+func (r *recipes) stopReplication() {
+	r.runSQL(oldHost, "stop slave")
+	remedies := r.awaitStaleUsers(oldHost, "it is stopped")
+
+	r.runSQL(oldHost, "alter user root@localhost identified by 'secret'")
+	r.awaitHealthy()
+	r.typeCommand(oldHost, `mariadb -psecret -e "alter user root@localhost identified via unix_socket"`)
+	r.typeCommand(oldHost, remedies[1])
+}
+
+// endReplication lets the administrator drop the databases of the server that is given up.
+func (r *recipes) endReplication() {
+	r.apply(r.mailboxHosts(), r.guide.Block("drop user"))
+	r.runSQL("host1", "drop database mail")
+
+	r.typeCommand("host2", `test -z "$(mariadb -e 'show all slaves status')"`)
+	r.setPassword("host2", "alone")
+	r.awaitPassword("host2", "alone")
 }
 
 // replaceKeyAndDatabase gives the passive first server what a new one has: another key, and an empty MariaDB.

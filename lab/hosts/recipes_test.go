@@ -61,6 +61,7 @@ func followRecipes(t *testing.T, release string) {
 	r.step("the active server dies", r.loseActiveServer)
 	r.step("the replication breaks", r.breakReplication)
 	r.step("the first server is replaced", r.replaceKeyAndDatabase)
+	r.endReplication()
 	r.guide.CheckComplete("")
 }
 
