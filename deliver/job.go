@@ -39,6 +39,9 @@ type Job struct {
 	Header      []byte   // header fields to add above the content, as whole lines with CRLF
 	All         []string // envelope recipients, for the "for" clause of Received
 
+	// RecipientsMax is how many recipients the mailbox server takes in a transaction. Zero means that no limit is configured.
+	RecipientsMax int
+
 	// These are set for a resubmission, which sends a delivered message again because a
 	// mailbox database may have lost it in a failover or a restore.
 	Request   uint64    // number of its request

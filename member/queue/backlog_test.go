@@ -249,6 +249,40 @@ func TestMessageForASlowAndABusyMailboxWaitsOnlyForTheBusyOne(t *testing.T) {
 	}
 }
 
+// newListBench returns a bench whose mailbox server takes one recipient at a time.
+func newListBench(t *testing.T) *scheduleBench {
+	b := newScheduleBench(t)
+	v := b.View()
+	defer v.Close()
+	to, _ := ResolveDestination(v, "db/DB1")
+	b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: to.Addr, RecipientsMax: 1}}})
+	return b
+}
+
+func TestOtherMailDoesNotWaitForLists(t *testing.T) {
+	b := newListBench(t)
+	for range deliver.MailboxWidth {
+		b.accept("bob@example.test", "cy@example.test")
+	}
+	other := b.accept("cy@example.test")
+	if !slices.ContainsFunc(b.query(0, false), func(j deliver.Job) bool { return j.ID == other }) {
+		t.Error("a message waits for lists that have not reached its mailbox")
+	}
+}
+
+func TestListGoesOnBeforeItsRetries(t *testing.T) {
+	b := newListBench(t)
+	b.accept("bob@example.test", "cy@example.test")
+	first := b.query(0, false)[0]
+	first.Recipients = first.Recipients[:first.TransactionSize()]
+	b.finish(mail.Deferred, first)
+
+	b.Now = b.Now.Add(2 * time.Hour)
+	if next := b.query(0, false)[0].Recipients[0]; next.Address != "cy@example.test" {
+		t.Errorf("the next delivery is for %s, want the recipient that was not tried", next.Address)
+	}
+}
+
 func TestRetryDoesNotWaitForASlowMailbox(t *testing.T) {
 	const slow = "slow@example.test"
 	b := newScheduleBench(t)

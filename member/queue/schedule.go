@@ -254,13 +254,27 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 			return q.chooseLine(b, j)
 		}
 		j.Recipients = slices.DeleteFunc(j.Recipients, isFull)
-		for _, r := range j.Recipients {
+		q.orderTransactions(&j)
+		for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
 			q.Mailboxes[r.Address]++
 		}
 	}
 
 	q.jobs = append(q.jobs, j)
 	return noMailbox
+}
+
+// orderTransactions gives a job the limit of its mailbox server. Recipients with the fewest attempts come first,
+// because a mailbox that hangs would otherwise hold up the rest of a list at each of its retries.
+func (q *dueQuery) orderTransactions(j *deliver.Job) {
+	if len(j.Recipients) == 1 {
+		return // the usual case needs no lookup
+	}
+	hop, _ := q.v.NextHop(j.Destination.Addr)
+	j.RecipientsMax = hop.RecipientsMax
+	if len(j.Recipients) > j.TransactionSize() {
+		slices.SortStableFunc(j.Recipients, func(a, b deliver.Recipient) int { return a.Attempts - b.Attempts })
+	}
 }
 
 // chooseLine returns the line for a job whose mailboxes are all full. A slow mailbox must not delay the other recipients.
