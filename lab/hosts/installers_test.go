@@ -45,7 +45,8 @@ func listInstallers(guide *page.Page) []installer {
 		{name: "ISPConfig", tryFeature: (*installedSite).updatePanel},
 		{name: "Modoboa", tryFeature: (*installedSite).checkLoginScript},
 		{
-			name: "iRedMail", failures: []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"}, tryFeature: (*installedSite).addDomain,
+			name: "iRedMail", failures: []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"},
+			tryFeature: func(s *installedSite, active string) { s.addDomain(active); s.sendToList(active) },
 			changes: []string{
 				"sed -i '/iif lo accept/a " + rule + "' /etc/nftables.conf && systemctl reload nftables",
 				`sed -i '/^protocol lmtp/a lda_mailbox_autocreate = yes\nlda_mailbox_autosubscribe = yes' /etc/dovecot/local.conf` +
@@ -289,6 +290,39 @@ func (s *installedSite) addDomain(active string) {
 
 	s.send(passive, "anna+Shop@example.org", "detail-for-"+active, "Shop")
 	s.expectMail(active)
+}
+
+// sendToList sends 1 MB to 120 new users, and to two folders of Anna. The members must store the message once,
+// and each user must get one Delivered-To, with the own address.
+func (s *installedSite) sendToList(active string) {
+	const users = 120
+	subject := "list-for-" + active
+	s.typeOnServers(fmt.Sprintf(`seq -f "insert into users (name) values ('%s-%%g@example.org');" %d | `+
+		`sqlite3 -cmd ".timeout 60000" /etc/mail.db`, active, users))
+
+	// A repeated command restores the limit, and keeps a setting of the administrator.
+	s.typeCommand(active, "mailraft directory next-hop set lmtp://192.0.2.11:924 --messages-max 50 --recipients-max 0")
+	s.typeCommand(passiveBeside[active], "mailraft host connect")
+	s.typeCommand(active, "mailraft directory next-hop list lmtp://192.0.2.11:924 | grep 'recipients-max=1 messages-max=50'")
+	s.awaitHealthy()
+	s.typeOnServers("truncate -s 0 " + errorLog) // the command has restarted Dovecot
+
+	s.typeCommand(active, fmt.Sprintf(`{ printf 'Subject: %s\n\n'; seq 150000; } | `+
+		"sendmail $(seq -f %s-%%g@example.org %d) anna@example.org anna+Shop@example.org", subject, active, users))
+	s.mail = append(s.mail, "INBOX "+subject, "Shop "+subject)
+	s.expectMail(active)
+	s.awaitDelivery()
+
+	if ids := strings.Fields(s.typeCommand(active, "mailraft message list --state all -o id --subject "+subject)); len(ids) != 1 {
+		s.t.Errorf("the members store the message %d times, want 1", len(ids))
+	}
+	fields := s.typeCommand(active, "doveadm -f tab fetch -u '"+active+"-*' hdr.delivered-to subject "+subject)
+	for n := 1; n <= users; n++ {
+		user := fmt.Sprintf("%s-%d@example.org", active, n)
+		if count := strings.Count(fields, user+"\t"+user+"\n"); count != 1 {
+			s.t.Fatalf("%s has the message with the own Delivered-To %d times, want 1:\n%s", user, count, fields)
+		}
+	}
 }
 
 // use does what senders and Anna do on an ordinary day. The tag marks the mail.

@@ -28,6 +28,8 @@ type Member struct {
 	Client *api.Client
 	Status api.Status // a test changes it between two commands
 
+	NextHops []api.NextHop
+
 	host      *Host
 	isRunning bool
 }
@@ -91,6 +93,8 @@ func (m *Member) serve(w http.ResponseWriter, r *http.Request) {
 		}
 	case r.URL.Path == "/v1/status":
 		reply = m.Status
+	case r.URL.Path == "/v1/next-hops":
+		reply = api.List[api.NextHop]{Items: m.NextHops}
 	}
 	if err := json.NewEncoder(w).Encode(reply); err != nil {
 		m.host.t.Error(err)

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/url"
@@ -40,6 +41,46 @@ func (h *host) addDatabase() error {
 
 func (h *host) formatLMTP(s site.Server) string {
 	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
+}
+
+// limitRecipients lets the members give both Dovecots one recipient at a time. The other settings of their addresses stay.
+func (h *host) limitRecipients() error {
+	var order api.DirectoryOrder
+	for _, s := range h.Servers {
+		// The second server joins before the database exists.
+		addr := cmp.Or(h.Database.FindCopy(s.Copy).Addr, h.formatLMTP(s))
+		hop, _, err := h.readNextHop(addr)
+		if err != nil {
+			return err
+		}
+		hop.RecipientsMax = 1
+		order.NextHops = append(order.NextHops, hop)
+	}
+	return h.changeBoundary("give Dovecot one recipient at a time, so that it adds Delivered-To", "/v1/directory", &order)
+}
+
+// copyNextHop gives the new address of a server the settings of its old one.
+func (h *host) copyNextHop(from, to string) error {
+	hop, found, err := h.readNextHop(from)
+	if err != nil || !found || from == to {
+		return err
+	}
+	hop.Address = to
+	return h.changeBoundary("give "+to+" the settings of "+from, "/v1/directory", &api.DirectoryOrder{NextHops: []api.NextHop{hop}})
+}
+
+// readNextHop returns the settings for an address. If it has none, found is false, and hop has the defaults.
+func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error) {
+	var all api.List[api.NextHop]
+	if err := h.Member.Get(h.ctx, "/v1/next-hops", nil, &all); err != nil {
+		return hop, false, fmt.Errorf("read the settings for %s: %w", addr, err)
+	}
+	for _, known := range all.Items {
+		if strings.EqualFold(known.Address, addr) {
+			return known, true, nil
+		}
+	}
+	return api.NextHop{Address: addr}, false, nil
 }
 
 // reportEmpty keeps the boundary from activating a server by itself, until the synchronization has seeded that server.

@@ -176,6 +176,28 @@ func TestGoldenRefusals(t *testing.T) {
 	hosttest.Compare(t, "refusals", all)
 }
 
+func TestSplitAtDeliveryKeepsOtherSettingsOfTheNextHops(t *testing.T) {
+	s := newTestServer(hosttest.New(t, "iRedMail-prepared"))
+	s.Must(Join(t.Context(), s.options))
+	s.member.AddDatabase("b")
+	s.member.NextHops = []api.NextHop{{Address: "lmtp://192.0.2.12:24", RecipientsMax: 10, MessagesMax: 7}}
+	expectOrder := func(want string) {
+		t.Helper()
+		if changes := strings.Join(s.Changes, "\n"); !strings.Contains(changes, want) {
+			t.Errorf("no order has %s:\n%s", want, changes)
+		}
+	}
+
+	s.Must(Connect(t.Context(), s.options))
+	expectOrder(`{"address":"lmtp://192.0.2.12:24","recipients_max":1,"messages_max":7}`)
+
+	// The stub applies no order, so the second one for the new address begins with the defaults.
+	s.member.Status.Members[1].State = api.MemberDown
+	s.Must(Replace(t.Context(), s.options, spareAddr))
+	expectOrder(`{"address":"lmtp://192.0.2.14:24","recipients_max":10,"messages_max":7}`)
+	expectOrder(`{"address":"lmtp://192.0.2.14:24","recipients_max":1}`)
+}
+
 func TestDryRunChangesNothing(t *testing.T) {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
 	s.options.IsDryRun = true

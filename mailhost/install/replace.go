@@ -200,8 +200,16 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {
 		moved.IMAP = imap.Scheme + "://" + net.JoinHostPort(addr, imap.Port())
 	}
+	if err := h.copyNextHop(old.Addr, moved.Addr); err != nil {
+		return err
+	}
 	if err := h.changeDatabase(ops.CopySet, moved); err != nil {
 		return err
+	}
+	for i := range h.Database.Copies {
+		if c := &h.Database.Copies[i]; c.Name == moved.Name {
+			c.Copy = moved
+		}
 	}
 
 	// The old member stays in the boundary until the new one joins, but its address must lose all access now.

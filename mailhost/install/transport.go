@@ -116,6 +116,11 @@ func (h *host) connectPostfix() error {
 		return err
 	}
 	ways.AddsOriginalTo = h.saved.AddsOriginalTo // a repeated command no longer finds the old ways
+	if ways.SplitsAtDelivery(h.saved.Postfix) {
+		if err := h.limitRecipients(); err != nil {
+			return err
+		}
+	}
 
 	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}

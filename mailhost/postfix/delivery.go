@@ -19,12 +19,14 @@ import (
 //   - Dovecot's LMTP adds Delivered-To if a message has one recipient. Our service must not add a second one.
 //   - Dovecot's LMTP always adds Return-Path.
 //
-// The first two fields need a message for each recipient. The members store each of these messages, so only a site that had
-// the fields gets this limit.
+// The first two fields need a transaction for each recipient, so only a site that had them gets such a limit. If possible,
+// the members split a message when they deliver it, because they then store it only once.
 
 const (
 	limitSuffix    = "_destination_recipient_limit" // follows the name of a service
 	recipientLimit = "mailraft" + limitSuffix
+
+	memberRecipients = "1000" // as many as a member accepts by default; Postfix would split a message after 50
 )
 
 // flagsAttribute matches the flags of pipe(8) and lmtp(8) in master.cf.
@@ -56,6 +58,14 @@ func (s *search) keepFields(ctx context.Context, transport string) {
 	if strings.ContainsAny(flags, "DO") || getsFieldFromDovecot {
 		s.Settings[recipientLimit] = ""
 	}
+}
+
+// SplitsAtDelivery reports whether the members must give Dovecot one recipient at a time. old is as for Plan.
+// Postfix must split the message itself for X-Original-To, because ORCPT cannot replace that field: any sender can choose it.
+// It also does so for a filter, which may decide for each recipient.
+func (w Ways) SplitsAtDelivery(old Settings) bool {
+	_, needsLimit := old[recipientLimit]
+	return needsLimit && !w.AddsOriginalTo && w.Filter == ""
 }
 
 const day = 24 * time.Hour

@@ -263,6 +263,8 @@ func (w Ways) Plan(old Settings, transport string) Settings {
 		switch {
 		case name == translationsList:
 			maps.Copy(plan, w.planTranslations())
+		case name == recipientLimit && w.SplitsAtDelivery(old):
+			plan[name] = memberRecipients
 		case name == recipientLimit:
 			plan[name] = "1"
 		case isForProbes && slices.Contains(tableLists, verified):
