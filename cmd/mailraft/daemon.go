@@ -32,6 +32,10 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
 
+	// Go ends a process that writes to a closed pipe on standard error, unless it handles the signal. Ignoring
+	// it would pass that on to the programs that a member starts.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
 	cfg, err := load()
 	if err != nil {
 		return configurationError(err)
