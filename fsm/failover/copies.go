@@ -141,6 +141,19 @@ func unknownCopy(d *tables.Database, name string) *mail.Reply {
 	return mail.Replyf(550, "5.1.0", "database %s has no copy %q", d.Name, name)
 }
 
+// checkDistinct refuses two copies with one address. A failover between them would change nothing, and hide the outage.
+func checkDistinct(d *tables.Database) *mail.Reply {
+	for i, c := range d.Copies {
+		for _, other := range d.Copies[:i] {
+			if c.Addr == other.Addr {
+				return mail.Replyf(501, "5.5.4", "copies %s and %s of %s have the same address %s; give each copy its own store",
+					other.Name, c.Name, d.Name, c.Addr)
+			}
+		}
+	}
+	return nil
+}
+
 // lagMax is the longest replay lag, by which a copy is kept behind on purpose. It is the same as in Exchange.
 const lagMax = 14 * params.Day
 
@@ -156,7 +169,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 			c.Name, d.Name)
 	case !copyAddr.MatchString(c.Addr):
 		return mail.Replyf(501, "5.5.4",
-			"copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:",
+			"copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:/",
 			c.Name, d.Name, c.Addr)
 	case lag > lagMax:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above 14d", c.Name, d.Name, mail.FormatDuration(lag))
@@ -171,7 +184,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 }
 
 var (
-	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:[^ \r\n\x00][^\r\n\x00]*)$`) // where a copy gets its mail
+	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:/[^\r\n\x00]*)$`) // where a copy gets its mail
 
 	// The first group of these two is the host.
 	imapAddr   = regexp.MustCompile(`^imaps?://(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?$`)

@@ -135,7 +135,7 @@ func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.
 		}
 		e.warnings = append(e.warnings, safetynet.HoldWarnings(t.Params(), e.Name, n)...)
 	}
-	return nil
+	return checkDistinct(&e.Database)
 }
 
 // removeDatabase removes a database, unless the directory, queued mail or a resubmit
