@@ -8,6 +8,7 @@ package enroll
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -58,6 +59,10 @@ func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response
 	defer cancel()
 
 	conn, err := port.DialJoin(ctx, addr, token.Pin())
+	if errors.As(err, new(tls.RecordHeaderError)) {
+		return response, fmt.Errorf(`join at %s: this is no cluster port, but perhaps one for SMTP or HTTP; `+
+			`use an address that "mailraft boundary members" shows`, addr)
+	}
 	if err != nil {
 		return response, fmt.Errorf("join at %s: %w", addr, err)
 	}
