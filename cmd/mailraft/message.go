@@ -59,8 +59,12 @@ var messageListing = listing[api.Message]{
 			next = formatDue(now, m.NextAttempt)
 		}
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
+		state := string(m.State)
+		if m.Request != "" { // it would look like a duplicate of its original
+			state += " (resubmitted)"
+		}
 		return cells{
-			m.ID, m.State, formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+			m.ID, state, formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
 			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
 		}
 	},

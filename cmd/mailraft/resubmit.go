@@ -133,10 +133,15 @@ func listRequests(s *session) error {
 	l := requestListing
 	if s.Bool("all") {
 		q.Set("all", "true")
-	} else {
-		l.noun = "open request" // reminds the user that ended requests are not listed
+		return printList(s, "/v1/requests", q, l)
 	}
-	return printList(s, "/v1/requests", q, l)
+
+	l.noun = "open request"
+	err = printList(s, "/v1/requests", q, l)
+	if err == nil && s.output == outputTable {
+		s.println("to see requests that have ended too, add: --all")
+	}
+	return err
 }
 
 var requestListing = listing[api.Request]{
