@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -85,7 +86,11 @@ const reportTime = time.Second
 // report describes this member to the member that builds the status of the boundary.
 func (m *Member) report() api.MemberReport {
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
+	totals := m.countMail()
 	r := api.MemberReport{
+		Accepted:       totals.Accepted,
+		Delivered:      totals.Delivered,
+		IsStandalone:   os.Getenv("NOTIFY_SOCKET") == "",
 		MemberStatus:   m.describeSelf(destinations),
 		Alert:          m.alerter.Last(),
 		AcceptRate:     m.smtp.Counts().PerSecond,

@@ -90,6 +90,11 @@ type MemberReport struct {
 	Settings   Settings   `json:"settings,omitzero"`
 	Alert      Alert      `json:"alert,omitzero"`        // the last alert that the member knows
 	AcceptRate float64    `json:"accept_rate,omitempty"` // messages per second, over the last ten seconds
+	// since the start of the process: messages that it has accepted, and recipients to which it has delivered
+	Accepted  uint64 `json:"accepted,omitempty"`
+	Delivered uint64 `json:"delivered,omitempty"`
+	// systemd has not started the process
+	IsStandalone bool `json:"standalone,omitempty"`
 	// destinations to which the member delivers, or that accept no mail from it
 	Out []Outflow `json:"out,omitempty"`
 	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -44,4 +45,17 @@ func (d *dayCounter) countDay(v *tables.View) dayCount {
 		d.count.delivered += minute.Delivered
 	}
 	return d.count
+}
+
+// includeRecent raises the count to the totals of the members that have started within the day. The rows are up to
+// 70 seconds behind, so the first mail of a new boundary would otherwise seem to be missing.
+func (c dayCount) includeRecent(reports api.Reports) dayCount {
+	var recent dayCount
+	for _, r := range reports.ByMember {
+		if r.Uptime.Std() < 24*time.Hour {
+			recent.accepted += r.Accepted
+			recent.delivered += r.Delivered
+		}
+	}
+	return dayCount{accepted: max(c.accepted, recent.accepted), delivered: max(c.delivered, recent.delivered)}
 }

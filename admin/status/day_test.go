@@ -33,3 +33,12 @@ func TestTheUnitOfTheAnswersSuitsTheTraffic(t *testing.T) {
 		t.Errorf("delivered: %q, want %q", got, want)
 	}
 }
+
+func TestFirstMailIsCountedBeforeItsMinuteEnds(t *testing.T) {
+	b := admintest.New(t)
+	old := api.MemberStatus{Uptime: mail.DurationOf(25 * time.Hour)}
+	b.Reported = map[mail.MemberID]api.MemberReport{1: {Accepted: 1}, 2: {Accepted: 1}, 3: {MemberStatus: old, Accepted: 500}}
+	if got, want := currentStatus(t, b).Answers.Accepted.Text, "2 messages in 24 hours, on all 3 members."; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

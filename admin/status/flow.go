@@ -37,6 +37,14 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 		}
 	}
 
+	// An idle boundary shows where its mail would go.
+	if len(out) == 0 {
+		for _, d := range st.Databases {
+			queue := mail.QueueDatabase.Key(d.Name)
+			out[queue] = api.Outflow{Queue: queue}
+		}
+	}
+
 	for _, f := range out {
 		f.Rate = roundRate(f.Rate)
 		f.State, f.Note = judgeOutflow(v, st, f)

@@ -23,13 +23,14 @@ func TestFlow(t *testing.T) {
 		return api.Outflow{Queue: "db/DB1", Rate: rate, State: api.FlowState(state), Waiting: 3, Note: note}
 	}
 	mx := api.Outflow{Queue: "relay/mx:", Rate: 0.25}
+	idle := []api.Outflow{{Queue: "db/DB1", State: api.FlowUp}}
 	for _, tt := range []struct {
 		name string
 		do   func()
 		want []api.Outflow
 	}{
-		{"no mail", func() {}, []api.Outflow{}},
-		{"no mail, and an old failure", func() { report(1, 0, db1(0, "down", "refused")) }, []api.Outflow{}},
+		{"no mail", func() {}, idle},
+		{"no mail, and an old failure", func() { report(1, 0, db1(0, "down", "refused")) }, idle},
 		{"waiting mail", func() { b.AcceptSamples(); report(1, 0) }, []api.Outflow{db1(0, "up", "")}},
 		{"deliveries of two members", func() { report(1, 20.04, db1(1.5, "", ""), mx); report(2, 0, db1(2, "", "")) },
 			[]api.Outflow{db1(3.5, "up", ""), {Queue: "relay/mx:", Rate: 0.3, State: "up"}}},

@@ -445,7 +445,12 @@ func (j *judgement) restartMember(m *api.MemberInfo) remedy {
 		label := m.Name + " is running: check the network and the firewall between it and the other members"
 		return advise(label, recentWarnings).on(hostOf(m))
 	}
-	return advise("Restart "+m.Name, restartCommand).on(hostOf(m)).withEffect("It catches up by itself.")
+
+	command := restartCommand
+	if j.reports[j.Member.ID].IsStandalone { // the other members were probably started in the same way
+		command = "mailraft serve --config FILE"
+	}
+	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect("It catches up by itself.")
 }
 
 // judgeMembers reports members that do not reply, and passes on the warnings that members have worded themselves.

@@ -102,7 +102,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		reports:           reports.ByMember,
 		isFilling:         findFillingMembers(v),
 		awaitedMembers:    findAwaitedMembers(v),
-		day:               r.day.countDay(v),
+		day:               r.day.countDay(v).includeRecent(reports),
 		suspensions:       suspensions,
 		waitingByDatabase: q.byDatabase,
 		notices:           q.notices,

@@ -83,6 +83,8 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 	switch active := d.ActiveCopy(); {
 	case active == nil || len(d.Copies) == 1:
 		return ""
+	case strings.HasPrefix(active.Addr, "maildir:"): // it has no host that could fail
+		return ""
 	case failover.FindHostMember(v.Tables, d, *active) == nil:
 		return "no member is known to share the host of the active copy"
 	case !slices.ContainsFunc(d.Copies, isInSync):

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -88,6 +89,10 @@ func runDev(s *session) error {
 		return err
 	}
 
+	for _, m := range b.Members {
+		go reportEnd(s.ctx, notices, m)
+	}
+
 	l, err := console.Listen(0) // any free port
 	if err != nil {
 		return err
@@ -97,6 +102,16 @@ func runDev(s *session) error {
 		clients = append(clients, api.NewClient(m.Socket))
 	}
 	return serveConsole(s.ctx, l, notices, console.Config{Clients: clients})
+}
+
+// reportEnd says how to restart a member that has ended before dev does. The user may have killed it to see a
+// takeover, so dev does not restart it.
+func reportEnd(ctx context.Context, w screen, m *loopback.Member) {
+	<-m.Done()
+	if ctx.Err() == nil {
+		w.printf("%s has ended; its log is %s. To start it again, run in another terminal:\n  %s\n",
+			m.Name, m.LogFile(), mail.ShellCommand("mailraft serve --config", m.Config))
+	}
 }
 
 // writeDevEnv writes the file "env", which lets the command "mailraft" in a shell reach this boundary. It names the

@@ -463,7 +463,7 @@ func (v *visitor) watchMembers() {
 	v.awaitText("#outdated", "m3 has no contact with a majority")
 	v.checkPages()
 	v.awaitText("#headline", "m3 accepts no mail, and cannot reach m1 or m2")
-	v.awaitText("#answers", "systemctl restart mailraft")
+	v.awaitText("#answers", "mailraft serve --config FILE")
 	if text, err := v.Text("#members"); err != nil || strings.Contains(text, "Drain") {
 		v.t.Errorf("without a quorum, the page offers changes: %v\n%s", err, text)
 	}

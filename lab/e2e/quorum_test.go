@@ -36,7 +36,7 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 	if out, code := run("boundary token"); code != 0 {
 		t.Errorf("a token with two of three members: exit code %d: %s", code, out)
 	}
-	b.awaitAdvice(m, "Member m3 is down. Mail still flows, but no other member may fail.", "systemctl restart mailraft")
+	b.awaitAdvice(m, "Member m3 is down. Mail still flows, but no other member may fail.", "mailraft serve --config FILE")
 	b.kill(b.Members[1])
 	b.eventually("the member has no leader", func() error {
 		if out, _ := run("status"); !strings.Contains(out, "there is no leader") || !strings.Contains(out, "m2: no answer for") {
@@ -44,7 +44,7 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 		}
 		return nil
 	})
-	b.awaitAdvice(m, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.", "systemctl restart mailraft")
+	b.awaitAdvice(m, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.", "mailraft serve --config FILE")
 	var calls sync.WaitGroup
 	for _, command := range changes {
 		calls.Go(func() {
@@ -60,5 +60,5 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 		}
 	}
 	b.startMember(b.Members[1])
-	b.awaitAdvice(m, "Member m3 is down.", "systemctl restart mailraft")
+	b.awaitAdvice(m, "Member m3 is down.", "mailraft serve --config FILE")
 }

@@ -66,6 +66,9 @@ func (p *process) Running() bool {
 	}
 }
 
+// Done returns a channel that is closed when the process of the last start has ended.
+func (p *process) Done() <-chan struct{} { return p.done }
+
 // Signal sends a signal. After SIGKILL it waits until the process has ended.
 func (p *process) Signal(s syscall.Signal) error {
 	if !p.Running() {

@@ -1,0 +1,67 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"mailraft/cmd/mailraft/loopback"
+)
+
+// A newcomer kills a member of "mailraft dev", and starts it as advised, with a log reader that soon ends.
+func TestKilledMemberOfDev(t *testing.T) {
+	t.Parallel()
+	dev := exec.Command(exe, "dev", "--dir", t.TempDir(), "--smtp-port", "0", "-o", "json")
+	out, _ := dev.StdoutPipe() // it fails only after Start
+	notices, _ := dev.StderrPipe()
+	startUntilEnd(t, dev)
+	var d loopback.Description
+	if err := json.NewDecoder(out).Decode(&d); err != nil {
+		reason, _ := io.ReadAll(notices)
+		t.Fatalf("%v: %s", err, reason)
+	}
+	awaitStatus := func(want string) {
+		t.Helper()
+		retry(t, func() error {
+			text, _ := exec.Command(exe, "status", "--socket", d.Members[0].Socket).CombinedOutput() // the text has the verdict
+			if !strings.Contains(string(text), want) || strings.Contains(string(text), "no fast failover") {
+				return fmt.Errorf("want %q and no remark about a failover:\n%s", want, text)
+			}
+			return nil
+		})
+	}
+
+	if err := syscall.Kill(d.Members[1].PID, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	awaitStatus("mailraft serve --config FILE")
+
+	var advice []string
+	for lines := bufio.NewScanner(notices); advice == nil && lines.Scan(); {
+		if strings.HasPrefix(lines.Text(), "  mailraft serve") {
+			advice = strings.Fields(lines.Text())
+		}
+	}
+	member := exec.Command(exe, advice[1:]...)
+	log, _ := member.StderrPipe()
+	startUntilEnd(t, member)
+	log.Close()
+	awaitStatus("Mail flows.")
+}
+
+func startUntilEnd(t *testing.T, cmd *exec.Cmd) {
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have ended
+		_ = cmd.Wait()
+	})
+}
