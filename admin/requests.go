@@ -203,7 +203,8 @@ func planRequests(p *plan, order api.ChangeRequestsOrder) error {
 		}
 
 		item := api.ChangeItem{Kind: ops.Request, Name: x.Name(), Action: op, From: x.State.String()}
-		if reason := explainSkippedRequest(x, op); reason != "" {
+		isDismissal := op == ops.Cancel && safetynet.FindShortfall(p.v.Tables, x).Exists()
+		if reason := explainSkippedRequest(x, op); reason != "" && !isDismissal {
 			item = skipItem(item, reason)
 		}
 		p.addChange(item, command.KindRequestChange, command.RequestChange{

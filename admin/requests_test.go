@@ -21,6 +21,22 @@ func advance(b *admintest.Boundary, id uint64) {
 	}
 }
 
+func TestEndedRequestOfAFailoverCanBeDismissed(t *testing.T) {
+	b := admintest.NewSite(t)
+	b.Pass(50 * time.Hour) // longer than the hold time, so the request has a gap
+	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1})
+	advance(b, 1)
+
+	c := newClient(t, b)
+	if n := get[api.Status](t, c, "/v1/status").Requests.Incomplete; n != 1 {
+		t.Fatalf("%d requests are incomplete", n)
+	}
+	post[api.Change](t, c, "/v1/requests/cancel", nil, api.ChangeRequestsOrder{IDs: []string{"1"}})
+	if n := get[api.Status](t, c, "/v1/status").Requests.Incomplete; n != 0 {
+		t.Errorf("after the dismissal, %d requests are incomplete", n)
+	}
+}
+
 func TestRequests(t *testing.T) {
 	b := admintest.New(t)
 	delivered, _, _, _ := b.AcceptSamples()

@@ -2,7 +2,9 @@ package api
 
 import (
 	"fmt"
+	"time"
 
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -83,11 +85,12 @@ func (f RequestFilter) Verb() string {
 // RequestCounts has the results of a resubmit request, or the expected results in a plan.
 type RequestCounts struct {
 	RequestTotal
-	First    mail.Time    `json:"first_delivery,omitzero"`
-	Last     mail.Time    `json:"last_delivery,omitzero"`
-	ServedBy []ServedBy   `json:"served_by,omitempty"`
-	LeftOut  []LeftOut    `json:"left_out,omitempty"` // matching deliveries that were not sent again
-	Gaps     []RequestGap `json:"gaps,omitempty"`     // times for which deliveries are missing
+	First    mail.Time      `json:"first_delivery,omitzero"`
+	Last     mail.Time      `json:"last_delivery,omitzero"`
+	ServedBy []ServedBy     `json:"served_by,omitempty"`
+	LeftOut  []LeftOut      `json:"left_out,omitempty"` // matching deliveries that were not sent again
+	Aliases  []RequestAlias `json:"aliases,omitempty"`  // the first addresses that may lack mail which was left out as "alias"
+	Gaps     []RequestGap   `json:"gaps,omitempty"`     // times for which deliveries are missing
 }
 
 // Unchecked returns the number of delivered recipients of which it is unknown whether they had the message.
@@ -114,6 +117,7 @@ const (
 	LeftOutMoved    LeftOutReason = "moved"
 	LeftOutGone     LeftOutReason = "gone"
 	LeftOutOutside  LeftOutReason = "outside"
+	LeftOutAlias    LeftOutReason = "alias"
 )
 
 // ServedBy counts the recipients to which one member sends the mail again.
@@ -127,10 +131,26 @@ type ServedBy struct {
 // request has sent the message for another delivery to the same mailbox), "underway" (another
 // request is sending it, and reports the result), "moved" (the mailbox is in another
 // database now), "gone" (the mailbox was removed), "outside" (the address now leads to a
-// recipient outside the boundary).
+// recipient outside the boundary), "alias" (the address is an alias or a group now).
 type LeftOut struct {
 	Reason LeftOutReason `json:"reason"`
 	Count  int           `json:"count"`
+}
+
+// RequestAlias names an address whose mail was left out, because it is an alias now.
+type RequestAlias = tables.RequestAlias
+
+// AdviseAlias returns the command that sends such mail to its owner, whose address the administrator must fill in.
+func AdviseAlias(a RequestAlias) string {
+	return AdviseResubmit(a.First, a.Last, "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS")
+}
+
+// AdviseResubmit returns the command that repeats the deliveries from first to last that some flags select. The interval has whole
+// seconds, because texts for people show no fractions.
+func AdviseResubmit(first, last mail.Time, flags ...string) string {
+	format := func(t mail.Time) string { return t.Std().Format(time.RFC3339) }
+	flags = append(flags, "--start", format(first), "--end", format(last.Add(time.Second)), "--watch")
+	return mail.ShellCommand("mailraft resubmit add", flags...)
 }
 
 // RequestGap is a time for which deliveries are missing from the Safety Net.

@@ -106,6 +106,8 @@ type QueueTotals struct {
 // RequestsInfo sums up the resubmit requests.
 type RequestsInfo struct {
 	Open int `json:"open"`
+	// number of requests of activations that could not restore mail which users may lack, and that were not dismissed
+	Incomplete int `json:"incomplete"`
 	// number of requests in each state; requests that ended are counted until
 	// request-retention is over
 	States map[string]int `json:"states"`

@@ -87,6 +87,7 @@ type facts struct {
 	day               dayCount            // mail of the last 24 hours
 	suspensions       []tables.Suspension // queues that administrators have suspended
 	waitingByDatabase map[string]int      // number of undelivered messages
+	shortfalls        []shortfall         // mail that activations could not restore
 	notices           stuckNotices        // bounces that cannot be sent
 	stuck, full       stuckMailboxes      // mailboxes whose mail has waited for hours, because of a fault or of their quota
 	largestClients    []tables.Stored     // SMTP clients by the size of their mail; nil unless disk space is short

@@ -56,6 +56,7 @@ func (j *judgement) judgeMail() {
 	j.judgeStuckMailboxes() // after judgeQueue, so that one mailbox does not pass for the cause of overdue mail
 	j.judgeImports()
 	j.judgeRequests()
+	j.judgeShortfalls()
 	j.judgeExpiryPause()
 }
 

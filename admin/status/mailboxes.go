@@ -72,10 +72,15 @@ func (j *judgement) describeStuck(s stuckMailboxes) string {
 	text := fmt.Sprintf("mail for %s has waited for %s: %s", s.recipient, j.formatAge(s.accepted), s.reply.String())
 
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(s.addresses)), func(address string) bool { return address == s.recipient })
-	if hidden := len(others) - mailboxesShown; hidden > 0 {
-		others = append(others[:mailboxesShown], fmt.Sprintf("%d more", hidden))
+	return text + mail.Prefix("; mail also waits for ", listMailboxes(others))
+}
+
+// listMailboxes names the first addresses, and counts the others.
+func listMailboxes(addresses []string) string {
+	if hidden := len(addresses) - mailboxesShown; hidden > 0 {
+		addresses = append(slices.Clone(addresses[:mailboxesShown]), fmt.Sprintf("%d more", hidden))
 	}
-	return text + mail.Prefix("; mail also waits for ", english.WordSeries(others, "and"))
+	return english.WordSeries(addresses, "and")
 }
 
 // judgeStuckMailboxes reports all stuck mailboxes as one problem, because they often have one cause.

@@ -193,6 +193,8 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 			float64(r.States[s.String()]), "state", s.String())
 	}
 
+	w.Gauge("resubmit_incomplete", "Activations that could not restore mail which users may lack.", float64(r.Incomplete))
+
 	outcomes := map[string]int{"sent": 0, "delivered": 0, "failed": 0, "waiting": 0}
 	for _, request := range r.Items {
 		outcomes["sent"] += request.Sent

@@ -84,6 +84,8 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 
 	st.Databases = r.describeDatabases(v)
 	st.Requests = summarizeRequests(v, names, st.Time) // st.Time is the time of the last applied entry
+	shortfalls := findShortfalls(v)
+	st.Requests.Incomplete = len(shortfalls)
 	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, st.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 
@@ -105,6 +107,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		day:               r.day.countDay(v).includeRecent(reports),
 		suspensions:       suspensions,
 		waitingByDatabase: q.byDatabase,
+		shortfalls:        shortfalls,
 		notices:           q.notices,
 		stuck:             q.stuck,
 		full:              q.full,

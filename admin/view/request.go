@@ -142,7 +142,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		Failed:     r.Counts.Failed,
 	}
 
-	c := api.RequestCounts{RequestTotal: total, First: r.First, Last: r.Last}
+	c := api.RequestCounts{RequestTotal: total, First: r.First, Last: r.Last, Aliases: r.Aliases}
 	for _, s := range r.ServedBy {
 		net := "primary"
 		if s.Shadow {
@@ -157,6 +157,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		{Reason: api.LeftOutMoved, Count: r.Counts.Moved},
 		{Reason: api.LeftOutGone, Count: r.Counts.Removed},
 		{Reason: api.LeftOutOutside, Count: r.Counts.Outside},
+		{Reason: api.LeftOutAlias, Count: r.Counts.Aliased},
 	} {
 		if l.Count > 0 {
 			c.LeftOut = append(c.LeftOut, l)

@@ -40,7 +40,7 @@ func resubmitCommand() *cli.Command {
 			oneArgument, showRequest, watchFlag()),
 		requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
 		requestChange(ops.Resume, "continue suspended requests"),
-		requestChange(ops.Cancel, "end requests; messages that were already created are still delivered"),
+		requestChange(ops.Cancel, "end requests, and dismiss their warnings; messages that were already created are still delivered"),
 	)
 }
 

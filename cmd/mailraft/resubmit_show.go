@@ -224,6 +224,13 @@ func printCounts(w screen, c *api.RequestCounts) {
 		t.Flush()
 	}
 
+	for _, a := range c.Aliases {
+		w.printf("to send this mail to its owner: %s\n", api.AdviseAlias(a))
+	}
+	if c.Failed > 0 {
+		w.println("\nto see the mail that has failed: mailraft message list --state undelivered")
+	}
+
 	for i, g := range c.Gaps {
 		if i == 0 {
 			w.println()
@@ -239,6 +246,7 @@ var leftOutTexts = map[api.LeftOutReason]string{
 	api.LeftOutMoved:    "the mailbox is in another database now",
 	api.LeftOutGone:     "the mailbox does not exist any more",
 	api.LeftOutOutside:  "the recipient is not a mailbox of this boundary",
+	api.LeftOutAlias:    "the address is an alias now, which may lead to another person",
 }
 
 // gapText describes a period of time whose mail cannot be sent again.

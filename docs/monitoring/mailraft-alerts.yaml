@@ -61,6 +61,14 @@ groups:
           summary: Mail for a mailbox of {{ $labels.job }} has waited for hours
           description: Run `mailraft status` on a member. It shows the recipient and the last reply.
 
+      - alert: MailraftMailNotRestored
+        expr: max by (job) (mailraft_resubmit_incomplete) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Users of {{ $labels.job }} may lack mail after a failover
+          description: Run `mailraft status` on a member. It shows the mailboxes, and the command that sends the mail again.
+
       - alert: MailraftProcessDown
         expr: up == 0 and on (job) (up{job=~"mailraft.*"} or last_over_time(mailraft_health[1d]))
         for: 5m

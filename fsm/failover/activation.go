@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -51,6 +52,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	}
 	r := safetynet.RequestOfActivation(t.Tables, d, start.Earliest, start.Spared, t.Now())
 	r.By, r.Reason = c.By, c.Reason
+	r.Copied = findCopied(t, d, c)
 	r = safetynet.AddActivationRequest(t, r)
 
 	next := d.Copy(c.Copy)
@@ -115,6 +117,27 @@ func spareCompared(t *tables.Tx, d tables.Database, c command.Activate, start *S
 	}
 	start.Spared.ComparedBefore = completeThrough(t, d) // equal mailboxes both lack what the active copy has never got
 	start.Text += "; without mail that was seen on the copy"
+}
+
+// findCopied returns the mail that the new copy is known to have.
+func findCopied(t *tables.Tx, d tables.Database, c command.Activate) tables.Copied {
+	next, r := d.Copy(c.Copy), d.ReplicationOf(c.Copy)
+	if next.Live && c.DataThrough == 0 { // being healthy does not show how late a live copy is
+		return tables.Copied{}
+	}
+
+	latest := min(completeThrough(t, d), cmp.Or(c.DataThrough, t.Now()))
+	limit := func(through mail.Time) mail.Time { return max(min(through, latest).Add(-next.Lag.Std()), 0) }
+	if r.Exceptions == nil {
+		return tables.Copied{Before: limit(cmp.Or(c.DataThrough, next.DataThrough))}
+	}
+
+	healthy := &tables.Spared{Copy: c.Copy, Digest: r.HealthyDigest, Before: limit(r.HealthyThrough), Naming: r.Exceptions.Naming}
+	for _, m := range r.Exceptions.Named {
+		m.Through = limit(m.Through)
+		healthy.Named = append(healthy.Named, m)
+	}
+	return tables.Copied{Before: limit(next.DataThrough), Healthy: healthy}
 }
 
 // CheckActivation refuses an activation that is invalid, or that was decided before the

@@ -226,6 +226,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 
 	if m.Request != 0 { // the message is a resubmission
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
+		noteRestored(t, m, r)
 
 		// Each delivery stays in the Safety Net for the hold time. If that held for a mailbox that only found a duplicate,
 		// repeated requests would keep the message for ever, and bring it back after its user has deleted it. So such a
@@ -296,6 +297,7 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 	}
 	if m.Request != 0 {
 		r.State, kind = tables.Undelivered, tables.EventResubmitFail
+		noteUnrestored(t, m, r)
 	}
 	m.Note(attemptEvent(t, kind, by, r, o))
 	finishRecipient(t, r, o)

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"slices"
 
 	"mailraft/fsm/tables"
@@ -21,6 +22,40 @@ func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) 
 		return nil // the request ended long ago and was removed
 	}
 	return slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(x) })
+}
+
+// noteUnrestored is called when the resubmission to a recipient has failed. It records if the user may lack the message
+// because of an activation. An earlier dismissal does not cover this failure.
+func noteUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
+	r := t.EditRequest(m.Request)
+	isOfActivation := r != nil && r.Activation != 0
+	if !isOfActivation || rc.IsCopied || rc.BouncedByOperator {
+		return
+	}
+
+	rc.Unrestored = true
+	if root := t.EditRequest(cmp.Or(r.Parent, r.ID)); root != nil {
+		root.Dismissed = false
+	}
+}
+
+// noteRestored is called when a resubmission has reached a recipient. That makes up for all earlier ones that have failed.
+func noteRestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
+	rc.Unrestored = false
+	if !t.HasUnrestored() {
+		return
+	}
+
+	isMadeUpFor := func(earlier tables.Recipient) bool {
+		return earlier.Unrestored && isSameAddress(earlier.Address, rc.Address)
+	}
+	for _, earlier := range slices.Collect(t.Resubmissions(m.Origin)) {
+		if i := slices.IndexFunc(earlier.Recipients, isMadeUpFor); i >= 0 && earlier.ID != m.ID {
+			e := t.Open(earlier.ID)
+			e.Recipients[i].Unrestored = false
+			t.Save(e)
+		}
+	}
 }
 
 // stopWaiting is called when recipient i has got the message after all, so that no open request keeps waiting

@@ -21,7 +21,7 @@ import (
 // member. They cannot be changed separately, but follow their Parent.
 
 // RequestChange applies RequestChange. A cancelled request creates no more
-// messages. Those that it has created stay queued like any other mail.
+// messages. Those that it has created stay queued like any other mail. Cancelling also dismisses the Shortfall of a request.
 func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	r := t.EditRequest(c.Request)
 	switch {
@@ -34,6 +34,9 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	case r.Parent != 0:
 		return command.Refuse(550, "5.5.0", "request %d is part of request %d; %s request %d instead",
 			r.ID, r.Parent, c.Op, r.Parent)
+	case !r.Open() && c.Op == ops.Cancel && FindShortfall(t.Tables, *r.Request).Exists():
+		r.Dismissed = true
+		return command.Changed
 	case !r.Open() && c.Op == ops.Cancel: // no error, because the command may be a repeated one
 		return command.Answer{}
 	case !r.Open():
@@ -50,6 +53,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	switch {
 	case c.Op == ops.Cancel:
 		endRequest(t, r, tables.RequestCancelled, c.Reason, c.By)
+		r.Dismissed = r.Activation != 0
 	case c.Op == ops.Suspend && maySuspend:
 		setState(t, r, tables.RequestSuspended, c.Reason, c.By)
 		r.ByBackPressure = c.ByBackPressure

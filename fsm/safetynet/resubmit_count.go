@@ -41,12 +41,24 @@ func count(r *tables.Request, c choice) {
 // countSkipped adds the deliveries that a choice skips.
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
-	n.Matched += c.already + c.moved + c.gone
+	n.Matched += c.already + c.moved + c.gone + c.aliased
 	n.AlreadySent += c.already // this request has sent the message to the mailbox, or another one is sending it
 	n.Underway += c.underway   // the part of c.already that another request is sending
 	n.Moved += c.moved         // the mailbox is in another database now
 	n.Removed += c.gone        // the mailbox was removed
 	n.Outside += c.outside     // addresses that lead to other mail systems now; no part of Matched
+	n.Aliased += c.aliased     // the address is an alias now
+
+	for _, rc := range c.aliases {
+		i := slices.IndexFunc(r.Aliases, func(a tables.RequestAlias) bool { return a.Address == rc.Address })
+		switch {
+		case i >= 0:
+			a := &r.Aliases[i]
+			a.First, a.Last = min(a.First, rc.Done), max(a.Last, rc.Done)
+		case len(r.Aliases) < tables.NamedMax:
+			r.Aliases = append(r.Aliases, tables.RequestAlias{Address: rc.Address, First: rc.Done, Last: rc.Done})
+		}
+	}
 }
 
 // countLost notes a delivery whose message no member has. The request has one gap, an interval with missing mail,

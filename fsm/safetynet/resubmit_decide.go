@@ -88,6 +88,9 @@ type choice struct {
 	moved    int // the mailbox is in another database now
 	gone     int // the mailbox was removed
 	outside  int // the address leads to another mail system now
+	aliased  int // the address is an alias now
+
+	aliases []*tables.Recipient // those of aliased that may lack the message
 }
 
 // sends reports whether a new message is created.
@@ -305,7 +308,7 @@ func (d *decider) findContentBringer(m *tables.Message) mail.MemberID {
 }
 
 // selectSameRecipients sends the message to its previous recipients. It skips
-// mailboxes that were removed. It also skips those that are in another database now,
+// mailboxes that were removed, and addresses that have become aliases. It also skips those that are in another database now,
 // unless the request restores named mailboxes, wherever they are.
 func (d *decider) selectSameRecipients(c *choice) {
 	followsMailbox := len(d.request.Recipients) > 0 && d.request.Database == ""
@@ -314,6 +317,12 @@ func (d *decider) selectSameRecipients(c *choice) {
 		rc := &c.message.Recipients[i]
 		database, ok := directory.FindDatabase(d, rc.Address)
 		switch {
+		case directory.IsAlias(d, rc.Address):
+			// The server would create a mailbox without an owner for the old address, and the alias may lead to another person.
+			c.aliased++
+			if !d.isCopied(rc) {
+				c.aliases = append(c.aliases, rc)
+			}
 		case !ok:
 			c.gone++
 		case !tables.SameName(database, rc.Database) && !followsMailbox:
@@ -332,6 +341,7 @@ func (d *decider) selectSameRecipients(c *choice) {
 				Original: rc.Original,
 				Database: database,
 				Via:      rc.Via,
+				IsCopied: d.isCopied(rc),
 			}, d.now)
 		}
 	}
@@ -371,12 +381,15 @@ func (d *decider) selectFromEnvelope(c *choice) {
 	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)
 	d.resolved += len(found)
 
+	mayBeMissing := slices.ContainsFunc(c.matched, func(i int) bool { return !d.isCopied(&c.message.Recipients[i]) })
 	for _, x := range found {
 		if x.Kind == directory.ToRelay {
 			c.outside++
 		}
 		if d.request.Wants(x) && !d.wasSent(c, x.Address) {
-			c.addRecipient(resubmissionTo(x), d.now)
+			rc := resubmissionTo(x)
+			rc.IsCopied = !mayBeMissing
+			c.addRecipient(rc, d.now)
 		}
 	}
 	c.envelope = envelope

@@ -1,6 +1,7 @@
 package safetynet
 
 import (
+	"cmp"
 	"slices"
 
 	"mailraft/fsm/tables"
@@ -18,19 +19,33 @@ import (
 
 // loadHealthy returns the healthy mailboxes that a request spares. It returns none if a later report has replaced them.
 func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
-	if r.Spared == nil {
+	report := cmp.Or(r.Copied.Healthy, r.Spared)
+	if report == nil {
 		return nil
 	}
-	set := t.HealthyMailboxes(r.Database, r.Spared.Copy)
-	if set.Digest() != r.Spared.Digest {
+	set := t.HealthyMailboxes(r.Database, report.Copy)
+	if set.Digest() != report.Digest {
 		return nil
 	}
 	return set
 }
 
 // isSpared reports whether the copy is known to have a delivery, so that the request can skip it.
-func (d *decider) isSpared(rc *tables.Recipient) bool {
-	if d.request.Spared == nil {
+func (d *decider) isSpared(rc *tables.Recipient) bool { return d.isCovered(d.request.Spared, rc) }
+
+// isCopied reports whether the user loses nothing if the request of an activation cannot repeat a delivery. A delivery that had
+// failed before counts too, because its own request has reported it.
+func (d *decider) isCopied(rc *tables.Recipient) bool {
+	if d.request.Activation == 0 {
+		return false
+	}
+	copied := d.request.Copied
+	return rc.State == tables.Undelivered || rc.Done < copied.Before || d.isCovered(copied.Healthy, rc)
+}
+
+// isCovered reports whether the times of a report, which may be nil, include a delivery.
+func (d *decider) isCovered(spared *tables.Spared, rc *tables.Recipient) bool {
+	if spared == nil {
 		return false
 	}
 	address, err := mail.ParseAddress(rc.Address)
@@ -42,12 +57,11 @@ func (d *decider) isSpared(rc *tables.Recipient) bool {
 	// So either address may have got the message, and both must be known to have it.
 	withDetail := address
 	withDetail.Local += rc.Detail
-	return d.hasDelivery(address, rc.Done) && d.hasDelivery(withDetail, rc.Done)
+	return d.hasDelivery(spared, address, rc.Done) && d.hasDelivery(spared, withDetail, rc.Done)
 }
 
 // hasDelivery reports whether the mailbox of an address is known to have the mail that was delivered at a time.
-func (d *decider) hasDelivery(address mail.Address, at mail.Time) bool {
-	spared := d.request.Spared
+func (d *decider) hasDelivery(spared *tables.Spared, address mail.Address, at mail.Time) bool {
 	switch {
 	case at < spared.ComparedBefore && d.compared.Covers(address, at):
 		return true

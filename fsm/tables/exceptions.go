@@ -94,6 +94,13 @@ type Spared struct {
 	ComparedBefore mail.Time `cbor:"6,keyasint,omitempty"`
 }
 
+// Copied describes the mail that a copy was known to have at its activation. Unlike the start of the request, these times include no
+// slack. The request sends that mail again as a precaution, so a failure to deliver it is no reason for an alarm.
+type Copied struct {
+	Before  mail.Time `cbor:"1,keyasint,omitempty"` // all mailboxes have the deliveries before this time
+	Healthy *Spared   `cbor:"2,keyasint,omitempty"` // the later times of a copy with exceptions
+}
+
 // HealthyMailboxes returns the healthy mailboxes of the last report about a copy that had exceptions. The set has a row of
 // its own, because it is large and rarely changes. It stays while the copy is active, because reports are then ignored.
 func (t Tables) HealthyMailboxes(database, copy string) (set NameSet) {

@@ -53,6 +53,7 @@ const (
 	TabPinned       = 'P' // index: request, id: messages kept for a request after their hold time
 	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
 	TabReturned     = 'N' // index: like TabSafetyNet, for mail that was returned to its sender
+	tabUnrestored   = 'I' // index: request, id: resubmissions with an Unrestored recipient that is still held
 	tabRemoved      = 'D' // name in lower case: last activation number of a removed database
 	tabHealth       = 'H' // name in lower case: health of a database's copies
 	tabServer       = 'W' // name in lower case: last reports of a database's servers

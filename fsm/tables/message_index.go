@@ -65,6 +65,9 @@ func (m *Message) Indexes() []Key {
 		if r.IsReturned() {
 			ks = append(ks, Tab(TabReturned).Bytes(m.DeliverySuffix(i)))
 		}
+		if r.Unrestored && r.Held() {
+			ks = append(ks, Tab(tabUnrestored).U64(m.Request).Id(m.ID))
+		}
 		if r.Held() { // the delivery can still be repeated
 			ks = append(ks, m.DeliveryKey(i))
 			// A delivery expires by itself, unless the whole message is kept for longer.
@@ -111,5 +114,5 @@ func MessageIDPrefix(s string) Key { return Tab(TabMessageID).U64(xxhash.Sum64St
 // IndexTables are the tables whose keys Message.Indexes computes.
 var IndexTables = []byte{
 	tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue,
-	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabReturned,
+	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabReturned, tabUnrestored,
 }

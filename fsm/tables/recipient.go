@@ -69,6 +69,11 @@ type Recipient struct {
 	LikePrevious bool `cbor:"28,keyasint,omitempty"`
 
 	Detail string `cbor:"29,keyasint,omitempty"` // "+detail" that the mailbox server may get with Address
+
+	// IsCopied is set in the resubmission of an activation if the replication is known to have copied the message.
+	IsCopied bool `cbor:"30,keyasint,omitempty"`
+	// Unrestored is set if such a resubmission is Undelivered and not IsCopied, until a later one succeeds.
+	Unrestored bool `cbor:"31,keyasint,omitempty"`
 }
 
 // isLike reports whether both recipients were found in the same way, and were last tried at the same server. It returns

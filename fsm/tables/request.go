@@ -37,6 +37,8 @@ type Request struct {
 	OwnMail bool `cbor:"36,keyasint,omitempty"`
 	// Spared is set if the request of an activation begins earlier than most mailboxes need.
 	Spared *Spared `cbor:"37,keyasint,omitempty"`
+	// Copied is set in the request of an activation.
+	Copied Copied `cbor:"41,keyasint,omitzero"`
 	// Returned selects the mail that was returned in the interval, instead of the delivered mail. Only an operator sets it.
 	Returned bool `cbor:"38,keyasint,omitempty"`
 
@@ -55,6 +57,7 @@ type Request struct {
 	ByBackPressure bool         `cbor:"22,keyasint,omitempty"` // suspended by back pressure, not by an operator
 	StateReason    string       `cbor:"23,keyasint,omitempty"` // why it was suspended, cancelled or failed
 	StateBy        string       `cbor:"24,keyasint,omitempty"`
+	Dismissed      bool         `cbor:"42,keyasint,omitempty"` // an operator accepts that its activation has left mail missing
 
 	// Progress. Advance first retries queued mail, then scans the Safety Net.
 	RetryCursor []byte `cbor:"25,keyasint,omitempty"` // last key of queued mail that was retried; nil when all was
@@ -70,6 +73,8 @@ type Request struct {
 	ServedBy []RequestServer `cbor:"31,keyasint,omitempty"` // it counts the recipients of each member that sends
 	First    mail.Time       `cbor:"32,keyasint,omitempty"` // earliest delivery time that matched
 	Last     mail.Time       `cbor:"33,keyasint,omitempty"` // latest delivery time that matched
+	// Aliases has the first addresses that may lack mail which was left out, because they are aliases now.
+	Aliases []RequestAlias `cbor:"43,keyasint,omitempty"`
 
 	Expanding      int    `cbor:"34,keyasint,omitempty"` // messages whose groups are still being expanded
 	IdempotencyKey string `cbor:"35,keyasint,omitempty"` // a repeated command with this key creates no second request
@@ -124,9 +129,12 @@ type RequestCounts struct {
 	Moved       int `cbor:"9,keyasint,omitempty" json:"moved"`    // the mailbox is in another database now
 	Removed     int `cbor:"10,keyasint,omitempty" json:"removed"` // the mailbox was removed
 	Outside     int `cbor:"11,keyasint,omitempty" json:"outside"` // the address leads outside now
+	Aliased     int `cbor:"16,keyasint,omitempty" json:"aliased"` // the address is an alias now
 
 	Underway int `cbor:"12,keyasint,omitempty" json:"underway"` // part of AlreadySent: sent by another request that has no outcome yet
 	Deferred int `cbor:"13,keyasint,omitempty" json:"deferred"` // pending recipients whose last attempt was deferred (4xx)
+	// Unrestored is the part of Failed that users may lack; see Recipient.Unrestored. It stays when that mail expires.
+	Unrestored int `cbor:"15,keyasint,omitempty" json:"unrestored"`
 }
 
 // Pending returns how many of the recipients sent to have no outcome yet.
@@ -149,6 +157,14 @@ type RequestGap struct {
 	Count  int           `cbor:"4,keyasint,omitempty" json:"count"` // deliveries known to be missing; zero: unknown
 	// Purged is set if an operator has purged some mail of this time before it expired.
 	Purged bool `cbor:"5,keyasint,omitempty" json:"purged,omitempty"`
+}
+
+// RequestAlias describes the deliveries to one address that were left out. The times keep a repetition from also selecting
+// the later mail that the alias has led to another person.
+type RequestAlias struct {
+	Address string    `cbor:"1,keyasint" json:"address"`
+	First   mail.Time `cbor:"2,keyasint" json:"first_delivery"`
+	Last    mail.Time `cbor:"3,keyasint" json:"last_delivery"`
 }
 
 // RequestServer counts the recipients that one member sends to.

@@ -17,7 +17,7 @@ type outcomes struct {
 	bytes               int64
 	server              mail.MemberID // its primary server
 
-	sent, delivered, duplicates, missing, failed, deferred int // these count recipients
+	sent, delivered, duplicates, missing, failed, deferred, unrestored int // these count recipients
 }
 
 // outcomes returns the zero value for a message that is no resubmission.
@@ -52,6 +52,9 @@ func (m *Message) outcomes() (o outcomes) {
 			}
 		default: // given up, or deleted by an operator
 			o.failed++
+			if rc.Unrestored {
+				o.unrestored++
+			}
 		}
 	}
 	return o
@@ -77,6 +80,7 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Duplicates += now.duplicates - before.duplicates
 	c.Missing += now.missing - before.missing
 	c.Failed += now.failed - before.failed
+	c.Unrestored += now.unrestored - before.unrestored
 	c.Deferred += now.deferred - before.deferred
 
 	// After a takeover, the new primary server sends to the recipients that were pending.

@@ -2,6 +2,7 @@ package directory
 
 import (
 	"slices"
+	"strings"
 
 	"mailraft/internal/mail"
 )
@@ -235,4 +236,23 @@ func FindDatabase(l Lookup, address string) (database string, ok bool) {
 	const listed = true
 	r, ok := Relocate(l, address, listed)
 	return r.Database, ok && r.Kind == ToMailbox
+}
+
+// IsAlias reports whether the mail for an address goes only to other addresses: to the mailbox that has it as an alias, or to the
+// members of a group.
+func IsAlias(l Lookup, address string) bool {
+	a, err := mail.ParseAddress(address)
+	if err != nil {
+		return false
+	}
+
+	m := findListed(l, a)
+	switch {
+	case m.group != nil && !m.group.KeepsMail():
+		return true
+	case m.mailbox == nil:
+		return false
+	}
+	a.Local = strings.TrimSuffix(a.Local, m.detail)
+	return Key(a) != m.mailbox.Key()
 }
