@@ -134,10 +134,11 @@ func (s *exceptionSite) awaitFailure(name, user, text string) {
 	})
 }
 
+// awaitNoFailure also waits for the exceptions, because a long job does not count as a failure.
 func (s *exceptionSite) awaitNoFailure(name string) {
 	s.t.Helper()
 	s.eventually("no mailbox fails", func() error {
-		if r := s.readCopy("DB2", name).Replication; r == nil || r.Failures > 0 {
+		if r := s.readCopy("DB2", name).Replication; r == nil || !hasOnlyTheAlias(r) {
 			return fmt.Errorf("%w: %+v", errNotYet, r)
 		}
 		return nil
