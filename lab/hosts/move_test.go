@@ -199,7 +199,8 @@ func (m *movingSite) findTraps() {
 			m.t.Fatalf("the command does not find %s", trap.finding)
 		}
 
-		m.typeCommand(newHost, "cd /etc/dovecot && "+trap.remedy+" && systemctl restart dovecot")
+		m.typeCommand(newHost, "cd /etc/dovecot && "+trap.remedy)
+		m.typeCommand(newHost, "systemctl reset-failed dovecot && systemctl restart dovecot") // systemd limits quick restarts
 		if m.typeCommand(oldHost, command) != "" {
 			m.t.Fatal("the command still prints something after the remedy")
 		}
