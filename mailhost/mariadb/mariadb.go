@@ -33,7 +33,9 @@ func ListSources(ctx context.Context) ([]Source, error) {
 		return nil, errors.New("no MariaDB runs on this host")
 	}
 
-	table, err := program.Run(ctx, "", "mariadb", "--protocol=socket", "--batch", "--column-names", "-e", "show all slaves status")
+	// A service has no HOME, without which the client would miss a password in /root/.my.cnf.
+	table, err := program.Run(ctx, "", "env", "HOME=/root",
+		"mariadb", "--protocol=socket", "--batch", "--column-names", "-e", "show all slaves status")
 	switch {
 	case err == nil:
 		return parseSources(table), nil

@@ -33,6 +33,16 @@ func (c *replicationCheck) run(ctx context.Context, t turn) []api.Finding {
 	if t.number == 0 {
 		c.load(replicationFile, &c.isOverdue)
 	}
+	found := c.findFault(ctx, t)
+
+	// After a boot, MariaDB and the member may still be starting. A suspicion delays the first report until the next run.
+	if t.number == 0 && c.isOverdue && found == nil {
+		return newFinding(api.FindingUserReplication, "it did not work before the last start")
+	}
+	return found
+}
+
+func (c *replicationCheck) findFault(ctx context.Context, t turn) []api.Finding {
 	if !t.isForced && time.Since(c.deniedAt) < deniedIntervals*c.Every {
 		return nil
 	}
@@ -53,6 +63,7 @@ func (c *replicationCheck) run(ctx context.Context, t turn) []api.Finding {
 		return nil
 	}
 	if i := slices.IndexFunc(broken, func(s mariadb.Source) bool { return s.Failure != "" }); i >= 0 {
+		c.setOverdue(ctx, true)
 		return newFinding(api.FindingUserReplication, "error %s has stopped it", broken[i].Failure)
 	}
 

@@ -14,7 +14,7 @@ import (
 // fakeMariaDB is both systemctl and the client. "make recipes" tries the real programs.
 const fakeMariaDB = `[ "$1" != show ] || exec cat $dir/state
 echo >>$dir/logins
-[ ! -e $dir/denied ] || { echo "ERROR 1698 (28000): Access denied for user 'root'@'localhost'" >&2; exit 1; }
+[ ! -e $dir/denied -a "$HOME" = /root ] || { echo "ERROR 1698 (28000): Access denied for user 'root'@'localhost'" >&2; exit 1; }
 cat $dir/table`
 
 // These are rows below the heading in setReplication.
@@ -70,7 +70,8 @@ func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
 
 		c = &replicationCheck{Watchdog: c.Watchdog}
 		writeState(t, c.Watchdog, "state", "activating\n")
-		expect(t, "this server boots", runAfter(0), "", "")
+		expect(t, "this server boots", c.run(t.Context(), turn{}), api.FindingUserReplication, "before the last start")
+		expect(t, "MariaDB does not start", c.run(t.Context(), turn{number: 1}), "", "")
 		writeState(t, c.Watchdog, "state", "active\n")
 		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "cannot connect to peer")
 
@@ -79,6 +80,23 @@ func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
 		setReplication(t, c, row)
 		expect(t, "the next outage is short", runAfter(time.Minute), "", "")
 	}
+}
+
+func TestFailedReplicationIsRememberedAfterABoot(t *testing.T) {
+	c := newReplicationCheck(t, new(bool))
+	setReplication(t, c, "peer Yes No 0 1060 -")
+	c.run(t.Context(), turn{})
+
+	c = &replicationCheck{Watchdog: c.Watchdog}
+	setReplication(t, c, connecting)
+	expect(t, "the member does not know the other server yet", c.run(t.Context(), turn{}), api.FindingUserReplication, "")
+}
+
+func TestMariaDBGetsTheHomeOfRootInAService(t *testing.T) {
+	c := newReplicationCheck(t, new(bool))
+	setReplication(t, c, "peer Yes No 0 1060 -")
+	t.Setenv("HOME", "")
+	expect(t, "the password is in /root/.my.cnf", c.run(t.Context(), turn{}), api.FindingUserReplication, "1060")
 }
 
 func TestMariaDBThatShowsNoReplicationIsLeftAlone(t *testing.T) {
