@@ -291,6 +291,18 @@ func TestUsersWaitTenMinutesForARebootIfTheStandbyIsImpaired(t *testing.T) {
 	})
 }
 
+func TestStatusPromisesNoFailoverToASuspendedCopy(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.ask("b", ops.Vacate)
+		s.failMailbox(tables.RunState{})
+		s.shutDown("a")
+
+		if reasons := s.status().Reasons; strings.Contains(strings.Join(reasons, "\n"), "a failover follows") {
+			t.Errorf("the problems are %q", reasons)
+		}
+	})
+}
+
 func TestWaitForARebootEndsWhenDovecotIsBack(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.failMailbox(tables.RunState{})

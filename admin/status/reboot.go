@@ -21,8 +21,9 @@ func (j *judgement) judgeRebootWait(s *site) {
 	text := key + "; a failover follows in " + formatSpan(s.rebootDeadline.Sub(j.now))
 	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownSince, sentence(text))}
 
-	// An unusable copy would not be activated after the wait either, and may be empty.
-	if s.ratings[passive.Copy].Grade() == failover.Unusable {
+	// Such a copy would not be activated after the wait either. It may be empty, or under maintenance.
+	isSuspended := s.Suspended != nil || passive.copy.Suspended != nil
+	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
 	} else {
 		label := "To end the wait, move the users to " + passive.Name
