@@ -137,6 +137,8 @@ func TestRetryOfAHelpdeskTakesNoDestination(t *testing.T) {
 
 // Each field of the order needs a decision, also one that is added later.
 func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
+	b := admintest.New(t)
+	id := b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 	fields := map[string]struct {
 		value     string
 		isAllowed bool
@@ -147,7 +149,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"recipients":           {value: `["cy@example.test"]`, isAllowed: true},
 		"own_mail":             {value: `false`, isAllowed: true}, // is replaced
 		"sender":               {value: `"ann@client.test"`, isAllowed: true},
-		"ids":                  {value: `[]`, isAllowed: true},
+		"ids":                  {value: fmt.Sprintf("[%q]", id), isAllowed: true},
 		"message_id":           {value: `"1@client.test"`, isAllowed: true},
 		"start":                {value: `"1h"`, isAllowed: true},
 		"end":                  {value: `"1m"`, isAllowed: true},
@@ -159,7 +161,6 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"returned":             {value: `true`},
 		"rate":                 {value: `1`},
 	}
-	b := admintest.New(t)
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.AddRequestOrder]()) {
 		if f.Anonymous {
 			continue

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"bytes"
+	"encoding/json"
 	"fmt"
 	"time"
 
@@ -212,6 +214,26 @@ type AddRequestOrder struct {
 	OwnMail bool `json:"own_mail,omitempty"`
 	// mail for mailboxes that was returned to its sender, instead of delivered mail
 	Returned bool `json:"returned,omitempty"`
+}
+
+// UnmarshalJSON refuses unknown fields, and selectors that are present but empty. An empty one is probably an unset variable of a
+// script, and would bring back the deleted mail of a whole database.
+func (o *AddRequestOrder) UnmarshalJSON(data []byte) error {
+	var fields map[string]any
+	if err := json.Unmarshal(data, &fields); err != nil {
+		return err
+	}
+	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to"} {
+		list, isList := fields[name].([]any)
+		if fields[name] == "" || isList && len(list) == 0 {
+			return fmt.Errorf("%s is empty; give it a value, or leave it out", name)
+		}
+	}
+
+	type plainOrder AddRequestOrder // without this method
+	d := json.NewDecoder(bytes.NewReader(data))
+	d.DisallowUnknownFields()
+	return d.Decode((*plainOrder)(o))
 }
 
 // AddedRequest is the reply to a new resubmit request.
