@@ -125,6 +125,9 @@ func (a *arrangement) addFlag(arg string) error {
 
 // isOwnFlag reports whether an argument is a flag of the command.
 func (a *arrangement) isOwnFlag(arg string) bool {
+	if arg == "--help" || arg == "-h" { // the parser adds this flag later
+		return true
+	}
 	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 	return strings.HasPrefix(arg, "-") && a.command != nil && findFlag(a.command.Flags, name) != nil
 }

@@ -82,6 +82,8 @@ func checkFlagValues(t *testing.T, command string, flag cli.Flag) {
 	expect(needsText, name+"=")
 	expect(true, name)
 	expect(true, name, name, "1")
+	expect(true, name, "--help")
+	expect(true, name, "-h")
 }
 
 // checkArguments runs a command with empty arguments, and with more than its synopsis has.
