@@ -116,6 +116,7 @@ func (s *testSite) boot(copy string) {
 	s.ask(copy, ops.Boot)
 	s.SetHealth("DB1", copy, true)
 	s.work(time.Minute)
+	s.work(time.Minute)
 }
 
 // failOver lets the active copy die, and reports whether the leader can activate the other one.
@@ -431,7 +432,7 @@ func TestFailbackWaitsUntilTheServerHasStayedUp(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.shutDown("a")
 		s.ask("a", ops.Boot)
-		s.work(time.Second)
+		s.work(time.Minute)
 		s.ask("a", ops.Failback)
 		s.expectProblem("m1 has just booted")
 	})

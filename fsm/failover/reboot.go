@@ -24,8 +24,9 @@ import (
 // rebootTime is how long users wait for a server that has shut down, if the other one is impaired.
 const rebootTime = 10 * time.Minute
 
-// settleTime is how long a server must have been up before it gets its users back.
-const settleTime = 30 * time.Second
+// settleTime is how long a server must have been up before it gets its users back. A reboot often follows an update, and the
+// server needs this time to rehearse a delivery and to report a failure.
+const settleTime = 2 * time.Minute
 
 // failbackPauses has the pause after a failed failback, by the number of attempts that have ended the users' sessions.
 // After more of these attempts, only an administrator moves the users.
