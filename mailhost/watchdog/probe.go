@@ -220,13 +220,15 @@ type deferralError struct{ error }
 func (e deferralError) Unwrap() error { return e.error }
 
 // beginMail sends SMTP commands up to the first refusal. It returns an error if the server hangs or dies, or has a local fault:
-// a dead milter or table (451), or a full disk (452). Other refusals are rules of the site, which may apply only to the probe.
+// a dead milter or table (451), a full disk (452), or a refusal of EHLO that is no siteRule. Other refusals are rules of the site,
+// which may apply only to the probe.
 func (s *session) beginMail(commands []string) error {
 	for _, command := range commands {
 		reply, err := s.ask(command, "250 ")
 		isLocalFault := strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452")
+		isUnwelcome := command == smtpDialect.askFeatures && errors.As(err, new(refusalError)) && !siteRule.MatchString(reply)
 		switch {
-		case isLocalFault:
+		case isLocalFault, isUnwelcome:
 			return deferralError{err}
 		case errors.As(err, new(refusalError)):
 			return nil

@@ -54,7 +54,7 @@ func probeReplies(t *testing.T, replies ...string) error {
 const startTLS = "220 mx|250-STARTTLS\r\n250 DSN|220 go on|" + handshake
 
 func TestSMTPPortThatDiesAfterTLSAcceptsNoMail(t *testing.T) {
-	for _, replies := range []string{startTLS, handshake + "|220 mx"} {
+	for _, replies := range []string{startTLS, handshake + "|220 mx", startTLS + "|421 4.3.0 mx Server configuration error"} {
 		if err := probeReplies(t, strings.Split(replies, "|")...); !errors.As(err, new(deferralError)) {
 			t.Errorf("%q gives %v, want a deferral", replies, err)
 		}
