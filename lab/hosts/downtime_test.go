@@ -167,7 +167,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 	}
 	debianHosts(s.t, "", "start", active)
 	if event == ordinaryReboot {
-		s.awaitActive(copyOn(active))
+		s.expectActiveAfterCheck(active)
 	} else {
 		s.awaitComplete(copyOn(active))
 	}
