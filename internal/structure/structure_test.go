@@ -58,6 +58,7 @@ var importTable = []struct {
 	{pkg: "mailhost/link", only: []string{"internal"}, why: "carries streams without interpreting them"},
 	{pkg: "mailhost/postfix", only: []string{"internal"}, why: "needs only the programs of Postfix"},
 	{pkg: "mailhost/mariadb", only: []string{"internal"}, why: "needs only the client of MariaDB"},
+	{pkg: "mailhost/home", not: []string{"os/exec"}, only: []string{}, why: "touches only the files that its caller names"},
 	{pkg: "mailhost/doveadm", not: []string{"net/http"}, only: []string{"mailhost/link", "internal"}, why: "runs commands without interpreting them"},
 	{pkg: "mailhost/dovecot", not: []string{"net/http"}, only: []string{"mailhost/link", "mailhost/doveadm", "internal"}, why: "changes settings, but no mail"},
 	{pkg: "mailhost/watchdog", only: []string{"mailhost/doveadm", "mailhost/dovecot", "mailhost/mariadb", "mailhost/postfix", "admin/api", "internal"}, why: "tries the programs of its host, and leaves the judgement to the members"},
