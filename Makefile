@@ -14,7 +14,7 @@ E2E = ./e2e/...
 .PHONY: build check pictures licenses lab generate test test-lab race lint macos lint-scripts e2e scenarios dovecot24 failover pair pair-ci routine replay scale damage matrix bench site-cost growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site downtime handover update move faults installers watchdog recipes spool spool-cost shapes controls controls-ci ci
 
 build:
-	go build -o bin/mailraft ./cmd/mailraft
+	go build -o bin/ ./cmd/mailraft ./cmd/mailraft-hook
 
 # Writes packages, archives and container images to bin/packages. PACKAGE_GO is the newest patch
 # release of Go, independently of the version that is installed here.

@@ -139,7 +139,7 @@ var faults = map[api.FindingKind]fault{
 		text: "the rehearsal with Dovecot has failed", part: dovecotPart, condition: doubtful("fails the rehearsal"),
 		remedies: []remedy{
 			advise("Repair the cause, and then repeat the rehearsal", reloadWatcher),
-			advise("Or write our scripts anew, which also rehearses", "mailraft dovecot setup"),
+			advise("Or write our files anew, which also rehearses", "mailraft dovecot setup"),
 		},
 	},
 	api.FindingCertificateExpired:  {text: "a certificate is not valid", remedies: []remedy{renewCertificate}},

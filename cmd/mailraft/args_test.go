@@ -18,7 +18,6 @@ var clearableFlags = map[string][]string{
 	"directory domain":   {"database", "delimiters"},
 	"directory mailbox":  {"database"},
 	"directory next-hop": {"ca", "tls-name", "credential", "hello"},
-	"dovecot raise":      {"expunged"},
 	"dovecot setup":      {"listen"},
 	"resubmit add":       {"correlation-id"},
 }
@@ -107,7 +106,7 @@ func checkArguments(t *testing.T, name string, c *cli.Command) {
 	}
 
 	// An empty value restores the default of a parameter, and the arguments of a program are its own business.
-	takesValues := name == "config set" || name == "dovecot raise"
+	takesValues := name == "config set"
 	if count := len(strings.Fields(c.ArgsUsage)); count > 0 && !takesValues {
 		expectRefusal("an argument is empty", append(slices.Repeat([]string{"x"}, count-1), "")...)
 	}

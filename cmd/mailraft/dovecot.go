@@ -7,7 +7,7 @@ import "github.com/urfave/cli/v2"
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "prepare the Dovecot of this host for failovers",
 		dovecotSetupCommand(), dovecotQuarantineCommand(), dovecotRecoverCommand(), dovecotAcceptCommand(), dovecotCleanedCommand(),
-		dovecotRaiseCommand(), dovecotSyncCommand())
+		dovecotSyncCommand())
 }
 
 var dovecotConfigFlag = stringFlag("dovecot-config", "main configuration `FILE` of Dovecot, if it is not the usual one")

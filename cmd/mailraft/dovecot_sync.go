@@ -15,6 +15,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/pair"
+	"mailraft/mailhost/remote"
 
 	"github.com/urfave/cli/v2"
 )
@@ -93,7 +94,7 @@ func servePeer(c *cli.Context) error {
 		io.Reader
 		io.WriteCloser
 	}
-	return server.ServePeer(c.Context, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
+	return remote.Serve(c.Context, server, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
 }
 
 func remoteBoundary(c *cli.Context) *pair.RemoteBoundary {

@@ -66,3 +66,12 @@ func ReservePort(port int) (bool, error) {
 	reservations.Store(port, socket)
 	return err == nil, err
 }
+
+// ReadPeerIDs returns the effective uid and gid with which the other end of a Unix socket has connected.
+func ReadPeerIDs(socket *os.File) (uid, gid int, err error) {
+	peer, err := unix.GetsockoptXucred(int(socket.Fd()), unix.SOL_LOCAL, unix.LOCAL_PEERCRED)
+	if err != nil {
+		return 0, 0, err
+	}
+	return int(peer.Uid), int(peer.Groups[0]), nil
+}

@@ -87,3 +87,12 @@ func ReservePort(port int) (bool, error) {
 	}
 	return false, err
 }
+
+// ReadPeerIDs returns the effective uid and gid with which the other end of a Unix socket has connected.
+func ReadPeerIDs(socket *os.File) (uid, gid int, err error) {
+	peer, err := unix.GetsockoptUcred(int(socket.Fd()), unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err != nil {
+		return 0, 0, err
+	}
+	return int(peer.Uid), int(peer.Gid), nil
+}

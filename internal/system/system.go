@@ -15,8 +15,9 @@ import (
 var (
 	Root string // the directory that stands for "/"; empty on a real host
 
-	Run      = (*exec.Cmd).Run
-	LookPath = exec.LookPath
+	Run        = (*exec.Cmd).Run
+	LookPath   = exec.LookPath
+	Executable = os.Executable
 
 	Geteuid      = os.Geteuid
 	LookupUser   = user.Lookup

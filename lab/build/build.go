@@ -14,7 +14,7 @@ import (
 )
 
 // Mailraft compiles the mailraft binary with the given changes and writes it to
-// path.
+// path. The hook for Dovecot is written beside it.
 func Mailraft(path string, edits ...Edit) error {
 	dir, err := os.MkdirTemp("", "mailraft-build-")
 	if err != nil {
@@ -32,10 +32,13 @@ func Mailraft(path string, edits ...Edit) error {
 	if path, err = filepath.Abs(path); err != nil {
 		return err
 	}
-	cmd := exec.Command("go", "-C", root, "build", "-overlay", overlay, "-o", path, "./cmd/mailraft")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("compile mailraft, which needs Go and the source tree as working directory: %w\n%s", err, out)
+
+	for name, path := range map[string]string{"mailraft": path, "mailraft-hook": filepath.Join(filepath.Dir(path), "mailraft-hook")} {
+		cmd := exec.Command("go", "-C", root, "build", "-overlay", overlay, "-o", path, "./cmd/"+name)
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("compile %s, which needs Go and the source tree as working directory: %w\n%s", name, err, out)
+		}
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ var (
 
 	// OtherFiles is a mailraft that installs other files for Dovecot 2.3 and 2.4, HAProxy and nftables.
 	OtherFiles = []Edit{
-		{"mailhost/dovecot/files/mailraft-has-message", "PATH=/usr/bin:/bin", "PATH=/usr/bin:/bin # renewed"},
+		{"mailhost/hook/hook.go", "run this program\")", "run this program, which is renewed\")"},
 		{"mailhost/dovecot/files/proxy.conf", "{{- if .Moved}}", "login_greeting = renewed\n{{- if .Moved}}"},
 		{"mailhost/install/files/haproxy.cfg", "    noreuseport\n", "    noreuseport\n    node renewed\n"},
 		{"mailhost/install/files/firewall.nft", "iif lo accept", `iif lo accept comment "renewed"`},

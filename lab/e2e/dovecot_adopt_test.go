@@ -50,7 +50,7 @@ func TestDovecotSetupRefusesAPairWithSettingsThatWouldDefeatIt(t *testing.T) {
 		"has the prefix Mail.":     {settings: "namespace inbox {\n prefix = Mail.\n}\n"},
 		"because it has no prefix": {settings: "namespace inbox {\n prefix = INBOX.\n}\nnamespace team {\n prefix =\n" + public},
 		"hidden = no or list = no": {settings: "namespace team {\n prefix = Team.\n hidden = yes\n" + public},
-		"name fixed directories":   {settings: byVersion("plugin {\n sieve_execute_bin_dir = ~/bin\n}\n", "sieve_execute_bin_dir = ~/bin\n")},
+		"name fixed directories":   {settings: inPluginSection("sieve_execute_socket_dir = ~/bin\n")},
 		"field namespace/inbox/":   {fields: "userdb_namespace/inbox/prefix=INBOX."},
 		"settings: doveadm_port":   {settings: "doveadm_port = 12345\n"},
 		"field sieve_before2":      {fields: "userdb_sieve_before2=/etc/rules", isOnlyFor23: true},

@@ -57,7 +57,7 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 
 			log, _ := os.ReadFile(d.dir + "/errors.log")
 			log = startedDuringReload.ReplaceAll(log, nil)
-			if regexp.MustCompile(`Panic|Fatal|mailraft-mailbox|(?i)\bacl\b`).Match(log) {
+			if regexp.MustCompile(`Panic|Fatal|mailraft-hook|(?i)\bacl\b`).Match(log) {
 				t.Error("Dovecot has logged errors")
 			}
 			site.expectWayBack(d)

@@ -144,19 +144,19 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	}
 }
 
-func TestDovecotRunsRenewedScriptsWithoutAReload(t *testing.T) {
+func TestDovecotRunsARenewedHookWithoutAReload(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, "", "")
 	d.setUpAndRestart()
-	writeText(t, d.dir+"/mailraft/mailraft-mailbox", "#!/bin/sh\nexit 1\n", 0o755)
-	d.run("chmod", "a+r", d.dir+"/mailraft/private-bash")
+	writeText(t, d.hook(), "#!/bin/sh\nexit 1\n", 0o755)
+	d.run("chmod", "a+r", d.hook())
 
 	if out := d.run(exe, "host", "renew", "--dovecot-config", d.config()); strings.Contains(out, "reloaded") {
-		t.Errorf("the reseed has ended the sessions of users:\n%s", out)
+		t.Errorf("the renewal has ended the sessions of users:\n%s", out)
 	}
 	d.imap("SELECT INBOX")
-	if mode := d.run("stat", "-c", "%a", d.dir+"/mailraft/private-bash"); mode != "711\n" {
-		t.Errorf("the private shell has the mode %s", mode)
+	if mode := d.run("stat", "-c", "%a", d.hook()); mode != "711\n" {
+		t.Errorf("the hook has the mode %s", mode)
 	}
 }
 

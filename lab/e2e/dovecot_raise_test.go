@@ -3,17 +3,51 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
+	"math/rand/v2"
+	"net"
 	"os"
+	"os/exec"
 	"regexp"
+	"runtime"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/hook"
 )
 
-// startRaiseSite starts a server whose next block is 4, and on which Ann has folders with awkward names. Each doveadm that the
-// script starts to raise a folder adds a line to the file "slow" in her home, and then runs a command of the shell.
-func startRaiseSite(t *testing.T, format string, folders int, command string) syncPeer {
+func (d syncPeer) hook() string { return d.dir + "/mailraft/mailraft-hook" }
+
+// editHookSettings changes the settings of the hook, and returns a function that undoes that.
+func editHookSettings(t *testing.T, dir string, edit func(*hook.Settings)) (undo func()) {
+	path := dir + "/mailraft/" + hook.SettingsFile
+	old, _ := os.ReadFile(path)
+	var s hook.Settings
+	if err := json.Unmarshal(old, &s); err != nil {
+		t.Fatal(err)
+	}
+
+	edit(&s)
+	text, _ := json.Marshal(s)
+	writeText(t, path, string(text), 0o644)
+	return func() { writeText(t, path, string(old), 0o644) }
+}
+
+// wrapDoveadm lets the hook start a program for each command, which first runs a script of the shell in the directory of Dovecot.
+func wrapDoveadm(t *testing.T, dir, script string) (undo func()) {
+	program, _ := exec.LookPath("doveadm")
+	runCommand(t, "mkdir", "-p", dir+"/wrapped")
+	writeText(t, dir+"/wrapped/doveadm", fmt.Sprintf("#!/bin/sh\nPATH=/usr/bin:/bin; cd %s\n%s\nexec %s \"$@\"\n", dir, script, program), 0o755)
+	return editHookSettings(t, dir, func(s *hook.Settings) { s.Doveadm, s.BaseDir = dir+"/wrapped/doveadm", "/missing" })
+}
+
+// startRaiseSite starts a server whose next block is 4, and on which Ann has folders with awkward names.
+func startRaiseSite(t *testing.T, format string, folders int) syncPeer {
 	d := startSyncPeer(t, dovecotSite{format: format})
 	d.imap("SELECT INBOX", `CREATE "-A"`, `CREATE "a \\t $(false) 'b'"`, "CREATE &AMQ-", "CREATE Work.Sub")
 	create := []string{"mailbox", "create", "-u", "ann"}
@@ -22,14 +56,17 @@ func startRaiseSite(t *testing.T, format string, folders int, command string) sy
 	}
 	d.doveadm("", create...)
 
-	script := d.dir + "/mailraft/mailraft-mailbox"
-	d.run("sed", "-i", `/^raise_folder() {/a echo >>"$HOME/slow"; `+command, script)
-	d.run(script, "announce", "4", "0")
+	d.run(d.hook(), "announce", "4", "0")
 	return d
 }
 
+// raiseSlowly starts a doveadm for each folder, which adds a line to the file "slow", and then runs a command of the shell.
+func (d syncPeer) raiseSlowly(command string) (undo func()) {
+	return wrapDoveadm(d.t, d.dir, `case " $* " in *" mailbox update "*) echo >>slow; `+command+";; esac")
+}
+
 func (d syncPeer) countSlowRaises() int {
-	lines, _ := os.ReadFile(d.home("ann") + "/slow")
+	lines, _ := os.ReadFile(d.dir + "/slow")
 	return len(lines)
 }
 
@@ -49,94 +86,8 @@ func (d syncPeer) expectBlock(pattern string, want int) {
 	}
 }
 
-func TestDovecotRaisesAllFoldersOfALoginOverTheSocket(t *testing.T) {
-	t.Parallel()
-	for _, format := range []string{"maildir", "mdbox"} {
-		d := startRaiseSite(t, format, 110, "")
-		var logins sync.WaitGroup
-		for range 3 {
-			logins.Go(func() { d.imap() })
-		}
-		logins.Wait()
-		d.expectBlock("*", 4)
-
-		// A folder that has reached its block goes to the next one of this server.
-		d.run(d.dir+"/mailraft/mailraft-mailbox", "release", "ann")
-		d.imap()
-		d.expectBlock("*", 6)
-		if count := d.countSlowRaises(); count > 0 {
-			t.Errorf("%s: %d folders were raised by a program of their own", format, count)
-		}
-	}
-}
-
-func TestDovecotRaisesSlowlyIfRootCannotHelp(t *testing.T) {
-	t.Parallel()
-	d := startRaiseSite(t, "maildir", 1, "")
-	d.run("rm", d.dir+"/run/doveadm-server")
-	d.imap()
-	d.expectBlock("*", 4)
-
-	script := d.dir + "/mailraft/mailraft-mailbox"
-	d.run("sed", "-i", "s,"+exe+",/missing,", script)
-	d.run(script, "announce", "6", "0")
-	d.imap()
-	d.expectBlock("*", 6)
-}
-
-func TestDovecotRaisesForALoginBeforeADeliveryHasFinished(t *testing.T) {
-	t.Parallel()
-	d := startRaiseSite(t, "maildir", 20, `until [ -e "$HOME/$wanted" ]; do sleep 0.1; done`)
-	var delivery sync.WaitGroup
-	delivery.Go(func() { d.deliverStamped("ann", 1, 0) })
-	d.await("the delivery has the lock", func() error { return errorUnless(d.countSlowRaises() > 0) })
-
-	d.imap()
-	delivery.Wait()
-	d.expectBlock("*", 4)
-	if count := d.countSlowRaises(); count > 20 {
-		t.Errorf("the login has waited for %d folders", count)
-	}
-}
-
-// Ann controls her part of the script, and so the request.
-func TestDovecotRaisesNothingElseForAForgedRequest(t *testing.T) {
-	t.Parallel()
-	d := startRaiseSite(t, "maildir", 1, "")
-	for _, c := range []struct{ user, request string }{
-		{user: "ann", request: "60000 "},
-		{user: "a*", request: "4 "},
-		{user: "ann", request: "4 INBOX\n\tann\tmailbox update\t--min-next-uid\t999999\tINBOX"},
-	} {
-		d.run("env", "USER="+c.user, exe, "dovecot", "raise", "--doveadm-socket", d.dir+"/run/doveadm-server", "--block", "4",
-			"--pattern", "Project*", "--", "sh", "-c", `echo "$0"; cat >&2`, c.request)
-		d.expectBlock("INBOX", 0)
-		if !strings.Contains(c.request, "INBOX") {
-			d.expectBlock("Project*", 0)
-		}
-	}
-}
-
-// After a switch, the old server is closed and passive. A claim there would cause a merge, or a reseed if it meets a push.
-func TestDovecotRaisesNothingOnAClosedServer(t *testing.T) {
-	t.Parallel()
-	d := startRaiseSite(t, "maildir", 1, "")
-	d.run(d.dir+"/mailraft/mailraft-mailbox", "announce", "4", "600")
-	if c, err := d.logIn("ann"); err == nil {
-		c.Close()
-		t.Error("the closed server has accepted a login")
-	}
-	d.expectBlock("*", 0)
-}
-
-// This login goes on only when the server waits for it, or has been closed.
-func TestDovecotClosesAfterTheLoginsInFlight(t *testing.T) {
-	t.Parallel()
-	d := startRaiseSite(t, "maildir", 1, `until [ -e "$HOME/awaited" ] || is_closed; do sleep 0.1; done; return`)
-	script := d.dir + "/mailraft/mailraft-mailbox"
-	d.run("sed", "-i", `s,^\t\tsleep 0.2$,touch `+d.home("ann")+`/awaited; sleep 2,`, script)
-	d.run("rm", d.dir+"/run/doveadm-server") // the login must take the slow way
-
+// beginLogin logs Ann in and out in the background, and returns the channel for the result.
+func (d syncPeer) beginLogin() <-chan error {
 	result := make(chan error, 1)
 	go func() {
 		c, err := d.logIn("ann")
@@ -145,10 +96,244 @@ func TestDovecotClosesAfterTheLoginsInFlight(t *testing.T) {
 		}
 		result <- err
 	}()
-	d.await("the login is in the script", func() error { return errorUnless(d.countSlowRaises() > 0) })
+	return result
+}
 
-	d.run(script, "announce", "4", "600")
+// lockFile holds the lock of a file or a directory until the returned file is closed.
+func lockFile(t *testing.T, path string) *os.File {
+	file, err := os.Open(path)
+	if err == nil {
+		err = syscall.Flock(int(file.Fd()), syscall.LOCK_EX)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { file.Close() })
+	return file
+}
+
+func TestDovecotRaisesAllFoldersOfALoginOverTheSocket(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		d := startRaiseSite(t, format, 110)
+		d.raiseSlowly(":")
+		editHookSettings(t, d.dir, func(s *hook.Settings) { s.BaseDir = d.dir + "/run" })
+
+		var logins sync.WaitGroup
+		for range 3 {
+			logins.Go(func() { d.imap() })
+		}
+		logins.Wait()
+		d.expectBlock("*", 4)
+
+		// A folder that has reached its block goes to the next one of this server.
+		d.run(d.hook(), "release", "ann")
+		d.imap()
+		d.expectBlock("*", 6)
+		if count := d.countSlowRaises(); count > 0 {
+			t.Errorf("%s: %d folders were raised by a program of their own", format, count)
+		}
+	}
+}
+
+func TestDovecotRaisesWithoutTheSocket(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	d.run("rm", d.dir+"/run/doveadm-server")
+	d.imap()
+	d.expectBlock("*", 4)
+}
+
+func TestDovecotClosesALoginWhoseRaiseIsSlowAndGoesOnAtTheNext(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 3)
+	undo := d.raiseSlowly(`[ "$(wc -l <slow)" -le 3 ] || exec sleep 100`)
+	if err := <-d.beginLogin(); err == nil {
+		t.Error("a login has succeeded before all folders were raised")
+	}
+
+	// A second raise of the first folders would take them to the block 6.
+	undo()
+	d.imap()
+	d.expectBlock("*", 4)
+}
+
+func TestDovecotRaisesTheInboxOfADeliveryWithoutATurn(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	var slots []*os.File
+	for number := range 2 * runtime.NumCPU() {
+		path := fmt.Sprint(d.dir, "/run/mailraft/slot-", number)
+		writeText(t, path, "", 0o600)
+		slots = append(slots, lockFile(t, path))
+	}
+
+	var delivery sync.WaitGroup
+	delivery.Go(func() { d.deliverStamped("ann", 1, 0) })
+	d.await("the inbox is raised", func() error {
+		marker, _ := os.ReadFile(d.home("ann") + "/mailraft-used")
+		return errorUnless(len(strings.Fields(string(marker))) == 3)
+	})
+	d.expectBlock("INBOX", 4)
+	d.expectBlock("Project*", 0)
+
+	for _, slot := range slots {
+		slot.Close()
+	}
+	delivery.Wait()
+	d.expectBlock("*", 4)
+}
+
+// Each process of Dovecot reaches the socket, and can claim any name and any home.
+func TestDovecotAnswersSieveOnlyForTheOwnerOfTheMailbox(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	d.save("INBOX", 1, firstDelivery, "\ntext\n")
+	d.run(d.hook(), "release", "ann")
+
+	var key string
+	editHookSettings(t, d.dir, func(s *hook.Settings) { key = s.SieveKey })
+	ask := func(uid uint32, key string, question ...string) error {
+		cmd := d.command(d.hook(), "sieve", key, question[0], question[1])
+		cmd.Env, cmd.Stdin = []string{"USER=ann", "HOME=" + d.home("ann")}, connectAs(t, uid)
+		return cmd.Run()
+	}
+
+	const ann, stranger = 65534, 4711
+	for _, question := range [][]string{{"deliver", "1"}, {"has-message", mail.NewID(mail.At(time.Now()), 1, 1).String()}} {
+		if ask(stranger, key, question...) == nil {
+			t.Errorf("a stranger has got an answer to %s", question)
+		}
+		if ask(ann, "guessed", question...) == nil {
+			t.Errorf("a rule of Ann has got an answer to %s", question)
+		}
+	}
+	d.expectBlock("*", 0)
+
+	if err := ask(ann, key, "deliver", "60000"); err != nil {
+		t.Errorf("the owner gets no answer: %v", err)
+	}
+	d.expectBlock("*", 4) // not the block of the forged activation
+}
+
+// connectAs returns the server's end of a connection that a uid has made.
+func connectAs(t *testing.T, uid uint32) *os.File {
+	name := fmt.Sprintf("mailraft-test-%d-%d", os.Getpid(), rand.Int())
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: "@" + name})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	client := exec.Command("perl", "-MIO::Socket::UNIX", "-e", `IO::Socket::UNIX->new("\0" . shift) or die $!`, name)
+	client.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
+	if out, err := client.CombinedOutput(); err != nil {
+		t.Fatalf("connect: %v\n%s", err, out)
+	}
+
+	c, err := listener.AcceptUnix()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	file, err := c.File()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { file.Close() })
+	return file
+}
+
+// A flood on the socket would let the calls for the mail of others fail.
+func TestDovecotKeepsLocalAccountsFromTheSocketOfTheHook(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	client := exec.Command("perl", "-MIO::Socket::UNIX", "-e", `IO::Socket::UNIX->new(shift) or die $!`, d.dir+"/run/empty/mailraft-hook")
+	client.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 4711, Gid: 4711}}
+	if out, _ := client.CombinedOutput(); !strings.Contains(string(out), "Permission denied") {
+		t.Errorf("want a refusal, got %q", out)
+	}
+}
+
+// After a switch, the old server is closed and passive. A claim there would cause a merge, or a reseed if it meets a push.
+func TestDovecotRaisesNothingOnAClosedServer(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	d.run(d.hook(), "announce", "4", "600")
+	if err := <-d.beginLogin(); err == nil {
+		t.Error("the closed server has accepted a login")
+	}
+	d.expectBlock("*", 0)
+}
+
+func TestDovecotClosesALoginIfTheRoleIsDamaged(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	writeText(t, d.dir+"/run/mailraft/role", "", 0o644)
+	if err := <-d.beginLogin(); err == nil {
+		t.Error("a server that may be closed has accepted a login")
+	}
+}
+
+// This login goes on only when the server waits for it.
+func TestDovecotClosesAfterTheLoginsInFlight(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	wrapDoveadm(t, d.dir, `case " $* " in
+		*" mailbox update "*) echo >>slow; until [ -e awaited ]; do sleep 0.1; done; exit;;
+		*" service status "*) : >awaited; until [ -e done ]; do sleep 0.1; done;;
+		esac`)
+
+	result := d.beginLogin()
+	d.await("the login is in the hook", func() error { return errorUnless(d.countSlowRaises() > 0) })
+
+	var closing sync.WaitGroup
+	closing.Go(func() { d.run(d.hook(), "announce", "4", "600") })
 	if err := <-result; err != nil {
 		t.Errorf("the login has failed: %v", err)
+	}
+	writeText(t, d.dir+"/done", "", 0o644)
+	closing.Wait()
+}
+
+func TestDovecotClosesALoginThatHasWaitedInTheScriptOfTheSite(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, "service imap {\nexecutable = imap theirs\n}\n"+
+		"service theirs {\nexecutable = script-login DIR/theirs\nuser = mail\nunix_listener theirs {\n}\n}\n", "")
+	d.runScript("install -d -m 777 signs")
+	writeText(t, d.dir+"/theirs", "#!/bin/sh\ncd "+d.dir+"/signs; : >waiting; until [ -e go ]; do sleep 0.1; done\nexec \"$@\"\n", 0o755)
+	d.mustSetUp()
+	d.startAnew()
+	d.run(d.hook(), "announce", "4", "0")
+
+	result := d.beginLogin()
+	d.await("the login waits", func() error { return os.Remove(d.dir + "/signs/waiting") })
+	d.run(d.hook(), "announce", "6", "0") // the switch is over, and the server is passive
+	d.runScript(": >signs/go")
+	if err := <-result; err == nil {
+		t.Error("the former server has given the login a session")
+	}
+	d.imap("SELECT INBOX")
+}
+
+// The hook is not root for these logins, and cannot use the socket of the doveadm server.
+func TestDovecotRaisesInALoginWithoutRoot(t *testing.T) {
+	t.Parallel()
+	for name, settings := range map[string]string{
+		"a user for the service": "service imap {\nuser = nobody\ngroup = nogroup\n}\n",
+		"script-login -d": "service imap {\nexecutable = imap theirs\n}\n" +
+			"service theirs {\nexecutable = script-login -d /usr/bin/env\nunix_listener theirs {\n}\n}\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startLoginSite(t, settings, "")
+			d.doveadm("", "mailbox", "create", "-u", "ann", "Work")
+			d.mustSetUp()
+			d.startAnew()
+			d.run(d.hook(), "announce", "4", "0")
+
+			d.imap("SELECT INBOX")
+			d.expectBlock("*", 4)
+		})
 	}
 }

@@ -38,36 +38,27 @@ func (d syncPeer) runScript(script string) string {
 // inPluginSection returns settings of plugins, which Dovecot 2.3 keeps in a section.
 func inPluginSection(lines string) string { return byVersion("plugin {\n"+lines+"}\n", lines) }
 
-func TestDovecotRehearsalRefusesScriptsThatFailInSilence(t *testing.T) {
+func TestDovecotRehearsalRefusesAHookThatFailsInSilence(t *testing.T) {
 	t.Parallel()
-	const keys = "openssl ecparam -name prime256v1 -genkey | openssl pkey -out key; openssl pkey -in key -pubout -out key.pub; chmod 600 key"
-	const encryption = "mail_plugins = mail_crypt\nplugin {\n mail_crypt_global_private_key = <DIR/key\n" +
-		" mail_crypt_global_public_key = <DIR/key.pub\n mail_crypt_save_version = 2\n}\n"
+	const withoutRoot = "service imap {\n user = nobody\n group = nogroup\n}\n"
 
-	for name, c := range map[string]struct {
-		script, settings, want, remedy string
-		isOnlyFor23                    bool
-	}{
-		"only root can read the key": {
-			script: keys, settings: encryption, want: "/key: Permission denied", remedy: "chown 65534 key", isOnlyFor23: true,
+	for name, c := range map[string]struct{ script, settings, want, remedy string }{
+		"only root can read the settings": {
+			script: "chmod 600 dovecot.conf", settings: withoutRoot, want: "Permission denied", remedy: "chmod 644 dovecot.conf",
 		},
-		"only root can read the settings": {script: "chmod 600 dovecot.conf", want: "Permission denied", remedy: "chmod 644 dovecot.conf"},
 		"only root can read an included file": {
-			script: "echo >secret.conf; chmod 600 secret.conf", settings: "log_debug = category=sieve\n!include DIR/secret.conf\n",
+			script: "echo >secret.conf; chmod 600 secret.conf", settings: withoutRoot + "log_debug = category=sieve\n!include DIR/secret.conf\n",
 			want: "secret.conf: Permission denied", remedy: "sed -i 's/^!include .*secret/!include_try secret/' dovecot.conf",
 		},
 		"only root can look up users": {
-			settings: "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n", want: "auth-userdb",
+			settings: withoutRoot + "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n", want: "auth-userdb",
 			remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
 		},
-		"only root can enter the directory for programs": {
-			script: "mkdir -m 700 programs", settings: inPluginSection("sieve_execute_bin_dir = DIR/programs\n"), want: "programs",
-			remedy: "chmod 755 programs",
+		"only root can enter the directory for sockets": {
+			script: "mkdir -m 700 run/sockets", settings: inPluginSection("sieve_execute_socket_dir = sockets\n"), want: "sockets",
+			remedy: "chmod 755 run/sockets",
 		},
 	} {
-		if c.isOnlyFor23 && *dovecot24Tree != "" {
-			continue
-		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := startForRehearsal(t, c.script, c.settings, "")
@@ -91,6 +82,16 @@ func TestDovecotRehearsalRefusesScriptsThatFailInSilence(t *testing.T) {
 			d.expectVisible("1 INBOX")
 		})
 	}
+}
+
+// The hook is root, so the owner of the mail needs no right to read the settings.
+func TestDovecotFindsDuplicatesWithSettingsThatOnlyRootCanRead(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "echo >secret.conf; chmod 600 secret.conf", "!include DIR/secret.conf\n", "")
+	d.mustSetUp()
+	d.deliverStamped("ann", 1, 1)
+	d.deliverStamped("ann", 1, 2)
+	d.expectVisible("1 INBOX")
 }
 
 // Each place to which these sites write for a user is below the directory mail.
@@ -158,7 +159,7 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 	}
 }
 
-// Debian's settings list system accounts beside the users of a site. Only the owner of the mail must be able to run our scripts.
+// Debian's settings list system accounts beside the users of a site. They must not be the model.
 func TestDovecotRehearsalIgnoresSystemAccountsWithoutMail(t *testing.T) {
 	t.Parallel()
 	const lookupOnlyForOwner = "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = nobody\n }\n}\n"

@@ -9,7 +9,6 @@ import (
 	"net/textproto"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -65,9 +64,10 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	check("in a lower field of another message", stamp(6, true), true)
 	check("quoted in other fields", stamp(7, true), true)
 	check("removed as a duplicate", stamp(8, true), true)
-	if err := os.Chmod(d.config(), 0); err != nil {
-		t.Fatal(err)
-	}
+
+	wrapDoveadm(t, d.dir, `[ -e has-failed ] || { : >has-failed; kill -9 $PPID; }`)
+	check("one call fails", stamp(2, true), false)
+	wrapDoveadm(t, d.dir, "exit 75")
 	check("doveadm fails", stamp(2, true), true)
 }
 
@@ -75,11 +75,9 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 func TestDovecotWaitsForASlowCheck(t *testing.T) {
 	t.Parallel()
 	d := startSyncPeer(t, dovecotSite{})
-	script := filepath.Join(d.dir, "mailraft", "mailraft-has-message")
-	text, _ := os.ReadFile(script)
 	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
 	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
-	writeText(t, script, strings.Replace(string(text), "\ndigits=", "\nsleep 12\ndigits=", 1), 0o755)
+	wrapDoveadm(t, d.dir, `case " $* " in *" fetch "*) sleep 12;; esac`)
 	stamp.Repeated = true
 	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
 	d.expectVisible("1 INBOX")
@@ -91,17 +89,14 @@ func TestDovecotFindsAMessageThatMovesDuringTheCheck(t *testing.T) {
 	d := startSyncPeer(t, dovecotSite{})
 	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
 	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
-	doveadm, _ := exec.LookPath("doveadm")
-	script, slowDoveadm := filepath.Join(d.dir, "mailraft", "mailraft-has-message"), filepath.Join(d.dir, "doveadm")
-	text, _ := os.ReadFile(script)
-	writeText(t, script, strings.Replace(string(text), doveadm, slowDoveadm, 1), 0o755)
-	writeText(t, slowDoveadm, `#!/bin/sh
-export PATH=/usr/bin:/bin
-doveadm "$@" not mailbox INBOX
-doveadm -c "$2" mailbox create -u "$USER" Expunged 2>/dev/null
-doveadm -c "$2" move -u "$USER" Expunged mailbox INBOX all
-doveadm "$@" not mailbox Expunged
-`, 0o755)
+	d.doveadm("", "mailbox", "create", "-u", "ann", "Work", "Expunged")
+	d.doveadm("", "move", "-u", "ann", "Work", "mailbox", "INBOX", "all")
+	program, _ := exec.LookPath("doveadm")
+	wrapDoveadm(t, d.dir, `case " $* " in *" fetch "*"*"*) if [ ! -e moved ]; then
+		: >moved
+		`+program+` -c dovecot.conf move -u ann Expunged mailbox Work all
+		exec `+program+` "$@" not mailbox Expunged
+		fi;; esac`)
 	stamp.Repeated = true
 	d.deliverByLMTP("ann", "1\r\n"+strings.TrimSpace(string(stamp.Field())))
 	d.expectVisible()

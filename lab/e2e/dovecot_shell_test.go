@@ -15,7 +15,7 @@ import (
 	"testing"
 )
 
-// A user with a shell can attach to her processes, and take all that they have. She can also let our script wait, by a lock on her home.
+// A user with a shell can attach to her processes, and take all that they have. She can also let our hook wait, by a lock on her home.
 func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 	t.Parallel()
 	const groups = "mail_access_groups = 777\nmail_privileged_group = 778\n"
@@ -31,15 +31,14 @@ func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 			d.editFile("users", "65534:65534", owner)
 			d.mustSetUp()
 			d.startAnew()
-			script := d.dir + "/mailraft/mailraft-mailbox"
-			d.run(script, "announce", "2", "0")
+			d.run(d.hook(), "announce", "2", "0")
 
 			for name, use := range map[string]func(){
 				"a login":     func() { d.imap("SELECT INBOX") },
 				"a delivery":  func() { d.deliverStamped("ann", 1, 0) },
-				"the service": func() { d.run("bash", "-c", `REMARK=hunter2 "$0" claim ann 3<"$1" 30<"$1"`, script, d.config()) },
+				"the service": func() { d.run("bash", "-c", `REMARK=hunter2 "$0" claim ann 3<"$1" 30<"$1"`, d.hook(), d.config()) },
 			} {
-				d.run(script, "release", "ann")
+				d.run(d.hook(), "release", "ann")
 				if loot := d.robDuring(use, uid); len(loot) > 0 {
 					t.Errorf("during %s, Ann can take %q", name, loot)
 				}
@@ -48,7 +47,7 @@ func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 	}
 }
 
-// The user of the service imap reaches the socket of our script, and can send any fields, which become variables such as LD_PRELOAD.
+// The user of the service imap reaches the socket of our hook, and can send any fields, which become variables such as LD_PRELOAD.
 func TestDovecotRunsNothingAsRootForTheUserOfAService(t *testing.T) {
 	t.Parallel()
 	const postLogin = "executable = imap theirs\n}\n" +
@@ -72,7 +71,7 @@ func TestDovecotRunsNothingAsRootForTheUserOfAService(t *testing.T) {
 			d.editFile("users", "userdb_remark=none", "userdb_ld_debug=libs userdb_ld_debug_output="+traces+"/pid")
 
 			if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; site.isLocked && isOK(reply) {
-				t.Error("the script has not created the folder")
+				t.Error("the hook has not created the folder")
 			}
 			if owners := d.run("find", traces, "-type", "f", "-printf", "%u "); owners == "" || strings.Contains(owners, "root") {
 				t.Errorf("the fields have reached programs of the users %q", owners)
@@ -81,31 +80,25 @@ func TestDovecotRunsNothingAsRootForTheUserOfAService(t *testing.T) {
 	}
 }
 
-// robDuring stalls our script in a use of Ann's mailbox, and returns what she can then take from the processes of her uid.
+// robDuring stalls our hook in a use of Ann's mailbox, and returns what she can then take from the processes of her uid.
 func (d syncPeer) robDuring(use func(), uid int) (loot []string) {
 	var running sync.WaitGroup
 	defer running.Wait()
 
-	home, err := os.Open(d.home("ann"))
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	home := lockFile(d.t, d.home("ann"))
 	defer home.Close()
-	if err := syscall.Flock(int(home.Fd()), syscall.LOCK_EX); err != nil {
-		d.t.Fatal(err)
-	}
+	info, _ := home.Stat()
+	waiter := regexp.MustCompile(fmt.Sprintf(`-> FLOCK .*:%d `, info.Sys().(*syscall.Stat_t).Ino))
 
 	running.Go(use)
-	d.await("the script waits for the lock", func() error {
-		if !slices.ContainsFunc(listAttachable(uid), func(p process) bool { return p.read("comm") == "flock\n" }) {
-			return errNotYet
-		}
-		return nil
+	d.await("the hook waits for the lock", func() error {
+		locks, _ := os.ReadFile("/proc/locks")
+		return errorUnless(waiter.Match(locks))
 	})
 
 	// The master process has the pipes to the log and to the other services.
 	ofMaster := process(fmt.Sprint("/proc/", d.cmd.Process.Pid)).listFiles()
-	harmlessFile := regexp.MustCompile(`^pipe:|(/dev/null|/ann|/mailraft-mailbox|\.so[.0-9a-z]*)$`)
+	harmlessFile := regexp.MustCompile(`^pipe:|(/dev/null|/ann|\.so[.0-9a-z]*)$`)
 	onlyOwnGroup := regexp.MustCompile(fmt.Sprintf(`(?s)Gid:(\t%d){4}\n.*Groups:\t(%[1]d)? ?\n`, uid))
 	for _, p := range listAttachable(uid) {
 		for _, file := range p.listFiles() {

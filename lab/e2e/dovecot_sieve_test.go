@@ -109,8 +109,9 @@ func TestDovecotGivesRulesTheProgramsThatTheyHadBefore(t *testing.T) {
 			a.mustSync(b)
 
 			results := filepath.Join(a.dir, "mail")
+			a.runScript("mkdir programs")
 			writeText(t, a.dir+"/programs/approved", "#!/bin/sh\n: >"+results+"/approved\n", 0o755)
-			a.addUsers(map[string]string{"bob": tryAllPrograms(t, c.extension, a.dir+"/programs", results)})
+			a.addUsers(map[string]string{"bob": tryAllPrograms(c.extension, results)})
 			a.deliverStamped("bob", 1, 1)
 
 			if _, err := os.Stat(results + "/approved"); (err == nil) != c.hasPlugin {
@@ -130,22 +131,17 @@ func TestDovecotGivesRulesTheProgramsThatTheyHadBefore(t *testing.T) {
 	}
 }
 
-// tryAllPrograms returns a rule that calls each program of a directory, with arguments for a shell and for raising the UIDs.
-func tryAllPrograms(t *testing.T, extension, dir, results string) string {
-	programs, err := os.ReadDir(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-
+// tryAllPrograms returns a rule that calls the site's program and our hook, with arguments for a shell and for raising the UIDs.
+func tryAllPrograms(extension, results string) string {
 	rule := fmt.Sprintf(`require ["copy", "vnd.dovecot.%s"];`, extension)
 	arguments := []string{`"/bin/sh", "-c", ": >` + results + `/forbidden"`, `"deliver", "50"`, `"", "deliver", "50"`}
-	for _, program := range programs {
+	for _, program := range []string{"approved", "mailraft-hook"} {
 		if extension == "pipe" { // Dovecot pipes a message only once to each program
-			rule += fmt.Sprintf("\npipe :copy :try %q [%s];", program.Name(), arguments[0])
+			rule += fmt.Sprintf("\npipe :copy :try %q [%s];", program, arguments[0])
 			continue
 		}
 		for _, some := range arguments {
-			rule += fmt.Sprintf("\nif execute %q [%s] {}", program.Name(), some)
+			rule += fmt.Sprintf("\nif execute %q [%s] {}", program, some)
 		}
 	}
 	return rule

@@ -75,7 +75,8 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 			s := startSwitchSite(t, c.site)
 			folder := s.fileIntoWork()
 			if c.isSlow { // the marker is as old as after such a delivery
-				s.a.run("sed", "-i", "s/exec touch -c -h/exec true/", s.a.dir+"/mailraft/mailraft-mailbox")
+				s.a.run("sed", "-i", `s/"deliver"/"has-message"/`, s.a.dir+"/mailraft/mailraft.sieve")
+				s.a.run("rm", "-f", s.a.dir+"/mailraft/mailraft.svbin")
 				s.a.run("touch", "-d", "1 minute ago", s.a.home(annAddress)+"/mailraft-used")
 			}
 			s.awaitReplication("the mailbox is at rest", 4*time.Second, hasOnlyTheAlias)

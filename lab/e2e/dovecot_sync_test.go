@@ -271,7 +271,7 @@ func TestDovecotRaisesAgainAfterAMerge(t *testing.T) {
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.mustSync(b)
 	b.imap("SELECT INBOX")
-	login := fmt.Sprintf(`case " $* " in *" sync "*) [ -e "$0.done" ] || %s/mailraft/mailraft-mailbox claim ann; : >"$0.done";; esac`, b.dir)
+	login := fmt.Sprintf(`case " $* " in *" sync "*) [ -e "$0.done" ] || %s/mailraft/mailraft-hook claim ann; : >"$0.done";; esac`, b.dir)
 	if out, err := a.sync(b, login); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -343,16 +343,14 @@ func TestDovecotNamesAMailboxWhoseUIDsWereNotRaised(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.mustSync(b)
-	script := filepath.Join(a.dir, "mailraft", "mailraft-mailbox")
-	text, _ := os.ReadFile(script)
-	writeText(t, script, strings.Replace(string(text), "mailbox update", "fails", 1), 0o755)
+	repair := a.raiseSlowly("exit 75")
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.imap("SELECT INBOX")
 	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "has not raised its UIDs") {
 		t.Errorf("the mailbox is not named: %v\n%s", err, out)
 	}
 	b.expectVisible("1 INBOX")
-	writeText(t, script, string(text), 0o755)
+	repair()
 	a.imap("SELECT INBOX")
 	a.mustSync(b)
 }

@@ -60,10 +60,6 @@ func TestDovecotWireTakesTheSecretFromItsFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")
 	writeText(t, file, pairSecret, 0o600)
 
-	// Our scripts read Dovecot's settings, and so this file, as the owner of the mail.
-	runCommand(t, "chmod", "o+x", filepath.Dir(file), filepath.Dir(filepath.Dir(file)))
-	runCommand(t, "chown", "65534", file)
-
 	a, b := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = <" + file + "\n"})
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.mustSync(b)

@@ -71,7 +71,7 @@ func (s *site) updateWithRejectedFiles() {
 		"#!/bin/sh\n! grep -q renewed /etc/dovecot/mailraft/mailraft.conf && exec /usr/bin/doveconf \"$@\"\n")
 	s.typeCommand("host2", "chmod +x /usr/local/bin/* && "+installPackage)
 	s.typeCommand("host2", "! grep -r renewed /etc/dovecot/mailraft /etc/mailraft/haproxy.cfg")
-	s.awaitOutdated("host2", "mailraft.conf, mailraft-has-message, haproxy.cfg")
+	s.awaitOutdated("host2", "mailraft-hook, mailraft.conf, haproxy.cfg")
 	s.awaitLogin("host2")
 
 	s.typeCommand("host2", "rm /usr/local/bin/* && mailraft host renew")
@@ -112,7 +112,7 @@ func (s *site) updateSingleServer(packages string) {
 func (s *site) checkRenewed(host string) {
 	s.awaitLogin(host)
 	s.typeCommand(host, `set -e
-		grep renewed /etc/dovecot/mailraft/mailraft-has-message
+		/etc/dovecot/mailraft/mailraft-hook 2>&1 | grep renewed
 		head -n 1 </dev/tcp/127.0.0.1/20143 | grep renewed
 		nft list table inet mailraft | grep renewed
 		perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new(shift); print $s "show info\n"; print <$s>' \

@@ -119,8 +119,8 @@ var siteFaults = []siteFault{
 	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: the service mailraft-host has not reported"},
 	{name: "MariaDB stops", isOnlyPassive: true, problem: "HOST: Dovecot can serve no user",
 		cause: "systemctl stop mariadb.socket mariadb"}, // after a boot, that socket would start it again
-	{name: "only root can read Dovecot's settings", cause: "chmod 600 /etc/dovecot/dovecot.conf",
-		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 644 /etc/dovecot/dovecot.conf"},
+	{name: "Sieve cannot reach the hook", cause: "chmod 700 /run/dovecot/empty",
+		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 755 /run/dovecot/empty"},
 	{name: "settings differ", isOnlyPassive: true,
 		cause: `postconf message_size_limit=20000000 && echo 'mail_max_userip_connections = 7' >>/etc/dovecot/local.conf
 			systemctl reload mailraft-host`,

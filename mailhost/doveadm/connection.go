@@ -23,10 +23,13 @@ import (
 // The doveadm server also writes each error to Dovecot's log, whereas the program only prints it. Two errors are normal, and would
 // repeat for ever: one about a disabled account, and one about a deleted parent of folders, which is still listed but is no
 // folder. A command with SkipsNonFolders skips such a name, and sets hasSkipped. To keep both errors out of the log,
-// Server.execute uses a connection only if the command is quiet (see isQuiet), and otherwise starts the program.
+// Server.Run uses a connection only if the command is quiet (see isQuiet), and otherwise starts the program.
 
 // connectionLife is short, because a connection keeps a process of Dovecot alive, with the settings that it had at its start.
 const connectionLife = 10 * time.Second
+
+// connectTimeout limits the wait for a process of the doveadm server.
+const connectTimeout = 20 * time.Second
 
 // idleMax limits the idle connections. The service rarely runs more jobs at a time.
 const idleMax = 9
@@ -36,6 +39,8 @@ type pool struct {
 	socket string
 	idle   chan *connection
 	quiet  sync.Map // has each commandKind whose last command has had no error
+
+	isPreferred bool // each command counts as quiet
 }
 
 // commandKind is equal for commands that would repeat each other's normal errors.
@@ -54,7 +59,7 @@ func (c Command) kind() commandKind {
 // isQuiet reports whether the last command of this kind had no error and skipped no name. It is false for the first of a kind.
 func (p *pool) isQuiet(c Command) bool {
 	_, isQuiet := p.quiet.Load(c.kind())
-	return isQuiet
+	return isQuiet || p.isPreferred
 }
 
 // noteOutcome records whether the next command of this kind is quiet.
@@ -78,6 +83,13 @@ func (s Server) KeepConnections(ctx context.Context) (Server, error) {
 	dir, err := s.ReadSetting(ctx, "base_dir")
 	s.pool = &pool{socket: dir + "/doveadm-server", idle: make(chan *connection, idleMax)}
 	return s, err
+}
+
+// PreferConnections returns a server that starts doveadm for a frequent command only if it cannot connect to the socket in baseDir.
+// The caller must use it for only one user, because a process of the doveadm server keeps the uid of its last command.
+func (s Server) PreferConnections(baseDir string) Server {
+	s.pool = &pool{socket: baseDir + "/doveadm-server", idle: make(chan *connection, idleMax), isPreferred: true}
+	return s
 }
 
 // execute runs a command. It returns nil if the server cannot be reached, so that the caller starts doveadm instead.
@@ -135,13 +147,13 @@ func (p *pool) keep(c *connection) {
 
 // dial returns a new connection, or nil if Dovecot does not run, or wants a password.
 func (p *pool) dial() *connection {
-	conn, err := net.DialTimeout("unix", p.socket, peerTimeout)
+	conn, err := net.DialTimeout("unix", p.socket, connectTimeout)
 	if err != nil {
 		return nil
 	}
 
 	c := &connection{Conn: conn, input: bufio.NewReader(conn), openedAt: time.Now()}
-	_ = c.SetDeadline(c.openedAt.Add(peerTimeout))
+	_ = c.SetDeadline(c.openedAt.Add(connectTimeout))
 	_, _ = io.WriteString(c, "VERSION\tdoveadm-server\t1\t1\n") // the verdict shows a failure
 	_, _ = c.input.ReadString('\n')                             // the version of the server
 	if verdict, _ := c.input.ReadString('\n'); verdict != "+\n" {
@@ -167,8 +179,13 @@ func (c *connection) run(command Command) (*Outcome, error) {
 	}
 	_, err := io.WriteString(c, request.String()+"\n")
 
-	var reply, log bytes.Buffer
-	for err == nil && !isReplyComplete(reply.Bytes()) {
+	var values, log bytes.Buffer
+	reply := &replyWriter{values: &values}
+	if command.sink != nil {
+		reply.values = command.sink
+	}
+
+	for err == nil && !bytes.HasSuffix(reply.verdict, []byte("\n")) {
 		var frame struct {
 			Channel byte
 			Size    uint32
@@ -176,7 +193,7 @@ func (c *connection) run(command Command) (*Outcome, error) {
 		err = binary.Read(c.input, binary.BigEndian, &frame)
 
 		// Channel 'L' has the log. Any other frame is taken as part of the reply.
-		target := &reply
+		var target io.Writer = reply
 		if frame.Channel == 'L' {
 			target = &log
 		}
@@ -187,18 +204,33 @@ func (c *connection) run(command Command) (*Outcome, error) {
 	if err != nil {
 		return nil, err
 	}
-	return parseReply(command, reply.String(), log.String()), nil
+	return parseReply(command, values.String(), strings.TrimSpace(string(reply.verdict)), log.String()), nil
 }
 
-func isReplyComplete(reply []byte) bool {
-	return bytes.HasSuffix(reply, []byte("\n")) && bytes.Count(reply, []byte("\n")) >= 2
+// replyWriter passes the first line of a reply on, without its end, and keeps the rest.
+type replyWriter struct {
+	values       io.Writer
+	hasAllValues bool
+	verdict      []byte
+}
+
+// Write implements io.Writer.
+func (r *replyWriter) Write(data []byte) (n int, err error) {
+	rest := data
+	if !r.hasAllValues {
+		var values []byte
+		values, rest, r.hasAllValues = bytes.Cut(data, []byte("\n"))
+		_, err = r.values.Write(values)
+	}
+
+	r.verdict = append(r.verdict, rest...)
+	return len(data), err
 }
 
 // parseReply returns the outcome that the program doveadm would have had.
-func parseReply(command Command, reply, log string) *Outcome {
+func parseReply(command Command, values, verdict, log string) *Outcome {
 	const errorLevel = 4 // each log line begins with its level as a byte
-	line, verdict, _ := strings.Cut(strings.TrimSuffix(reply, "\n"), "\n")
-	o := &Outcome{Output: formatValues(line, strings.Fields(command.Columns))}
+	o := &Outcome{Output: formatValues(values, strings.Fields(command.Columns))}
 
 	var messages []string
 	for line := range strings.Lines(log) {

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"mailraft/mailhost/home"
 )
 
 // Dovecot does not notice a disk that is not mounted. It creates empty mailboxes below the mount point, usually on the disk of the
@@ -52,7 +54,7 @@ func isMountPoint(dir string) bool {
 
 // listParents returns the directories above a mailbox. It leaves out those of the user, who could mount and unmount there.
 func (l Location) listParents() (parents []string) {
-	for _, own := range []string{l.Home, trimInbox(l.Mail), trimInbox(l.Index)} {
+	for _, own := range []string{l.Home, home.TrimInbox(l.Mail), home.TrimInbox(l.Index)} {
 		for dir := filepath.Dir(own); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if !IsInside(dir, l.Home) && !slices.Contains(parents, dir) {
 				parents = append(parents, dir)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -20,16 +21,19 @@ import (
 // Server is the Dovecot of this host. The zero value has its usual settings.
 type Server struct {
 	Config string // main configuration file; empty: Dovecot's default
-	pool   *pool  // nil: each command starts a program
+	// Overrides are settings for the program doveadm, such as "mail_uid=5000". Commands over a connection do not get them.
+	Overrides []string
+
+	pool *pool // nil: each command starts a program
 }
 
-// MailboxScript does what doveadm cannot do: it reads and removes the marker of a used mailbox, and archives a damaged
-// mailbox. Dovecot also runs it before each login and delivery. Package dovecot has its source.
-const MailboxScript = "mailraft-mailbox"
+// Hook is our program in OwnDir. It does what doveadm cannot do: it reads and removes the marker of a used mailbox, and archives a
+// damaged mailbox. Dovecot also runs it before each login and delivery. Package hook has its source.
+const Hook = "mailraft-hook"
 
-// Command is a call of doveadm or of our script, on either server.
+// Command is a call of doveadm or of our hook, on either server.
 type Command struct {
-	IsScript    bool
+	IsHook      bool
 	Name, User  string // of a mail command, such as "mailbox status"; both are empty for other commands
 	Args        []string
 	DropsOutput bool
@@ -40,13 +44,19 @@ type Command struct {
 	Columns    string // of the table that it prints, in their order; the output is JSON then
 	// SkipsNonFolders lets "mailbox status" succeed although a listed name is no folder, such as a deleted parent of folders.
 	SkipsNonFolders bool
+	// FindsPrefix asks only whether a value of the single column begins with this text, which must need no quoting. The output is
+	// empty unless one does.
+	FindsPrefix string
+
+	sink io.Writer // gets the output as it arrives, which then is missing in the Outcome
 }
 
 // Exit codes of doveadm.
 const (
-	ExitIncomplete  = 2 // a synchronization may have left something over
+	ExitIncomplete  = 2  // a synchronization may have left something over
+	ExitNameTaken   = 65 // a folder of that name exists
 	ExitUnknownUser = 67
-	exitNotFound    = 68
+	ExitNotFound    = 68
 )
 
 // nonFolderError is in the message about a listed name that is no folder.
@@ -72,8 +82,8 @@ type Outcome struct {
 // Error returns the program's messages.
 func (o *Outcome) Error() string { return o.Failure }
 
-// unpack returns the output, and o itself as the error if the program has failed.
-func (o *Outcome) unpack() ([]byte, error) {
+// Unpack returns the output, and o itself as the error if the program has failed.
+func (o *Outcome) Unpack() ([]byte, error) {
 	if o.Failure != "" {
 		return o.Output, o
 	}
@@ -93,11 +103,14 @@ func (s Server) Doveadm(ctx context.Context, args ...string) ([]byte, error) {
 
 // Execute runs a command on this host, and returns its standard output. An error is an *Outcome.
 func (s Server) Execute(ctx context.Context, c Command) ([]byte, error) {
-	return s.execute(ctx, c).unpack()
+	return s.Run(ctx, c).Unpack()
 }
 
-// execute runs a command on this host. The script needs s.Config.
-func (s Server) execute(ctx context.Context, c Command) *Outcome {
+// Run runs a command on this host. The hook needs s.Config.
+func (s Server) Run(ctx context.Context, c Command) *Outcome {
+	if c.FindsPrefix != "" {
+		return s.findPrefix(ctx, c)
+	}
 	if !c.IsFrequent || s.pool == nil {
 		return s.startProgram(ctx, c)
 	}
@@ -125,16 +138,16 @@ func (s Server) startProgram(ctx context.Context, c Command) *Outcome {
 	if c.Columns != "" {
 		args = append([]string{"-f", "json"}, args...)
 	}
-	if c.IsScript {
-		name = filepath.Join(s.OwnDir(), MailboxScript)
-	} else if s.Config != "" {
-		args = append([]string{"-c", s.Config}, args...)
+	if c.IsHook {
+		name = filepath.Join(s.OwnDir(), Hook)
+	} else {
+		args = append(s.listOptions(), args...)
 	}
 
 	var output, messages bytes.Buffer
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stderr = &messages
-	if !c.DropsOutput {
+	if cmd.Stdout = c.sink; c.sink == nil && !c.DropsOutput {
 		cmd.Stdout = &output
 	}
 
@@ -148,7 +161,7 @@ func (s Server) startProgram(ctx context.Context, c Command) *Outcome {
 	// Judge the result by the messages too, and not only by the exit code.
 	isNoError := func(line string) bool { return !strings.Contains(line, "Error: ") }
 	errorLines := slices.DeleteFunc(strings.Split(messages.String(), "\n"), isNoError)
-	if o.ExitCode == exitNotFound && c.excuses(errorLines) {
+	if o.ExitCode == ExitNotFound && c.excuses(errorLines) {
 		return &Outcome{Output: o.Output, hasSkipped: true}
 	}
 	if err != nil || len(errorLines) > 0 { // doveadm can leave out users or mail without failing
@@ -156,6 +169,17 @@ func (s Server) startProgram(ctx context.Context, c Command) *Outcome {
 		o.Failure = fmt.Sprintf("%s failed (%v): %s", filepath.Base(name), cause, strings.TrimSpace(messages.String()))
 	}
 	return o
+}
+
+// listOptions returns the options that precede each command of doveadm.
+func (s Server) listOptions() (options []string) {
+	if s.Config != "" {
+		options = append(options, "-c", s.Config)
+	}
+	for _, setting := range s.Overrides {
+		options = append(options, "-o", setting)
+	}
+	return options
 }
 
 // OwnDir returns the directory of our files, beside the main configuration file.

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"hash/fnv"
 	"os"
-	"regexp"
-	"strings"
 	"time"
+
+	"mailraft/mailhost/home"
 )
 
 // The service of a pair must know every few seconds which mailboxes have changed.
@@ -17,7 +17,7 @@ import (
 // while the service is down.
 //
 // There is one exception: a delivery to a Maildir folder that another process has locked is not recorded until the folder is
-// read. So our script touches a file in the user's home, the marker, before each delivery. The fingerprint keeps changing while that
+// read. So our hook touches a file in the user's home, the marker, before each delivery. The fingerprint keeps changing while that
 // delivery may still be storing its message.
 
 // A delivery takes less than usualDelivery, unless the disk hangs. The members give up after longestDelivery.
@@ -35,21 +35,8 @@ type Location struct {
 // are missing, so the service must ask Dovecot.
 type Fingerprint uint64
 
-// inboxSuffix is what follows the directory of the folder list in the path of INBOX, for each format.
-var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX.*|\.?INBOX)$`)
-
-// trimInbox returns the directory of the folder list for a directory of INBOX.
-func trimInbox(dir string) string {
-	for _, part := range []string{"/mailboxes/", "/"} {
-		if i := strings.LastIndex(dir, part); i >= 0 && inboxSuffix.MatchString(dir[i:]) {
-			return dir[:i]
-		}
-	}
-	return dir
-}
-
 func (l Location) takeFingerprint() Fingerprint {
-	list, err := os.Stat(trimInbox(l.Index) + "/dovecot.list.index.log")
+	list, err := os.Stat(home.TrimInbox(l.Index) + "/dovecot.list.index.log")
 	if err == nil && l.Mail != l.Index {
 		_, err = os.Stat(l.Mail)
 	}
@@ -64,7 +51,7 @@ func (l Location) takeFingerprint() Fingerprint {
 	}
 
 	// The age counts for usualDelivery, so the fingerprint keeps changing for that time. It changes once more after longestDelivery.
-	if marker, err := os.Lstat(l.Home + "/mailraft-used"); err == nil {
+	if marker, err := os.Lstat(l.Home + "/" + home.MarkerFile); err == nil {
 		age := time.Since(marker.ModTime()).Abs()
 		fmt.Fprintln(hash, marker.ModTime().UnixNano(), min(age, usualDelivery), age > longestDelivery)
 	}

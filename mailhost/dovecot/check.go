@@ -25,7 +25,7 @@ import (
 // find that out. It changes no setting.
 
 // CheckSetup returns an error if Dovecot lacks settings that "mailraft host connect" would give it now. Comments and the text
-// of our scripts do not count, because they differ between versions of mailraft.
+// of our own files do not count, because they differ between versions of mailraft.
 func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	s, err := NewSetup(ctx, server)
 	if err != nil {
@@ -164,7 +164,7 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 		switch {
 		case info.IsDir():
 			// Our temporary files change the time of a directory.
-		case strings.HasPrefix(name, "mailraft/") || filepath.Base(name) == sieveProgram:
+		case strings.HasPrefix(name, "mailraft/"):
 			fmt.Fprintln(digest, info.Size()) // a renewal that was undone changes only the time
 		default:
 			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())

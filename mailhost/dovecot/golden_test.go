@@ -56,7 +56,7 @@ func TestGoldenRefusals(t *testing.T) {
 	for _, c := range []struct{ site, command, lines string }{
 		{"dovecot-2.3", settings, "plugin {; mail_replica = tcp:mbx2; }; doveadm_port = 12345"},
 		{"dovecot-2.3", settings, "plugin {; lazy_expunge = Trash; }"},
-		{"dovecot-2.3", settings, "plugin {; sieve_execute_bin_dir = ~/bin; }"},
+		{"dovecot-2.3", settings, "plugin {; sieve_execute_socket_dir = ~/bin; }"},
 		{"dovecot-2.3", settings, "protocol !imap {; plugin {; sieve_before = /etc/spam.sieve; acl = vfile; }; }"},
 		{"dovecot-2.3", settings, "namespace old {; prefix = mail/; }"},
 		{"dovecot-2.3", settings, "namespace inbox {; prefix = Mail/; }"},

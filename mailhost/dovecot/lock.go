@@ -24,9 +24,9 @@ import (
 //     The plugin lazy_expunge and autoexpunge ignore it.
 //  2. Where the site has ACLs, we only take rights away. Where it has none, all other folders stay as open as they were, and
 //     no file dovecot-acl is read. A site can have ACLs in one protocol, and none in another.
-//  3. The master user of the members may read the folder. Our login script puts it into a group for that.
+//  3. The master user of the members may read the folder. Our hook puts it into a group for that.
 //
-// No ACL keeps a user from renaming a folder to a name that is free, so the login script also creates the folder.
+// No ACL keeps a user from renaming a folder to a name that is free, so the hook also creates the folder.
 
 var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
 
@@ -135,9 +135,9 @@ func (s setting) isACLRule() bool {
 }
 
 // checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
-// It also does so if that database adds namespaces, or if logins would not work as before with our script.
+// It also does so if that database adds namespaces, or if logins would not work as before with our hook.
 func (a *additions) checkUserFields(ctx context.Context) error {
-	if a.skipsUsers && a.LacksLock { // the cause may be in the user database, and our login script would then break logins
+	if a.skipsUsers && a.LacksLock { // the cause may be in the user database, and our hook would then break logins
 		return errors.New("a preflight check of the last setup has failed")
 	}
 	if a.skipsUsers {
@@ -163,11 +163,11 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 		}
 	}
 
-	// The login script gets neither the settings of a protocol nor the user of its service, and refuses to run as root.
+	// The hook gets neither the settings of a protocol nor the user of its service, and takes root for no owner.
 	for _, l := range a.Logins {
 		hasOwnUID := l.User != "" || a.own.get(l.Service, "mail_uid") != ""
 		if hasOwnUID && !hasUID {
-			found.add("our login script would not know the owner of the mail in %s; set mail_uid and mail_gid globally", l.Service)
+			found.add("our hook would not know the owner of the mail in %s; set mail_uid and mail_gid globally", l.Service)
 		}
 	}
 	return found.join()
@@ -187,7 +187,7 @@ var (
 )
 
 // lockBySettings adds the lock to Dovecot 2.4, which has its ACLs among its settings, and turns them on for each namespace.
-// These settings do not reach into a shared namespace, so the login script also gives the folder an ACL file.
+// These settings do not reach into a shared namespace, so the hook also gives the folder an ACL file.
 func (a *additions) lockBySettings() error {
 	hasRules := slices.ContainsFunc(a.own, setting.isACLRule)
 	hasDriver := slices.ContainsFunc(a.own, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })

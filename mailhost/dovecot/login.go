@@ -11,31 +11,33 @@ import (
 	"strings"
 
 	"mailraft/internal/system"
-	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hook"
 )
 
-// Our script must run after each login, and Dovecot has only one post-login service for a protocol. This file adds ours.
-// If the site has one, ours takes its place, and goes on with the site's scripts under the user that they had.
+// Our hook must run after each login, and Dovecot has only one post-login service for a protocol. This file adds ours.
+// If the site has one, ours takes its place, and goes on with the site's scripts under the user that they had. The hook then runs
+// once more, because the users may have moved to the other server meanwhile.
 //
 // A post-login script has the socket on which Dovecot, still root, waits for the name and the uid of the session. A user who
-// could attach to the script could choose both. So ours runs as root, and only a child without that socket acts as the user.
+// could attach to the script could choose both. So the hook runs as root, and only takes the rights of the user for single files.
 //
 // If the service imap or pop3 has a user, that user reaches our socket, and can send any variables for the script, such as
 // LD_PRELOAD. Ours then runs as that user, unless the site's own script was root already.
 
-// login is a service that runs our script after each login.
+// login is a service that runs our hook after each login.
 type login struct {
 	Service, Executable, User string
 	EndsAfterSession          bool // the site reuses the processes, and we turn that off
 
-	// These describe the service that runs our script, and then the site's own post-login scripts.
+	// These describe the service that runs our hook, and then the site's own post-login scripts.
 	Command, ExtraGroups    string
 	ScriptUser, ScriptGroup string // empty for root
+	RunsAsMailUser          bool   // script-login has the option -d
+	SiteOwner               string // USER:GROUP of the site's scripts, if the hook is root and they are not
 }
 
-// addLogins lets Dovecot run our script after each login.
+// addLogins lets Dovecot run our hook after each login.
 func (a *additions) addLogins(ctx context.Context) (failures error) {
-	a.DefaultUID, a.DefaultGID = a.own.get("", "mail_uid"), a.own.get("", "mail_gid")
 	for _, service := range []string{"imap", "pop3"} {
 		if a.own.serves(service) {
 			failures = errors.Join(failures, a.addLogin(ctx, service))
@@ -44,11 +46,11 @@ func (a *additions) addLogins(ctx context.Context) (failures error) {
 	return failures
 }
 
-// addLogin adds our script to a service. A process gives up root in its first session, and afterwards it reaches the script
+// addLogin adds our hook to a service. A process gives up root in its first session, and afterwards it reaches the hook
 // only as the user of the service.
 func (a *additions) addLogin(ctx context.Context, service string) (failures error) {
 	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
-	l := login{Service: service, User: get("user"), Command: "script-login " + filepath.Join(a.Dir, doveadm.MailboxScript)}
+	l := login{Service: service, User: get("user"), Command: "script-login " + a.Hook() + " " + hook.OpLogin}
 
 	// A second word in the executable names a post-login service of the site.
 	l.Executable = cmp.Or(a.own.get("", "service "+service+"/executable"), service)
@@ -59,16 +61,16 @@ func (a *additions) addLogin(ctx context.Context, service string) (failures erro
 		l.ScriptUser, l.ScriptGroup = l.User, get("group")
 	}
 
-	// A process that began as root cannot reach our script in a second session, so it must end after the first. Dovecot 2.3 calls
+	// A process that began as root cannot reach our hook in a second session, so it must end after the first. Dovecot 2.3 calls
 	// the number of sessions for a process service_count, and 2.4 calls it restart_request_count.
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
 	if l.EndsAfterSession && get("client_limit") != "1" {
-		return errors.Join(failures, fmt.Errorf("a process of %s serves several clients, and could not reach our login script; "+
+		return errors.Join(failures, fmt.Errorf("a process of %s serves several clients, and could not reach our hook; "+
 			"set user in that service to the owner of the mail", service))
 	}
 	if l.EndsAfterSession {
-		a.addNote("Each session of %s now gets a new process, because a used one could not reach our login script. "+
+		a.addNote("Each session of %s now gets a new process, because a used one could not reach our hook. "+
 			"To reuse them, set user in that service to the owner of the mail, and run this command again.", service)
 	}
 
@@ -88,10 +90,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		section = a.ownServices[i].sections[0]
 	}
 
-	read := func(name string) string {
-		value, _ := a.Server().ReadSetting(ctx, name) // NewSetup has shown that doveconf works
-		return value
-	}
+	read := a.newReader(ctx)
 	get := func(name string) string { return expandSettings(a.own.get("", section+"/"+name), read) }
 
 	// Read its scripts and its groups.
@@ -107,13 +106,11 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		scripts[0] = filepath.Join(read("libexec_dir"), scripts[0])
 	}
 
-	groups := strings.Fields(strings.ReplaceAll(get("extra_groups"), ",", " "))
-	for _, group := range a.own.find(section + "/extra_groups/*") { // Dovecot 2.4 prints a list
-		groups = append(groups, expandSettings(group.name, read))
-	}
+	scripts = append(scripts, a.Hook(), hook.OpConfirm)
+	groups := a.listExtraGroups(ctx, a.own, section)
 
 	// If neither of the site's services is root, ours must not be.
-	ours := filepath.Join(a.Dir, doveadm.MailboxScript)
+	ours := a.Hook() + " " + hook.OpLogin
 	caller, user := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
 	if caller != "root" && user != "root" {
 		if caller != user {
@@ -126,7 +123,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	}
 
 	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
-	if runsAsMailUser := words[1] == "-d"; runsAsMailUser {
+	if l.RunsAsMailUser = words[1] == "-d"; l.RunsAsMailUser {
 		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
 		a.addNote(`Your post-login service %s runs "script-login -d", by which a mail user with a shell can become root. `+
 			"If you have such users, remove -d, give that service a user of its own, and run this command again.", socket)
@@ -136,7 +133,27 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	// Only root can act first as the owner of the mailbox, and then as the user of the site's service.
 	chroot, err := system.LookPath("chroot")
 	owner := strings.TrimSuffix(user+":"+get("group"), ":")
+	if user != "root" {
+		l.SiteOwner = owner
+	}
 	l.Command = fmt.Sprintf("script-login %s %s --userspec=%s --groups=%s --skip-chdir / %s",
 		ours, chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
 	return err
+}
+
+// newReader returns a function that asks Dovecot for a setting.
+func (a *additions) newReader(ctx context.Context) func(name string) string {
+	return func(name string) string {
+		value, _ := a.Server().ReadSetting(ctx, name) // NewSetup has shown that doveconf works
+		return value
+	}
+}
+
+// listExtraGroups returns the names of the further groups of a service.
+func (a *additions) listExtraGroups(ctx context.Context, all settings, section string) []string {
+	names := all.get("", section+"/extra_groups")
+	for _, group := range all.find(section + "/extra_groups/*") { // Dovecot 2.4 prints a list
+		names += " " + group.name
+	}
+	return strings.Fields(strings.ReplaceAll(expandSettings(names, a.newReader(ctx)), ",", " "))
 }

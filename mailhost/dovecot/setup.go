@@ -10,7 +10,6 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"os/user"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,6 +21,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hook"
 	"mailraft/mailhost/link"
 )
 
@@ -48,7 +48,7 @@ type Options struct {
 	DoveadmPort     int    `json:"doveadm_port,omitempty"` // of a server of a pair; 0 opens no port
 	Listen          string `json:"listen,omitempty"`       // address of all ports; empty: Dovecot's setting "listen"
 	KeepDeletedDays int    `json:"keep_deleted_days"`
-	SieveKey        string `json:"sieve_key"`            // shows sieveProgram that its caller is our script
+	SieveKey        string `json:"sieve_key"`            // shows the hook that its caller is our script
 	LacksLock       bool   `json:"lacks_lock,omitempty"` // a failed check has left the folder for deleted mail open to users
 	// SkipsPublic records the administrator's consent that a pair does not copy public folders.
 	SkipsPublic bool `json:"skips_public,omitempty"`
@@ -218,20 +218,18 @@ type additions struct {
 	*Setup
 	sieveAdditions
 	lockAdditions
-	Doveadm                    string
 	Namespace                  string // the namespace with INBOX
 	EnableLMTP, SetAutoexpunge bool
 	Listeners                  []listener
 	Readers                    []reader
 	Logins                     []login
-	DefaultUID, DefaultGID     string // own the mail of a user for whom the user database names no owner
-	// MailUser is the setting mail_uid. Dovecot lets a system user look only at mailboxes for which the user database names
-	// its uid, so this user needs a socket of its own. LookupSocket is its path, or empty.
-	MailUser, LookupSocket string
-	notes                  []string
+	// MailUser is the setting mail_uid, if the hook is not root in a login. Dovecot lets a system user look only at mailboxes for
+	// which the user database names its uid, so this user needs a socket of its own.
+	MailUser string
+	notes    []string
 
-	// The login script lets this program raise UIDs over the socket of the doveadm server.
-	Mailraft, DoveadmSocket string
+	hookSettings hook.Settings
+	hookProgram  string // the content of the file
 
 	// Only the servers of a pair need this.
 	RemovedPrefix string
@@ -267,9 +265,9 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: RemovedPrefix}
 
 	// All steps run even after an error, so that the administrator sees all failures at once. Their order matters, because addLock
-	// uses the Readers that addExpunged has chosen.
-	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.checkPair(ctx),
-		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve(), a.readShell())
+	// uses the Readers that addExpunged has chosen, and addHook the Logins of addLock.
+	err := errors.Join(a.findPrograms(ctx), a.addListeners(), a.addExpunged(), a.checkPair(ctx),
+		a.addLock(ctx), a.checkHiddenNamespaces(), a.checkSieve(), a.addSocketGroup(ctx), a.addHook(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -284,15 +282,11 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 		p.add(f)
 	}
 
-	// Add our settings and our scripts.
-	p.add(File{Path: s.PrivateShell(), New: a.shell, Mode: 0o711, IsBinary: true})
+	// Add the hook, and then the settings that name it.
+	p.addFile(filepath.Join(s.Dir, hook.SettingsFile), a.describeHook(), 0o644)
+	p.add(File{Path: s.Hook(), New: a.hookProgram, Mode: 0o711, IsBinary: true})
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
-	for _, dir := range s.listProgramDirs() {
-		p.addFile(filepath.Join(dir, sieveProgram), a.render(sieveProgram), 0o755)
-	}
-	p.addFile(filepath.Join(s.Dir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
-	p.addFile(filepath.Join(s.Dir, doveadm.MailboxScript), a.render(doveadm.MailboxScript), 0o755)
 
 	secret := ""
 	if s.Secret != "" && !s.HasOwnSecret {
@@ -303,19 +297,13 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	return p, nil
 }
 
-// Remove takes our settings out of Dovecot's configuration, and deletes our scripts. The caller must restart Dovecot.
+// Remove takes our settings out of Dovecot's configuration, and deletes our files. The caller must restart Dovecot.
 func (s *Setup) Remove() error {
 	if err := (File{Path: s.Config}).write(s.ownText); err != nil {
 		return err
 	}
 	if err := s.removeRules(); err != nil {
 		return err
-	}
-
-	for _, dir := range s.listProgramDirs() {
-		if err := system.RemoveAll(filepath.Join(dir, sieveProgram)); err != nil {
-			return err
-		}
 	}
 	return system.RemoveAll(s.Dir)
 }
@@ -332,8 +320,7 @@ func (s *Setup) Sendmail(ctx context.Context) string {
 
 func (a *additions) render(name string) string {
 	var text strings.Builder
-	quoteForShell := func(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
-	functions := template.FuncMap{"quote": strconv.Quote, "shell": quoteForShell}
+	functions := template.FuncMap{"quote": strconv.Quote}
 	t := template.Must(template.New(name).Funcs(functions).ParseFS(templates, "files/"+name))
 	if err := t.Execute(&text, a); err != nil {
 		panic(err) // the embedded template is wrong
@@ -373,31 +360,7 @@ func (a *additions) findPrograms(ctx context.Context) error {
 		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
 	}
 
-	if a.Mailraft, err = os.Executable(); err != nil {
-		return err
-	}
-	a.Doveadm, err = system.LookPath("doveadm")
-	return err
-}
-
-// addLookup adds a socket on which the system user in mail_uid can look up mailboxes. Dovecot needs its name for that.
-func (a *additions) addLookup(ctx context.Context) error {
-	a.MailUser = a.own.get("imap", "mail_uid")
-	if _, err := strconv.Atoi(a.MailUser); err == nil {
-		owner, err := system.LookupUserID(a.MailUser)
-		if err != nil {
-			a.addNote("mail_uid has no name, so the scripts of mailraft may be unable to look up users. "+
-				"Run \"useradd --system --uid %s vmail\", and this command again.", a.MailUser)
-			owner = &user.User{}
-		}
-		a.MailUser = owner.Username
-	}
-
-	dir, err := a.Server().ReadSetting(ctx, "base_dir")
-	a.DoveadmSocket = filepath.Join(dir, "doveadm-server")
-	if a.MailUser != "" {
-		a.LookupSocket = filepath.Join(dir, "mailraft-userdb")
-	}
+	a.hookSettings.Doveadm, err = system.LookPath("doveadm")
 	return err
 }
 

@@ -2,26 +2,23 @@ package dovecot
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
-	"fmt"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-
-	"mailraft/internal/system"
 )
 
-// Our Sieve script checks for duplicates and raises UIDs, by running programs. This file adds it to a site that may have
+// Our Sieve script checks for duplicates and raises UIDs, by asking our hook. This file adds it to a site that may have
 // scripts and programs of its own. Two rules hold:
 //
 //  1. Our script runs first, because a script that files a message ends the sequence. The site's scripts follow in their order.
 //  2. The rules of users can run exactly the programs that they could run before.
 
-// sieveProgram is the only program that we give to Sieve. Dovecot has one directory for the programs of all scripts, which
-// the site may offer to its users. So the program refuses each caller that does not know Options.SieveKey.
-const sieveProgram = "mailraft-sieve"
+// Sieve reaches the hook through a socket, because a program that Sieve starts would have the recipient's uid and all descriptors of
+// LMTP. Dovecot has one directory for the sockets of all scripts, which the site may offer to its users. So the hook refuses each
+// caller that does not know Options.SieveKey.
 
 // These are the extensions of Sieve that the plugin sieve_extprograms provides.
 const (
@@ -32,7 +29,7 @@ const (
 
 // sieveAdditions are the values for the templates that concern Sieve.
 type sieveAdditions struct {
-	ProgramDir string // in which Sieve looks for programs
+	ExecuteDir string // in which the extension execute looks for sockets
 	// PipeDir is the directory for the extension pipe. It is empty unless the site has a script for discarded mail. Our script
 	// then drops a duplicate by a pipe, because the site's script would store it, typically in the trash.
 	PipeDir     string
@@ -41,7 +38,9 @@ type sieveAdditions struct {
 	GlobalExtensions []string
 	// LaterScripts has the site's settings that must change, so that our script can run first.
 	LaterScripts []laterScript
-	shell        string // the content of PrivateShell
+
+	InternalGroup string // may use the sockets
+	LMTPGroups    string // the further groups of LMTP if it lacks that one, or empty
 
 	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
 	LoadSieve                         bool
@@ -54,13 +53,13 @@ type laterScript struct{ Name, Value string }
 // addSieve adds the script that runs before the rules of the site and of the user.
 func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
-	a.ProgramDir, a.PipeDir = a.findProgramDir(executeDir), a.findPipeDir()
+	a.ExecuteDir, a.PipeDir = a.findSocketDir(executeDir), a.findPipeDir()
 
 	// Our check for duplicates is a program. On a server that is busy after a failover, it can need more than Dovecot's default of
 	// 10 seconds, and the message would then be stored twice. a.own has the site's settings, without ours.
 	a.ProgramTime = a.own.getOfPlugin("lmtp", "sieve_execute_exec_timeout")
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // both programs end well within longestDelivery
+		a.ProgramTime = "2min" // all calls end well within longestDelivery
 	}
 
 	a.LoadSieve = !a.own.lists("lmtp", "mail_plugins", "sieve")
@@ -78,28 +77,23 @@ func (a *additions) addSieve() {
 	}
 }
 
-// PrivateShell returns the path of the interpreter of sieveProgram, which is a copy of bash that only root can read.
-//
-// Dovecot starts a program of Sieve under the recipient's uid, and leaves it all descriptors of LMTP, including the listeners. An
-// ordinary script would close them too late. But Linux lets no user attach to a program that the user cannot read: see ptrace(2).
-func (s *Setup) PrivateShell() string { return filepath.Join(s.Dir, "private-bash") }
-
-// readShell reads the original of PrivateShell. Debian's sh cannot close a descriptor above 9.
-func (a *additions) readShell() error {
-	content, err := system.ReadFile("/bin/bash")
-	if err != nil {
-		return fmt.Errorf("our Sieve script needs bash: %w; install it", err)
+// addSocketGroup lets only the processes of Dovecot reach the hook. A local account could otherwise flood the socket until the
+// calls for the mail of others fail. LMTP has that group for its other sockets, unless the site has replaced its groups.
+func (a *additions) addSocketGroup(ctx context.Context) (err error) {
+	a.InternalGroup, err = a.Server().ReadSetting(ctx, "default_internal_group")
+	if groups := a.listExtraGroups(ctx, a.ownServices, "service lmtp"); !slices.Contains(groups, a.InternalGroup) {
+		a.LMTPGroups = strings.Join(append(groups, a.InternalGroup), " ")
 	}
-	a.shell = string(content)
-	return nil
+	return err
 }
 
-// The settings that name a directory with programs.
-const executeDir, pipeDir = "sieve_execute_bin_dir", "sieve_pipe_bin_dir"
+// The settings that name a directory with sockets, relative to base_dir.
+const executeDir, pipeDir = "sieve_execute_socket_dir", "sieve_pipe_socket_dir"
 
-// findProgramDir returns the site's value of such a setting, or else a directory that has only sieveProgram.
-func (s *Setup) findProgramDir(setting string) string {
-	return cmp.Or(s.own.getOfPlugin("lmtp", setting), filepath.Join(s.Dir, "sieve-programs"))
+// findSocketDir returns the site's value of such a setting. Its default is the only directory that Dovecot 2.3 creates by itself, and
+// that mail users can enter.
+func (s *Setup) findSocketDir(setting string) string {
+	return cmp.Or(s.own.getOfPlugin("lmtp", setting), "empty")
 }
 
 // findPipeDir returns the value for PipeDir.
@@ -109,23 +103,23 @@ func (s *Setup) findPipeDir() string {
 	hasScriptOf24 := hasScript || hasScriptForLMTP
 	hasScriptOf23 := s.own.get("lmtp", "plugin/sieve_discard") != ""
 	if hasScriptOf24 || hasScriptOf23 {
-		return s.findProgramDir(pipeDir)
+		return s.findSocketDir(pipeDir)
 	}
 	return ""
 }
 
-// listProgramDirs returns the directories that get sieveProgram.
-func (s *Setup) listProgramDirs() []string {
-	forExecute := s.findProgramDir(executeDir)
+// ListSocketDirs returns the directories that get a socket of the hook.
+func (s *Setup) ListSocketDirs() []string {
+	forExecute := s.findSocketDir(executeDir)
 	return slices.Compact([]string{forExecute, cmp.Or(s.findPipeDir(), forExecute)})
 }
 
-// checkSieve returns an error if a setting of the site would keep our script or our program from running.
+// checkSieve returns an error if a setting of the site would keep our script or our hook from running.
 func (a *additions) checkSieve() error {
 	var found preflightErrors
-	for _, dir := range a.listProgramDirs() {
+	for _, dir := range a.ListSocketDirs() {
 		if strings.ContainsAny(dir, "%~") {
-			found.add("mailraft cannot add its program to %s, which differs by user; let %s and %s name fixed directories",
+			found.add("mailraft cannot add its socket to %s, which differs by user; let %s and %s name fixed directories",
 				dir, executeDir, pipeDir)
 		}
 	}

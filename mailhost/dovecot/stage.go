@@ -13,6 +13,7 @@ import (
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hook"
 )
 
 // Package rehearsal delivers mail to a made-up user, with the settings of the site. Some of these settings would carry that
@@ -22,10 +23,11 @@ import (
 // Stage has the settings that a rehearsal needs.
 type Stage struct {
 	Layout
-	Dir       string // exists only during a rehearsal; our scripts know a rehearsal by a home below it
-	LockFile  string // is locked during a rehearsal
-	IsPair    bool
-	IsRunning bool
+	Dir          string // exists only during a rehearsal; our hook knows a rehearsal by a home below it
+	LockFile     string // is locked during a rehearsal
+	IsPair       bool
+	IsRunning    bool
+	HookSettings hook.Settings
 
 	// These describe the service lmtp. The user and the group are empty if it runs as root.
 	Program, User, Group string
@@ -53,6 +55,11 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 		return nil, fmt.Errorf("read the options of the last setup: %w", err)
 	}
 	s.IsPair = options.isPair()
+
+	text, err = system.ReadFile(filepath.Join(l.Server().OwnDir(), hook.SettingsFile))
+	if err := cmp.Or(err, json.Unmarshal(text, &s.HookSettings)); err != nil {
+		return nil, fmt.Errorf("read the settings of the hook: %w", err)
+	}
 
 	// Dovecot 2.4 prints these defaults only on request.
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", l.Config, "-x",

@@ -16,7 +16,7 @@ import (
 )
 
 // A reviewer must be able to read the change of a golden file. So these files have the state that a command leaves instead of
-// the order of its steps, no comments and no scripts, and for most sites only what differs from BaseSite.
+// the order of its steps, no comments, and for most sites only what differs from BaseSite.
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
@@ -61,10 +61,7 @@ func CompareSites(t *testing.T, name string, scenario func(*testing.T, *Host) (s
 var randomText = regexp.MustCompile(`mailraft-host1\.[\w-]+|\b[A-Z2-7]{26}\b|\b[0-9a-f]{64}\b`)
 
 // mask replaces the parts of a text that differ from run to run.
-func mask(text string) string {
-	self, _ := os.Executable()
-	return randomText.ReplaceAllString(strings.ReplaceAll(text, self, "/usr/bin/mailraft"), "RANDOM")
-}
+func mask(text string) string { return randomText.ReplaceAllString(text, "RANDOM") }
 
 // Compare compares a text with testdata/NAME.golden.
 func Compare(t *testing.T, name, text string) {
@@ -130,10 +127,9 @@ var (
 	commentOrBlank = regexp.MustCompile(`(?m)^[ \t]*(#.*)?\n| # .*`)
 	jsonField      = regexp.MustCompile(`,("[a-z_]+":)`)
 	innerPorts     = regexp.MustCompile(`dport != \{ ([^}]*), \}`) // many rules of the firewall repeat this list
-	scriptValue    = regexp.MustCompile(`(?m)^\w+='.*\n`)
 )
 
-// DescribeFiles returns the name, mode and text of each file below a directory. Of a script, it has only the quoted variables.
+// DescribeFiles returns the name, mode and text of each file below a directory.
 func (h *Host) DescribeFiles(dir string) (all string) {
 	h.Must(fs.WalkDir(os.DirFS(system.Path(dir)), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
@@ -145,8 +141,6 @@ func (h *Host) DescribeFiles(dir string) (all string) {
 
 		text := commentOrBlank.ReplaceAllString(string(content)+"\n", "")
 		switch {
-		case strings.HasPrefix(string(content), "#!"):
-			text = strings.Join(scriptValue.FindAllString(text, -1), "")
 		case strings.HasSuffix(name, ".nft") && innerPorts.MatchString(text):
 			list := innerPorts.FindStringSubmatch(text)[1]
 			text = "INNER = " + list + "\n" + strings.ReplaceAll(text, list, "INNER")

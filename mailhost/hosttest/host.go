@@ -54,6 +54,7 @@ func New(t *testing.T, site string) *Host {
 	replace(t, &system.Root, root)
 	replace(t, &system.Run, h.run)
 	replace(t, &system.LookPath, h.lookPath)
+	replace(t, &system.Executable, func() (string, error) { return "/usr/bin/mailraft", nil })
 	replace(t, &system.Geteuid, func() int { return 0 })
 	replace(t, &system.LookupUser, h.lookUpUser)
 	replace(t, &system.LookupUserID, h.lookUpUser)
@@ -63,7 +64,7 @@ func New(t *testing.T, site string) *Host {
 
 	h.WriteFile(DovecotConfig, "!include_try local.conf\n")
 	baseDir := strings.TrimSpace(h.Answers["doveconf -hPx base_dir"])
-	for _, name := range []string{"/bin/bash", "/usr/lib/dovecot/lmtp", "/run/systemd/system", baseDir + "/master.pid"} {
+	for _, name := range []string{"/usr/bin/mailraft-hook", "/usr/lib/dovecot/lmtp", "/run/systemd/system", baseDir + "/master.pid"} {
 		h.WriteFile(name, "#!stand-in\n")
 	}
 	return h

@@ -24,7 +24,7 @@ import (
 	"mailraft/member/config"
 )
 
-// A package replaces our program, but not the scripts and settings that the program has written for Dovecot, HAProxy and nftables.
+// A package replaces our program, but not the hook and the settings that the program has written for Dovecot, HAProxy and nftables.
 // This file renews them, and finds what an update has not reached. It uses only what this host has saved, because an update
 // is often unattended, and the other hosts may be down.
 
@@ -77,7 +77,7 @@ func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) e
 		return fmt.Errorf("renew the files for Dovecot: %w", err)
 	}
 
-	// A reload ends the sessions of users, and a script needs none.
+	// A reload ends the sessions of users, and a new hook needs none.
 	hasSettings := func(f dovecot.File) bool { return filepath.Ext(f.Path) == ".conf" }
 	if slices.ContainsFunc(plan.Files, hasSettings) {
 		if err := reloadDovecot(ctx, screen, setup); err != nil {

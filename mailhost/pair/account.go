@@ -1,26 +1,23 @@
 package pair
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // Two Dovecot servers, a pair, have the same mailboxes, so that one can replace the other. This file
-// has the doveadm commands that read and change one user's mail on either server. The code that
-// synchronizes the pair (sync.go) and removes duplicates (deduplicate.go) is built on them. doc.go defines the words.
+// reads and changes one user's mail on either server, through the client of package mailbox. The code that
+// synchronizes the pair (sync.go) and removes duplicates (deduplicate.go) is built on it. doc.go defines the words.
 
 // side is one of the two servers of a pair.
 type side int
@@ -214,55 +211,8 @@ func (c copies) sortInto(findKey func(message) string) iter.Seq2[string, copies]
 	}
 }
 
-// number is a counter, or a time in seconds, which doveadm prints with or without quotes.
-type number int64
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (n *number) UnmarshalJSON(text []byte) error {
-	value, err := strconv.ParseInt(strings.Trim(string(text), `"`), 10, 64)
-	*n = number(value)
-	return err
-}
-
-// run runs a mail command of doveadm for the user on one side, and ignores its output.
-func (a *account) run(ctx context.Context, s side, name string, args ...string) error {
-	_, err := a.execute(ctx, s, doveadm.Command{Name: name, Args: args})
-	return err
-}
-
-func (a *account) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
-	defer a.meter.noteProgress()
-	c.User, c.Meter = a.user, a.meter.countTraffic
-	out, err := a.pair.servers.execute(ctx, s, c)
-	if c.UsesTunnel && slices.Contains(c.Args, syncReverse) { // the other server reads the files
-		s = s.other()
-	}
-	return out, a.explainBadFile(s, err)
-}
-
-// runScript runs an operation of our script for the user on one side.
-func (a *account) runScript(ctx context.Context, s side, operation string) ([]byte, error) {
-	return a.pair.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{operation, a.user}})
-}
-
-// readRows runs a mail command of doveadm, and parses the table that it prints.
-func readRows[T any](ctx context.Context, a *account, s side, name string, args ...string) ([]T, error) {
-	return readTable[T](ctx, a, s, doveadm.Command{Name: "-f json " + name, Args: args})
-}
-
-// readTable runs a command that prints JSON, and parses its rows.
-func readTable[T any](ctx context.Context, a *account, s side, c doveadm.Command) (rows []T, err error) {
-	out, err := a.execute(ctx, s, c)
-	if err != nil {
-		return nil, err
-	}
-
-	rows = make([]T, 0, bytes.Count(out, []byte(`},{"`))+1) // a growing slice would leave four times its size as garbage
-	if err := json.Unmarshal(out, &rows); err != nil {
-		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", c.Name, err)
-	}
-	return rows, nil
-}
+// number is a counter, or a time in seconds.
+type number = mailbox.Number
 
 // readFolders returns the status of the user's folders. If a side is behind its status at the last push (UIDNext or HighestModSeq
 // has fallen, or folders are lost), readFolders reads that side again and believes the second reading. While another process
@@ -298,18 +248,20 @@ func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.Removed
 
 // readStatus returns the folders that match some patterns.
 func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
-	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
-	args := append([]string{"--", fields}, patterns...)              // the name of a folder can begin with a dash
-	command := doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox " + fields, IsFrequent: true}
-	command.SkipsNonFolders = true // if such a name was a folder with mail, it is judged like any folder that is gone
-	rows, err := readTable[folder](ctx, a, s, command)
-
+	rows, err := a.on(s).Status(ctx, patterns...) // if a skipped name was a folder with mail, it is judged like any folder that is gone
 	found := status{}
-	for _, f := range rows {
-		f.IsExpunged = f.Name == a.pair.Expunged
-		found[f.Name] = f
+	if err != nil {
+		return found, err
 	}
-	return found, err
+
+	for _, f := range rows {
+		found[f.Name] = folder{
+			Name: f.Name, GUID: f.GUID, UIDValidity: f.UIDValidity,
+			UIDNext: f.UIDNext, Messages: f.Messages, HighestModSeq: f.HighestModSeq,
+			IsExpunged: f.Name == a.pair.Expunged,
+		}
+	}
+	return found, nil
 }
 
 // How far back duplicates are looked for. mergeLookBack limits how long a server can have been away.
@@ -320,7 +272,8 @@ const (
 
 // fetchRecent returns the messages of the user's own folders that were received within the given time.
 func (a *account) fetchRecent(ctx context.Context, sides []side, age time.Duration) (copies, error) {
-	return a.fetchOwn(ctx, sides, messageFields, "since", time.Now().Add(-age).Format(time.DateOnly))
+	since := time.Now().Add(-age)
+	return a.fetchFromOwn(ctx, sides, messageFields, func(q mailbox.Query) mailbox.Query { return q.ReceivedSince(since) })
 }
 
 // fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
@@ -342,7 +295,7 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 		}
 
 		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
-		some, err := a.fetchFolders(ctx, sides, messageFields, name, "uid", uids)
+		some, err := a.fetch(ctx, sides, messageFields, mailbox.InFolders(name).WithUIDs(uids))
 		if err != nil {
 			return nil, err
 		}
@@ -355,15 +308,21 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 	return latest, nil
 }
 
-// fetchOwn returns the messages of the user's own folders that match a query of "doveadm fetch". No other message may be
-// evidence. A shared folder can have a message with the same stamp, because it was sent to both the user and a colleague.
-func (a *account) fetchOwn(ctx context.Context, sides []side, fields string, terms ...string) (own copies, err error) {
+// fetchOwn returns the messages of the user's own folders. No other message may be evidence. A shared folder can have a message with
+// the same stamp, because it was sent to both the user and a colleague.
+func (a *account) fetchOwn(ctx context.Context, sides []side, fields string) (copies, error) {
+	return a.fetchFromOwn(ctx, sides, fields, func(all mailbox.Query) mailbox.Query { return all })
+}
+
+// fetchFromOwn is like fetchOwn, but lets narrow change the query for each pattern of folders.
+func (a *account) fetchFromOwn(ctx context.Context, sides []side, fields string, narrow func(mailbox.Query) mailbox.Query) (copies, error) {
 	if err := a.beginListing(ctx); err != nil {
 		return nil, err
 	}
 
+	var own copies
 	for _, pattern := range a.pair.Patterns {
-		some, err := a.fetchFolders(ctx, sides, fields, pattern, terms...)
+		some, err := a.fetch(ctx, sides, fields, narrow(mailbox.InFolders(pattern)))
 		if err != nil {
 			return nil, err
 		}
@@ -372,16 +331,20 @@ func (a *account) fetchOwn(ctx context.Context, sides []side, fields string, ter
 	return own, nil
 }
 
-// fetchFolders returns the messages that match a query of "doveadm fetch", from the folders that match a pattern.
-func (a *account) fetchFolders(ctx context.Context, sides []side, fields, pattern string, terms ...string) (messages copies, err error) {
-	q := query{terms: append([]string{"mailbox", pattern}, terms...)}
-	command := doveadm.Command{Name: "fetch", Args: q.after(fields), Columns: fields}
+// fetchFolders returns the messages of the folders that match a pattern.
+func (a *account) fetchFolders(ctx context.Context, sides []side, fields, pattern string) (copies, error) {
+	return a.fetch(ctx, sides, fields, mailbox.InFolders(pattern))
+}
 
-	// The doveadm server sends each row by itself, which for a long listing costs more than the start of a program.
-	command.IsFrequent = !a.isListing
+// fetch returns the messages that match a query.
+func (a *account) fetch(ctx context.Context, sides []side, fields string, q mailbox.Query) (messages copies, err error) {
+	size := mailbox.ShortListing
+	if a.isListing {
+		size = mailbox.LongListing
+	}
 
 	for _, s := range sides {
-		rows, err := readTable[message](ctx, a, s, command)
+		rows, err := mailbox.Fetch[message](ctx, a.on(s), fields, q, size)
 		if err != nil {
 			return nil, err
 		}
@@ -407,8 +370,8 @@ func (a *account) fetchEverything(ctx context.Context, sides []side, fields stri
 
 // query selects messages on one server.
 type query struct {
-	side  side
-	terms []string
+	mailbox.Query
+	side side
 }
 
 // uidsMax limits the messages in one query, and so the length of a command.
@@ -431,42 +394,36 @@ func buildQueries(messages []message) (queries []query) {
 	}
 
 	for _, k := range keys {
-		// Without the name, doveadm would open all folders, and fail at a deleted parent. Without the GUID, it could find a
-		// later folder of that name.
 		for some := range slices.Chunk(uids[k], uidsMax) {
-			terms := []string{"mailbox", k.name, "mailbox-guid", k.guid, "uid", strings.Join(some, ",")}
-			queries = append(queries, query{side: k.side, terms: terms})
+			queries = append(queries, query{Query: mailbox.InFolder(k.name, k.guid).WithUIDs(strings.Join(some, ",")), side: k.side})
 		}
 	}
 	return queries
 }
 
-// after returns the query as arguments of doveadm, after another argument. That argument is never
-// read as an option, because users choose the names of folders and keywords.
-func (q query) after(argument string) []string { return append([]string{"--", argument}, q.terms...) }
-
-// alone returns the query as the only arguments of doveadm.
-func (q query) alone() []string { return append([]string{"--"}, q.terms...) }
-
 // addFlags adds flags and keywords, which are separated by spaces.
 func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {
 	for _, q := range buildQueries(messages) {
-		if err := a.run(ctx, q.side, "flags add", q.after(flags)...); err != nil {
+		if err := a.on(q.side).AddFlags(ctx, q.Query, flags); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// transfer runs the command "move" or "copy" for each query, and creates the folder on that side if necessary.
-func (a *account) transfer(ctx context.Context, command, folder string, queries ...query) error {
-	for _, q := range queries {
-		if a.run(ctx, q.side, command, q.after(folder)...) == nil {
-			continue
-		}
+// The usual ways to bring messages into another folder.
+var (
+	byMove = mailbox.Transfer{IsMove: true}
+	// The user had this mail, so no quota may refuse it.
+	byCopyAboveQuota = mailbox.Transfer{IgnoresQuota: true}
+	bySilentCopy     = mailbox.Transfer{IgnoresQuota: true, KeepsNothing: true}
+	bySilentMove     = mailbox.Transfer{IgnoresQuota: true, KeepsNothing: true, IsMove: true}
+)
 
-		_ = a.run(ctx, q.side, "mailbox create", "--", folder) // if this fails, the command reports why
-		if err := a.run(ctx, q.side, command, q.after(folder)...); err != nil {
+// transfer moves or copies the messages of each query into a folder on its side.
+func (a *account) transfer(ctx context.Context, how mailbox.Transfer, folder string, queries ...query) error {
+	for _, q := range queries {
+		if err := a.on(q.side).Transfer(ctx, how, q.Query, folder); err != nil {
 			return err
 		}
 	}

@@ -4,9 +4,6 @@ import (
 	"context"
 	"fmt"
 	"regexp"
-	"strings"
-
-	"mailraft/mailhost/doveadm"
 )
 
 // An old Maildir can have files that Dovecot cannot copy. Skipping them would leave mail without a replica, so the mailbox fails
@@ -70,11 +67,11 @@ func (a *account) checkLinks(ctx context.Context, s side, now status) error {
 			continue
 		}
 
-		out, err := a.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{"find-link", a.user, name}})
+		path, err := a.on(s).FindLink(ctx, name)
 		if err != nil {
 			return err
 		}
-		if path := strings.TrimSuffix(string(out), "\n"); path != "" {
+		if path != "" {
 			const advice = "on the %s server, %q is a symbolic link to another folder; remove the link with unlink, which keeps the mail"
 			return badFileError{advice: fmt.Sprintf(advice, s.nameRole(a.active), path)}
 		}

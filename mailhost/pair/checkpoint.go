@@ -12,6 +12,7 @@ import (
 	"mailraft/internal/files"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/home"
 )
 
 // checkpoint is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
@@ -58,7 +59,7 @@ type checkpoint struct {
 	StrayUsedAt time.Time // of the last one
 
 	// These fields concern a removed user (removed.go).
-	Storage   [2]storage
+	Storage   [2]home.Storage
 	LostAt    time.Time // when its job failed while the active server lacked most mailboxes; missing files prove no removal then
 	Removal   *removal  // the user was removed, and the passive mailbox is not archived yet
 	IsRemoved bool      // that mailbox was archived, and both servers have denied the name ever since

@@ -3,7 +3,7 @@ package pair
 // Listing all messages is costly, so most rounds read only the counters of the folders. Each message takes one UID, so UIDNext and
 // the number of messages show how many have come into a folder, and how many have left it.
 
-// uidBlock is the unit in which the script mailraft-mailbox raises UIDNext. A raise skips at least half a block.
+// uidBlock is the unit in which our hook raises UIDNext. A raise skips at least half a block.
 const uidBlock = 1 << 16
 
 // countGainedSince returns how many messages have come into a folder since an earlier status, which is zero for a new

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/mailhost/mailbox"
 	"mailraft/mailhost/pair/duplicate"
 )
 
@@ -105,7 +106,7 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 	// Read the content of all copies.
 	contents := [2]map[place]content{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
-		rows, err := readRows[row](ctx, a, q.side, "fetch", q.after("mailbox-guid uid hdr.from hdr.subject body")...)
+		rows, err := mailbox.Fetch[row](ctx, a.on(q.side), "mailbox-guid uid hdr.from hdr.subject body", q.Query, mailbox.LongListing)
 		if err != nil {
 			return nil, err
 		}
@@ -157,14 +158,14 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 		}
 	}
 	for _, folder := range slices.Sorted(maps.Keys(byFolder)) {
-		if err := a.transfer(ctx, "move", folder, buildQueries(byFolder[folder])...); err != nil {
+		if err := a.transfer(ctx, byMove, folder, buildQueries(byFolder[folder])...); err != nil {
 			return err
 		}
 	}
 	if err := a.addFlags(ctx, losers, mail.DuplicateKeyword); err != nil {
 		return err
 	}
-	return a.transfer(ctx, "move", a.pair.Expunged, buildQueries(losers)...)
+	return a.transfer(ctx, byMove, a.pair.Expunged, buildQueries(losers)...)
 }
 
 // findMissingFlags returns the flags and keywords of the loser that a keeper lacks, separated by spaces.

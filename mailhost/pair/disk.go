@@ -3,9 +3,9 @@ package pair
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // On a full disk, Dovecot reports an internal error, a quota, or a broken connection, and does not name the server. So
@@ -52,24 +52,18 @@ func (p *Pair) checkDisksOf(ctx context.Context, s, active side, user string) er
 	role := s.nameRole(active)
 
 	// A server that does not answer has no known full disk.
-	out, _ := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: []string{"disks", user}})
-	for line := range strings.Lines(string(out)) {
-		var host, mountPoint string
-		var freeBytes, inodes, freeInodes int64
-		if _, err := fmt.Sscan(line, &host, &freeBytes, &inodes, &freeInodes, &mountPoint); err != nil {
-			continue
-		}
-
+	disks, _ := mailbox.Client{Server: p.reach(s), User: user}.ListDisks(ctx)
+	for _, d := range disks {
 		var remedy string
 		switch {
-		case inodes > 0 && freeInodes < freeInodesMin: // Btrfs reports no inodes
+		case d.Inodes > 0 && d.FreeInodes < freeInodesMin:
 			remedy = "free inodes"
-		case freeBytes < freeBytesMin:
+		case d.FreeBytes < freeBytesMin:
 			remedy = "free space"
 		default:
 			continue
 		}
-		return fmt.Errorf("the disk %s of the %s server %s is full; %s there, and the copying resumes", mountPoint, role, host, remedy)
+		return fmt.Errorf("the disk %s of the %s server %s is full; %s there, and the copying resumes", d.MountPoint, role, d.Host, remedy)
 	}
 	return nil
 }

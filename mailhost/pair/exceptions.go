@@ -43,13 +43,9 @@ func (a *account) markUnused(ctx context.Context, err error) error {
 		return err
 	}
 
-	lookUp := func(s side) error {
-		_, answer := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-u", "--", a.user}})
-		return answer
-	}
-	answer := lookUp(a.active)
+	answer := a.on(a.active).CheckUser(ctx)
 	isDenied := doveadm.HasExitCode(answer, doveadm.ExitUnknownUser)
-	isDeniedByPassive := doveadm.HasExitCode(lookUp(a.passive), doveadm.ExitUnknownUser)
+	isDeniedByPassive := doveadm.HasExitCode(a.on(a.passive).CheckUser(ctx), doveadm.ExitUnknownUser)
 
 	switch {
 	case isDenied && isDeniedByPassive:

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"strings"
 
-	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // A first copy is the push to a passive mailbox that has no recorded status, because it is new or was archived. That mailbox need
@@ -22,19 +22,12 @@ func (a *account) isFirstCopy() bool { return a.Folders[a.passive] == nil }
 
 // measureFirstCopy sets the meter, and returns errPostponed if the copy is too large for this job.
 func (a *account) measureFirstCopy(ctx context.Context, f folders) error {
-	type row struct{ VSize number }
-	args := append([]string{"--", "vsize"}, a.pair.Patterns...)
-	command := doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox vsize", SkipsNonFolders: true}
-
 	var sizes [2]int64
 	for _, s := range bothSides {
 		if f[s].countMessages() == 0 {
 			continue
 		}
-		rows, _ := readTable[row](ctx, a, s, command) // best effort, because the copy itself reports a bad file
-		for _, r := range rows {
-			sizes[s] += int64(r.VSize)
-		}
+		sizes[s], _ = a.on(s).MeasureSize(ctx, a.pair.Patterns...) // best effort, because the copy itself reports a bad file
 	}
 
 	a.SeedSize = sizes[a.active]
@@ -101,7 +94,7 @@ func (a *account) updateReplica(ctx context.Context, f folders) (folders, error)
 		return f, err
 	}
 
-	if _, err := a.runSync(ctx, a.active, longRun, syncOneWay, syncEverything); err != nil {
+	if _, err := a.runSync(ctx, a.active, mailbox.Run{IsOneWay: true, ComparesAll: true}); err != nil {
 		return f, err
 	}
 	return a.readAllFolders(ctx)
@@ -183,7 +176,7 @@ func (a *account) resetFolder(ctx context.Context, f folder) error {
 		return err
 	}
 	for _, q := range buildQueries(stored) {
-		if err := a.run(ctx, a.passive, "expunge", q.alone()...); err != nil {
+		if err := a.on(a.passive).Expunge(ctx, q.Query); err != nil {
 			return err
 		}
 	}
@@ -193,12 +186,12 @@ func (a *account) resetFolder(ctx context.Context, f folder) error {
 	switch {
 	case err != nil:
 	case f.Name == "INBOX" && !strings.HasSuffix(a.pair.Format, "dbox"):
-		_, err = a.runScript(ctx, a.passive, "reset-inbox")
+		err = a.on(a.passive).ResetInbox(ctx)
 	default:
 		err = a.forgetFolder(ctx, f.Name)
 	}
 	if err != nil || a.pair.Format == "maildir" {
 		return err
 	}
-	return a.run(ctx, a.passive, "purge")
+	return a.on(a.passive).Purge(ctx)
 }

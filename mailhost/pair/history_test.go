@@ -18,6 +18,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -234,10 +235,9 @@ func (h *history) useMailbox() {
 	h.noteAction(a, all)
 	switch a.kind {
 	case isExpunged:
-		h.mustExecute(h.active, doveadm.Command{Name: "expunge", Args: []string{"mailbox", a.folder, "uid", fmt.Sprint(a.uid)}})
+		h.mustChange(h.active, mailbox.Client.Expunge, mailbox.InFolders(a.folder).WithUIDs(fmt.Sprint(a.uid)))
 	case seesExpiry:
-		args := []string{"mailbox", a.folder, "uid", fmt.Sprint("1:", a.uid)}
-		h.mustExecute(h.active, doveadm.Command{Name: keepNothing + "expunge", Args: args})
+		h.mustChange(h.active, mailbox.Client.Destroy, mailbox.InFolders(a.folder).WithUIDs(fmt.Sprint("1:", a.uid)))
 	default:
 		server.act(a)
 	}
@@ -561,6 +561,12 @@ func (h *history) listFolders(s side, pattern string) (all []shown) {
 	}
 	slices.SortStableFunc(all, func(a, b shown) int { return strings.Compare(a.Folder, b.Folder) })
 	return all
+}
+
+func (h *history) mustChange(s side, change func(mailbox.Client, context.Context, mailbox.Query) error, q mailbox.Query) {
+	if err := change(mailbox.Client{Server: h.servers[s].Execute, User: modelUser}, context.Background(), q); err != nil {
+		panic(err)
+	}
 }
 
 func (h *history) mustExecute(s side, c doveadm.Command) []byte {

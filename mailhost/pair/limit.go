@@ -3,13 +3,11 @@ package pair
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math"
 	"slices"
-	"strconv"
 	"time"
 
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // Two folders keep deleted mail: Expunged for the deletions of users, and RemovedFolder for those of doveadm.
@@ -98,7 +96,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 		return nil
 	}
 
-	// Each reseed has moved a damaged mailbox to another directory. The script's "prune" deletes these old directories.
+	// Each reseed has moved a damaged mailbox to another directory. Prune deletes these old directories.
 	isArchiveExpired := a.Reseeds > 0 && time.Since(a.ReseededAt) > keepTime
 	for _, s := range bothSides {
 		var err error
@@ -109,7 +107,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 			err = a.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedTime)
 		}
 		if err == nil && isArchiveExpired {
-			_, err = a.runScript(ctx, s, "prune")
+			err = a.on(s).Prune(ctx)
 		}
 		if err != nil {
 			return err
@@ -125,13 +123,16 @@ func (a *account) deleteExpired(ctx context.Context) error {
 
 // destroyOlder destroys the messages that have been in the folders of a pattern for longer than age.
 func (a *account) destroyOlder(ctx context.Context, s side, pattern string, age time.Duration) error {
-	return a.run(ctx, s, keepNothing+"expunge", "mailbox", pattern, "savedbefore", fmt.Sprintf("%.0fh", age.Hours()))
+	return a.on(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
 }
 
 // findExcess returns the oldest messages of a folder, without which the rest fits into the user's quota.
 func (a *account) findExcess(ctx context.Context, s side, name string) (copies, error) {
-	room, err := a.readQuota(ctx, s)
-	if err != nil || room == unlimited {
+	if !a.pair.HasQuota {
+		return nil, nil
+	}
+	room, err := a.on(s).ReadQuota(ctx)
+	if err != nil || room == mailbox.Unlimited {
 		return nil, err
 	}
 
@@ -143,32 +144,4 @@ func (a *account) findExcess(ctx context.Context, s side, name string) (copies, 
 		}
 	}
 	return nil, err
-}
-
-// These options of doveadm name a setting for Dovecot 2.3, and then for 2.4. Each version ignores the name of the other. So the
-// service needs no version, which can differ between the servers, and changes in an upgrade while the service runs.
-const (
-	keepNothing = "-o plugin/lazy_expunge= -o */lazy_expunge_mailbox= " // leaves no tombstone
-	ignoreQuota = "-o plugin/quota= -o quota_ignore=yes "
-)
-
-// unlimited is the quota of a user without a limit.
-const unlimited = math.MaxInt64
-
-// readQuota returns the user's lowest limit for storage, in bytes.
-func (a *account) readQuota(ctx context.Context, s side) (limit number, err error) {
-	limit = unlimited
-	if !a.pair.HasQuota {
-		return limit, nil
-	}
-
-	type row struct{ Type, Limit string }
-	rows, err := readRows[row](ctx, a, s, "quota get")
-	for _, r := range rows {
-		kib, _ := strconv.Atoi(r.Limit) // "-" means no limit
-		if bytes := number(kib) << 10; r.Type == "STORAGE" && bytes > 0 {
-			limit = min(limit, bytes)
-		}
-	}
-	return limit, err
 }

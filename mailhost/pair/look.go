@@ -2,10 +2,10 @@ package pair
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // Asking Dovecot about each mailbox would cost too much, so a round only takes their fingerprints (doveadm.Fingerprint).
@@ -57,11 +57,9 @@ const checkInterval = time.Hour
 
 func (a *account) isCheckDue(now time.Time) bool { return now.Sub(a.checkedAt) > checkInterval }
 
-// findPath asks a server for a directory of a user's INBOX, such as that of the "index" or the "mailbox".
-func (p *Pair) findPath(ctx context.Context, s side, user, kind string) (string, error) {
-	command := doveadm.Command{Name: "mailbox path", User: user, Args: []string{"-t", kind, "INBOX"}, IsFrequent: true}
-	path, err := p.servers.execute(ctx, s, command)
-	return strings.TrimSpace(string(path)), err
+// findPath asks a server for a directory of a user's INBOX.
+func (p *Pair) findPath(ctx context.Context, s side, user string, kind mailbox.PathKind) (string, error) {
+	return mailbox.Client{Server: p.reach(s), User: user}.FindPath(ctx, kind, "INBOX")
 }
 
 // locate asks both servers where they keep the mailbox.
@@ -69,8 +67,8 @@ func (a *account) locate(ctx context.Context) error {
 	for _, s := range bothSides {
 		// A path is empty if the index is in memory. The next command reports other errors.
 		found := doveadm.Location{Home: a.Locations[s].Home}
-		found.Index, _ = a.pair.findPath(ctx, s, a.user, "index")
-		found.Mail, _ = a.pair.findPath(ctx, s, a.user, "mailbox")
+		found.Index, _ = a.pair.findPath(ctx, s, a.user, mailbox.IndexPath)
+		found.Mail, _ = a.pair.findPath(ctx, s, a.user, mailbox.MailPath)
 		if found.Mail == "" { // a failure must not erase the path by which a move is noticed
 			found.Mail = a.Locations[s].Mail
 		} else if s == a.active {
@@ -79,7 +77,7 @@ func (a *account) locate(ctx context.Context) error {
 
 		// Dovecot knows nothing about a removed user, so the checkpoint must have the directories and their owner in advance.
 		if found != a.Locations[s] || a.Storage[s].Owner == "" {
-			files, err := a.readStorage(ctx, s)
+			files, err := a.on(s).FindStorage(ctx)
 			if err != nil {
 				return err
 			}

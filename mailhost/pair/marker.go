@@ -3,19 +3,19 @@ package pair
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/home"
 )
 
 // The passive server lacks the last messages of the active one, so after a failover it would give out their UIDs again.
-// Mail programs would then take new mail for the mail in their cache (RFC 9051 §2.3.1.1). Therefore Dovecot runs our script
-// before each login and delivery. At the first use of a mailbox in an activation, the script claims it: it raises UIDNext and
+// Mail programs would then take new mail for the mail in their cache (RFC 9051 §2.3.1.1). Therefore Dovecot runs our hook
+// before each login and delivery. At the first use of a mailbox in an activation, the hook claims it: it raises UIDNext and
 // HighestModSeq of all folders above anything that the other server can have used, and leaves a marker in the user's home.
 //
-// The script needs no contact with the other server or the boundary, and a failover has no work to do for each mailbox.
+// The hook needs no contact with the other server or the boundary, and a failover has no work to do for each mailbox.
 // The service only tells each server in advance which block of UIDs is its next one. The marker also shows the service that
 // a mailbox has been used.
 //
@@ -25,15 +25,14 @@ import (
 // alternate, so that they never meet, and later activations have higher ones.
 func firstBlock(activation uint64, s side) uint64 { return 2*activation + uint64(s) }
 
-// announceRole tells the script on a server its next block, and for how long it must keep users out.
+// announceRole tells the hook on a server its next block, and for how long it must keep users out.
 func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	activation, closed := roles.Activation, time.Until(p.closedUntil[s])
 	if roles.Active != s.role() {
 		activation++
 	}
 
-	args := []string{"announce", fmt.Sprint(firstBlock(activation, s)), fmt.Sprint(int(max(closed.Seconds(), 0)))}
-	if _, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args}); err != nil {
+	if err := p.reach(s).AnnounceRole(ctx, firstBlock(activation, s), closed); err != nil {
 		return prependCause(p.checkDisksOf(ctx, s, roles.Source, noUser), err)
 	}
 	return nil
@@ -46,12 +45,14 @@ type marker struct {
 	isComplete bool   // all folders were raised
 }
 
-func (a *account) readMarker(ctx context.Context, s side) (m marker, err error) {
-	out, err := a.runScript(ctx, s, "marker")
-	var state string
-	_, _ = fmt.Sscan(string(out), &m.block, &state) // a damaged marker counts as incomplete
-	m.exists, m.isComplete = len(out) > 0, state == "done" || state == "empty"
-	return m, err
+func (a *account) readMarker(ctx context.Context, s side) (marker, error) {
+	found, err := a.on(s).ReadMarker(ctx)
+	if found == nil {
+		return marker{}, err
+	}
+
+	isComplete := found.State == home.Done || found.State == home.Empty // a damaged marker counts as incomplete
+	return marker{exists: true, block: found.Block, isComplete: isComplete}, err
 }
 
 // releasePassive ends the user's sessions on the passive server, and removes its marker. A further use leaves a new one.
@@ -59,8 +60,7 @@ func (a *account) releasePassive(ctx context.Context) error {
 	if err := errors.Join(a.confirmRoles(ctx), a.save()); err != nil {
 		return err
 	}
-	_, err := a.runScript(ctx, a.passive, "release")
-	return err
+	return a.on(a.passive).Release(ctx)
 }
 
 // noticeLateUse returns an error if the passive mailbox was first used between its status before and its release. The marker is gone
@@ -111,5 +111,5 @@ func (a *account) checkClaim(ctx context.Context) error {
 		return err
 	}
 	return errors.New(`its mail is copied, but the active server has not raised its UIDs, so mail programs may miss new mail; ` +
-		`look for "` + doveadm.MailboxScript + `" in Dovecot's log, and run "mailraft dovecot setup" there`)
+		`look for "` + doveadm.Hook + `" in Dovecot's log, and run "mailraft dovecot setup" there`)
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // After a failover, both mailboxes of a user have changes that the other lacks: the old server has the last changes before
@@ -45,7 +46,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	}
 
 	// Synchronize. Even a run that fails can have removed or doubled mail, so look for such mail in any case.
-	_, syncErr := a.runSync(ctx, a.active, longRun, syncEverything)
+	_, syncErr := a.runSync(ctx, a.active, mailbox.Run{ComparesAll: true})
 	f, err = a.keepSlipped(ctx, all)
 	syncErr = errors.Join(syncErr, err, a.removeReappeared(ctx, all, hidden[dovecot.RemovedFolder]))
 
@@ -96,7 +97,7 @@ func (a *account) keepSlipped(ctx context.Context, before copies) (folders, erro
 
 	// RemovedFolder can also have a tombstone of the same message.
 	slipped = leaveOutPresent(slipped, nil, func(message) string { return "INBOX" })
-	return f, errors.Join(errVanished, a.transfer(ctx, ignoreQuota+"copy", "INBOX", buildQueries(slipped)...))
+	return f, errors.Join(errVanished, a.transfer(ctx, byCopyAboveQuota, "INBOX", buildQueries(slipped)...))
 }
 
 // findSlipped returns the GUIDs of the messages that should have stayed in a folder during a synchronization, and have not.
@@ -187,7 +188,7 @@ func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies
 		isNewMail := m.isInFolder() && !isOld(m)
 		return isFolderDeleted && isNewMail
 	})
-	return a.transfer(ctx, "move", "INBOX", buildQueries(stranded)...)
+	return a.transfer(ctx, byMove, "INBOX", buildQueries(stranded)...)
 }
 
 // deduplicateMoves works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
@@ -234,7 +235,7 @@ func (a *account) uniteFolders(ctx context.Context, names []string) (err error) 
 		guid := newGUID()
 		a.pair.Logger.Info("merging a folder that both servers have created", "mailbox", a.user, "folder", name)
 		for _, s := range bothSides {
-			err = errors.Join(err, a.run(ctx, s, "mailbox update", "-g", guid, "--", name))
+			err = errors.Join(err, a.on(s).Update(ctx, name, mailbox.Change{GUID: guid}))
 		}
 	}
 	return err

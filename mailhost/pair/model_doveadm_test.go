@@ -21,8 +21,8 @@ import (
 
 // Execute implements mailServer.
 func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, error) {
-	if c.IsScript {
-		return s.runScript(c.Args), nil
+	if c.IsHook {
+		return s.runHook(c.Args), nil
 	}
 	if c.Name == "" { // a question about users
 		return []byte(modelUser + "\n"), nil
@@ -67,7 +67,7 @@ func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, err
 	return nil, nil
 }
 
-func (s *modelServer) runScript(args []string) []byte {
+func (s *modelServer) runHook(args []string) []byte {
 	switch args[0] {
 	case "announce":
 		s.block = parseNumber(args[1])

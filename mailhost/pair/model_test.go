@@ -9,8 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The model is a Dovecot in memory, with the settings and scripts of our setup, and with one user. This file has its storage, what
-// users and faults do to it, and the script that raises UIDs. model_doveadm_test.go has the commands, and model_sync_test.go
+// The model is a Dovecot in memory, with the settings and the hook of our setup, and with one user. This file has its storage, what
+// users and faults do to it, and the hook that raises UIDs. model_doveadm_test.go has the commands, and model_sync_test.go
 // "doveadm sync". replay_test.go compares the model with real Dovecots.
 //
 // Unlike Dovecot, the model notices a lost file at once, and has no quota, no subfolders and no renaming.
@@ -161,7 +161,7 @@ func (s *modelServer) setFlag(folder string, uid number, flag string, isSet bool
 	f.modSeq++
 }
 
-// claim creates Expunged, and raises the UIDs of all folders at the first use in an activation, as the script mailraft-mailbox does.
+// claim creates Expunged, and raises the UIDs of all folders at the first use in an activation, as our hook does.
 func (s *modelServer) claim(block number) {
 	if block == 0 || s.home.marked >= block && s.home.isRaised {
 		return

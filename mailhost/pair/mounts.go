@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strings"
 
 	"mailraft/mailhost/doveadm"
 )
@@ -26,10 +25,10 @@ func (a *account) checkMounts(ctx context.Context) error {
 			continue
 		}
 
-		// The user may be new, or may have moved to another disk. Unlike a mail command, this lookup creates no directory.
+		// The user may be new, or may have moved to another disk.
 		l := a.Locations[s]
-		out, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"user", "-f", "home", "--", a.user}})
-		if home := strings.TrimSpace(string(out)); err == nil && home != l.Home {
+		home, err := a.on(s).FindHome(ctx)
+		if err == nil && home != l.Home {
 			l = doveadm.Location{Home: home}
 		}
 

@@ -196,7 +196,7 @@ const usersFile = "users"
 //
 // The list comes from the active server, because its users are those who get mail.
 func (p *Pair) listJobs(ctx context.Context, active side) (all []*job, err error) {
-	listed, err := doveadm.ParseUsers(p.servers.execute(ctx, active, doveadm.UserList))
+	listed, err := p.reach(active).ListUsers(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
@@ -145,7 +146,7 @@ func (a *account) lookForClaim(ctx context.Context, recent copies) error {
 
 // copyChanges runs doveadm for a push, and returns its state. recentCount is at least the number of new messages.
 func (a *account) copyChanges(ctx context.Context, before folders, recentCount int, isThorough bool) (state string, err error) {
-	flags := append(a.offerRemovedMail(ctx, before), syncOneWay)
+	run := mailbox.Run{IsOneWay: true, ReuseFolder: a.offerRemovedMail(ctx, before)}
 	if !isThorough && a.SyncState != "" {
 		// Only a listing could show that the mail of a stale folder is not lost, so such a folder is left to doveadm.
 		before[a.passive] = maps.Clone(before[a.passive])
@@ -154,8 +155,8 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 			return "", err
 		}
 
-		isShort := recentCount < shortPushMax
-		return a.runSync(ctx, a.active, isShort, append(flags, syncSinceState, a.SyncState)...)
+		run.ReturnsState, run.State, run.IsShort = true, a.SyncState, recentCount < shortPushMax
+		return a.runSync(ctx, a.active, run)
 	}
 
 	if err := a.deleteStaleFolders(ctx, before); err != nil {
@@ -168,17 +169,19 @@ func (a *account) copyChanges(ctx context.Context, before folders, recentCount i
 	// Only the side that starts a run commits its messages in batches, which is up to ten times cheaper. The state of such a run
 	// belongs to that side, so it is not kept. A retry starts on the active server, whose errors name a bad file.
 	if a.isFirstCopy() && !a.isRetry && before[a.active].countMessages() > pullMin {
-		_, err := a.runSync(ctx, a.passive, longRun, append(flags, syncReverse, syncEverything)...)
+		run.IsReverse, run.ComparesAll = true, true
+		_, err := a.runSync(ctx, a.passive, run)
 		return "", err
 	}
 
-	// Without syncEverything or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
-	return a.runSync(ctx, a.active, longRun, append(flags, syncEverything, syncSinceState, "")...)
+	// Without ComparesAll or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
+	run.ComparesAll, run.ReturnsState = true, true
+	return a.runSync(ctx, a.active, run)
 }
 
-// offerRemovedMail returns the options that let a push take messages from the passive server's RemovedFolder, or nil if that is not
+// offerRemovedMail returns the passive server's RemovedFolder, from which a push may then take messages, or "" if that is not
 // worth a search. doveadm removes moved mail from its old folder, and would then send it again. A failover meanwhile would hide it.
-func (a *account) offerRemovedMail(ctx context.Context, f folders) []string {
+func (a *account) offerRemovedMail(ctx context.Context, f folders) string {
 	const largeMove = 10 // messages
 	removed, exists := a.hidden[a.passive][dovecot.RemovedFolder]
 
@@ -194,13 +197,13 @@ func (a *account) offerRemovedMail(ctx context.Context, f folders) []string {
 	hasNewFolder := len(present) > len(recorded) && recorded.countShown() >= largeMove
 	isResuming := a.isFirstCopy() && removed.Messages > 0
 	if left < largeMove && !hasNewFolder && !isResuming {
-		return nil
+		return ""
 	}
 
 	if !exists {
-		_ = a.run(ctx, a.passive, "mailbox create", "--", dovecot.RemovedFolder) // if it stays missing, the push reports that
+		_ = a.on(a.passive).Create(ctx, dovecot.RemovedFolder) // if it stays missing, the push reports that
 	}
-	return []string{syncReuseFolder, dovecot.RemovedFolder}
+	return dovecot.RemovedFolder
 }
 
 // verifyPush returns the status of the folders after a push, or an error if the push must not be recorded. It compares all messages
@@ -261,7 +264,7 @@ func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) 
 	for _, name := range f[a.active].listNames() {
 		behind, ahead := f[a.active][name], f[a.passive][name]
 		if ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
-			_ = a.run(ctx, a.active, "mailbox update", "--min-highest-modseq", fmt.Sprint(ahead.HighestModSeq), "--", name)
+			_ = a.on(a.active).Update(ctx, name, mailbox.Change{MinHighestModSeq: ahead.HighestModSeq})
 			hasRaised = true
 		}
 	}
@@ -308,7 +311,7 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		if err := a.confirmRoles(ctx); err != nil {
 			return err
 		}
-		if err := a.run(ctx, a.passive, "mailbox delete", "--", name); err != nil {
+		if err := a.on(a.passive).Delete(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -360,11 +363,11 @@ func (a *account) renameStray(ctx context.Context, passive status, source folder
 			return err
 		}
 		// doveadm may have left an empty directory with that name. If it stays in the way, the renaming reports that.
-		_ = a.run(ctx, a.passive, "mailbox delete", "-e", "--", source.Name) // -e: only if it has no mail
-		return a.run(ctx, a.passive, "mailbox rename", "--", passive.byGUID()[source.GUID].Name, source.Name)
+		_ = a.on(a.passive).DeleteIfEmpty(ctx, source.Name)
+		return a.on(a.passive).Rename(ctx, passive.byGUID()[source.GUID].Name, source.Name)
 	}
 	err := rename()
-	if !doveadm.HasExitCode(err, exitNameTaken) {
+	if !doveadm.HasExitCode(err, doveadm.ExitNameTaken) {
 		return err
 	}
 
@@ -379,7 +382,7 @@ func (a *account) renameStray(ctx context.Context, passive status, source folder
 			break
 		}
 
-		if err := a.run(ctx, a.passive, "mailbox rename", "--", names[i], a.pair.Prefix+"Mailraft-moved-"+rand.Text()[:8]); err != nil {
+		if err := a.on(a.passive).Rename(ctx, names[i], a.pair.Prefix+"Mailraft-moved-"+rand.Text()[:8]); err != nil {
 			return err
 		}
 		if passive, err = a.readStatus(ctx, a.passive, a.pair.Patterns...); err != nil {
@@ -388,9 +391,6 @@ func (a *account) renameStray(ctx context.Context, passive status, source folder
 	}
 	return rename()
 }
-
-// exitNameTaken is the exit code of doveadm if the new name of a folder exists.
-const exitNameTaken = 65
 
 // removeStaleMessages moves the messages of the passive server to RemovedFolder that have left their folder on the active one.
 // doveadm knows of such a change only from the log of the index, which "doveadm force-resync" discards. It would then take the
@@ -421,7 +421,7 @@ func (a *account) removeStaleMessages(ctx context.Context, passive status) error
 			return err
 		}
 		for _, q := range buildQueries(stale) {
-			if err := a.run(ctx, q.side, "expunge", q.alone()...); err != nil {
+			if err := a.on(q.side).Expunge(ctx, q.Query); err != nil {
 				return err
 			}
 		}
@@ -479,8 +479,8 @@ func (a *account) reseedReplaced(ctx context.Context, before status, after folde
 		isCreated := !isOld && name != "INBOX"
 		hasOldMail := isCreated && copied[f.GUID].UIDNext > f.UIDNext
 		if hasOldValidity || hasOldMail {
-			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
-			failure := a.run(ctx, a.active, "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
+			validity := max(f.UIDValidity+1, number(time.Now().Unix()))
+			failure := a.on(a.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
 			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
 		}
 	}
@@ -505,8 +505,7 @@ func (a *account) compareMessages(ctx context.Context, before status, after fold
 
 	// The first message of each personal folder shows whether the user has a further namespace. Errors are ignored, because this query
 	// also opens virtual folders and shared inboxes, whose trouble must not stop the copying.
-	command := doveadm.Command{Name: "fetch", Args: []string{"mailbox", "1"}, Columns: "mailbox", IsFrequent: true}
-	samples, _ := readTable[message](ctx, a, a.active, command)
+	samples, _ := mailbox.Fetch[message](ctx, a.on(a.active), "mailbox", mailbox.FirstOfEachFolder(), mailbox.ShortListing)
 
 	now, err := a.readStatus(ctx, a.active, a.pair.Patterns...)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // A message can leave the active server without a tombstone. Its file may be lost, or a script may have deleted it
@@ -45,18 +46,17 @@ func (a *account) quarantine(ctx context.Context, lost copies) error {
 
 	a.pair.Logger.Warn("messages have vanished on the active server; the passive one quarantines them",
 		"mailbox", a.user, "messages", len(lost))
-	if err := a.hideMessages(ctx, "move", quarantinePrefix, lost); err != nil {
+	if err := a.hideMessages(ctx, bySilentMove, quarantinePrefix, lost); err != nil {
 		return err
 	}
 	a.Quarantined += len(lost)
 	return nil
 }
 
-// hideMessages runs "move" or "copy" for messages, into the hidden folders with a prefix on their own server.
-func (a *account) hideMessages(ctx context.Context, command, prefix string, messages copies) error {
-	options := ignoreQuota + keepNothing
+// hideMessages moves or copies messages into the hidden folders with a prefix on their own server.
+func (a *account) hideMessages(ctx context.Context, how mailbox.Transfer, prefix string, messages copies) error {
 	for origin, some := range messages.sortInto(message.findOrigin) {
-		if err := a.transfer(ctx, options+command, prefix+origin, buildQueries(some)...); err != nil {
+		if err := a.transfer(ctx, how, prefix+origin, buildQueries(some)...); err != nil {
 			return err
 		}
 	}
@@ -211,8 +211,6 @@ func (a *account) isShared(ctx context.Context, name string) bool {
 		return false
 	}
 
-	// doveadm fills the column Global for the rules of the global ACL file. A folder with any other rule counts as shared.
-	type right struct{ Global string }
-	rights, _ := readRows[right](ctx, a, a.active, "acl get", "--", name) // after an error, the messages count as lost
-	return slices.Contains(rights, right{Global: ""})
+	isShared, _ := a.on(a.active).IsShared(ctx, name) // after an error, the messages count as lost
+	return isShared
 }

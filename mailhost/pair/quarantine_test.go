@@ -9,6 +9,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // seededPair is a model of two servers that both have the same letters in the folder Work.
@@ -245,7 +246,7 @@ func TestExpiredMailLeavesThePassiveServer(t *testing.T) {
 	testSeededPair(t, 3, func(p seededPair) {
 		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
 		p.runRounds()
-		p.mustExecute(local, doveadm.Command{Name: keepNothing + "expunge", Args: []string{"mailbox", mail.ExpungedFolder}})
+		p.mustChange(local, mailbox.Client.Destroy, mailbox.InFolders(mail.ExpungedFolder))
 		p.runRounds()
 
 		p.expect(peer, "*", 0)

@@ -1,6 +1,10 @@
 package pair
 
-import "context"
+import (
+	"context"
+
+	"mailraft/mailhost/mailbox"
+)
 
 // If a delivery takes a UID that a merge has planned to use, "doveadm sync" renumbers the message: it copies the message within its
 // folder, and removes the original. In a Maildir the original file stays, and reappears with a further UID.
@@ -17,12 +21,12 @@ func (a *account) removeReappeared(ctx context.Context, before copies, removed f
 	if err != nil || len(tombstones) == 0 {
 		return err
 	}
-	if path, err := a.pair.findPath(ctx, a.active, a.user, "mailbox"); err != nil || isDbox(path) {
+	if path, err := a.pair.findPath(ctx, a.active, a.user, mailbox.MailPath); err != nil || isDbox(path) {
 		return err
 	}
 
 	// The files reappear when Dovecot reads the directories.
-	if _, err := a.runScript(ctx, a.active, "rescan"); err != nil {
+	if err := a.on(a.active).Rescan(ctx); err != nil {
 		return err
 	}
 	after, err := a.fetchOwn(ctx, active, placeFields)

@@ -7,10 +7,10 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/home"
 )
 
 // An administrator who removes a user deletes the mail on the active server, but rarely on the passive one. A later owner of
@@ -33,13 +33,6 @@ const (
 	massLossTime = 24 * time.Hour
 )
 
-// storage is the place where one server keeps the files of a user.
-type storage struct {
-	Owner string   // UID:GID; empty if the storage is unknown
-	Home  string   // has the Sieve scripts, and the mail that doveadm has removed
-	Paths []string // of the mail, the indexes and the control files of INBOX, with the mail first
-}
-
 // RemovedMailbox is the passive mailbox of a removed user.
 type RemovedMailbox struct {
 	User     string
@@ -51,47 +44,10 @@ type RemovedMailbox struct {
 // removal has the facts that the service needs to archive a mailbox, and to delete it.
 type removal struct {
 	RemovedMailbox
-	Storage    storage
+	Storage    home.Storage
 	Side       side
 	Activation uint64 // in which that side was passive
 	Stamp      int64  // the start of the round that has seen the removal, in seconds; it ends the new name of each file
-}
-
-// readStorage asks a server for the files of the user.
-func (a *account) readStorage(ctx context.Context, s side) (found storage, err error) {
-	out, err := a.pair.servers.execute(ctx, s, doveadm.Command{Args: []string{"-f", "tab", "user", "--", a.user}})
-	if err != nil {
-		return found, err
-	}
-
-	fields := map[string]string{}
-	for line := range strings.Lines(string(out)) {
-		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
-		fields[name] = value
-	}
-	found.Home = fields["home"]
-
-	for _, kind := range []string{"dir", "alt-dir", "control", "index"} {
-		path, err := a.pair.findPath(ctx, s, a.user, kind)
-		if err != nil {
-			return found, nil // the next command reports why, and the next job asks again
-		}
-		found.Paths = append(found.Paths, path)
-	}
-
-	hasDirectories := found.Home != "" && found.Paths[0] != ""
-	hasOwner := fields["uid"] != "" && fields["gid"] != ""
-	if hasDirectories && hasOwner {
-		found.Owner = fields["uid"] + ":" + fields["gid"]
-	}
-	return found, nil
-}
-
-// runOnStorage runs an operation of our script as the owner of a user's files.
-func (p *Pair) runOnStorage(ctx context.Context, s side, files storage, operation string, stamp int64) (string, error) {
-	args := append([]string{operation, files.Owner, files.Home, fmt.Sprint(stamp)}, files.Paths...)
-	out, err := p.servers.execute(ctx, s, doveadm.Command{IsScript: true, Args: args})
-	return strings.TrimSpace(string(out)), err
 }
 
 // lacksMostMailboxes reports whether the active server seems to have lost most mailboxes. Disabled accounts count too, because the
@@ -193,10 +149,9 @@ func (a *account) mayBeRemoved() bool {
 // isMailGone reports whether the directory of the mailbox was deleted on a server. Our own commands create an empty one
 // while Dovecot still knows the user, for example from its cache.
 func (a *account) isMailGone(ctx context.Context, s side) (bool, error) {
-	const noStamp = 0 // an inspection renames nothing
-	state, err := a.pair.runOnStorage(ctx, s, a.Storage[s], "inspect", noStamp)
-	isEmptied := state == "empty" && a.Folders[s].countMessages() > 0
-	return state == "missing" || isEmptied, err
+	content, err := a.pair.reach(s).Inspect(ctx, a.Storage[s])
+	isEmptied := content == home.HasNoMail && a.Folders[s].countMessages() > 0
+	return content == home.IsMissing || isEmptied, err
 }
 
 // isMailboxInUse reports whether a name that is not denied leads into the files of a user on one side. Equal fingerprints
@@ -249,7 +204,7 @@ func (a *account) finishRemoval(ctx context.Context) error {
 
 	// After a failover, the mailbox may have the only copy of a new owner's mail.
 	if r.Activation != a.round.activation {
-		_, answer := a.pair.servers.execute(ctx, r.Side, doveadm.Command{Args: []string{"user", "-u", "--", a.user}})
+		answer := a.on(r.Side).CheckUser(ctx)
 		if answer == nil {
 			a.pair.Logger.Warn("the name of a removed user is in use again, but its old mailbox may still be in place", "mailbox", a.user)
 			a.Removal = nil
@@ -261,15 +216,14 @@ func (a *account) finishRemoval(ctx context.Context) error {
 	}
 
 	// Either server may get the former owner's mail again from the Safety Net.
-	note := doveadm.Command{IsScript: true, Args: []string{"note-removal", a.user, fmt.Sprint(r.Stamp)}}
 	for _, s := range bothSides {
-		if _, err := a.pair.servers.execute(ctx, s, note); err != nil {
+		if err := a.on(s).NoteRemoval(ctx, r.Stamp); err != nil {
 			return fmt.Errorf("the user was removed, but that cannot be recorded: %w", err)
 		}
 	}
 
 	var err error
-	if r.Path, err = a.pair.runOnStorage(ctx, r.Side, r.Storage, "retire", r.Stamp); err != nil {
+	if r.Path, err = a.pair.reach(r.Side).Retire(ctx, r.Storage, r.Stamp); err != nil {
 		return fmt.Errorf("the user was removed, but the mailbox cannot be archived on %s: %w", r.Server, err)
 	}
 
@@ -302,7 +256,7 @@ func (p *Pair) deleteRemoved(ctx context.Context) {
 			continue
 		}
 
-		_, err := p.runOnStorage(ctx, r.Side, r.Storage, "erase", r.Stamp)
+		err := p.reach(r.Side).Erase(ctx, r.Storage, r.Stamp)
 		if err == nil {
 			err = p.changeRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
 		}

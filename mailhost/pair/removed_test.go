@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/home"
 )
 
 // removalSite runs whole rounds for users whose mailboxes were copied, and whose jobs all fail now. The local server is active.
@@ -23,10 +24,10 @@ type removalSite struct {
 	missing    []string    // users without files on the server missingOn
 	missingOn  side
 	lookupCode int  // exit code for a denied user
-	isReadOnly bool // the script cannot move files
+	isReadOnly bool // the hook cannot move files
 
 	lock    sync.Mutex
-	retired []string // the homes that the script has archived
+	retired []string // the homes that the hook has archived
 	erased  []string
 }
 
@@ -55,7 +56,7 @@ func (s *removalSite) storeCheckpoint(user string, change func(*checkpoint)) {
 	r := checkpoint{Activation: 1, Through: time.Now(), mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
 	for _, side := range bothSides {
 		r.Locations[side] = doveadm.Location{Index: user, Mail: user, Home: user}
-		r.Storage[side] = storage{Owner: "5000:5000", Home: user}
+		r.Storage[side] = home.Storage{Owner: "5000:5000", Home: user}
 	}
 	change(&r)
 	s.mustStore(nameFile(user, checkpointSuffix), r)
@@ -94,11 +95,11 @@ func (s *removalSite) survey(_ context.Context, on side, r doveadm.SurveyRequest
 }
 
 func (s *removalSite) execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
-	if c.IsScript && c.Args[0] == "disks" {
+	if c.IsHook && c.Args[0] == "disks" {
 		return nil, nil // none is full
 	}
-	if c.IsScript {
-		return s.runScript(on, c.Args[0], c.Args[2])
+	if c.IsHook {
+		return s.runHook(on, c.Args[0], c.Args[2])
 	}
 	if slices.Equal(c.Args, doveadm.UserList.Args) {
 		return []byte("root\n"), nil
@@ -119,7 +120,7 @@ func (s *removalSite) execute(_ context.Context, on side, c doveadm.Command) ([]
 	return nil, &doveadm.Outcome{Failure: "failed", ExitCode: 75}
 }
 
-func (s *removalSite) runScript(on side, operation, home string) ([]byte, error) {
+func (s *removalSite) runHook(on side, operation, home string) ([]byte, error) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	switch {

@@ -22,6 +22,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/fixedport"
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 )
@@ -36,10 +37,13 @@ func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
 		t.Skip("needs root, and Dovecot with LMTP, IMAP and Sieve")
 	}
 
-	program := filepath.Join(t.TempDir(), "mailraft")
-	if out, err := exec.Command("go", "build", "-o", program, "../../cmd/mailraft").CombinedOutput(); err != nil {
-		t.Fatalf("build mailraft: %v\n%s", err, out)
+	// The setup looks for the hook beside its own program.
+	dir := t.TempDir()
+	if out, err := exec.Command("go", "build", "-o", dir, "../../cmd/mailraft-hook").CombinedOutput(); err != nil {
+		t.Fatalf("build the hook: %v\n%s", err, out)
 	}
+	system.Executable = func() (string, error) { return filepath.Join(dir, "mailraft"), nil }
+	t.Cleanup(func() { system.Executable = os.Executable })
 
 	for seed, left := *firstHistory, *replayCount; left > 0; seed++ {
 		// A real history takes as long as it takes, so the rules about the times of duplicates must not decide it.
@@ -51,7 +55,7 @@ func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
 
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			a, b := startRealServer(t, program), startRealServer(t, program)
+			a, b := startRealServer(t), startRealServer(t)
 			a.other, b.other = b, a
 
 			h := newHistory(seed, [2]mailServer{a, b})
@@ -124,7 +128,7 @@ userdb {
 }
 `
 
-func startRealServer(t *testing.T, program string) *realServer {
+func startRealServer(t *testing.T) *realServer {
 	dir, err := os.MkdirTemp("", "dovecot-") // short, because it will contain Unix sockets
 	s := &realServer{t: t, dir: dir, Server: doveadm.Server{Config: filepath.Join(dir, "dovecot.conf")}}
 	s.must(err)
@@ -144,11 +148,6 @@ func startRealServer(t *testing.T, program string) *realServer {
 	plan, err := setup.Plan(t.Context())
 	s.must(err)
 	s.must(plan.Apply(t.Context()))
-
-	// A first login calls the program that has run the setup, which here is the test.
-	self, err := os.Executable()
-	s.must(err)
-	s.runShell(fmt.Sprintf(`sed -i 's|%s|%s|' $(grep -rlF '%[1]s' .)`, self, program))
 
 	cmd := exec.Command("dovecot", "-F", "-c", s.Config)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"mailraft/mailhost/mailbox"
 )
 
 // An administrator decides about two things. Quarantined messages have vanished from the active server, and the passive
@@ -158,7 +160,7 @@ func (a *account) recoverMail(ctx context.Context) (int, error) {
 func (a *account) acceptLoss(ctx context.Context) (int, error) {
 	quarantined, err := a.fetchQuarantined(ctx, quarantinePrefix)
 	if err == nil {
-		err = a.hideMessages(ctx, "move", acceptedPrefix, quarantined)
+		err = a.hideMessages(ctx, bySilentMove, acceptedPrefix, quarantined)
 	}
 	if err != nil || !a.isSuspended() {
 		return len(quarantined), err
@@ -167,7 +169,7 @@ func (a *account) acceptLoss(ctx context.Context) (int, error) {
 	// Copies leave the passive mailbox as it is, so that the administrator can still recover it after a failure.
 	missing, f, err := a.findMissing(ctx)
 	if err == nil {
-		err = a.hideMessages(ctx, "copy", acceptedPrefix, missing)
+		err = a.hideMessages(ctx, bySilentCopy, acceptedPrefix, missing)
 	}
 	if err == nil {
 		err = a.endSuspension(ctx, f)
@@ -218,7 +220,7 @@ func (a *account) describeMessages(ctx context.Context, messages copies, now fol
 
 	for target, some := range messages.sortInto(func(m message) string { return a.nameOrigin(m, now) }) {
 		for _, q := range buildQueries(some) {
-			rows, err := readRows[row](ctx, a, q.side, "fetch", q.after("date.received.unixtime hdr.from hdr.subject")...)
+			rows, err := mailbox.Fetch[row](ctx, a.on(q.side), "date.received.unixtime hdr.from hdr.subject", q.Query, mailbox.LongListing)
 			if err != nil {
 				return nil, err
 			}

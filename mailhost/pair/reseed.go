@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/mailhost/mailbox"
 )
 
 // This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
@@ -78,7 +79,7 @@ func (a *account) archivePassive(ctx context.Context, remaining status) error {
 	}
 
 	a.pair.Logger.Warn("archiving a damaged mailbox of the passive server, will reseed it", "mailbox", a.user)
-	if _, err := a.runScript(ctx, a.passive, "archive"); err != nil {
+	if err := a.on(a.passive).Archive(ctx); err != nil {
 		return err
 	}
 
@@ -153,10 +154,10 @@ func (a *account) undoUnfinishedPush(ctx context.Context) error {
 
 	// The copies get new UIDs. So the server must first claim the mailbox, which raises its UIDs above those of the other server.
 	for _, q := range buildQueries(missing) {
-		if _, err := a.runScript(ctx, active, "claim"); err != nil {
+		if err := a.on(active).Claim(ctx); err != nil {
 			return err
 		}
-		if err := a.transfer(ctx, "copy", "INBOX", q); err != nil {
+		if err := a.transfer(ctx, mailbox.Transfer{}, "INBOX", q); err != nil {
 			return err
 		}
 	}
@@ -199,7 +200,6 @@ func (a *account) findMissing(ctx context.Context) (missing copies, f folders, e
 // returnMail copies messages of either server into the folders of the active one that nameTarget returns. They get new UIDs.
 // The user had this mail, so no quota may refuse it.
 func (a *account) returnMail(ctx context.Context, messages copies, nameTarget func(message) string) error {
-	options := ignoreQuota + keepNothing
 	isOnActive := func(m message) bool { return m.side == a.active }
 
 	// A target can have an old index, whose entries would double our copies (revive.go).
@@ -214,11 +214,11 @@ func (a *account) returnMail(ctx context.Context, messages copies, nameTarget fu
 		}
 
 		// The copies get new UIDs, which must be above all that the other server has used.
-		if _, err := a.runScript(ctx, a.active, "claim"); err != nil {
+		if err := a.on(a.active).Claim(ctx); err != nil {
 			return err
 		}
 
-		if err := a.transfer(ctx, options+"copy", target, buildQueries(some.with(isOnActive))...); err != nil {
+		if err := a.transfer(ctx, bySilentCopy, target, buildQueries(some.with(isOnActive))...); err != nil {
 			return err
 		}
 		if onPassive := some.without(isOnActive); len(onPassive) > 0 {
@@ -247,19 +247,18 @@ func leaveOutCarried(missing copies, carrierPrefix string) copies {
 // so they travel in a temporary one.
 func (a *account) carryOver(ctx context.Context, messages copies, target string) error {
 	carrier := a.pair.Prefix + carrierName + rand.Text()[:8]
-	options := ignoreQuota + keepNothing
 
 	// Fill the temporary folder, and synchronize only that one to the active server.
-	if err := a.transfer(ctx, options+"copy", carrier, buildQueries(messages)...); err != nil {
+	if err := a.transfer(ctx, bySilentCopy, carrier, buildQueries(messages)...); err != nil {
 		return err
 	}
-	if _, err := a.runSync(ctx, a.passive, longRun, syncOneWay, syncEverything, syncOnlyFolder, carrier); err != nil {
+	if _, err := a.runSync(ctx, a.passive, mailbox.Run{IsOneWay: true, ComparesAll: true, OnlyFolder: carrier}); err != nil {
 		return err
 	}
 
 	// Empty it there into the target, and delete it.
-	if err := a.transfer(ctx, options+"move", target, query{side: a.active, terms: []string{"mailbox", carrier, "all"}}); err != nil {
+	if err := a.transfer(ctx, bySilentMove, target, query{Query: mailbox.InFolders(carrier).All(), side: a.active}); err != nil {
 		return err
 	}
-	return a.run(ctx, a.active, "mailbox delete", "-e", "--", carrier) // -e: only if it is empty
+	return a.on(a.active).DeleteIfEmpty(ctx, carrier)
 }

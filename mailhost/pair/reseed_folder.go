@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+
+	"mailraft/mailhost/mailbox"
 )
 
 // A push is "doveadm sync" from the active server to the passive one. The source of a passive folder is its original on the
@@ -67,8 +69,8 @@ func (a *account) reseedFolder(ctx context.Context, f folder) error {
 	a.pair.Logger.Info("reseeding a folder of the passive server", "mailbox", a.user, "folder", f.Name)
 
 	spare := a.pair.Prefix + spareName + rand.Text()[:8]
-	all := query{side: a.passive, terms: []string{"mailbox", f.Name, "mailbox-guid", f.GUID, "all"}}
-	if err := a.transfer(ctx, ignoreQuota+"copy", spare, all); err != nil {
+	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: a.passive}
+	if err := a.transfer(ctx, byCopyAboveQuota, spare, all); err != nil {
 		return err
 	}
 
@@ -86,10 +88,10 @@ func (a *account) reseedFolder(ctx context.Context, f folder) error {
 // forgetFolder deletes a passive folder, so that the next push copies its source anew.
 func (a *account) forgetFolder(ctx context.Context, name string) error {
 	// Dovecot remembers the GUID of a deleted folder. It would never copy the source again, and a merge would delete the source.
-	if err := a.run(ctx, a.passive, "mailbox update", "-g", newGUID(), "--", name); err != nil {
+	if err := a.on(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
 		return err
 	}
-	return a.run(ctx, a.passive, "mailbox delete", "--", name)
+	return a.on(a.passive).Delete(ctx, name)
 }
 
 func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.pair.Prefix+spareName) }
@@ -106,7 +108,7 @@ func (a *account) deleteSpares(ctx context.Context, f folders) error {
 		if err := a.confirmRoles(ctx); err != nil {
 			return err
 		}
-		if err := a.run(ctx, a.passive, "mailbox delete", "--", name); err != nil {
+		if err := a.on(a.passive).Delete(ctx, name); err != nil {
 			return err
 		}
 		delete(f[a.passive], name)

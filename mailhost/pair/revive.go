@@ -45,7 +45,7 @@ func (a *account) reviveUnlistedFolders(ctx context.Context) (err error) {
 // reviveFolder creates a folder on the active server, or restores the directory of an unlisted one. It ignores the result, because
 // Dovecot answers "already exists" even if it has restored the directory.
 func (a *account) reviveFolder(ctx context.Context, folder string) {
-	_ = a.run(ctx, a.active, "mailbox create", "--", folder)
+	_ = a.on(a.active).Create(ctx, folder)
 }
 
 // dropLostEntries makes the active server remove the entries from its indexes whose mail is lost, and reports whether that has

@@ -7,6 +7,8 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/link"
+	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/remote"
 )
 
 // servers is the only way in which the rules reach the two servers. So tests can put a model in their place.
@@ -20,6 +22,27 @@ type servers interface {
 	checkPeer(context.Context) error
 }
 
+// reach returns one of the two servers.
+func (p *Pair) reach(s side) mailbox.Server {
+	return func(ctx context.Context, c doveadm.Command) ([]byte, error) { return p.servers.execute(ctx, s, c) }
+}
+
+// on returns the user's mailbox on one side. Its commands count as the progress of the job, and their errors name a bad file.
+func (a *account) on(s side) mailbox.Client {
+	execute := func(ctx context.Context, c doveadm.Command) ([]byte, error) {
+		defer a.meter.noteProgress()
+		c.Meter = a.meter.countTraffic
+		out, err := a.pair.servers.execute(ctx, s, c)
+
+		// Only the caller of a run knows which server has read the files.
+		if isMailCommand := c.Name != ""; isMailCommand && !c.UsesTunnel {
+			err = a.explainBadFile(s, err)
+		}
+		return out, err
+	}
+	return mailbox.Client{Server: execute, User: a.user}
+}
+
 // dovecots implements servers with the Dovecot of this host, and the link to the other one.
 type dovecots struct {
 	local     doveadm.Server
@@ -27,7 +50,7 @@ type dovecots struct {
 	surveyor  doveadm.Surveyor // of local
 	peerAddr  string
 	onConnect func(context.Context)
-	peer      atomic.Pointer[doveadm.Peer]
+	peer      atomic.Pointer[remote.Peer]
 }
 
 func (d *dovecots) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
@@ -62,7 +85,7 @@ func (d *dovecots) checkPeer(ctx context.Context) error {
 		return fmt.Errorf("the peer does not answer on the port after %s, which its mailraft-host opens: %w", d.peerAddr, err)
 	}
 
-	other := &doveadm.Peer{Conn: conn}
+	other := &remote.Peer{Conn: conn}
 	if err := other.Check(ctx); err != nil {
 		conn.Close()
 		return fmt.Errorf("the peer does not answer commands: %w", err)

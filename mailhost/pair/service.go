@@ -11,7 +11,6 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
-	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 )
 
@@ -413,6 +412,5 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
 	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
 		return err
 	}
-	_, err := p.servers.execute(ctx, roles.Source, doveadm.Command{IsScript: true, Args: []string{"end-sessions"}})
-	return err
+	return p.reach(roles.Source).EndSessions(ctx)
 }

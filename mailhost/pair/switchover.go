@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mailhost/doveadm"
 )
 
 // A switchover has two phases. During the catch-up, users still work, and the service runs ordinary rounds until no mailbox has a
@@ -64,7 +63,7 @@ func (j *job) hasBacklog(began time.Time) bool {
 // doubtUnlisted causes a job for each user whom only the active server lists. Fingerprints do not show that the passive server has
 // lost an account, and would return its mail after the switch. It is best effort, because the watchdog reports a missing list.
 func (p *Pair) doubtUnlisted(ctx context.Context, all []*job, current round) {
-	listed, err := doveadm.ParseUsers(p.servers.execute(ctx, current.passive, doveadm.UserList))
+	listed, err := p.reach(current.passive).ListUsers(ctx)
 	if err != nil {
 		return
 	}

@@ -45,7 +45,7 @@ func (s *switchingSite) close() {
 
 func (s *switchingSite) execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
 	switch {
-	case c.IsScript && c.Args[0] == "end-sessions":
+	case c.IsHook && c.Args[0] == "end-sessions":
 		s.closedAt = time.Now()
 		return nil, nil
 	case c.Name == "sync":

@@ -5,11 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // This file makes the passive mailbox of one user equal to the active one. The first of these rules that applies decides:
@@ -169,11 +168,11 @@ func (a *account) attempt(ctx context.Context) error {
 	if err := a.deleteExpired(ctx); err != nil {
 		return err
 	}
-	subscribed, err := a.execute(ctx, active, doveadm.Command{Name: "mailbox list", Args: []string{"-s"}, IsFrequent: true})
+	subscribed, err := a.on(active).ListSubscriptions(ctx)
 	if err != nil {
 		return err
 	}
-	a.subscribed = strings.TrimSpace(string(subscribed))
+	a.subscribed = subscribed
 
 	// If both servers have the counters of the checkpoint, they still have the same mail.
 	isUnchanged := maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed
@@ -441,55 +440,28 @@ func (a *account) openAllMessages(ctx context.Context) (err error) {
 // openMessages makes one server look for the file of each message.
 func (a *account) openMessages(ctx context.Context, s side) (err error) {
 	if a.pair.Format == "maildir" { // it is enough that Dovecot reads the directories
-		_, err = a.runScript(ctx, s, "rescan")
-		return err
+		return a.on(s).Rescan(ctx)
 	}
 
 	for _, pattern := range a.pair.Patterns {
-		_, failure := a.execute(ctx, s, doveadm.Command{Name: "fetch", Args: []string{"hdr", "mailbox", pattern}, DropsOutput: true})
-		err = errors.Join(err, failure)
+		err = errors.Join(err, a.on(s).OpenMessages(ctx, mailbox.InFolders(pattern)))
 	}
 	return err
 }
 
-// Options of "doveadm sync".
-const (
-	syncOneWay      = "-1" // change only the other server
-	syncReverse     = "-R" // with syncOneWay: change only this server
-	syncEverything  = "-f" // compare all messages
-	syncSinceState  = "-s" // followed by the state of the last run, or by ""; the run then prints its own state
-	syncOnlyFolder  = "-m" // followed by a name
-	syncReuseFolder = "-a" // followed by a folder of the other server, whose messages need not be sent
-	syncIdleTimeout = "-T" // followed by seconds
-	syncLockTimeout = "-l" // followed by seconds
-)
-
-// longRun is the value for isShort of a run that may take long.
-const longRun = false
-
-// runSync runs "doveadm sync" on one server, towards the other, and returns its state. Exit code 2 only says that
-// something may be left over, which Dovecot 2.3.19 says for ever about a folder with "%" in its name. The caller
-// compares the mailboxes in any case, because exit code 0 is no proof either.
-//
-// Only a short run may use a connection to Dovecot's doveadm server. We cannot interrupt a run there, so it would go on after
-// a failover.
-func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ...string) (state string, err error) {
+// runSync runs "doveadm sync" on one server, towards the other, and returns its state. The caller compares the mailboxes in any case.
+func (a *account) runSync(ctx context.Context, from side, run mailbox.Run) (state string, err error) {
 	a.endListing() // a run may take hours
 
-	lockSeconds := "30" // how long doveadm waits for another synchronization of this user
-	if isShort {
-		lockSeconds = "1"
-	}
-
 	// doveadm's own idle timeout would end a run while the other server copies a large folder within its disk.
-	if !isShort {
-		flags = append(flags, syncIdleTimeout, fmt.Sprintf("%.0f", (stallTimeout*2/3+a.meter.allowSilence()).Seconds()))
+	if !run.IsShort {
+		run.IdleTimeout = stallTimeout*2/3 + a.meter.allowSilence()
 	}
 
-	command := doveadm.Command{Name: "sync", Args: append(flags, syncLockTimeout, lockSeconds), IsFrequent: isShort, UsesTunnel: true}
-	out, err := a.execute(ctx, from, command)
-	if doveadm.HasExitCode(err, doveadm.ExitIncomplete) {
-		return "", nil
+	source := from
+	if run.IsReverse {
+		source = from.other()
 	}
-	return strings.TrimSpace(string(out)), err
+	state, err = a.on(from).Sync(ctx, run)
+	return state, a.explainBadFile(source, err)
 }

@@ -9,6 +9,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // Each move leaves a tombstone: a copy of the message in Expunged. On the active server that costs nothing, because the copies share
@@ -61,7 +62,7 @@ func (a *account) dropNewTombstones(ctx context.Context, now status) error {
 	for _, name := range now.listNames() {
 		if f := now[name]; hasGrown(f) {
 			uids := fmt.Sprintf("%d:%d", max(was[f.GUID].UIDNext, 1), f.UIDNext-1)
-			some, err := a.fetchFolders(ctx, []side{a.active}, placeFields, name, "uid", uids)
+			some, err := a.fetch(ctx, []side{a.active}, placeFields, mailbox.InFolders(name).WithUIDs(uids))
 			if err != nil {
 				return err
 			}
@@ -116,7 +117,7 @@ func (a *account) tidy(ctx context.Context, isThorough bool) error {
 	if a.pair.Format == "maildir" || !isWorthwhile {
 		return nil
 	}
-	if err := a.run(ctx, a.passive, "purge"); err != nil {
+	if err := a.on(a.passive).Purge(ctx); err != nil {
 		a.pair.Logger.Warn("cannot free the disk space of deleted mail on the passive server, will retry", "mailbox", a.user, "error", err)
 		return nil
 	}
@@ -198,7 +199,7 @@ func (a *account) destroyTombstones(ctx context.Context, s side, known status, t
 // destroy removes messages without keeping a tombstone.
 func (a *account) destroy(ctx context.Context, messages copies) error {
 	for _, q := range buildQueries(messages) {
-		if err := a.run(ctx, q.side, keepNothing+"expunge", q.alone()...); err != nil {
+		if err := a.on(q.side).Destroy(ctx, q.Query); err != nil {
 			return err
 		}
 	}

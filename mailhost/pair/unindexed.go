@@ -4,6 +4,8 @@ import (
 	"context"
 	"strings"
 	"time"
+
+	"mailraft/mailhost/mailbox"
 )
 
 // A delivery to a Maildir folder that another process has locked stores its file, but writes no index. "doveadm mailbox status" may
@@ -20,7 +22,7 @@ func (a *account) indexDeliveries(ctx context.Context) (isCertain bool) {
 	began := time.Now()
 	for _, pattern := range a.pair.Patterns {
 		// A folder that cannot be opened must not stop the copying of the others.
-		if _, err := a.fetchFolders(ctx, []side{a.active}, "uid", pattern, "uid", "1"); err != nil {
+		if _, err := a.fetch(ctx, []side{a.active}, "uid", mailbox.InFolders(pattern).WithUIDs("1")); err != nil {
 			return false
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // The user database can lead a listed name to another mailbox at any time. Suppose that the alias info moves from Ann's mailbox to
@@ -66,7 +67,7 @@ func (p *Pair) findPathInTime(ctx context.Context, s side, user string) (string,
 	answered := make(chan error, 1)
 	go func() {
 		var err error
-		path, err = p.findPath(ctx, s, user, "mailbox")
+		path, err = p.findPath(ctx, s, user, mailbox.MailPath)
 		answered <- err
 	}()
 

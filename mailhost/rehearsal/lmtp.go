@@ -19,7 +19,7 @@ import (
 // The running LMTP service asks the site's user database, which must not know the made-up user. So this file starts the same
 // program with the same rights, and talks to it by its standard input and output.
 
-// deliverTwice delivers a message, and repeats it as a failover does. It returns the log of Dovecot and of our scripts.
+// deliverTwice delivers a message, and repeats it as a failover does. It returns the log of that program.
 func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 	cmd := exec.CommandContext(ctx, r.Program, "-k", "-c", r.Config) // -k keeps the environment
 	noLimit := "lmtp_user_concurrency_limit=unlimited"               // a limit would need the running Dovecot
@@ -38,8 +38,8 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 	var messages strings.Builder
 	cmd.Env = r.listRights()
 	cmd.Dir, cmd.Stderr, cmd.WaitDelay = r.Dir, &messages, time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}                                 // keeps root's terminal from our scripts
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // also ends our scripts
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}                                 // keeps root's terminal from LMTP
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // also ends its children
 	input, errInput := cmd.StdinPipe()
 	output, errOutput := cmd.StdoutPipe()
 	if err := cmp.Or(errInput, errOutput, cmd.Start()); err != nil {

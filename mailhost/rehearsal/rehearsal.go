@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -16,6 +15,7 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // This file has the steps of a rehearsal, and turns a failure into one line for the administrator.
@@ -27,7 +27,7 @@ const (
 	attempts    = 3 // a reload or a setup can disturb an attempt
 	attemptTime = 2 * time.Minute
 
-	// The made-up server has the block 2 of UIDs, and mailraft-mailbox raises INBOX to the start of that block.
+	// The made-up server has the block 2 of UIDs, and the hook raises INBOX to the start of that block.
 	role      = "2 0\n"
 	raisedUID = 2 << 16
 )
@@ -104,6 +104,7 @@ func (r *rehearsal) perform(ctx context.Context) error {
 	}
 
 	log, err := r.deliverTwice(ctx)
+	log = r.readHookLog() + log
 	if err != nil {
 		return r.explain("could not deliver a message", log+"\n"+err.Error())
 	}
@@ -116,28 +117,24 @@ func (r *rehearsal) perform(ctx context.Context) error {
 	case len(uids) != 1:
 		return r.explain(fmt.Sprintf("delivered a message twice, and found %d copies instead of one", len(uids)), log)
 	case !r.IsPair:
-		return nil
+		return r.tryLogin(ctx)
 	}
 
 	if uid, _ := strconv.Atoi(uids[0]); uid < raisedUID {
 		return r.explain("could not raise UIDs", log)
 	}
 
-	// The marker shows that all folders were raised. Like a login, this call lacks the further groups that LMTP has.
-	script := exec.CommandContext(ctx, filepath.Join(r.Server().OwnDir(), doveadm.MailboxScript), "marker", r.user.name)
-	script.Env, script.WaitDelay = []string{"HOME=" + r.root()}, time.Second
-	marker, _ := script.CombinedOutput() // the text shows a failure
-	if !strings.Contains(string(marker), "2 done") {
-		return r.explain("could not raise the UIDs of all folders", string(marker)+"\n"+log)
+	if marker, _ := r.runHook(ctx, "", r.root(), mailbox.OpMarker, r.user.name); !strings.Contains(marker, "2 done") {
+		return r.explain("could not raise the UIDs of all folders", log+"\n"+marker)
 	}
-	return nil
+	return r.tryLogin(ctx)
 }
 
 // runDoveadm runs a command for the made-up user. It returns an error only if doveadm fails, and not if it merely logs one.
 func (r *rehearsal) runDoveadm(ctx context.Context, args ...string) (string, error) {
 	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.socket(), "-o", "stats_writer_socket_path="}
 
-	// A site may name the owner of the mail only for LMTP. Our scripts inherit that owner, but root does not.
+	// A site may name the owner of the mail only for LMTP. Our hook takes that owner from its caller.
 	if r.user.fields["doveadm"]["uid"] == "" {
 		forLMTP := r.user.fields["lmtp"]
 		uid, gid := cmp.Or(forLMTP["uid"], r.MailUID, r.serviceUID), cmp.Or(forLMTP["gid"], r.MailGID, r.serviceGID)
@@ -146,22 +143,23 @@ func (r *rehearsal) runDoveadm(ctx context.Context, args ...string) (string, err
 	return doveadm.RunProgram(ctx, "doveadm", append(options, args...)...)
 }
 
-// explain returns the error for a step, with the cause that the messages of Dovecot and of our scripts show.
+// explain returns the error for a step, with the cause that the messages of Dovecot and of our hook show.
 func (r *rehearsal) explain(failure, messages string) error {
 	messages = debugLine.ReplaceAllString(messages, "")
 	if !errorLine.MatchString(messages) {
 		return fmt.Errorf(`the rehearsal %s, because our Sieve script did not run first, or failed; `+
 			`remove fields for Sieve and mail_plugins from the user database, and run "mailraft dovecot setup"`, failure)
 	}
-	return fmt.Errorf("the rehearsal %s: %s; repair this for the system user %s, which runs our scripts and doveadm",
+	return fmt.Errorf("the rehearsal %s: %s; repair this for the system user %s, which owns the mail",
 		failure, findCause(messages), r.user.owner)
 }
 
 // debugLine matches the lines that a site with debugging adds. Many of them look like errors, such as a script that is "not found".
 var debugLine = regexp.MustCompile(`(?m)^.*\bDebug: .*\n?`)
 
-// errorLine matches an error of Dovecot, of a shell, or of a step in this package. Its group leaves out Dovecot's prefixes.
-var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic): )(.+)|^(.*(?:Permission denied|not found|LMTP answers).*)`)
+// errorLine matches an error of Dovecot, of our hook, or of a step in this package. Its group leaves out Dovecot's prefixes.
+var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic)|mailraft-hook): (.+)|` +
+	`^(.*(?:Permission denied|not found|LMTP answers).*)`)
 
 // findCause returns the first error among messages. If it is long, its middle is left out, because the end has the reason.
 func findCause(messages string) string {
@@ -169,6 +167,7 @@ func findCause(messages string) string {
 	if match := errorLine.FindStringSubmatch(messages); match != nil {
 		cause = match[1] + match[2]
 	}
+	cause, _, _ = strings.Cut(cause, " userdb lookup: Internal error") // Dovecot 2.4 adds this after the reason
 
 	const start, end = 40, 110
 	if letters := []rune(cause); len(letters) > start+end {

@@ -14,9 +14,9 @@ import (
 	"strconv"
 	"strings"
 
-	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hook"
 )
 
 // A rehearsal needs a user, but must not add one to the site's user database. This file makes one up after the model of a real
@@ -37,7 +37,7 @@ const standInScript = `require "fileinto"; fileinto "INBOX";`
 // root returns the directory that the made-up user can write. Only root can write the directory above.
 func (r *rehearsal) root() string { return filepath.Join(r.Dir, "files") }
 
-func (r *rehearsal) socket() string { return filepath.Join(r.Dir, "userdb") }
+func (r *rehearsal) socket() string { return filepath.Join(r.Dir, hook.RehearsalSocket) }
 
 // chooseUser makes up the user after a model.
 func (r *rehearsal) chooseUser(ctx context.Context) error {
@@ -152,12 +152,8 @@ func (r *rehearsal) createFiles() (replies map[string]string, err error) {
 		return nil, err
 	}
 
-	// Our scripts read the file "scripts" with the rights that they always have. They first look up the real user in the real
-	// user database, because a delivery to a real user would need that.
-	scripts := fmt.Sprintf(`[ "$(id -u)" = 0 ] || doveadm user -u -- %s >/dev/null || exit`+"\nsocket=%s role=%s\n",
-		quote(r.user.model), quote(r.socket()), quote(filepath.Join(r.Dir, "role")))
 	standIn := filepath.Join(r.root(), "site.sieve")
-	for path, text := range map[string]string{r.Dir + "/scripts": scripts, r.Dir + "/role": role, standIn: standInScript} {
+	for path, text := range map[string]string{filepath.Join(r.Dir, hook.RoleFile): role, r.hookLog(): "", standIn: standInScript} {
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644))
 	}
 
@@ -173,8 +169,6 @@ func (r *rehearsal) createFiles() (replies map[string]string, err error) {
 	}
 	return replies, err
 }
-
-func quote(word string) string { return strings.TrimSpace(mail.ShellCommand("", word)) }
 
 // formatReply returns a user in the format of Dovecot's master protocol.
 func formatReply(user string, fields map[string]string) string {

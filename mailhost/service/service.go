@@ -24,6 +24,7 @@ import (
 	"mailraft/mailhost/link"
 	"mailraft/mailhost/pair"
 	"mailraft/mailhost/rehearsal"
+	"mailraft/mailhost/remote"
 	"mailraft/mailhost/site"
 	"mailraft/mailhost/spool"
 	"mailraft/mailhost/watchdog"
@@ -60,7 +61,7 @@ func Serve(ctx context.Context, o Options) error {
 		Logger:     o.Logger,
 		ReadConfig: func(ctx context.Context) (link.Config, error) { return dovecot.ReadLink(ctx, o.Dovecot) },
 		Methods:    rpc.NewServer(),
-		Subsystems: map[string]link.Subsystem{doveadm.PeerService: o.runFarEnd, pair.ControlService: o.serveControl},
+		Subsystems: map[string]link.Subsystem{remote.Service: o.runFarEnd, pair.ControlService: o.serveControl},
 	}
 
 	var running sync.WaitGroup

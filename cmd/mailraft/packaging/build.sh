@@ -10,10 +10,10 @@ out=bin/packages
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) # makes packages of the same commit identical
 export SOURCE_DATE_EPOCH
 
-# build_program compiles mailraft, and fails if another version of Go was used.
-build_program() {
+# build_programs compiles mailraft and its hook, and fails if another version of Go was used.
+build_programs() {
 	# shellcheck disable=SC2086 # BUILDFLAGS can have several words
-	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.packaged=$VERSION" -o "$STAGE/mailraft" ./cmd/mailraft
+	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.packaged=$VERSION" -o "$STAGE/" ./cmd/mailraft ./cmd/mailraft-hook
 	built=$(go version "$STAGE/mailraft")
 	case $built in
 	*": $GOTOOLCHAIN") ;;
@@ -56,7 +56,7 @@ for ARCH in $ARCHITECTURES; do
 	STAGE=$out/$name
 	export ARCH STAGE
 	mkdir "$STAGE"
-	build_program
+	build_programs
 	copy_documents
 	cp $here/mailraft.service $here/mailraft-frontend.service $here/mailraft-console.service $here/mailraft-firewall.service $here/mailraft-haproxy.service $here/mailraft-fence.service $here/mailraft-handover.service $here/mailraft-host.service $here/mailraft-import@.* $here/mailraft-restart.service $here/certbot-hook.sh $here/mailraft.toml $here/mailraft.bash $out/mailraft.8.gz $out/copyright docs/monitoring/* "$STAGE"
 	for format in $FORMATS; do

@@ -77,7 +77,6 @@ declare -gA _mailraft_words=(
 	['mailraft dovecot recover']='--accepted --dovecot-config --help'
 	['mailraft dovecot accept']='--consent --dovecot-config --help'
 	['mailraft dovecot cleaned']='--remove --dovecot-config --help'
-	['mailraft dovecot raise']='--doveadm-socket --block --pattern --expunged --help'
 	['mailraft dovecot sync']='--peer --database --copy --peer-copy --every --once --dovecot-config --socket --addr --identity --help'
 	['mailraft host']='init join replace protect connect renew compare take-over mirror disconnect --help'
 	['mailraft host init']='--consent --dry-run --verbose --help'

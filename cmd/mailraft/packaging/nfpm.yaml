@@ -14,6 +14,9 @@ contents:
   - src: ${STAGE}/mailraft
     dst: /usr/bin/mailraft
     expand: true
+  - src: ${STAGE}/mailraft-hook
+    dst: /usr/bin/mailraft-hook
+    expand: true
   - src: ${STAGE}/mailraft.service
     dst: /usr/lib/systemd/system/mailraft.service
     expand: true

@@ -1,4 +1,6 @@
-package doveadm
+// Package remote runs the commands of package doveadm on the other server of a pair, and serves those that come from there.
+// It does not interpret them.
+package remote
 
 import (
 	"context"
@@ -13,14 +15,15 @@ import (
 	"syscall"
 	"time"
 
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/link"
 )
 
 // The synchronization runs on one server of a pair, but needs the files of both. So it has a far end on the other server, as rsync
 // has, which runs its commands. The link starts that process for each connection, and carries their calls.
 
-// PeerService is the name of these calls on the link.
-const PeerService = "Doveadm"
+// Service is the name of these calls on the link.
+const Service = "Doveadm"
 
 const (
 	peerTimeout = 20 * time.Second
@@ -30,42 +33,42 @@ const (
 // Peer is the Dovecot of the other server. It is safe for concurrent use.
 type Peer struct {
 	*link.Conn
-	locations []Location // that the far end knows; only one goroutine looks
+	locations []doveadm.Location // that the far end knows; only one goroutine looks
 }
 
 // Execute runs a command on the other server.
-func (p *Peer) Execute(ctx context.Context, c Command) (out []byte, err error) {
+func (p *Peer) Execute(ctx context.Context, c doveadm.Command) (out []byte, err error) {
 	if c.UsesTunnel {
 		err = p.ForwardRemote(ctx, c.Meter, func(addr string) error {
-			out, err = p.Execute(ctx, c.addDestination(addr))
+			out, err = p.Execute(ctx, addDestination(c, addr))
 			return err
 		})
 		return out, err
 	}
 
-	var o Outcome
-	if err := p.Call(ctx, PeerService+".Execute", c, &o); err != nil {
+	var o doveadm.Outcome
+	if err := p.Call(ctx, Service+".Execute", c, &o); err != nil {
 		return nil, err
 	}
-	return o.unpack()
+	return o.Unpack()
 }
 
 // SyncFrom runs "doveadm sync" on the server of this host, with the other server as its destination.
-func (p *Peer) SyncFrom(ctx context.Context, local Server, c Command) (out []byte, err error) {
+func (p *Peer) SyncFrom(ctx context.Context, local doveadm.Server, c doveadm.Command) (out []byte, err error) {
 	err = p.ForwardLocal(c.Meter, func(addr string) error {
-		out, err = local.Execute(ctx, c.addDestination(addr))
+		out, err = local.Execute(ctx, addDestination(c, addr))
 		return err
 	})
 	return out, err
 }
 
-func (c Command) addDestination(addr string) Command {
+func addDestination(c doveadm.Command, addr string) doveadm.Command {
 	c.Args, c.UsesTunnel = append(slices.Clone(c.Args), "tcp:"+addr), false
 	return c
 }
 
 // Survey looks at the mailboxes and the disks of the other server.
-func (p *Peer) Survey(ctx context.Context, r SurveyRequest) (found Survey, err error) {
+func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (found doveadm.Survey, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
 
@@ -75,7 +78,7 @@ func (p *Peer) Survey(ctx context.Context, r SurveyRequest) (found Survey, err e
 		r.Locations = nil
 	}
 
-	if err = p.Call(ctx, PeerService+".Survey", r, &found); err == nil && len(found.Fingerprints) != len(p.locations) {
+	if err = p.Call(ctx, Service+".Survey", r, &found); err == nil && len(found.Fingerprints) != len(p.locations) {
 		err = fmt.Errorf("the peer has looked at %d of %d mailboxes", len(found.Fingerprints), len(p.locations))
 	}
 	return found, err
@@ -86,12 +89,16 @@ func (p *Peer) Survey(ctx context.Context, r SurveyRequest) (found Survey, err e
 func (p *Peer) Check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	return p.Call(ctx, PeerService+".Check", struct{}{}, new(struct{}))
+	return p.Call(ctx, Service+".Check", struct{}{}, new(struct{}))
 }
 
-// ServePeer runs the commands that arrive on a stream. It ends them when the stream ends.
-func (s Server) ServePeer(ctx context.Context, stream io.ReadWriteCloser) error {
+// Serve runs the commands that arrive on a stream. It ends them when the stream ends.
+func Serve(ctx context.Context, s doveadm.Server, stream io.ReadWriteCloser) error {
 	stateDir, err := s.FindStateDir(ctx)
+	if err != nil {
+		return err
+	}
+	baseDir, err := s.ReadSetting(ctx, "base_dir")
 	if err != nil {
 		return err
 	}
@@ -100,32 +107,34 @@ func (s Server) ServePeer(ctx context.Context, stream io.ReadWriteCloser) error 
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	link.ServeCalls(stream, PeerService, &farEnd{ctx: ctx, server: s, surveyor: Surveyor{StateDir: stateDir}}, cancel)
+	calls := &farEnd{ctx: ctx, server: s, baseDir: baseDir, surveyor: doveadm.Surveyor{StateDir: stateDir}}
+	link.ServeCalls(stream, Service, calls, cancel)
 	return nil
 }
 
 // farEnd has the methods that a Peer calls.
 type farEnd struct {
 	ctx      context.Context
-	server   Server
-	surveyor Surveyor
+	server   doveadm.Server
+	baseDir  string // has the pid file of Dovecot
+	surveyor doveadm.Surveyor
 }
 
 // Execute runs a command. The outcome of an interrupted one says nothing about the mailbox, so that is an error of the call.
-func (f *farEnd) Execute(c Command, o *Outcome) error {
-	*o = *f.server.execute(f.ctx, c)
+func (f *farEnd) Execute(c doveadm.Command, o *doveadm.Outcome) error {
+	*o = *f.server.Run(f.ctx, c)
 	return f.ctx.Err()
 }
 
 // Survey looks at the mailboxes and the disks of this host.
-func (f *farEnd) Survey(r SurveyRequest, found *Survey) error {
+func (f *farEnd) Survey(r doveadm.SurveyRequest, found *doveadm.Survey) error {
 	*found = f.surveyor.Survey(r)
 	return nil
 }
 
 // Check fails while Dovecot is stopped. Its files may then be in the middle of a restore, and each mailbox would fail singly.
 func (f *farEnd) Check(struct{}, *struct{}) error {
-	text, _ := os.ReadFile(filepath.Join(filepath.Dir(f.server.pool.socket), "master.pid"))
+	text, _ := os.ReadFile(filepath.Join(f.baseDir, "master.pid"))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil || syscall.Kill(pid, 0) != nil {
 		return errors.New("its Dovecot does not run")

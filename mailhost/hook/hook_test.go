@@ -1,0 +1,123 @@
+package hook
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"mailraft/internal/files"
+	"mailraft/mailhost/mailbox"
+)
+
+func TestRaiseGoesToABlockOfThisServerThatIsHalfABlockAway(t *testing.T) {
+	for _, c := range []struct{ next, first, want uint64 }{
+		{next: 1, first: 4, want: 4},
+		{next: 1, first: 5, want: 5},
+		{next: 3*blockSize + 100, first: 4, want: 4},
+		{next: 4*blockSize - 100, first: 4, want: 6}, // the other server may have gone beyond its block
+		{next: 4 * blockSize, first: 4, want: 6},
+		{next: 8*blockSize + 1, first: 5, want: 9},
+	} {
+		change, err := planRaise(mailbox.Folder{UIDNext: mailbox.Number(c.next)}, c.first)
+		if got := uint64(change.MinUIDNext); got != c.want*blockSize || err != nil {
+			t.Errorf("%+v: got the UID %d and %v", c, got, err)
+		}
+	}
+}
+
+func TestFolderWithoutFurtherUIDsIsNotRaised(t *testing.T) {
+	if change, err := planRaise(mailbox.Folder{UIDNext: 1<<32 - blockSize}, 4); err == nil {
+		t.Errorf("got %+v", change)
+	}
+}
+
+func TestStampOfADeliveryCanOnlyAdvanceTheBlockALittle(t *testing.T) {
+	for stamp, want := range map[string]uint64{"0": 5, "2": 5, "3": 7, "3; repeated": 7, "60000": 5, "-3": 5, "x": 5, "": 5} {
+		if got := chooseBlock(5, stamp); got != want {
+			t.Errorf("%q: got the block %d, want %d", stamp, got, want)
+		}
+	}
+}
+
+func newTestRequest(t *testing.T) *request { return &request{roleDir: t.TempDir()} }
+
+func TestMissingRoleMeansASingleServer(t *testing.T) {
+	if got, err := newTestRequest(t).readRole(); !got.isSingle() || err != nil {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
+func TestDamagedRoleIsAnError(t *testing.T) {
+	r := newTestRequest(t)
+	for _, text := range []string{"", "4", "0 0", "four 0"} {
+		if err := os.WriteFile(filepath.Join(r.roleDir, RoleFile), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := r.readRole(); err == nil {
+			t.Errorf("%q: got %+v", text, got)
+		}
+	}
+}
+
+func TestAnnouncedRoleIsRead(t *testing.T) {
+	r := newTestRequest(t)
+	if err := r.announceRole(t.Context(), 4, 0); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := r.readRole(); got != (role{block: 4}) || err != nil {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
+func TestRootOwnsNoMail(t *testing.T) {
+	for _, uid := range []string{"0", "root", "", "-1", "no-such-user", "4294967296", "4294967295"} {
+		if o, err := parseOwner(uid, "5000"); err == nil {
+			t.Errorf("%q: got %+v", uid, o)
+		}
+	}
+}
+
+func TestOwnerCannotReadAFileOfRoot(t *testing.T) {
+	if !isRoot() {
+		t.Skip("needs root")
+	}
+	secret := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(secret, nil, 0o640); err != nil {
+		t.Fatal(err)
+	}
+	read := func() error {
+		_, err := os.ReadFile(secret)
+		return err
+	}
+
+	if err := (owner{uid: 4711, gid: 4711}).act(read); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("as the owner: got %v", err)
+	}
+	if err := read(); err != nil {
+		t.Errorf("afterwards: got %v", err)
+	}
+}
+
+func TestRaiseWaitsWhileAllSlotsAreTaken(t *testing.T) {
+	r := newTestRequest(t)
+	for number := range countSlots() {
+		s := r.openSlot(number)
+		defer s.release()
+		if !files.TryLock(s.file) {
+			t.Fatalf("the slot %d is not free", number)
+		}
+	}
+
+	if _, isFree := r.trySlots(); isFree {
+		t.Error("a slot is free")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	if _, err := r.awaitSlot(ctx); err == nil {
+		t.Error("the wait has ended with a slot")
+	}
+}

@@ -1,0 +1,132 @@
+package hook
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/mailhost/home"
+
+	"golang.org/x/sys/unix"
+)
+
+// Dovecot's script-login runs a chain of programs after each login. Each gets the fields of the user database as variables, and
+// the rest of the chain as arguments. If one of them ends instead, Dovecot closes the connection. Mail programs then try again,
+// whereas they would ask for the password after a refusal. So that is how the hook keeps a user out.
+
+// loginTime limits the raise of a login. Dovecot waits a minute for the whole chain.
+const loginTime = 50 * time.Second
+
+// blockVariable tells the second run of the hook in a login which block the first run has seen.
+const blockVariable = "MAILRAFT_BLOCK"
+
+// logIn prepares the mailbox, and becomes the next program. It returns if the user must stay out.
+func (r *request) logIn(next []string) error {
+	if r.isReader() { // the ACLs let this group read the folder for deleted mail
+		r.setVariable("ACL_GROUPS", strings.TrimPrefix(r.getVariable("ACL_GROUPS")+",mailraft-reader", ","))
+		r.setVariable("USERDB_KEYS", r.getVariable("USERDB_KEYS")+" ACL_GROUPS")
+		return r.become(next)
+	}
+
+	// A closed server may be the passive one by now, where a claim would cause a merge.
+	seen, err := r.readRole()
+	if err != nil || seen.isClosed() {
+		return err
+	}
+
+	ctx, cancel := limitTime(loginTime)
+	defer cancel()
+	err = r.prepareLogin(ctx, seen)
+
+	// A folder that is only slow would give out the UIDs of the other server. If a folder cannot be raised at all, the user must
+	// work nevertheless, and the service reports the mailbox.
+	if isSlow := err != nil && ctx.Err() != nil; isSlow && !seen.isSingle() {
+		return fmt.Errorf("closing a login of %s, because raising the UIDs takes long; the next one goes on", r.getVariable("USER"))
+	}
+	logError(err)
+
+	r.setVariable(blockVariable, fmt.Sprint(seen.block))
+	return r.confirmLogin(next)
+}
+
+// isReader reports whether a member logs in to see which messages the user has.
+func (r *request) isReader() bool { return r.getVariable("MASTER_USER") == "mailraft" }
+
+// confirmLogin becomes the next program, unless the users have moved since the login has begun. That can take long, also in the
+// site's own script.
+func (r *request) confirmLogin(next []string) error {
+	if r.isReader() {
+		return r.become(next)
+	}
+
+	now, err := r.readRole()
+	seenBlock := r.getVariable(blockVariable)
+	hasMoved := seenBlock != "" && seenBlock != fmt.Sprint(now.block)
+	if err != nil || now.isClosed() || hasMoved {
+		return err
+	}
+	return r.become(next)
+}
+
+// prepareLogin claims the mailbox. On a single server, it only creates the folder for deleted mail.
+func (r *request) prepareLogin(ctx context.Context, seen role) error {
+	a := r.openAccount(r.getVariable("USER"))
+	a.preferConnections()
+
+	// Find the owner as Dovecot does, which spares most logins a second lookup. A login does not get mail_home.
+	var err error
+	uid := cmp.Or(r.getVariable("UID"), r.getVariable("MAIL_UID"), r.DefaultUID)
+	gid := cmp.Or(r.getVariable("GID"), r.getVariable("MAIL_GID"), r.DefaultGID)
+	a.home = r.getVariable("HOME")
+	if a.owner, err = parseOwner(uid, gid); err != nil && isRoot() || a.home == "" {
+		if err := a.lookUp(ctx); err != nil {
+			return err
+		}
+	}
+
+	if !seen.isSingle() {
+		return a.claim(ctx, seen.block, forLogin)
+	}
+	return a.createExpungedOnce(ctx)
+}
+
+// createExpungedOnce creates the folder for deleted mail on a single server. A file in the home spares later logins the work.
+func (a *account) createExpungedOnce(ctx context.Context) error {
+	isPrepared := false
+	err := a.owner.act(func() error {
+		isPrepared = a.home != "" && home.IsPrepared(a.home)
+		return nil
+	})
+	if err != nil || isPrepared {
+		return err
+	}
+
+	folders, _ := a.client().Status(ctx, a.Patterns...) // a broken folder is no obstacle
+	if _, err := a.createExpunged(ctx, folders); err != nil || a.home == "" {
+		return err
+	}
+	return a.owner.act(func() error { return home.MarkPrepared(a.home) })
+}
+
+// setVariable changes a variable for the next program.
+func (r *request) setVariable(name, value string) {
+	r.environment = slices.DeleteFunc(r.environment, func(variable string) bool { return strings.HasPrefix(variable, name+"=") })
+	r.environment = append(r.environment, name+"="+value)
+}
+
+// become replaces the hook by the next program, with all that the hook has inherited. It returns only after a failure.
+func (r *request) become(next []string) error {
+	if len(next) == 0 {
+		return errUsage
+	}
+
+	for _, fd := range r.inherited {
+		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("cannot run %s: %w", next[0], unix.Exec(next[0], next, r.environment))
+}

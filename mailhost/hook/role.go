@@ -1,0 +1,108 @@
+package hook
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"time"
+
+	"mailraft/internal/await"
+	"mailraft/internal/files"
+	"mailraft/mailhost/doveadm"
+)
+
+// The service of a pair tells each server in advance which block of UIDs is its next one, and closes it during a switchover.
+// A file keeps this role, so a login needs no contact with the service. A single server has no such file.
+
+// RoleFile is the name of that file. It has the block, and the time until which the server is closed in seconds, or 0.
+const RoleFile = "role"
+
+// role is the content of RoleFile. It is zero for a single server.
+type role struct {
+	block       uint64
+	closedUntil int64
+}
+
+func (r role) isSingle() bool { return r.block == 0 }
+
+func (r role) isClosed() bool { return r.closedUntil > time.Now().Unix() }
+
+// readRole returns an error for each failure but a missing file, because a closed server must not pass for a single one.
+func (r *request) readRole() (found role, err error) {
+	path := filepath.Join(r.roleDir, RoleFile)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return role{}, nil
+	}
+	if err != nil {
+		return role{}, fmt.Errorf("cannot read the role of this server: %w", err)
+	}
+
+	if _, err := fmt.Sscan(string(text), &found.block, &found.closedUntil); err != nil || found.isSingle() {
+		return role{}, fmt.Errorf("%s is damaged; start mailraft-host on both servers, which writes it again", path)
+	}
+	return found, nil
+}
+
+// announceRole records the next block of this server, and closes the server for some time unless that is zero.
+func (r *request) announceRole(ctx context.Context, block uint64, closedFor time.Duration) error {
+	old, _ := r.readRole() // a damaged file is replaced
+	next := role{block: block}
+	if closedFor > 0 {
+		if !old.isClosed() {
+			r.drainLogins(ctx)
+		}
+		next.closedUntil = time.Now().Add(closedFor).Unix()
+	}
+
+	if next != old {
+		text := fmt.Appendln(nil, next.block, next.closedUntil)
+		path := filepath.Join(r.roleDir, RoleFile)
+		err := errors.Join(os.MkdirAll(r.roleDir, 0o755), os.Chmod(r.roleDir, 0o755)) // a hook that is not root must reach the file
+		if err := errors.Join(err, files.WriteOwned(path, text, os.Getuid(), os.Getgid(), 0o644)); err != nil {
+			return err
+		}
+	}
+
+	r.shareSlots()
+	return nil
+}
+
+// busyLogins matches the line of "doveadm service status" about one of our services for logins, if it has processes.
+var busyLogins = regexp.MustCompile(`(?m)^mailraft-(imap|pop3)\t[1-9]`)
+
+// drainLogins waits until no login is in the hook, where logins pile up on a busy server. It gives up after five seconds, because a
+// user can delay her own login, and the load balancer holds all others meanwhile.
+func (r *request) drainLogins(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+
+	for {
+		out, _ := r.server.Doveadm(ctx, "-f", "tab", "service", "status") // a stopped Dovecot has no logins
+		if !busyLogins.Match(out) || !await.Sleep(ctx, 200*time.Millisecond) {
+			return
+		}
+	}
+}
+
+// endSessions ends the sessions of all users. It looks at least twice, because a login may have passed the hook just before the
+// server was closed.
+func (r *request) endSessions(ctx context.Context) error {
+	const unit = 100 * time.Millisecond
+	for attempt, pause := range []time.Duration{0, 2 * unit, unit, 2 * unit, 5 * unit} {
+		await.Sleep(ctx, pause)
+		_, err := r.server.Doveadm(ctx, "kick", "*")
+
+		switch hasFoundNone := doveadm.HasExitCode(err, doveadm.ExitNotFound); {
+		case hasFoundNone && attempt > 0:
+			return nil
+		case !hasFoundNone && err != nil:
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,217 @@
+package hook
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"mailraft/internal/files"
+	"mailraft/mailhost/home"
+	"mailraft/mailhost/mailbox"
+)
+
+// The service of a pair runs the hook as root for the operations of package mailbox. It ends an operation that takes too long.
+
+const (
+	lockTime  = 40 * time.Second // for which the service waits for a claim that is under way
+	claimTime = 2 * time.Minute  // after which the next attempt continues a claim of the service
+)
+
+// operate carries out an operation of the service.
+func (r *request) operate(op mailbox.Operation, args []string) error {
+	ctx := context.Background()
+	switch {
+	case op == mailbox.OpAnnounce && len(args) == 2:
+		block, blockErr := strconv.ParseUint(args[0], 10, 32)
+		seconds, secondsErr := strconv.Atoi(args[1])
+		if errors.Join(blockErr, secondsErr) != nil || block == 0 {
+			return errUsage
+		}
+		return r.announceRole(ctx, block, time.Duration(seconds)*time.Second)
+	case op == mailbox.OpEndSessions:
+		return r.endSessions(ctx)
+	case op == mailbox.OpNoteRemoval && len(args) == 2:
+		return r.noteRemoval(args[0], args[1])
+	case op == mailbox.OpDisks && len(args) == 1:
+		return r.printDisks(ctx, args[0])
+	case op == mailbox.OpInspect, op == mailbox.OpRetire, op == mailbox.OpErase:
+		return operateOnStorage(op, args)
+	case len(args) == 0:
+		return errUsage
+	}
+
+	a := r.openAccount(args[0])
+	if err := a.lookUp(ctx); err != nil {
+		return err
+	}
+	if err := a.requireHome(); err != nil {
+		return err
+	}
+	return a.operateOnMailbox(ctx, op, args[1:])
+}
+
+// operateOnMailbox carries out an operation for a user whom Dovecot knows.
+func (a *account) operateOnMailbox(ctx context.Context, op mailbox.Operation, args []string) error {
+	switch op {
+	case mailbox.OpMarker:
+		return a.printMarker(ctx)
+	case mailbox.OpClaim:
+		return a.claimForService(ctx)
+	case mailbox.OpRelease:
+		_, _ = a.server.Doveadm(ctx, "kick", "--", a.user) // it fails if the user has no session
+		return a.actWithLock(ctx, func() error { return home.RemoveMarker(a.home) })
+	case mailbox.OpRescan:
+		maildir, err := a.client().FindPath(ctx, mailbox.FolderPath, "INBOX")
+		return a.actUnless(err, func() error { return home.Rescan(maildir) })
+	case mailbox.OpResetInbox:
+		control, controlErr := a.client().FindPath(ctx, mailbox.ControlPath, "INBOX")
+		index, indexErr := a.client().FindPath(ctx, mailbox.IndexPath, "INBOX")
+		return a.actUnless(errors.Join(controlErr, indexErr), func() error { return home.ResetInbox(control, index) })
+	case mailbox.OpArchive:
+		storage, err := a.findStorage(ctx)
+		return a.actUnless(err, func() error { return storage.Archive(time.Now()) })
+	case mailbox.OpPrune:
+		storage, err := a.findStorage(ctx)
+		return a.actUnless(err, func() error { return storage.Prune(time.Now()) })
+	case mailbox.OpFindLink:
+		return a.printLink(ctx, strings.Join(args, ""))
+	}
+	return errUsage
+}
+
+// actUnless calls work with the rights of the owner, unless there is an error already.
+func (a *account) actUnless(err error, work func() error) error {
+	if err != nil {
+		return err
+	}
+	return a.owner.act(work)
+}
+
+// actWithLock waits for a claim that is under way, and calls work with the rights of the owner. Without a home, it does nothing.
+func (a *account) actWithLock(ctx context.Context, work func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, lockTime)
+	defer cancel()
+
+	return a.owner.act(func() error {
+		dir, err := home.Open(a.home)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+
+		if err := files.AwaitLock(ctx, dir); err != nil {
+			return fmt.Errorf("the home of %s stays locked: %w", a.user, err)
+		}
+		return work()
+	})
+}
+
+// printMarker prints the block and the state of the marker, or nothing if there is none.
+func (a *account) printMarker(ctx context.Context) error {
+	return a.actWithLock(ctx, func() error {
+		m, err := home.ReadMarker(a.home)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err == nil {
+			_, err = fmt.Println(home.Marker{Block: m.Block, State: m.State})
+		}
+		return err
+	})
+}
+
+func (a *account) claimForService(ctx context.Context) error {
+	now, err := a.readRole()
+	if err == nil && now.isSingle() {
+		err = errors.New("this server has no role in a pair yet")
+	}
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, claimTime)
+	defer cancel()
+	a.preferConnections()
+	return a.claim(ctx, now.block, forService)
+}
+
+// printLink prints the directory of a folder if that is a symbolic link.
+func (a *account) printLink(ctx context.Context, folder string) error {
+	dir, err := a.client().FindPath(ctx, mailbox.FolderPath, folder)
+	return a.actUnless(err, func() (err error) {
+		if home.IsLink(dir) {
+			_, err = fmt.Println(dir)
+		}
+		return err
+	})
+}
+
+func (a *account) findStorage(ctx context.Context) (home.Storage, error) {
+	paths, err := a.client().ListPaths(ctx)
+	return home.Storage{Home: a.home, Paths: paths}, err
+}
+
+// printDisks prints the disk with the role, and those of a user unless the name is empty. A failure leaves only some out.
+func (r *request) printDisks(ctx context.Context, user string) (err error) {
+	var disks []home.Disk
+	measure := func(paths ...string) {
+		for _, path := range paths {
+			if d, err := home.MeasureDisk(path); err == nil {
+				disks = append(disks, d)
+			}
+		}
+	}
+	measure(r.StateDir)
+
+	if a := r.openAccount(user); user != "" {
+		if err = a.lookUp(ctx); err == nil {
+			storage, _ := a.findStorage(ctx) // on a full disk, Dovecot may name only the home
+			err = a.owner.act(func() error {
+				measure(storage.ListDirectories(a.home)...)
+				return nil
+			})
+		}
+	}
+	return errors.Join(err, json.NewEncoder(os.Stdout).Encode(disks))
+}
+
+// operateOnStorage carries out an operation on the files of a removed user. The arguments are UID:GID HOME STAMP PATH...
+func operateOnStorage(op mailbox.Operation, args []string) error {
+	if len(args) < 4 {
+		return errUsage
+	}
+	storage := home.Storage{Owner: args[0], Home: args[1], Paths: args[3:]}
+	stamp, stampErr := strconv.ParseInt(args[2], 10, 64)
+
+	uid, gid, _ := strings.Cut(storage.Owner, ":")
+	o, err := parseOwner(uid, gid)
+	if err := errors.Join(err, stampErr); err != nil {
+		return err
+	}
+
+	return o.act(func() (err error) {
+		var answer any = ""
+		switch op {
+		case mailbox.OpInspect:
+			answer, err = storage.Inspect()
+		case mailbox.OpRetire:
+			answer, err = storage.Retire(stamp)
+		case mailbox.OpErase:
+			err = storage.Erase(stamp, time.Now())
+		}
+
+		if err == nil {
+			_, err = fmt.Println(answer)
+		}
+		return err
+	})
+}
