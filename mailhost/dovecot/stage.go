@@ -169,7 +169,7 @@ func (s *Stage) Confine(protocol string, user map[string]string, root, standIn s
 		fields["mail"] = cmp.Or(fields["mail"], "maildir:~/Maildir") // Dovecot cannot detect the format of an empty home
 	} else {
 		fields["mail_attribute/dict"], fields["mail_attribute/dict/mailraft/driver"] = "mailraft", "file"
-		fields["mail_attribute/dict/mailraft/path"] = root + "/attributes"
+		fields["mail_attribute/dict/mailraft/dict_file_path"] = root + "/attributes"
 	}
 
 	// Load only the harmless ones of the plugins that the user has.
