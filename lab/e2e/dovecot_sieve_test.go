@@ -67,6 +67,23 @@ func TestDovecotRunsTheScriptForDiscardedMailOnlyForTheRulesOfUsers(t *testing.T
 	d.expectVisible("1 INBOX", "2 Trash")
 }
 
+func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
+	t.Parallel()
+	for name, settings := range map[string]string{
+		"groups for LMTP": "service lmtp {\n extra_groups = root\n}\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startSyncPeer(t, dovecotSite{settings: settings})
+			d.startAnew()
+
+			d.deliverStamped("ann", 1, 1)
+			d.deliverStamped("ann", 1, 2)
+			d.expectVisible("1 INBOX")
+		})
+	}
+}
+
 // dovecot-lda lacks the extension that our script needs, and a script that fails would disable the rules of the user.
 func TestDovecotLeavesTheRulesOfLocalDeliveriesAlone(t *testing.T) {
 	t.Parallel()

@@ -117,14 +117,14 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 			return fmt.Errorf("%s runs as %s, and its post-login service %s as %s; set user = %[2]s in both",
 				l.Service, caller, socket, user)
 		}
-		l.Command, l.ExtraGroups = "script-login "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
+		l.Command, l.ExtraGroups = "script-login "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
 		l.ScriptUser, l.ScriptGroup = user, get("group")
 		return nil
 	}
 
 	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
 	if l.RunsAsMailUser = words[1] == "-d"; l.RunsAsMailUser {
-		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, " ")
+		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
 		a.addNote(`Your post-login service %s runs "script-login -d", by which a mail user with a shell can become root. `+
 			"If you have such users, remove -d, give that service a user of its own, and run this command again.", socket)
 		return nil
@@ -148,6 +148,9 @@ func (a *additions) newReader(ctx context.Context) func(name string) string {
 		return value
 	}
 }
+
+// groupSeparator joins the names in extra_groups. Dovecot 2.3 would take a space for part of a name, and then not start.
+const groupSeparator = ","
 
 // listExtraGroups returns the names of the further groups of a service.
 func (a *additions) listExtraGroups(ctx context.Context, all settings, section string) []string {

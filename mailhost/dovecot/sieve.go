@@ -82,7 +82,7 @@ func (a *additions) addSieve() {
 func (a *additions) addSocketGroup(ctx context.Context) (err error) {
 	a.InternalGroup, err = a.Server().ReadSetting(ctx, "default_internal_group")
 	if groups := a.listExtraGroups(ctx, a.ownServices, "service lmtp"); !slices.Contains(groups, a.InternalGroup) {
-		a.LMTPGroups = strings.Join(append(groups, a.InternalGroup), " ")
+		a.LMTPGroups = strings.Join(append(groups, a.InternalGroup), groupSeparator)
 	}
 	return err
 }
