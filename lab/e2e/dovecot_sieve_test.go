@@ -70,7 +70,8 @@ func TestDovecotRunsTheScriptForDiscardedMailOnlyForTheRulesOfUsers(t *testing.T
 func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string]string{
-		"groups for LMTP": "service lmtp {\n extra_groups = root\n}\n",
+		"groups for LMTP":                 "service lmtp {\n extra_groups = root\n}\n",
+		"a missing directory for sockets": inPluginSection("sieve_execute_socket_dir = sieve-execute\n"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

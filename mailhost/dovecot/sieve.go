@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"mailraft/internal/system"
 )
 
 // Our Sieve script checks for duplicates and raises UIDs, by asking our hook. This file adds it to a site that may have
@@ -53,7 +56,7 @@ type laterScript struct{ Name, Value string }
 // addSieve adds the script that runs before the rules of the site and of the user.
 func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
-	a.ExecuteDir, a.PipeDir = a.findSocketDir(executeDir), a.findPipeDir()
+	a.ExecuteDir, a.PipeDir = a.replaceMissingDir(a.findSocketDir(executeDir)), a.replaceMissingDir(a.findPipeDir())
 
 	// Our check for duplicates is a program. On a server that is busy after a failover, it can need more than Dovecot's default of
 	// 10 seconds, and the message would then be stored twice. a.own has the site's settings, without ours.
@@ -90,10 +93,23 @@ func (a *additions) addSocketGroup(ctx context.Context) (err error) {
 // The settings that name a directory with sockets, relative to base_dir.
 const executeDir, pipeDir = "sieve_execute_socket_dir", "sieve_pipe_socket_dir"
 
-// findSocketDir returns the site's value of such a setting. Its default is the only directory that Dovecot 2.3 creates by itself, and
-// that mail users can enter.
+// defaultSocketDir is the only directory that Dovecot 2.3 creates by itself, and that mail users can enter.
+const defaultSocketDir = "empty"
+
+// findSocketDir returns the site's value of such a setting, or the default.
 func (s *Setup) findSocketDir(setting string) string {
-	return cmp.Or(s.own.getOfPlugin("lmtp", setting), "empty")
+	return cmp.Or(s.own.getOfPlugin("lmtp", setting), defaultSocketDir)
+}
+
+// replaceMissingDir returns the default for a directory that does not exist, and in which the site has no socket. Many sites have
+// copied its name from Dovecot's examples, and Dovecot 2.3 would not start with a socket there.
+func (a *additions) replaceMissingDir(dir string) string {
+	_, err := system.Stat(filepath.Join(a.hookSettings.BaseDir, dir))
+	hasSocket := len(a.ownServices.find("service */unix_listener "+dir+"/*/*")) > 0
+	if dir == "" || dir == "." || err == nil || hasSocket {
+		return dir
+	}
+	return defaultSocketDir
 }
 
 // findPipeDir returns the value for PipeDir.
@@ -109,15 +125,14 @@ func (s *Setup) findPipeDir() string {
 }
 
 // ListSocketDirs returns the directories that get a socket of the hook.
-func (s *Setup) ListSocketDirs() []string {
-	forExecute := s.findSocketDir(executeDir)
-	return slices.Compact([]string{forExecute, cmp.Or(s.findPipeDir(), forExecute)})
+func (a *additions) ListSocketDirs() []string {
+	return slices.Compact([]string{a.ExecuteDir, cmp.Or(a.PipeDir, a.ExecuteDir)})
 }
 
 // checkSieve returns an error if a setting of the site would keep our script or our hook from running.
 func (a *additions) checkSieve() error {
 	var found preflightErrors
-	for _, dir := range a.ListSocketDirs() {
+	for _, dir := range slices.Compact([]string{a.findSocketDir(executeDir), a.findPipeDir()}) {
 		if strings.ContainsAny(dir, "%~") {
 			found.add("mailraft cannot add its socket to %s, which differs by user; let %s and %s name fixed directories",
 				dir, executeDir, pipeDir)
