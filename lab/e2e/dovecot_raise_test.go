@@ -337,3 +337,17 @@ func TestDovecotRaisesInALoginWithoutRoot(t *testing.T) {
 		})
 	}
 }
+
+// The service creates its directory at its start, and writes the role only when the boundary has answered.
+func TestDovecotAdmitsALoginWithoutRootBeforeTheFirstRole(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, "service imap {\nuser = nobody\ngroup = nogroup\n}\n", "")
+	d.mustSetUp()
+	d.startAnew()
+
+	out, _ := d.sync(d, "", "--database", "DB1", "--copy", "a", "--peer-copy", "b", "--socket", d.dir+"/missing")
+	if names := d.runScript("ls run/mailraft"); names != "mailboxes\n" {
+		t.Fatalf("the service has left %q, and printed:\n%s", names, out)
+	}
+	d.imap("SELECT INBOX")
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -45,6 +46,12 @@ type Surveyor struct {
 func (s Server) FindStateDir(ctx context.Context) (string, error) {
 	dir, err := s.ReadSetting(ctx, "state_dir")
 	return filepath.Join(dir, "mailraft"), err
+}
+
+// MakeStateDir creates that directory, and lets all users enter it. A hook that is not root closes each login while it cannot tell
+// whether the role is there.
+func MakeStateDir(dir string) error {
+	return errors.Join(os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755))
 }
 
 // Survey answers a request. It retries a failed write at the next call, because a full disk must not stop the replication.

@@ -62,7 +62,7 @@ func (r *request) announceRole(ctx context.Context, block uint64, closedFor time
 	if next != old {
 		text := fmt.Appendln(nil, next.block, next.closedUntil)
 		path := filepath.Join(r.roleDir, RoleFile)
-		err := errors.Join(os.MkdirAll(r.roleDir, 0o755), os.Chmod(r.roleDir, 0o755)) // a hook that is not root must reach the file
+		err := doveadm.MakeStateDir(r.roleDir)
 		if err := errors.Join(err, files.WriteOwned(path, text, os.Getuid(), os.Getgid(), 0o644)); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 )
 
@@ -213,6 +214,9 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 		return nil, nil, err
 	}
 
+	if err := doveadm.MakeStateDir(p.StateDir); err != nil {
+		return nil, nil, err
+	}
 	dir := findStateDir(p.Layout)
 	unlock, err := files.LockDir(string(dir))
 	if err != nil {
