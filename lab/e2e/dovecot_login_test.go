@@ -211,6 +211,17 @@ func TestDovecotLocksAndKeepsThePostLoginServiceOfTheSite(t *testing.T) {
 	}
 }
 
+func TestDovecotKeepsAPostLoginScriptThatDropsArguments(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, "service imap {\nexecutable = imap theirs\n}\n"+
+		"service theirs {\nexecutable = script-login DIR/script\nunix_listener theirs {\n}\n}\n", "")
+	writeText(t, d.dir+"/script", "#!/bin/sh\nexec $1\n", 0o755)
+	d.imap("SELECT INBOX")
+
+	d.setUpAndRestart()
+	d.imap("SELECT INBOX")
+}
+
 // A prefix, a quota and a search index each make Dovecot look at our folders. Dovecot 2.3 comes with no index that works.
 func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 	t.Parallel()

@@ -75,6 +75,10 @@ type request struct {
 
 // Run serves the request in the arguments of the program, and returns its exit code. It does not return after a successful login.
 func Run(args []string) int {
+	if last := os.Getenv(lastVariable); last != "" && len(args) == 1 {
+		args = append(args, OpConfirm, last)
+	}
+
 	err := errUsage
 	if len(args) > 1 {
 		var r *request

@@ -23,8 +23,17 @@ const loginTime = 50 * time.Second
 // blockVariable tells the second run of the hook in a login which block the first run has seen.
 const blockVariable = "MAILRAFT_BLOCK"
 
+// lastVariable names the last program of the chain. The second run needs it if the site's script drops the arguments, as with
+// "exec $1", which is enough where Dovecot's own program follows.
+const lastVariable = "MAILRAFT_LAST"
+
 // logIn prepares the mailbox, and becomes the next program. It returns if the user must stay out.
 func (r *request) logIn(next []string) error {
+	if len(next) == 0 {
+		return errUsage
+	}
+	r.setVariable(lastVariable, next[len(next)-1])
+
 	if r.isReader() { // the ACLs let this group read the folder for deleted mail
 		r.setVariable("ACL_GROUPS", strings.TrimPrefix(r.getVariable("ACL_GROUPS")+",mailraft-reader", ","))
 		r.setVariable("USERDB_KEYS", r.getVariable("USERDB_KEYS")+" ACL_GROUPS")
