@@ -81,6 +81,24 @@ func TestRootOwnsNoMail(t *testing.T) {
 	}
 }
 
+func TestOwnerCanHaveANameThatOnlyLDAPKnows(t *testing.T) {
+	const getent = `#!/bin/sh
+case $* in
+"passwd -- ldap-mail") echo 'ldap-mail:*:5000:100::/:/bin/false' ;;
+"group -- domain users") echo 'domain users:*:6000:' ;;
+esac
+`
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	if err := os.WriteFile(filepath.Join(dir, "getent"), []byte(getent), 0o755); err != nil {
+		t.Fatal(err)
+	}
+
+	if got, err := parseOwner("ldap-mail", "domain users"); got != (owner{uid: 5000, gid: 6000}) || err != nil {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
 func TestOwnerCannotReadAFileOfRoot(t *testing.T) {
 	if !isRoot() {
 		t.Skip("needs root")

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"os/exec"
 	"os/user"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
@@ -17,18 +19,9 @@ import (
 // owner is the system user that owns the files of a mailbox.
 type owner struct{ uid, gid int }
 
-// parseOwner takes numbers, or names from /etc/passwd and /etc/group. It returns an error for root.
+// parseOwner takes numbers or names. It returns an error for root.
 func parseOwner(uid, gid string) (owner, error) {
-	if _, err := strconv.Atoi(uid); err != nil {
-		if found, err := user.Lookup(uid); err == nil {
-			uid = found.Uid
-		}
-	}
-	if _, err := strconv.Atoi(gid); err != nil {
-		if found, err := user.LookupGroup(gid); err == nil {
-			gid = found.Gid
-		}
-	}
+	uid, gid = findNumber("passwd", uid), findNumber("group", gid)
 
 	// The kernel would cut a larger number down, perhaps to root, and takes the largest one for "no change".
 	number, uidErr := strconv.ParseUint(uid, 10, 32)
@@ -37,6 +30,29 @@ func parseOwner(uid, gid string) (owner, error) {
 		return owner{}, fmt.Errorf("%q is no ordinary owner of mail", uid+":"+gid)
 	}
 	return owner{uid: int(number), gid: int(group)}, nil
+}
+
+// findNumber returns the id of a name in the database "passwd" or "group", or else the name. Dovecot passes mail_uid and mail_gid
+// on as they are written, and without cgo, package user would miss the names in LDAP.
+func findNumber(database, name string) string {
+	if _, err := strconv.Atoi(name); err == nil || name == "" {
+		return name
+	}
+
+	// The files spare most sites a further process.
+	if database == "passwd" {
+		if found, err := user.Lookup(name); err == nil {
+			return found.Uid
+		}
+	} else if found, err := user.LookupGroup(name); err == nil {
+		return found.Gid
+	}
+
+	entry, _ := exec.Command("getent", database, "--", name).Output() // it fails for an unknown name
+	if fields := strings.Split(string(entry), ":"); len(fields) > 2 {
+		return fields[2]
+	}
+	return name
 }
 
 func isRoot() bool { return os.Geteuid() == 0 }
