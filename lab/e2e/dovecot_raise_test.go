@@ -216,6 +216,13 @@ func TestDovecotAnswersSieveOnlyForTheOwnerOfTheMailbox(t *testing.T) {
 	d.expectBlock("*", 4) // not the block of the forged activation
 }
 
+func TestDovecotRaisesNoOtherMailboxForANameWithAWildcard(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	d.run("env", "USER=an?", "UID=65534", "GID=65534", "HOME="+d.home("wildcard"), d.hook(), "login", "/bin/true")
+	d.expectBlock("*", 0)
+}
+
 // connectAs returns the server's end of a connection that a uid has made.
 func connectAs(t *testing.T, uid uint32) *os.File {
 	name := fmt.Sprintf("mailraft-test-%d-%d", os.Getpid(), rand.Int())

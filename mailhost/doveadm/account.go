@@ -30,9 +30,12 @@ func ParseAccount(out []byte, err error) (Account, error) {
 	return Account{UID: fields["uid"], GID: fields["gid"], Home: fields["home"]}, err
 }
 
-// LookUp returns the account of a user. It refuses a name that doveadm would take for a pattern.
+// IsOneUser reports whether a name is neither empty, nor one that doveadm would take for a pattern.
+func IsOneUser(name string) bool { return name != "" && !strings.ContainsAny(name, "*?") }
+
+// LookUp returns the account of a user. It returns an error unless IsOneUser accepts the name.
 func (s Server) LookUp(ctx context.Context, user string) (Account, error) {
-	if user == "" || strings.ContainsAny(user, "*?") {
+	if !IsOneUser(user) {
 		return Account{}, fmt.Errorf("%q is not the name of one user", user)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/home"
 
 	"golang.org/x/sys/unix"
@@ -84,6 +85,9 @@ func (r *request) confirmLogin(next []string) error {
 func (r *request) prepareLogin(ctx context.Context, seen role) error {
 	a := r.openAccount(r.getVariable("USER"))
 	a.preferConnections()
+	if !doveadm.IsOneUser(a.user) {
+		return fmt.Errorf("cannot prepare the mailbox of %q, because doveadm would change those of other users", a.user)
+	}
 
 	// Find the owner as Dovecot does, which spares most logins a second lookup. A login does not get mail_home.
 	var err error
