@@ -253,8 +253,16 @@ func TestSuggestedCommandsExist(t *testing.T) {
 					continue // a sentence about mailraft, or the name of its user
 				}
 				found++
+
+				// A text may name a flag without its value, and the pattern ends before a quoted one.
+				last, _ := findFlag(findCommand(words).Flags, strings.TrimPrefix(words[len(words)-1], "--")).(cli.DocGenerationFlag)
+				lacksValue := last != nil && last.TakesValue()
+				if lacksValue {
+					words = append(words, "VALUE")
+				}
+
 				err := checkCommandLine(words)
-				if err == nil && !strings.HasPrefix(part, "`") {
+				if err == nil && !lacksValue && !strings.HasPrefix(part, "`") {
 					err = tryCommandLine(words)
 				}
 				if err != nil && !strings.Contains(err.Error(), "%s") {
