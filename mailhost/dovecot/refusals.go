@@ -160,7 +160,7 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 }
 
 // ErrDomainCut names a default of Debian 13 that suits only system users.
-var ErrDomainCut = errors.New("Dovecot's LMTP cuts the domain off each address, and so finds no user; " +
+var ErrDomainCut = errors.New("the LMTP of Dovecot cuts the domain off each address, and so finds no user; " +
 	`remove auth_username_format from "protocol lmtp", on Debian 13 in /etc/dovecot/conf.d/20-lmtp.conf, and reload Dovecot`)
 
 // CheckDomainKept returns ErrDomainCut if LMTP cuts the domain off the address of one of these users, and then finds no user.
