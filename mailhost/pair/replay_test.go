@@ -22,9 +22,9 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/fixedport"
 	"mailraft/internal/mail"
-	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hosttest"
 )
 
 // A model is only useful while it behaves like Dovecot. So this file plays the same histories with the model and with two real
@@ -37,13 +37,7 @@ func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
 		t.Skip("needs root, and Dovecot with LMTP, IMAP and Sieve")
 	}
 
-	// The setup looks for the hook beside its own program.
-	dir := t.TempDir()
-	if out, err := exec.Command("go", "build", "-o", dir, "../../cmd/mailraft-hook").CombinedOutput(); err != nil {
-		t.Fatalf("build the hook: %v\n%s", err, out)
-	}
-	system.Executable = func() (string, error) { return filepath.Join(dir, "mailraft"), nil }
-	t.Cleanup(func() { system.Executable = os.Executable })
+	hosttest.BuildHook(t)
 
 	for seed, left := *firstHistory, *replayCount; left > 0; seed++ {
 		// A real history takes as long as it takes, so the rules about the times of duplicates must not decide it.

@@ -24,6 +24,7 @@ import (
 	"mailraft/internal/platform"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hosttest"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -102,6 +103,8 @@ func startServer(t *testing.T, expiry time.Time) *server {
 	if _, err := exec.LookPath("haproxy"); err != nil || config == "" || os.Geteuid() != 0 || testing.Short() {
 		t.Skip("this test needs root, Dovecot and HAProxy") // "go test ./..." must work with Go alone
 	}
+
+	hosttest.BuildHook(t)
 
 	dir, err := os.MkdirTemp("", "watchdog") // the path of a socket must be short, and other users must reach it
 	must(t, err)

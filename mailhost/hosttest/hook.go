@@ -1,0 +1,19 @@
+package hosttest
+
+import (
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"mailraft/internal/system"
+)
+
+// BuildHook compiles the hook, and lets the setup find it until the test ends. It is for tests that set up a real Dovecot
+// in their own process.
+func BuildHook(t *testing.T) {
+	dir := t.TempDir()
+	if out, err := exec.Command("go", "build", "-o", dir, "mailraft/cmd/mailraft-hook").CombinedOutput(); err != nil {
+		t.Fatalf("build the hook: %v\n%s", err, out)
+	}
+	replace(t, &system.Executable, func() (string, error) { return filepath.Join(dir, "mailraft"), nil })
+}
