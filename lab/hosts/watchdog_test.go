@@ -119,7 +119,7 @@ var siteFaults = []siteFault{
 	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: the service mailraft-host has not reported"},
 	{name: "MariaDB stops", isOnlyPassive: true, problem: "HOST: Dovecot can serve no user",
 		cause: "systemctl stop mariadb.socket mariadb"}, // after a boot, that socket would start it again
-	{name: "Sieve cannot reach the hook", cause: "chmod 700 /run/dovecot/empty",
+	{name: "Sieve cannot reach the hook", cause: "chmod 700 /run/dovecot/empty && systemctl reload mailraft-host",
 		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 755 /run/dovecot/empty"},
 	{name: "settings differ", isOnlyPassive: true,
 		cause: `postconf message_size_limit=20000000 && echo 'mail_max_userip_connections = 7' >>/etc/dovecot/local.conf
