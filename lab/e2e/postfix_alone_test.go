@@ -95,6 +95,7 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 	d.start()
 	runCommand(t, "chown", "nobody", filepath.Join(d.dir, "dovecot.log")) // for dovecot-lda
 	b.deliverToDovecot(d)
+	b.cli("directory", "next-hop", "add", "lmtp://"+d.addr, "--recipients-max", "1")
 
 	for _, way := range comparedWays {
 		t.Run(way.name, func(t *testing.T) {
@@ -123,8 +124,8 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 	})
 }
 
-// connectPostfix changes the files of a stopped Postfix as "host connect" does. It returns the options for a new Postfix with
-// these changes, except for the listener for bounces, whose port is fixed.
+// connectPostfix changes the next hop and the files of a stopped Postfix as "host connect" does. It returns the options for a new
+// Postfix with these changes, except for the listener for bounces, whose port is fixed.
 func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options {
 	b.t.Setenv("MAIL_CONFIG", filepath.Join(o.Dir, "etc"))
 	_, port, _ := net.SplitHostPort(d.addr)
@@ -132,6 +133,13 @@ func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
+	recipientsMax := "0" // an earlier way may have set a limit
+	if ways.SplitsAtDelivery(ways.Settings) {
+		recipientsMax = "1"
+	}
+	b.cli("directory", "next-hop", "set", "lmtp://"+d.addr, "--recipients-max", recipientsMax)
+
 	plan := ways.Plan(ways.Settings, hostpostfix.Transport([]string{b.Members[0].SMTP}))
 	if err := ways.Connect(b.ctx, plan); err != nil {
 		b.t.Fatal(err)
