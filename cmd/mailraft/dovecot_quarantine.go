@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/pair"
+	"mailraft/mailhost/replication"
 	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
@@ -94,7 +95,7 @@ func printAffectedMailboxes(c *cli.Context, mailboxes []pair.AffectedMailbox) er
 	return table.Flush()
 }
 
-func printRemovedMailboxes(c *cli.Context, mailboxes []pair.RemovedMailbox) error {
+func printRemovedMailboxes(c *cli.Context, mailboxes []replication.RemovedMailbox) error {
 	if len(mailboxes) == 0 {
 		return nil
 	}
@@ -153,7 +154,7 @@ func acceptLoss(c *cli.Context, service pair.Control) error {
 		if err != nil {
 			return err
 		}
-		missing := slices.DeleteFunc(messages, func(m pair.MissingMessage) bool { return m.IsAccepted })
+		missing := slices.DeleteFunc(messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
 		return fmt.Errorf("the mailbox %s on the active server lacks %d messages, which would be deleted after 30 days; to see them, run: %s; "+
 			"to accept their loss, run: %s", user, len(missing), mail.ShellCommand("mailraft dovecot quarantine", user),
 			mail.ShellCommand("mailraft dovecot accept --consent", user, user))

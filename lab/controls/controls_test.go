@@ -46,17 +46,17 @@ var controls = []control{
 		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
 	// The rules of a pair of Dovecots.
-	{build.Edit{File: "mailhost/pair/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
+	{build.Edit{File: "mailhost/replication/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
 		[]string{"TestClassifyTellsLossFromDeletion"}, "a lost file passes for a deletion"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: " && !a.isMassLoss(len(lost))", New: ""},
+	{build.Edit{File: "mailhost/replication/sync.go", Old: " && !j.isMassLoss(len(lost))", New: ""},
 		[]string{"TestMassLossSuspendsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: "a.quarantine(ctx, lost)", New: "error(nil)"},
+	{build.Edit{File: "mailhost/replication/sync.go", Old: "j.quarantine(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
+	{build.Edit{File: "mailhost/replication/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is archived"},
-	{build.Edit{File: "mailhost/pair/push.go", Old: "a.checkNothingVanished(ctx, before[active], after)", New: "error(nil)"},
+	{build.Edit{File: "mailhost/replication/verify.go", Old: "j.checkNothingVanished(ctx, before[active], after)", New: "error(nil)"},
 		[]string{"TestFileThatIsLostDuringARoundReturnsToItsFolder"}, "a file that is lost during a push is lost on both servers"},
-	{build.Edit{File: "mailhost/pair/sync.go", Old: "err = a.merge(ctx, f)", New: "err = nil"},
+	{build.Edit{File: "mailhost/replication/sync.go", Old: "err = j.merger.merge(ctx, f)", New: "err = nil"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "the last changes of a failed server are lost"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
@@ -260,6 +260,9 @@ func packageOfTest(file, test string) string {
 	}
 	if strings.HasPrefix(test, "TestEpisodes/") {
 		return "./lab/simulation"
+	}
+	if path.Dir(file) == "mailhost/replication" { // the model also runs the scheduler
+		return "./mailhost/pair"
 	}
 	if strings.HasPrefix(file, "fsm/") {
 		return "./fsm"

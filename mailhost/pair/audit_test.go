@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // This file knows the mail that the user of a history should have, and checks the promises of docs/failover.md:
@@ -154,7 +155,7 @@ func (a *audit) noteFailover() {
 
 // noteDamage records what the damage of a server has destroyed. before is what that server had.
 func (h *history) noteDamage(s side, before []shown) {
-	survivors := h.list(s.other())
+	survivors := h.list(s.Other())
 	hadOwnChanges := s == h.active || h.failovers > 0
 	if !hadOwnChanges {
 		return
@@ -192,7 +193,7 @@ func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
 		return
 	}
 
-	onActive, onPassive := h.list(h.active), h.list(h.active.other())
+	onActive, onPassive := h.list(h.active), h.list(h.active.Other())
 	for _, m := range before {
 		if slices.Contains(onActive, m) && !slices.ContainsFunc(onPassive, m.isAt) {
 			h.fail("the passive server is reported complete, but lacks %v", m)
@@ -271,7 +272,7 @@ func (h *history) auditEpisode() {
 
 // checkCopies checks that the passive server has no further copy of a letter that the user sees.
 func (h *history) checkCopies() {
-	passive := h.active.other()
+	passive := h.active.Other()
 	all := h.list(passive)
 	hidden := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return m.isVisible() || strings.Contains(m.Flags, mail.DuplicateKeyword) })
 
@@ -292,14 +293,14 @@ func (h *history) isRetrievable(n int) bool {
 
 // checkUIDs compares what the active server shows with all that the user has seen before, on either server.
 func (h *history) checkUIDs(all []shown) {
-	var folders []folder
+	var folders []mailbox.Folder
 	table := h.mustExecute(h.active, doveadm.Command{Name: "mailbox status", Args: []string{"uidvalidity", "*"}, Columns: "mailbox uidvalidity"})
 	if err := json.Unmarshal(table, &folders); err != nil {
 		panic(err)
 	}
 
 	for _, m := range all {
-		i := slices.IndexFunc(folders, func(f folder) bool { return f.Name == m.Folder })
+		i := slices.IndexFunc(folders, func(f mailbox.Folder) bool { return f.Name == m.Folder })
 		name := uidName{folder: m.Folder, validity: folders[i].UIDValidity, uid: m.UID}
 		if n, isKnown := h.uids[name]; isKnown && n != int(m.Letter) {
 			h.fail("%+v has named #%d, and now names #%d", name, n, m.Letter)

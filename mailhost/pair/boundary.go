@@ -9,6 +9,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/replication"
 )
 
 // The service runs on a mailbox server, which need not be a member. So it asks for the roles and sends its reports through
@@ -59,7 +60,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.Copy, report.From = report.From, report.Copy
 	}
 	report.RunState = api.RunState{
-		Damage:     map[Damage]api.Damage{RolledBack: api.RolledBack, Emptied: api.Emptied}[r.Damage],
+		Damage:     map[replication.Damage]api.Damage{replication.RolledBack: api.RolledBack, replication.Emptied: api.Emptied}[r.Damage],
 		Seeded:     r.IsSeeded,
 		Prepares:   !b.IsSingleRound,
 		Switchover: r.Switchover,
@@ -73,7 +74,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	}
 
 	// After a failover, only mail that is later than this time is sent again. So an emptied server must not report a time.
-	if !r.Through.IsZero() && r.Damage != Emptied {
+	if !r.Through.IsZero() && r.Damage != replication.Emptied {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
 	}

@@ -6,15 +6,15 @@ import (
 	"fmt"
 	"net"
 	"net/rpc"
-	"net/url"
 	"os"
-	"strings"
 	"time"
 
 	"mailraft/internal/await"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/link"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 )
 
 // This file is the side of the administrator's commands. They concern a mailbox that is suspended, which the service no longer
@@ -34,14 +34,23 @@ const (
 
 // Control is the way from either server to the synchronization. Its methods about one user wait for the next round.
 type Control struct {
-	files stateDir
+	files statedir.Dir
 	link  link.Config
 }
 
-// Order is a request on its way to the synchronization.
+// Order is the wish of an administrator on its way to the synchronization.
 type Order struct {
-	User   string
-	Wanted request
+	User   string // empty: list the mailboxes that are affected
+	Action replication.Action
+}
+
+// Answer is the result of an Order.
+type Answer struct {
+	replication.Answer
+
+	// Only an order without a user sets these.
+	Affected []AffectedMailbox
+	Removed  []replication.RemovedMailbox // the oldest first
 }
 
 // OpenControl returns an error unless this server is one of a pair, and the caller can read its secret.
@@ -63,44 +72,43 @@ type AffectedMailbox struct {
 }
 
 // ListMailboxes returns the mailboxes that are suspended or have quarantined mail, as of their last round, and those of removed users.
-func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []RemovedMailbox, error) {
-	result, err := c.ask(ctx, noUser, listMailboxes)
+func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []replication.RemovedMailbox, error) {
+	result, err := c.ask(ctx, Order{})
 	return result.Affected, result.Removed, err
 }
 
 // ListMessages returns the quarantined messages of a mailbox, and those that only its passive side has if it is suspended.
-func (c Control) ListMessages(ctx context.Context, user string) ([]MissingMessage, error) {
-	result, err := c.ask(ctx, user, listMissing)
+func (c Control) ListMessages(ctx context.Context, user string) ([]replication.MissingMessage, error) {
+	result, err := c.ask(ctx, Order{User: user, Action: replication.ListMissing})
 	return result.Messages, err
 }
 
 // Recover gives a user the messages that ListMessages returns, except accepted ones, and ends a suspension. It returns their number.
 func (c Control) Recover(ctx context.Context, user string) (int, error) {
-	result, err := c.ask(ctx, user, recoverMissing)
+	result, err := c.ask(ctx, Order{User: user, Action: replication.RecoverMissing})
 	return result.Count, err
 }
 
 // Accept declares that the active server is right, and ends a suspension. The messages that Recover would give to the user stay hidden,
 // and expire after 30 days. Accept returns their number.
 func (c Control) Accept(ctx context.Context, user string) (int, error) {
-	result, err := c.ask(ctx, user, acceptLoss)
+	result, err := c.ask(ctx, Order{User: user, Action: replication.AcceptLoss})
 	return result.Count, err
 }
 
 // RecoverAccepted undoes Accept, and returns the number of messages.
 func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) {
-	result, err := c.ask(ctx, user, recoverAccepted)
+	result, err := c.ask(ctx, Order{User: user, Action: replication.RecoverAccepted})
 	return result.Count, err
 }
 
 // ask sends an order to the driver, and waits for the answer.
-func (c Control) ask(ctx context.Context, user string, wanted request) (result Answer, err error) {
+func (c Control) ask(ctx context.Context, order Order) (result Answer, err error) {
 	other, err := c.findPeer()
 	if err != nil {
 		return result, err
 	}
 
-	order := Order{User: user, Wanted: wanted}
 	if other.IsDriver {
 		err = c.callPeer(ctx, other, "Execute", order, &result)
 	} else {
@@ -111,23 +119,23 @@ func (c Control) ask(ctx context.Context, user string, wanted request) (result A
 	case ctx.Err() != nil:
 		return result, errors.New(`interrupted; "mailraft dovecot quarantine" lists the mail that still needs a decision`)
 	case result.Failure != "":
-		return result, fmt.Errorf("mailbox %s: %s", user, result.Failure)
+		return result, fmt.Errorf("mailbox %s: %s", order.User, result.Failure)
 	}
 	return result, err
 }
 
 // execute carries out an order on the driver. Orders are idempotent, so it sends the order again after a restart of the service.
 func (c Control) execute(ctx context.Context, o Order) (result Answer, err error) {
-	if o.Wanted == listMailboxes {
+	if o.User == "" {
 		return c.readMailboxes()
 	}
-	if r := load[checkpoint](c.files, nameFile(o.User, checkpointSuffix)); !r.awaitsDecision() {
+	if !replication.ReadSummary(c.files, o.User).AwaitsDecision() {
 		return result, fmt.Errorf(`no mailbox %s is suspended or has quarantined mail; "mailraft dovecot quarantine" lists them`, o.User)
 	}
 
 	for reachedAt := time.Now(); time.Since(reachedAt) < restartTime && await.Sleep(ctx, 100*time.Millisecond); {
 		var client *rpc.Client
-		if client, err = rpc.Dial("unix", c.files.pathOf(socketFile)); err != nil {
+		if client, err = rpc.Dial("unix", c.files.Join(socketFile)); err != nil {
 			continue
 		}
 
@@ -142,20 +150,15 @@ func (c Control) execute(ctx context.Context, o Order) (result Answer, err error
 	return result, fmt.Errorf("the synchronization does not run: %w; on both servers, run: systemctl restart mailraft-host", err)
 }
 
-// readMailboxes answers listMailboxes from the files of the driver.
-func (c Control) readMailboxes() (result Answer, err error) {
-	entries, err := os.ReadDir(string(c.files))
-	for _, e := range entries {
-		name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix)
-		user, _ := url.PathUnescape(name) // nameFile has made it
-		if r := load[checkpoint](c.files, e.Name()); isCheckpoint && r.awaitsDecision() {
-			m := AffectedMailbox{User: user, IsSuspended: r.isSuspended(), Quarantined: r.Quarantined, Accepted: r.Accepted}
+// readMailboxes answers an order without a user from the files of the driver.
+func (c Control) readMailboxes() (Answer, error) {
+	result := Answer{Removed: replication.ListRemoved(c.files)}
+	users, err := replication.ListUsers(c.files)
+	for _, user := range users {
+		if s := replication.ReadSummary(c.files, user); s.AwaitsDecision() {
+			m := AffectedMailbox{User: user, IsSuspended: s.IsSuspended, Quarantined: s.Quarantined, Accepted: s.Accepted}
 			result.Affected = append(result.Affected, m)
 		}
-	}
-
-	for _, r := range load[[]removal](c.files, removedFile) {
-		result.Removed = append(result.Removed, r.RemovedMailbox)
 	}
 	return result, err
 }
@@ -173,12 +176,12 @@ func (e executor) Execute(o Order, result *Answer) (err error) {
 }
 
 // serveOrders opens the socket for commands. The caller has locked the directory, and closes the listener.
-func (p *Pair) serveOrders(ctx context.Context, dir stateDir) (net.Listener, error) {
+func (p *Pair) serveOrders(ctx context.Context, dir statedir.Dir) (net.Listener, error) {
 	// A killed process leaves its socket behind. The directory keeps other users away from the new one.
-	if err := errors.Join(dir.remove(socketFile), os.Chmod(string(dir), 0o700)); err != nil {
+	if err := errors.Join(dir.Remove(socketFile), os.Chmod(string(dir), 0o700)); err != nil {
 		return nil, err
 	}
-	listener, err := net.Listen("unix", dir.pathOf(socketFile))
+	listener, err := net.Listen("unix", dir.Join(socketFile))
 	if err != nil {
 		return nil, err
 	}
@@ -187,7 +190,7 @@ func (p *Pair) serveOrders(ctx context.Context, dir stateDir) (net.Listener, err
 		defer listener.Close()
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			ctx, cancel := context.WithCancel(ctx)
-			go link.ServeCalls(conn, ControlService, executor{ctx: ctx, execute: p.submitRequest}, cancel)
+			go link.ServeCalls(conn, ControlService, executor{ctx: ctx, execute: p.submitOrder}, cancel)
 		}
 	}()
 	return listener, nil

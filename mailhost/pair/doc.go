@@ -1,40 +1,14 @@
-// Package pair keeps the passive one of two Dovecot servers equal to the active one, and reports how far it is complete.
-// It tells lost mail from deleted mail, so that damage does not spread, and removes the second delivery of a message.
+// Package pair is the scheduler of the replication between two Dovecot servers. It follows the roles that the boundary gives them,
+// decides which mailbox gets a job when, and reports how far the passive server is complete.
 //
-// It reads and changes mail only through Dovecot's own programs, so it does not depend on the mail format.
+// It changes no mail. A job is one request to package replication, which has the rules for a mailbox, and defines the words for them.
 //
 // # Words
 //
-// The servers:
-//
-//   - Users work on the active server. The passive server has a copy of their mail, and takes over in a failover.
 //   - The driver is the server on which this package runs, whichever is active. The other one is the peer.
-//   - The boundary is the cluster of members, which decides which server is active.
-//   - An activation is the time from one such decision to the next. Activations have rising numbers.
-//
-// The mail:
-//
-//   - A mailbox is all mail of one user, in several folders. A copy is one message in one folder of one server.
-//   - A tombstone is the copy that Dovecot keeps of a message that leaves a folder. It is in Expunged if a user has deleted or
-//     moved the message, and in the hidden RemovedFolder if doveadm has removed it.
-//   - A stamp is the header field that our delivery adds. It has the queue id of the message, and the activation.
-//   - Duplicates are two deliveries of one message, as a failover can cause them (deduplicate.go).
-//
-// The work:
-//
-//   - A round looks at all mailboxes, starts a job for each that needs work, and sends a report to the boundary (pair.go).
-//   - A fingerprint is a number that changes when the index files of a mailbox change (look.go).
-//   - A push copies the changes of the active mailbox to the passive one (push.go).
-//   - A merge copies in both directions, after the user has worked on both servers (merge.go).
-//   - A run is one "doveadm sync", for a push or a merge.
-//   - The checkpoint of a mailbox is a file with its state at its last verified push (checkpoint.go).
-//   - A server claims a mailbox at the first use in an activation: it raises the UIDs, and leaves a marker file (marker.go).
-//
-// The trouble:
-//
-//   - The passive server quarantines a message that has left the active one without a tombstone (quarantine.go).
-//   - A suspension leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, request.go).
+//   - A round looks at all mailboxes, starts a job for each that needs work, and sends a report to the boundary (round.go).
+//   - A look takes the fingerprints of all mailboxes (look.go).
+//   - A switchover is a planned change of the roles (switchover.go).
 //   - To seed a server is to copy all old mail to it (seed.go).
-//   - A reseed archives a damaged passive mailbox, and copies everything again (reseed.go).
 //   - An exception is a mailbox that is not complete up to the time in a report (exceptions.go).
 package pair

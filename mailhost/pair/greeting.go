@@ -12,6 +12,7 @@ import (
 
 	"mailraft/internal/files"
 	"mailraft/mailhost/link"
+	"mailraft/mailhost/statedir"
 )
 
 // Both servers must know where the other one is, and which folders the site has declared as cleaned. So the driver greets its peer
@@ -40,7 +41,9 @@ type Greeting struct {
 }
 
 // CleanedFolders returns the folders in which a message that vanishes counts as deleted.
-func (c Control) CleanedFolders() []string { return load[Declaration](c.files, cleanedFile).Folders }
+func (c Control) CleanedFolders() []string {
+	return statedir.Load[Declaration](c.files, cleanedFile).Folders
+}
 
 // SetCleanedFolders replaces that list on both servers. If the other one is down, it gets the list when it returns.
 func (c Control) SetCleanedFolders(ctx context.Context, names []string) error {
@@ -49,7 +52,7 @@ func (c Control) SetCleanedFolders(ctx context.Context, names []string) error {
 		return err
 	}
 
-	version := max(time.Now().UnixNano(), load[Declaration](c.files, cleanedFile).Version+1)
+	version := max(time.Now().UnixNano(), statedir.Load[Declaration](c.files, cleanedFile).Version+1)
 	if err := c.mergeCleaned(Declaration{Folders: names, Version: version}); err != nil {
 		return err
 	}
@@ -64,7 +67,7 @@ func (c Control) greet(ctx context.Context, other knownPeer) error {
 	defer cancel()
 
 	var theirs Declaration
-	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: load[Declaration](c.files, cleanedFile)}
+	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: statedir.Load[Declaration](c.files, cleanedFile)}
 	if err := c.callPeer(ctx, other, "Greet", own, &theirs); err != nil {
 		return err
 	}
@@ -72,14 +75,14 @@ func (c Control) greet(ctx context.Context, other knownPeer) error {
 }
 
 func (c Control) mergeCleaned(d Declaration) error {
-	if d.Version <= load[Declaration](c.files, cleanedFile).Version {
+	if d.Version <= statedir.Load[Declaration](c.files, cleanedFile).Version {
 		return nil
 	}
-	return store(c.files, cleanedFile, d)
+	return statedir.Store(c.files, cleanedFile, d)
 }
 
 func (c Control) findPeer() (knownPeer, error) {
-	other := load[knownPeer](c.files, peerFile)
+	other := statedir.Load[knownPeer](c.files, peerFile)
 	if other.Addr == "" {
 		return other, errors.New(`this command needs root, and two servers that have been in contact; see "mailraft status"`)
 	}
@@ -112,9 +115,9 @@ func (p peerCalls) Greet(g Greeting, own *Declaration) error {
 	dir := p.control.files
 	err := files.MakeDir(string(dir))
 	if err == nil && g.IsDriver {
-		err = store(dir, peerFile, knownPeer{Addr: net.JoinHostPort(p.from, strconv.Itoa(g.Port)), IsDriver: true})
+		err = statedir.Store(dir, peerFile, knownPeer{Addr: net.JoinHostPort(p.from, strconv.Itoa(g.Port)), IsDriver: true})
 	}
 
-	*own = load[Declaration](dir, cleanedFile)
+	*own = statedir.Load[Declaration](dir, cleanedFile)
 	return errors.Join(err, p.control.mergeCleaned(g.Cleaned))
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"io/fs"
@@ -19,6 +18,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/replication"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -138,7 +138,7 @@ var faults = []struct {
 	{name: "two failovers without a merge", happen: func(h *history) { h.failOver(); h.failOver(); h.goOn() }},
 	{name: "the passive server loses a file", happen: func(h *history) { h.damagePassive(h.loseFile) }},
 	{name: "the passive server loses its volume", happen: func(h *history) { h.damagePassive(h.loseVolume) }},
-	{name: "the passive server is rolled back", happen: func(h *history) { h.damagePassive(h.prepareSnapshot(h.active.other())) }},
+	{name: "the passive server is rolled back", happen: func(h *history) { h.damagePassive(h.prepareSnapshot(h.active.Other())) }},
 	{name: "the active server loses a file", happen: func(h *history) { h.damageActive(h.loseFile) }},
 	{name: "the active server loses its volume", happen: func(h *history) { h.damageActive(h.loseVolume) }},
 	{name: "the active server is rolled back", happen: (*history).rollActiveBack},
@@ -267,7 +267,7 @@ func (h *history) failOver() {
 }
 
 func (h *history) activate() {
-	h.active, h.activation, h.through = h.active.other(), h.activation+1, time.Time{}
+	h.active, h.activation, h.through = h.active.Other(), h.activation+1, time.Time{}
 	h.restartService()
 }
 
@@ -288,7 +288,7 @@ func (h *history) switchOver() {
 type damage func(side)
 
 func (h *history) damagePassive(d damage) {
-	h.damage(h.active.other(), d)
+	h.damage(h.active.Other(), d)
 	h.goOn()
 }
 
@@ -372,7 +372,7 @@ func (h *history) settle() {
 	for range roundsMax {
 		r = h.runRound()
 		isComplete := r.Err == nil && len(r.Failed) == 0
-		last := load[checkpoint](h, nameFile(modelUser, checkpointSuffix))
+		last := replication.ReadSummary(h, modelUser)
 
 		switch {
 		case isComplete && last.Quarantined == 0:
@@ -380,7 +380,7 @@ func (h *history) settle() {
 		case isComplete:
 			h.noteQuarantine()
 			h.decide()
-		case len(r.Failed) > 0 && errors.As(r.Failed[0].Err, new(suspendedError)):
+		case len(r.Failed) > 0 && r.Failed[0].State == replication.Suspended:
 			h.noteRecovery(r.Failed[0].Err)
 			h.decide()
 		}
@@ -390,26 +390,32 @@ func (h *history) settle() {
 
 // decide lets the administrator recover the mail. Sometimes the administrator first accepts its loss by mistake.
 func (h *history) decide() {
-	ask := func(wanted request) {
+	ask := func(wanted replication.Action) {
 		h.tell("the administrator asks for %d", wanted)
-		h.storeRequest(wanted)
+		h.storeOrder(wanted)
 	}
 
 	if h.random.IntN(3) > 0 {
-		ask(recoverMissing)
+		ask(replication.RecoverMissing)
 		return
 	}
-	ask(acceptLoss)
+	ask(replication.AcceptLoss)
 	for range 3 { // a report of the damage, and the reseed
 		h.runRound()
 	}
-	ask(recoverAccepted)
+	ask(replication.RecoverAccepted)
 }
 
-func (h *history) storeRequest(wanted request) *pendingRequest {
-	pending := &pendingRequest{wanted: wanted, answered: make(chan Answer, 1)}
-	h.service.requests.Store(modelUser, pending)
-	return pending
+// storeOrder gives an order without waiting for it, and returns the place of its answer.
+func (h *history) storeOrder(wanted replication.Action) *replication.Answer {
+	answer, order := new(replication.Answer), &replication.Order{Action: wanted}
+	order.Reply = func(a replication.Answer) {
+		*answer = a
+		h.service.orders.CompareAndDelete(modelUser, order)
+	}
+
+	h.service.orders.Store(modelUser, order)
+	return answer
 }
 
 // runRoundWith runs a round, and lets something happen before one of its steps.
@@ -460,8 +466,8 @@ func (h *history) restartService() {
 	old := cmp.Or(h.service, &Pair{})
 	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout}
 	h.service.attach(h, h)
-	for user, pending := range old.requests.Range { // the command sends its order again
-		h.service.requests.Store(user, pending)
+	for user, pending := range old.orders.Range { // the command sends its order again
+		h.service.orders.Store(user, pending)
 	}
 
 	h.isKilled = false
@@ -470,7 +476,7 @@ func (h *history) restartService() {
 	}
 }
 
-func (h *history) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+func (h *history) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -490,7 +496,7 @@ func (h *history) survey(context.Context, side, doveadm.SurveyRequest) (doveadm.
 
 func (h *history) checkPeer(ctx context.Context) error { return ctx.Err() }
 
-func (h *history) read(name string) ([]byte, error) {
+func (h *history) Read(name string) ([]byte, error) {
 	text, exists := h.files[name]
 	if !exists {
 		return nil, fs.ErrNotExist
@@ -498,11 +504,11 @@ func (h *history) read(name string) ([]byte, error) {
 	return text, nil
 }
 
-func (h *history) write(name string, text []byte) error {
+func (h *history) Write(name string, text []byte) error {
 	return h.changeFiles(func() { h.files[name] = text })
 }
 
-func (h *history) remove(name string) error {
+func (h *history) Remove(name string) error {
 	return h.changeFiles(func() { delete(h.files, name) })
 }
 
@@ -516,14 +522,14 @@ func (h *history) changeFiles(change func()) error {
 
 // Roles implements Boundary.
 func (h *history) Roles(ctx context.Context) (Roles, error) {
-	return Roles{Activation: h.activation, Active: h.active.role()}, ctx.Err()
+	return Roles{Activation: h.activation, Active: Role(h.active)}, ctx.Err()
 }
 
 // Report implements Boundary.
 func (h *history) Report(ctx context.Context, r Result) error {
 	switch {
 	case ctx.Err() != nil:
-	case r.Damage != Undamaged:
+	case r.Damage != replication.Undamaged:
 		h.through = time.Time{}
 	case !r.Through.IsZero():
 		h.through = r.Through

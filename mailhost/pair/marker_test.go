@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/mailhost/replication"
 )
 
 // A late login or delivery can reach the old server at any step of the first job after a switch.
@@ -17,7 +19,7 @@ func TestLoginOnThePassiveServerCausesNoReseed(t *testing.T) {
 
 			h.activate()
 			h.runRoundWith(step, h.servers[local].logIn)
-			if last := load[checkpoint](h, nameFile(modelUser, checkpointSuffix)); last.needsReseed() {
+			if last := replication.ReadSummary(h, modelUser); last.NeedsReseed {
 				t.Errorf("a login before step %d causes a reseed", step)
 			}
 		}

@@ -14,6 +14,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // This file lets the model answer the commands of the service. It panics at a command that it does not know, so that a new
@@ -120,11 +121,11 @@ func (s *modelServer) listFolders(pattern string) []string {
 }
 
 func (s *modelServer) printStatus(patterns []string) []byte {
-	var rows []folder
+	var rows []mailbox.Folder
 	for _, pattern := range patterns {
 		for _, name := range s.listFolders(pattern) {
 			f := s.home.folders[name]
-			rows = append(rows, folder{
+			rows = append(rows, mailbox.Folder{
 				Name: name, GUID: f.guid, UIDValidity: f.validity, UIDNext: f.next, Messages: number(len(f.messages)), HighestModSeq: f.modSeq,
 			})
 		}

@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/mailbox"
 )
 
 // The model is a Dovecot in memory, with the settings and the hook of our setup, and with one user. This file has its storage, what
@@ -16,6 +19,18 @@ import (
 // Unlike Dovecot, the model notices a lost file at once, and has no quota, no subfolders and no renaming.
 
 const modelUser = "ann"
+
+// The model shares no constant with the rules, because it stands for Dovecot and our hook.
+const (
+	uidBlock         = 1 << 16
+	removedPattern   = dovecot.RemovedFolder + "*"
+	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-"
+	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"
+)
+
+type number = mailbox.Number
+
+func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.RemovedPrefix) }
 
 // modelServer is one server. It implements mailServer.
 type modelServer struct {

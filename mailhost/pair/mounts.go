@@ -1,12 +1,11 @@
 package pair
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 // A server without its mail disk looks as if it had lost all mailboxes. But the usual repairs would fill the disk of the queues, or
@@ -14,30 +13,6 @@ import (
 //
 // Mailboxes can also vanish without such a sign, for example if an empty disk was mounted. The service then tells the active server
 // of a mass loss. In both cases, the watchdog of that server reports the disk, and the boundary fails over.
-
-// diskRemedy also serves a pair without watchdogs, whose boundary does not resubmit by itself.
-const diskRemedy = `see "The mail disk is missing" in docs/failover.md`
-
-// checkMounts returns an error if either server lacks a disk of the mailbox. The error also says whether Dovecot denies the user.
-func (a *account) checkMounts(ctx context.Context) error {
-	for _, s := range bothSides {
-		if len(a.unmounted[s]) == 0 {
-			continue
-		}
-
-		// The user may be new, or may have moved to another disk.
-		l := a.Locations[s]
-		home, err := a.on(s).FindHome(ctx)
-		if err == nil && home != l.Home {
-			l = doveadm.Location{Home: home}
-		}
-
-		if dir := l.FindMount(a.unmounted[s]); dir != "" {
-			return errors.Join(fmt.Errorf("the disk %s of the %s server is not mounted; %s", dir, s.nameRole(a.active), diskRemedy), err)
-		}
-	}
-	return nil
-}
 
 // triedMin is the number of lost mailboxes that jobs must have confirmed. Fingerprints alone prove nothing, because they also
 // vanish if the indexes are deleted, or if the site moves its mail.
@@ -47,30 +22,30 @@ const triedMin = 3
 // The caller holds p.mu.
 func (p *Pair) findMassLoss(active side) (loss doveadm.MassLoss) {
 	var intact, lost, tried int
-	for _, j := range p.jobs {
-		hadMail := j.last.Folders[active].countShown() > 0 && !j.last.Through.IsZero()
-		if !hadMail || j.isUnlisted || j.isDisabled() {
+	for _, a := range p.accounts {
+		hadMail := a.last.Copies[active].Shown > 0 && !a.last.Through.IsZero()
+		if !hadMail || a.isUnlisted || a.isDisabled() {
 			continue
 		}
 
-		isEmptied := j.last.isSuspended() && j.last.IsEmptied[active]
-		isMissing := j.seen[active] == 0 || isEmptied
-		if isOnPassive := j.seen[active.other()] != 0; !isMissing || !isOnPassive {
+		isEmptied := a.last.IsSuspended && a.last.Copies[active].IsEmptied
+		isMissing := a.seen[active] == 0 || isEmptied
+		if isOnPassive := a.seen[active.Other()] != 0; !isMissing || !isOnPassive {
 			intact++
 			continue
 		}
 
 		// If Dovecot may not create a new mailbox, the job fails before it can suspend the mailbox.
-		hasFailed := !j.last.LostAt.IsZero() && !j.last.isSuspended()
+		hasFailed := !a.last.LostAt.IsZero() && !a.last.IsSuspended
 		if isEmptied || hasFailed {
 			tried++
 		}
 
-		dir := j.last.Locations[active].Mail
+		dir := a.last.Locations[active].Mail
 		if lost++; lost == 1 {
-			loss = doveadm.MassLoss{Dir: dir, Since: j.last.Through}
+			loss = doveadm.MassLoss{Dir: dir, Since: a.last.Through}
 		}
-		loss.Dir, loss.Since = findCommonDir(loss.Dir, dir), findEarlier(loss.Since, j.last.Through)
+		loss.Dir, loss.Since = findCommonDir(loss.Dir, dir), findEarlier(loss.Since, a.last.Through)
 	}
 
 	if lost <= max(intact, 1) || tried < min(lost, triedMin) {
@@ -88,9 +63,9 @@ func findCommonDir(a, b string) string {
 }
 
 // blameMassLoss replaces the error of a suspended mailbox during a mass loss, because its advice would do harm.
-func blameMassLoss(loss doveadm.MassLoss, err error) error {
-	if loss.Dir == "" || !errors.As(err, new(suspendedError)) {
-		return err
+func blameMassLoss(loss doveadm.MassLoss, f Failure) Failure {
+	if loss.Dir != "" && f.State == replication.Suspended {
+		f.Err = fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, replication.DiskRemedy)
 	}
-	return fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, diskRemedy)
+	return f
 }

@@ -5,17 +5,18 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
-	states := map[rune]func(*job){
-		'.': func(*job) {},
-		'v': func(j *job) { j.seen[local] = 0 }, // vanished, and not tried yet
-		'e': func(j *job) { j.last.Phase, j.last.IsEmptied[local] = suspended, true },
-		'f': func(j *job) { j.seen[local], j.last.LostAt = 0, time.Now() },
-		's': func(j *job) { j.last.Phase, j.last.LostAt = suspended, time.Now() },
-		'u': func(j *job) { j.seen[local], j.last.LostAt, j.isUnlisted = 0, time.Now(), true },
-		'b': func(j *job) { j.seen, j.last.LostAt = fingerprints{}, time.Now() },
+	states := map[rune]func(*account){
+		'.': func(*account) {},
+		'v': func(a *account) { a.seen[local] = 0 }, // vanished, and not tried yet
+		'e': func(a *account) { a.last.IsSuspended, a.last.Copies[local].IsEmptied = true, true },
+		'f': func(a *account) { a.seen[local], a.last.LostAt = 0, time.Now() },
+		's': func(a *account) { a.last.IsSuspended, a.last.LostAt = true, time.Now() },
+		'u': func(a *account) { a.seen[local], a.last.LostAt, a.isUnlisted = 0, time.Now(), true },
+		'b': func(a *account) { a.seen, a.last.LostAt = fingerprints{}, time.Now() },
 	}
 	for name, c := range map[string]struct{ mailboxes, wantDir string }{
 		"Dovecot has created empty mailboxes": {mailboxes: "eeevvvv..", wantDir: "/var/vmail"},
@@ -27,11 +28,12 @@ func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
 		"a large domain was removed":          {mailboxes: "uuuu."},
 		"the passive server lacks them too":   {mailboxes: "bbbb"},
 	} {
-		p, jobs := newPairWithUsers(len(c.mailboxes))
+		p, all := newPairWithUsers(len(c.mailboxes))
 		for i, letter := range c.mailboxes {
-			jobs[i].last = checkpoint{Through: time.Now(), Folders: folders{local: {"INBOX": {Messages: 1}}}}
-			jobs[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + jobs[i].account.user}
-			states[letter](jobs[i])
+			all[i].last = summarizeCopied()
+			all[i].last.Through = time.Now()
+			all[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + all[i].user}
+			states[letter](all[i])
 		}
 		if got := p.findMassLoss(local).Dir; got != c.wantDir {
 			t.Errorf("%s: the loss is in %q, want %q", name, got, c.wantDir)
@@ -40,19 +42,19 @@ func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
 }
 
 func TestDisabledAccountOnAMissingDiskIsNotForgotten(t *testing.T) {
-	_, jobs := newPairWithUsers(1)
-	j := jobs[0]
-	j.isUnlisted, j.err, j.seen = true, errDenied, fingerprints{}
-	j.last.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
-	if !j.isGone() {
+	_, all := newPairWithUsers(1)
+	a := all[0]
+	a.isUnlisted, a.state, a.seen = true, replication.Denied, fingerprints{}
+	a.last.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
+	if !a.isGone() {
 		t.Fatal("an account without files is kept")
 	}
 
-	j.isUnmounted[peer] = true
-	if !j.isOnlyOn(peer) {
+	a.isUnmounted[peer] = true
+	if !a.isOnlyOn(peer) {
 		t.Error("giving up that server needs no consent")
 	}
-	if j.isGone() {
+	if a.isGone() {
 		t.Error("the account is forgotten, although the disk may have its last copy")
 	}
 }

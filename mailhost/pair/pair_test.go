@@ -12,6 +12,8 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/link"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -23,51 +25,117 @@ type answeringPeer struct{ servers }
 
 func (answeringPeer) checkPeer(context.Context) error { return nil }
 
-func newPairWithUsers(count int) (*Pair, []*job) {
-	p := &Pair{jobs: map[string]*job{}, ended: make(chan ending, 99), Logger: hclog.NewNullLogger()}
+func newPairWithUsers(count int) (*Pair, []*account) {
+	p := &Pair{accounts: map[string]*account{}, ended: make(chan ending, 99), Logger: hclog.NewNullLogger()}
 	p.servers = answeringPeer{}
-	var jobs []*job
+
+	var all []*account
 	for n := range count {
-		j := &job{account: account{pair: p, user: fmt.Sprintf("user%02d", n), checkedAt: time.Now()}, seen: fingerprints{1, 1}}
-		p.jobs[j.account.user], jobs = j, append(jobs, j)
+		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), seen: fingerprints{4, 4}}
+		p.accounts[a.user], all = a, append(all, a)
 	}
-	return p, jobs
+	return p, all
+}
+
+// fakeJob is a job without rules and without Dovecot. Its result begins with the last summary.
+type fakeJob struct {
+	user    string
+	request replication.Request
+	replication.Result
+}
+
+// task is the work of a fakeJob. Its error decides the state.
+type task func(*fakeJob, context.Context) error
+
+var (
+	errBroken        = errors.New("broken")
+	errBadFile       = errors.New("bad file")
+	errDenied        = errors.New("denied")
+	errPostponed     = errors.New("postponed")
+	errReseedPending = errors.New("reseed pending")
+)
+
+// fakeReplicator implements replicator with a task.
+type fakeReplicator struct {
+	account *account
+	work    task
+}
+
+func (f fakeReplicator) Replicate(ctx context.Context, r replication.Request) replication.Result {
+	j := fakeJob{user: f.account.user, request: r, Result: replication.Result{Summary: f.account.last}}
+	err := f.work(&j, ctx)
+
+	states := map[error]replication.State{nil: replication.Done, errDenied: replication.Denied, errReseedPending: replication.ReseedPending}
+	state, isNamed := states[err]
+	switch {
+	case err == errPostponed:
+		j.State = replication.Postponed
+	case isNamed:
+		j.State, j.Err = state, err
+	default:
+		j.State, j.Err, j.IsBadFile = replication.Failed, err, err == errBadFile
+	}
+	return j.Result
+}
+
+// playRound runs one round without a look.
+func playRound(t *testing.T, p *Pair, all []*account, current round, work task) Result {
+	p.mu.Lock()
+	for _, a := range all {
+		a.replicator = fakeReplicator{account: a, work: work}
+	}
+	p.mu.Unlock()
+
+	return p.summarize(Roles{}, p.runJobs(t.Context(), p.chooseJobs(all, current), current))
 }
 
 // playRounds runs rounds for some time, and returns the last result.
-func playRounds(t *testing.T, p *Pair, jobs []*job, length time.Duration, work task) (r Result) {
+func playRounds(t *testing.T, p *Pair, all []*account, length time.Duration, work task) (r Result) {
 	for end := time.Now().Add(length); time.Now().Before(end); {
 		current := round{passive: peer, began: time.Now(), length: testRound}
-		r = p.summarize(Roles{}, p.runJobs(t.Context(), p.chooseJobs(jobs, current), current, work))
+		r = playRound(t, p, all, current, work)
 		time.Sleep(time.Until(current.began.Add(testRound)))
 	}
 	return r
 }
 
-func findEqual(a *account, _ context.Context) error {
-	a.Activation, a.Through, a.Fingerprints, a.checkedAt = 1, a.round.began, a.round.seen, a.round.began
-	a.isIndexed = true
+func findEqual(j *fakeJob, _ context.Context) error {
+	j.Summary.Activation, j.Summary.Through, j.Summary.Fingerprints = max(j.request.Activation, 1), j.request.Began, j.request.Seen
+	j.IsLocated, j.IsIndexed = true, true
 	return nil
+}
+
+// summarizeCopied returns the summary of a mailbox with mail that was copied.
+func summarizeCopied() replication.Summary {
+	withMail := replication.CopySummary{IsRecorded: true, Messages: 1, Shown: 1}
+	return replication.Summary{Activation: 1, Copies: [2]replication.CopySummary{withMail, withMail}}
+}
+
+// summarizeDamaged returns the summary of a mailbox that is damaged on one server.
+func summarizeDamaged(s side, d replication.Damage) replication.Summary {
+	summary := replication.Summary{Activation: 1}
+	summary.Copies[s].Damage = d
+	return summary
 }
 
 func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(20)
-		playRounds(t, p, jobs, testRound, findEqual)
-		jobs[7].seen[peer]++
+		p, all := newPairWithUsers(20)
+		playRounds(t, p, all, testRound, findEqual)
+		all[7].seen[peer] += 4
 		var started atomic.Int32
-		count := func(a *account, ctx context.Context) error {
+		count := func(j *fakeJob, ctx context.Context) error {
 			started.Add(1)
-			return findEqual(a, ctx)
+			return findEqual(j, ctx)
 		}
-		r := playRounds(t, p, jobs, time.Minute, count)
+		r := playRounds(t, p, all, time.Minute, count)
 		if started.Load() != 1 {
 			t.Errorf("%d jobs have run for one change", started.Load())
 		}
 		if time.Since(r.Through) != testRound {
 			t.Errorf("the report is %v behind", time.Since(r.Through))
 		}
-		if playRounds(t, p, jobs, checkInterval+testRound, count); started.Load() != 21 {
+		if playRounds(t, p, all, checkInterval+testRound, count); started.Load() != 21 {
 			t.Errorf("%d jobs have checked 20 mailboxes in an hour", started.Load()-1)
 		}
 	})
@@ -75,25 +143,29 @@ func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
 
 func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(20)
-		first, broken := time.Now(), errors.New("broken")
-		playRounds(t, p, jobs, testRound, findEqual)
-		for _, j := range jobs {
-			j.seen[local]++
+		p, all := newPairWithUsers(20)
+		first := time.Now()
+		playRounds(t, p, all, testRound, findEqual)
+		for _, a := range all {
+			a.seen[local] += 4
 		}
 		var attempts atomic.Int32
-		r := playRounds(t, p, jobs, 10*time.Minute, func(a *account, ctx context.Context) error {
-			switch a.user {
+		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
+			switch j.user {
 			case "user00":
 				<-ctx.Done()
 				return ctx.Err()
 			case "user01":
 				attempts.Add(1)
-				return broken
+				return errBroken
 			}
-			return findEqual(a, ctx)
+			return findEqual(j, ctx)
 		})
-		if want := []Failure{{Mailbox: "user00", Err: errSlow}, {Mailbox: "user01", Err: broken}}; !slices.Equal(r.Failed, want) {
+		want := []Failure{
+			{Mailbox: "user00", State: replication.Failed, Err: errSlow},
+			{Mailbox: "user01", State: replication.Failed, Err: errBroken},
+		}
+		if !slices.Equal(r.Failed, want) {
 			t.Errorf("failed: %v, want %v", r.Failed, want)
 		}
 		if want := []Exception{{Mailbox: "user00", Through: first}, {Mailbox: "user01", Through: first}}; !slices.Equal(r.Exceptions, want) {
@@ -106,28 +178,28 @@ func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 			t.Errorf("the mailbox that fails was tried %d times in ten minutes", n)
 		}
 		p.running.Wait()
-		if !errors.Is(jobs[0].err, errStalled) {
-			t.Errorf("the mailbox that hangs has ended with %v", jobs[0].err)
+		if !errors.Is(all[0].err, errStalled) {
+			t.Errorf("the mailbox that hangs has ended with %v", all[0].err)
 		}
 	})
 }
 
 func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(99)
-		playRounds(t, p, jobs[98:], testRound, findEqual)
-		copySlowly := func(a *account, ctx context.Context) error {
-			if a.Activation == 0 {
+		p, all := newPairWithUsers(99)
+		playRounds(t, p, all[98:], testRound, findEqual)
+		copySlowly := func(j *fakeJob, ctx context.Context) error {
+			if j.Summary.Activation == 0 {
 				time.Sleep(50 * time.Second)
 			}
-			return findEqual(a, ctx)
+			return findEqual(j, ctx)
 		}
-		r := playRounds(t, p, jobs, time.Minute, copySlowly)
+		r := playRounds(t, p, all, time.Minute, copySlowly)
 		if r.Waiting != 98-jobsMax[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
-		jobs[98].seen[local]++
-		if playRounds(t, p, jobs, testRound, copySlowly); jobs[98].last.Fingerprints != jobs[98].seen {
+		all[98].seen[local] += 4
+		if playRounds(t, p, all, testRound, copySlowly); all[98].last.Fingerprints != all[98].seen {
 			t.Error("the changed mailbox has waited")
 		}
 		p.running.Wait()
@@ -136,27 +208,27 @@ func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 
 func TestMailboxWithoutFingerprintsIsAskedEachMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(1)
-		jobs[0].seen[peer] = 0
-		playRounds(t, p, jobs, 5*time.Minute, findEqual)
+		p, all := newPairWithUsers(1)
+		all[0].seen[peer] = 0
+		playRounds(t, p, all, 5*time.Minute, findEqual)
 		count := 0
-		r := playRounds(t, p, jobs, 10*time.Minute, func(a *account, ctx context.Context) error {
+		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
 			count++
-			return findEqual(a, ctx)
+			return findEqual(j, ctx)
 		})
 		if count != 10 {
 			t.Errorf("it was asked %d times in ten minutes", count)
 		}
-		if !r.Through.Equal(jobs[0].account.round.began) {
-			t.Errorf("it counts as complete %v after it was last asked", r.Through.Sub(jobs[0].account.round.began))
+		if !r.Through.Equal(all[0].startedAt) {
+			t.Errorf("it counts as complete %v after it was last asked", r.Through.Sub(all[0].startedAt))
 		}
 	})
 }
 
 func TestHangingDiskStartsFewJobs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(99)
-		r := playRounds(t, p, jobs, 2*time.Minute, func(_ *account, ctx context.Context) error {
+		p, all := newPairWithUsers(99)
+		r := playRounds(t, p, all, 2*time.Minute, func(_ *fakeJob, ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})
@@ -168,38 +240,39 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 }
 
 func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
-	p, jobs := newPairWithUsers(3)
-	for i, j := range jobs {
-		j.last = checkpoint{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-		j.seen[peer] = doveadm.Fingerprint(i / 2)
+	p, all := newPairWithUsers(3)
+	for i, a := range all {
+		a.last = summarizeCopied()
+		a.last.Fingerprints = a.seen
+		a.seen[peer] = doveadm.Fingerprint(i / 2 * 4)
 	}
-	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
+	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
 		t.Errorf("the damage is %d", r.Damage)
 	}
 }
 
 func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
-	copied := checkpoint{Activation: 1, mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-	emptied := checkpoint{Activation: 1, mailboxState: mailboxState{Passive: peer, Damage: Emptied}}
+	copied := summarizeCopied()
+	emptied := summarizeDamaged(peer, replication.Emptied)
 	for name, c := range map[string]struct {
-		checkpoints []checkpoint
-		failure     error // of each mailbox
-		err         error
-		damage      Damage
-		isSeeded    bool
+		summaries []replication.Summary
+		failure   error // of each mailbox
+		err       error
+		damage    replication.Damage
+		isSeeded  bool
 	}{
-		"new pair":               {checkpoints: []checkpoint{{}, {}, {}}, damage: Emptied},
-		"first copy has begun":   {checkpoints: []checkpoint{copied, {}, {}}, damage: Emptied},
-		"one mailbox fails":      {checkpoints: []checkpoint{copied, copied, {}}, failure: errDiffers, isSeeded: true},
-		"one mailbox is left":    {checkpoints: []checkpoint{copied, copied, {}}},
-		"one mailbox is emptied": {checkpoints: []checkpoint{copied, copied, emptied}, failure: errDiffers, damage: RolledBack, isSeeded: true},
-		"most are emptied":       {checkpoints: []checkpoint{copied, emptied, emptied}, damage: Emptied},
-		"the other was emptied":  {checkpoints: []checkpoint{{Activation: 1, mailboxState: mailboxState{Passive: local, Damage: Emptied}}}, isSeeded: true},
-		"peer has a new secret":  {checkpoints: []checkpoint{copied}, err: link.ErrSecret, damage: Emptied},
+		"new pair":               {summaries: []replication.Summary{{}, {}, {}}, damage: replication.Emptied},
+		"first copy has begun":   {summaries: []replication.Summary{copied, {}, {}}, damage: replication.Emptied},
+		"one mailbox fails":      {summaries: []replication.Summary{copied, copied, {}}, failure: errBroken, isSeeded: true},
+		"one mailbox is left":    {summaries: []replication.Summary{copied, copied, {}}},
+		"one mailbox is emptied": {summaries: []replication.Summary{copied, copied, emptied}, failure: errBroken, damage: replication.RolledBack, isSeeded: true},
+		"most are emptied":       {summaries: []replication.Summary{copied, emptied, emptied}, damage: replication.Emptied},
+		"the other was emptied":  {summaries: []replication.Summary{summarizeDamaged(local, replication.Emptied)}, isSeeded: true},
+		"peer has a new secret":  {summaries: []replication.Summary{copied}, err: link.ErrSecret, damage: replication.Emptied},
 	} {
-		p, jobs := newPairWithUsers(len(c.checkpoints))
-		for i, r := range c.checkpoints {
-			jobs[i].last, jobs[i].err = r, c.failure
+		p, all := newPairWithUsers(len(c.summaries))
+		for i, r := range c.summaries {
+			all[i].last, all[i].err = r, c.failure
 		}
 		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsSeeded != c.isSeeded {
 			t.Errorf("%s: damage %d and seeded %t, want %d and %t", name, r.Damage, r.IsSeeded, c.damage, c.isSeeded)
@@ -208,22 +281,22 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 }
 
 func TestBadFilesOfSomeUsersDoNotKeepAServerUnseeded(t *testing.T) {
-	copied := checkpoint{Activation: 1, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+	copied := summarizeCopied()
 	for name, c := range map[string]struct {
 		failing  int // of five mailboxes
 		failure  error
 		isSeeded bool
 	}{
-		"two bad files":      {failing: 2, failure: badFileError{}, isSeeded: true},
-		"three bad files":    {failing: 3, failure: badFileError{}},
-		"two other failures": {failing: 2, failure: errDiffers},
+		"two bad files":      {failing: 2, failure: errBadFile, isSeeded: true},
+		"three bad files":    {failing: 3, failure: errBadFile},
+		"two other failures": {failing: 2, failure: errBroken},
 	} {
-		p, jobs := newPairWithUsers(5)
-		for _, j := range jobs[:c.failing] {
-			j.err = c.failure
+		p, all := newPairWithUsers(5)
+		for _, a := range all[:c.failing] {
+			a.state, a.err, a.isBadFile = replication.Failed, c.failure, c.failure == errBadFile
 		}
-		for _, j := range jobs[c.failing:] {
-			j.last = copied
+		for _, a := range all[c.failing:] {
+			a.last = copied
 		}
 
 		if got := p.summarize(Roles{}, nil).IsSeeded; got != c.isSeeded {
@@ -233,41 +306,41 @@ func TestBadFilesOfSomeUsersDoNotKeepAServerUnseeded(t *testing.T) {
 }
 
 func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
-	p, jobs := newPairWithUsers(5)
-	for _, j := range jobs {
-		j.err = errDenied
+	p, all := newPairWithUsers(5)
+	for _, a := range all {
+		a.state, a.err = replication.Denied, errDenied
 	}
 	if p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is seeded, although no mailbox was copied")
 	}
 
-	jobs[0].err, jobs[0].last = nil, checkpoint{Activation: 1}
+	all[0].state, all[0].err, all[0].last = replication.Done, nil, replication.Summary{Activation: 1}
 	if p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is seeded, although the only known user has no mail")
 	}
 
-	jobs[0].last.Folders = folders{local: {"INBOX": {Messages: 1}}}
+	all[0].last = summarizeCopied()
 	if !p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is not seeded, although the mail of the only known user was copied")
 	}
 }
 
 func TestServerCountsAsEmptyUntilARoundHasSeededIt(t *testing.T) {
-	files := stateDir(t.TempDir())
+	files := statedir.Dir(t.TempDir())
 	noList := Result{Err: errors.New("cannot list the users")}
 
 	for _, step := range []struct {
 		name   string
 		active side
 		round  Result
-		want   Damage
+		want   replication.Damage
 	}{
-		{name: "a new pair without a list", round: noList, want: Emptied},
-		{name: "during the first copy", round: Result{Waiting: 1}, want: Emptied},
+		{name: "a new pair without a list", round: noList, want: replication.Emptied},
+		{name: "during the first copy", round: Result{Waiting: 1}, want: replication.Emptied},
 		{name: "the source after a forced failover", active: peer, round: noList},
 		{name: "a server that was active", round: noList},
-		{name: "emptied", round: Result{Damage: Emptied}, want: Emptied},
-		{name: "emptied, and then without a list", round: noList, want: Emptied},
+		{name: "emptied", round: Result{Damage: replication.Emptied}, want: replication.Emptied},
+		{name: "emptied, and then without a list", round: noList, want: replication.Emptied},
 		{name: "seeded", round: Result{IsSeeded: true}},
 		{name: "seeded, and then without a list", round: noList},
 	} {
@@ -281,20 +354,10 @@ func TestServerCountsAsEmptyUntilARoundHasSeededIt(t *testing.T) {
 	}
 }
 
-func TestOnlyUnrelatedFoldersOfOneNameAreMerged(t *testing.T) {
-	f := folders{
-		local: {"INBOX": {GUID: "1"}, "Sent": {GUID: "2"}, "2025": {GUID: "4"}, "Work": {GUID: "5"}, "Drafts": {GUID: "6"}},
-		peer:  {"INBOX": {GUID: "1"}, "Sent": {GUID: "3"}, "Work": {GUID: "4"}}, // Work was renamed to 2025, and created again
-	}
-	if got := f.findConflicts(); !slices.Equal(got, []string{"Sent"}) {
-		t.Errorf("conflicts: %v", got)
-	}
-}
-
 func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var p Pair
 	clean, failed := Result{}, Result{Err: errors.New("the connection has ended")}
-	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: RolledBack}
+	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: replication.RolledBack}
 
 	var omitted []int
 	began := time.Now()
@@ -311,20 +374,20 @@ func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 
 func TestFirstCopyOfANewUserRaisesNoAlarmAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(2)
-		newUser := jobs[1]
-		delete(p.jobs, newUser.account.user)
-		p.notePassingFailure(playRounds(t, p, jobs[:1], testRound, findEqual))
+		p, all := newPairWithUsers(2)
+		newUser := all[1]
+		delete(p.accounts, newUser.user)
+		p.notePassingFailure(playRounds(t, p, all[:1], testRound, findEqual))
 
-		p.jobs[newUser.account.user] = newUser
-		copySlowly := func(a *account, ctx context.Context) error {
+		p.accounts[newUser.user] = newUser
+		copySlowly := func(j *fakeJob, ctx context.Context) error {
 			time.Sleep(2 * passingTime)
-			return findEqual(a, ctx)
+			return findEqual(j, ctx)
 		}
-		if r := playRounds(t, p, jobs, testRound, copySlowly); !p.notePassingFailure(r) {
+		if r := playRounds(t, p, all, testRound, copySlowly); !p.notePassingFailure(r) {
 			t.Errorf("the first round reports the exceptions %+v", r.Exceptions)
 		}
-		if r := playRounds(t, p, jobs, passingTime, copySlowly); p.notePassingFailure(r) {
+		if r := playRounds(t, p, all, passingTime, copySlowly); p.notePassingFailure(r) {
 			t.Error("a mailbox that stays behind is not reported")
 		}
 		p.running.Wait()

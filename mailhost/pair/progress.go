@@ -1,123 +1,90 @@
 package pair
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/replication"
 )
 
-// A copy can take days, so a job has an idle timeout instead of a deadline. It makes progress while its commands end, or while
-// "doveadm sync" sends data. The same meter tells administrators how far the seeding is.
+// A copy can take days, so a job has an idle timeout instead of a deadline. Its meter also tells administrators how far the seeding is.
 
-const (
-	// stallTimeout ends a job that makes no progress.
-	stallTimeout = 15 * time.Minute
-	// silencePerMessage allows for the work that shows no progress, such as a listing with a cold cache.
-	silencePerMessage = 20 * time.Millisecond
-	// rateWindow is the shortest time over which the speed of a long seeding is averaged.
-	rateWindow = 5 * time.Minute
-)
+// rateWindow is the shortest time over which the speed of a long seeding is averaged.
+const rateWindow = 5 * time.Minute
 
 var errStalled = errors.New("it has made no progress for a long time, and was ended")
 
-// meter measures the work on one mailbox. The job writes it while the rounds read it.
-type meter struct {
-	activeAt atomic.Int64 // the last progress, in Unix nanoseconds
-	messages atomic.Int64 // in the active mailbox
-	hasSent  atomic.Bool  // the present job has had traffic
-
-	// These count the bytes of a mailbox that is being seeded. They are zero until a job has measured it.
-	size, copied atomic.Int64
-}
-
-func (m *meter) noteProgress() { m.activeAt.Store(time.Now().UnixNano()) }
-
-func (m *meter) countTraffic(bytes int) {
-	m.noteProgress()
-	m.hasSent.Store(true)
-	m.copied.Add(int64(bytes))
-}
-
-// allowSilence returns for how long Dovecot may work on this mailbox without a sign of progress.
-func (m *meter) allowSilence() time.Duration {
-	return time.Duration(m.messages.Load()) * silencePerMessage
-}
-
-// measureStall returns for how long progress has been overdue.
-func (m *meter) measureStall() time.Duration {
-	return time.Since(time.Unix(0, m.activeAt.Load())) - m.allowSilence()
-}
-
-// runUntilStalled does the work on a mailbox, and cancels it after stallTimeout without progress.
-func (a *account) runUntilStalled(ctx context.Context, work task) error {
+// replicateUntilStalled does a job, and cancels it after replication.StallTimeout without progress.
+func replicateUntilStalled(ctx context.Context, r replicator, request replication.Request) replication.Result {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
 	go func() {
 		for await.Sleep(ctx, time.Minute) {
-			if a.meter.measureStall() >= stallTimeout {
+			if request.Meter.MeasureStall() >= replication.StallTimeout {
 				cancel(errStalled)
 			}
 		}
 	}()
 
-	err := work(a, ctx)
-	if err != nil && context.Cause(ctx) == errStalled {
-		return errStalled
+	result := r.Replicate(ctx, request)
+	if result.Err != nil && context.Cause(ctx) == errStalled {
+		result.State, result.Err, result.IsBadFile = replication.Failed, errStalled, false
 	}
-	return err
+	return result
 }
 
-// findFailure returns the error that a report has for a mailbox, or nil. A long job is a failure only if a switchover waits for it.
-func (j *job) findFailure(isSwitching bool) error {
-	m, age := &j.account.meter, time.Since(j.startedAt)
-	isCopying := m.hasSent.Load() && age > passingTime
+// findFailure returns what a report says about a mailbox. Its Err is nil if the mailbox has not failed. A long job is a failure only
+// if a switchover waits for it.
+func (a *account) findFailure(isSwitching bool) Failure {
+	last := Failure{Mailbox: a.user, State: a.state, Err: a.err}
+	slow := Failure{Mailbox: a.user, State: replication.Failed, Err: errSlow}
+	age := time.Since(a.startedAt)
+	isCopying := a.meter.HasSent.Load() && age > passingTime
 
 	switch {
-	case isSwitching && j.isBulk:
-		return cmp.Or(j.err, errSlow)
-	case !j.isRunning:
-		return j.err
-	case m.measureStall() > patience, isSwitching && age > patience:
-		return errSlow
-	case isCopying && !isSwitching && !errors.As(j.err, new(badFileError)):
+	case isSwitching && a.isBulk && a.err == nil:
+		return slow
+	case isSwitching && a.isBulk, !a.isRunning:
+		return last
+	case a.meter.MeasureStall() > patience, isSwitching && age > patience:
+		return slow
+	case isCopying && !isSwitching && !a.isBadFile:
 		// The cause of the last failure seems to be gone, and this job may take hours.
-		return nil
+		return Failure{}
 	}
-	return j.err
+	return last
 }
 
 // noteGain records whether a job has brought the seeding of its mailbox a mebibyte further than any job before.
-func (j *job) noteGain() {
-	copied := min(j.account.meter.copied.Load(), j.account.meter.size.Load())
-	j.hasGained = copied > j.copiedMax+1<<20
-	j.copiedMax = max(j.copiedMax, copied)
+func (a *account) noteGain() {
+	copied := min(a.meter.Copied.Load(), a.meter.Size.Load())
+	a.hasGained = copied > a.copiedMax+1<<20
+	a.copiedMax = max(a.copiedMax, copied)
 }
 
 // measureSeeding returns the progress of all mailboxes of a new server, or else of the single ones that are being seeded. It returns
 // the zero value if none is left. The caller holds p.mu.
 func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	measured, isWorking := 0, false
-	for _, j := range p.jobs {
-		isDone := j.last.Folders[passive] != nil && j.findDamage(passive) != Emptied
-		if j.isDisabled() || isDone && p.seeded[passive] {
+	for _, a := range p.accounts {
+		isDone := a.last.Copies[passive].IsRecorded && a.findDamage(passive) != replication.Emptied
+		if a.isDisabled() || isDone && p.seeded[passive] {
 			continue
 		}
 		s.Mailboxes++
 
-		size, copied := j.account.meter.size.Load(), j.account.meter.copied.Load()
+		size, copied := a.meter.Size.Load(), a.meter.Copied.Load()
 		switch {
 		case isDone:
 			s.MailboxesDone++
-			size, copied = j.last.SeedSize, j.last.SeedSize
-		case j.last.Folders[passive] != nil:
-			size, copied = j.last.SeedSize, 0 // its reseed has not begun
+			size, copied = a.last.SeedSize, a.last.SeedSize
+		case a.last.Copies[passive].IsRecorded:
+			size, copied = a.last.SeedSize, 0 // its reseed has not begun
 		}
 
 		s.Bytes += size
@@ -125,7 +92,7 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 		if isDone || size > 0 {
 			measured++
 		}
-		isWorking = isWorking || !isDone && (j.isRunning || j.err == nil)
+		isWorking = isWorking || !isDone && (a.isRunning || a.err == nil)
 	}
 
 	// A mailbox that no job has measured yet counts as an average one.

@@ -1,7 +1,6 @@
 package pair
 
 import (
-	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -10,6 +9,8 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 )
 
 // seededPair is a model of two servers that both have the same letters in the folder Work.
@@ -43,11 +44,10 @@ func (p seededPair) loseFiles(count int) {
 	}
 }
 
-func (p seededPair) ask(wanted request) Answer {
-	pending := p.storeRequest(wanted)
+func (p seededPair) ask(wanted replication.Action) replication.Answer {
+	answer := p.storeOrder(wanted)
 	p.runRounds()
-	close(pending.answered)
-	return <-pending.answered
+	return *answer
 }
 
 func (p seededPair) expect(s side, pattern string, want int) {
@@ -58,7 +58,7 @@ func (p seededPair) expect(s side, pattern string, want int) {
 }
 
 func (r Result) hasSuspension() bool {
-	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return errors.As(f.Err, new(suspendedError)) })
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.State == replication.Suspended })
 }
 
 func TestSmallLossIsQuarantinedWhileTheCopyingGoesOn(t *testing.T) {
@@ -129,7 +129,7 @@ func TestRecoveryReturnsQuarantinedMailAndEndsASuspension(t *testing.T) {
 		p.loseFiles(30)
 		p.runRounds()
 
-		if got := p.ask(recoverMissing); got.Count != 32 {
+		if got := p.ask(replication.RecoverMissing); got.Count != 32 {
 			p.t.Errorf("the answer is %+v, want 32 messages", got)
 		}
 		p.expect(local, "Work", 40)
@@ -145,7 +145,7 @@ func TestQuarantinedMailIsRecoveredAfterAFailover(t *testing.T) {
 		p.activate()
 		p.runRounds()
 
-		p.ask(recoverMissing)
+		p.ask(replication.RecoverMissing)
 		p.expect(peer, "Work", 5)
 		p.expect(local, "Work", 5)
 	})
@@ -158,7 +158,7 @@ func TestQuarantinedMailReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
 		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
 		p.runRounds()
 
-		p.ask(recoverMissing)
+		p.ask(replication.RecoverMissing)
 		p.expect(local, "Work", 1)
 	})
 }
@@ -173,7 +173,7 @@ func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
 		p.runRounds()
 		p.send(n, true)
 
-		p.ask(recoverMissing)
+		p.ask(replication.RecoverMissing)
 		p.expect(local, "INBOX", 1)
 	})
 }
@@ -185,10 +185,10 @@ func TestAcceptedLossEndsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 		p.loseFiles(30)
 		p.runRounds()
 
-		if got := p.ask(listMissing); len(got.Messages) != 32 {
+		if got := p.ask(replication.ListMissing); len(got.Messages) != 32 {
 			p.t.Errorf("%d messages are listed, want 32", len(got.Messages))
 		}
-		p.ask(acceptLoss)
+		p.ask(replication.AcceptLoss)
 		p.expect(peer, "Work", 8)
 
 		time.Sleep(29 * 24 * time.Hour)
@@ -205,7 +205,7 @@ func TestAcceptedLossEndsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
 	for step := range 20 {
 		testSeededPair(t, 40, func(p seededPair) {
-			_ = store(p, cleanedFile, Declaration{Folders: []string{"Work"}}) // fails only in a round
+			_ = statedir.Store(p, cleanedFile, Declaration{Folders: []string{"Work"}}) // fails only in a round
 			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 			p.runRoundWith(step, func() { p.loseFiles(30) })
 
@@ -224,7 +224,7 @@ func TestFileThatIsLostDuringARoundReturnsToItsFolder(t *testing.T) {
 			p.runRoundWith(step, func() { p.loseFiles(1) })
 			p.runRounds()
 
-			p.ask(recoverMissing)
+			p.ask(replication.RecoverMissing)
 			p.expect(local, "Work", 5)
 		})
 	}

@@ -8,10 +8,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/home"
+	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // removalSite runs whole rounds for users whose mailboxes were copied, and whose jobs all fail now. The local server is active.
@@ -35,31 +38,44 @@ type removalSite struct {
 func newRemovalSite(t *testing.T) *removalSite {
 	s := &removalSite{t: t, activation: 1, users: []string{"ann", "bob", "kim"}, lookupCode: doveadm.ExitUnknownUser}
 	s.denied, s.missing = [2][]string{{"kim"}, {"kim"}}, []string{"kim"}
-	s.Pair = &Pair{files: stateDir(t.TempDir())}
+	s.Pair = &Pair{files: statedir.Dir(t.TempDir())}
 
 	s.mustStore(usersFile, s.users)
 	s.mustStore(seededFile, seededServers{true, true})
 	for _, user := range s.users {
-		s.storeCheckpoint(user, func(*checkpoint) {})
+		s.storeCheckpoint(user, func(*storedCheckpoint) {})
 	}
 	return s
 }
 
 func (s *removalSite) mustStore(name string, value any) {
-	if err := store(s.files, name, value); err != nil {
+	if err := statedir.Store(s.files, name, value); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
+// storedCheckpoint has those fields of the file about a mailbox that an earlier run of the service would have left.
+type storedCheckpoint struct {
+	Activation  uint64
+	Through     time.Time
+	Passive     side
+	Damage      replication.Damage
+	Quarantined int
+	Folders     [2]map[string]mailbox.Folder
+	Locations   [2]doveadm.Location
+	Storage     [2]home.Storage
+}
+
 // storeCheckpoint writes the checkpoint of a copied mailbox, with a change.
-func (s *removalSite) storeCheckpoint(user string, change func(*checkpoint)) {
-	r := checkpoint{Activation: 1, Through: time.Now(), mailboxState: mailboxState{Passive: peer}, Folders: folders{local: {"INBOX": {Messages: 1}}}}
-	for _, side := range bothSides {
+func (s *removalSite) storeCheckpoint(user string, change func(*storedCheckpoint)) {
+	r := storedCheckpoint{Activation: 1, Through: time.Now(), Passive: peer}
+	r.Folders[local] = map[string]mailbox.Folder{"INBOX": {Messages: 1}}
+	for _, side := range replication.BothSides {
 		r.Locations[side] = doveadm.Location{Index: user, Mail: user, Home: user}
 		r.Storage[side] = home.Storage{Owner: "5000:5000", Home: user}
 	}
 	change(&r)
-	s.mustStore(nameFile(user, checkpointSuffix), r)
+	s.mustStore(user+".json", r)
 }
 
 // play starts the service anew, runs it for some time, and returns the last result.
@@ -94,7 +110,7 @@ func (s *removalSite) survey(_ context.Context, on side, r doveadm.SurveyRequest
 	return found, nil
 }
 
-func (s *removalSite) execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
+func (s *removalSite) Execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
 	if c.IsHook && c.Args[0] == "disks" {
 		return nil, nil // none is full
 	}
@@ -114,7 +130,7 @@ func (s *removalSite) execute(_ context.Context, on side, c doveadm.Command) ([]
 		return nil, &doveadm.Outcome{Failure: "no user", ExitCode: s.lookupCode}
 	case slices.Contains(c.Args, "-u"):
 		return nil, nil
-	case slices.Contains(s.denied[on.other()], user): // the job must reach the server that denies the user
+	case slices.Contains(s.denied[on.Other()], user): // the job must reach the server that denies the user
 		return nil, &doveadm.Outcome{Failure: "no user", ExitCode: s.lookupCode}
 	}
 	return nil, &doveadm.Outcome{Failure: "failed", ExitCode: 75}
@@ -147,14 +163,14 @@ func TestRemovedUsersMailboxIsListedAndDeletedAfterThirtyDays(t *testing.T) {
 
 		time.Sleep(29 * 24 * time.Hour)
 		s.play(time.Minute)
-		listed := load[[]removal](s.files, removedFile)
+		listed := replication.ListRemoved(s.files)
 		if len(listed) != 1 || listed[0].Path != "kim.former" || listed[0].Server != "mbx2" || s.erased != nil {
 			t.Errorf("after 29 days, the list has %+v, and %v are deleted", listed, s.erased)
 		}
 
 		time.Sleep(24 * time.Hour)
 		s.play(time.Minute)
-		if listed = load[[]removal](s.files, removedFile); len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
+		if listed = replication.ListRemoved(s.files); len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
 			t.Errorf("after 30 days, the list has %+v, and %v are deleted", listed, s.erased)
 		}
 	})
@@ -167,19 +183,19 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 		"the active server has the user":  func(s *removalSite) { s.denied[local] = nil },
 		"the user database is down":       func(s *removalSite) { s.lookupCode = 75 },
 		"the active server never got the mail": func(s *removalSite) {
-			s.storeCheckpoint("kim", func(r *checkpoint) { r.Through = time.Time{} })
+			s.storeCheckpoint("kim", func(r *storedCheckpoint) { r.Through = time.Time{} })
 		},
 		"the passive server lacks its volume": func(s *removalSite) {
 			s.mustStore(seededFile, seededServers{local: true})
 			for _, user := range []string{"ann", "bob"} {
-				s.storeCheckpoint(user, func(r *checkpoint) { r.Damage = Emptied })
+				s.storeCheckpoint(user, func(r *storedCheckpoint) { r.Damage = replication.Emptied })
 			}
 		},
 		"another name has the same home": func(s *removalSite) {
-			s.storeCheckpoint("ann", func(r *checkpoint) { r.Locations[peer].Home = "kim" })
+			s.storeCheckpoint("ann", func(r *storedCheckpoint) { r.Locations[peer].Home = "kim" })
 		},
 		"another name is a link to the mailbox": func(s *removalSite) {
-			s.storeCheckpoint("ann", func(r *checkpoint) { r.Locations[peer].Index = "kim" })
+			s.storeCheckpoint("ann", func(r *storedCheckpoint) { r.Locations[peer].Index = "kim" })
 		},
 		"the server has lost the files while it was passive": func(s *removalSite) {
 			s.missingOn = peer

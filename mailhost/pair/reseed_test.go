@@ -10,6 +10,7 @@ import (
 
 func TestEachReseedCountsAgainstTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const reseedsMax = 3
 		h := newModelHistory(1, time.Now)
 		for range 2 {
 			h.servers[local].deliver(h.addLetter(), mail.Stamp{})
@@ -22,7 +23,7 @@ func TestEachReseedCountsAgainstTheLimit(t *testing.T) {
 			h.restartService()
 			h.runRound()
 			h.runRound()
-			if got := h.service.jobs[modelUser].last.isSuspended(); got != (n > reseedsMax) {
+			if got := h.service.accounts[modelUser].last.IsSuspended; got != (n > reseedsMax) {
 				t.Fatalf("suspended after damage %d: %t", n, got)
 			}
 		}

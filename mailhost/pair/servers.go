@@ -9,13 +9,18 @@ import (
 	"mailraft/mailhost/link"
 	"mailraft/mailhost/mailbox"
 	"mailraft/mailhost/remote"
+	"mailraft/mailhost/replication"
 )
 
-// servers is the only way in which the rules reach the two servers. So tests can put a model in their place.
+// side is one of the two servers.
+type side = replication.Side
+
+const local, peer = replication.Local, replication.Peer
+
+// servers is the only way in which the service reaches the two servers. So tests can put a model in their place.
 // It is safe for concurrent use.
 type servers interface {
-	// execute runs a command on one side, and returns its output. A command that has failed returns a *doveadm.Outcome.
-	execute(context.Context, side, doveadm.Command) ([]byte, error)
+	replication.Servers
 	// survey looks at the mailboxes and the disks of one side.
 	survey(context.Context, side, doveadm.SurveyRequest) (doveadm.Survey, error)
 	// checkPeer returns an error unless the peer answers. It must succeed once before the peer is used.
@@ -23,25 +28,7 @@ type servers interface {
 }
 
 // reach returns one of the two servers.
-func (p *Pair) reach(s side) mailbox.Server {
-	return func(ctx context.Context, c doveadm.Command) ([]byte, error) { return p.servers.execute(ctx, s, c) }
-}
-
-// on returns the user's mailbox on one side. Its commands count as the progress of the job, and their errors name a bad file.
-func (a *account) on(s side) mailbox.Client {
-	execute := func(ctx context.Context, c doveadm.Command) ([]byte, error) {
-		defer a.meter.noteProgress()
-		c.Meter = a.meter.countTraffic
-		out, err := a.pair.servers.execute(ctx, s, c)
-
-		// Only the caller of a run knows which server has read the files.
-		if isMailCommand := c.Name != ""; isMailCommand && !c.UsesTunnel {
-			err = a.explainBadFile(s, err)
-		}
-		return out, err
-	}
-	return mailbox.Client{Server: execute, User: a.user}
-}
+func (p *Pair) reach(s side) mailbox.Server { return replication.Reach(p.servers, s) }
 
 // dovecots implements servers with the Dovecot of this host, and the link to the other one.
 type dovecots struct {
@@ -53,7 +40,7 @@ type dovecots struct {
 	peer      atomic.Pointer[remote.Peer]
 }
 
-func (d *dovecots) execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+func (d *dovecots) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
 	switch {
 	case s == peer:
 		return d.peer.Load().Execute(ctx, c)

@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -13,13 +16,52 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // The service follows the boundary: it copies from the server that is active to the other one, and reports how far that
 // one is complete. It asks for the roles each second, and begins a new round as soon as they change.
 //
-// A round is one pass over all mailboxes (pair.go). A switchover is a planned change of the roles. It closes the active server to
+// A round is one pass over all mailboxes (round.go). A switchover is a planned change of the roles. It closes the active server to
 // users, and waits for a round that has copied everything. doc.go defines the other words.
+
+// Pair is the Dovecot of this host and its peer. Call only one of its methods, once.
+type Pair struct {
+	Local    doveadm.Server
+	Peer     string // HOST:PORT of the peer's doveadm
+	Boundary Boundary
+	Logger   hclog.Logger
+
+	dovecot.Layout
+	servers              servers
+	files                statedir.Files
+	site                 *replication.Site
+	looksAtFiles         bool         // otherwise no mailbox has fingerprints
+	closedUntil          [2]time.Time // until when each server keeps users out
+	catchUpBegan         time.Time    // when the service learned of the last catch-up
+	seeded               seededServers
+	wasClean             bool      // the last round had no failure, and no exception that needs repair
+	failingSince         time.Time // the end of the first round after the last clean one
+	running              sync.WaitGroup
+	pending              [priorities]int // the number of jobs whose ending runJobs has not seen yet
+	ended                chan ending
+	reportedAt           time.Time   // the boundary knows the results of all jobs that have ended before
+	damage, storedDamage knownDamage // the present one, and the content of damageFile
+	hasExceptions        bool        // in the last result
+	storedUsers          []string    // the content of usersFile
+	hasRoster            bool        // adoptRoster has succeeded
+
+	orders sync.Map // maps a user to the *replication.Order of an administrator's command
+
+	expiredAt time.Time // when the mailboxes of removed users were last deleted
+
+	mu       sync.Mutex
+	accounts map[string]*account // by user
+	rate     seedingRate
+}
 
 // Boundary is the cluster of members, as the service sees it.
 type Boundary interface {
@@ -52,8 +94,6 @@ const (
 	PeerActive
 	ThirdActive // a copy outside of the pair
 )
-
-func (s side) role() Role { return Role(s) }
 
 const (
 	rolesInterval = time.Second
@@ -231,7 +271,7 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 
 	// These steps are best effort, because a full disk must not stop the rounds, which report it.
 	control, other := Control{files: dir, link: reached.link}, knownPeer{Addr: p.Peer}
-	if err := store(dir, peerFile, other); err != nil {
+	if err := statedir.Store(dir, peerFile, other); err != nil {
 		p.Logger.Warn("cannot record the address of the peer", "error", err)
 	}
 	reached.onConnect = func(ctx context.Context) {
@@ -245,13 +285,24 @@ func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err
 }
 
 // attach prepares the first round.
-func (p *Pair) attach(reached servers, files fileStore) {
+func (p *Pair) attach(reached servers, files statedir.Files) {
 	p.servers, p.files = reached, files
 	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background]+jobsMax[bulk])
-	p.listings = make(chan struct{}, listingsMax)
-	p.seeded = load[seededServers](files, seededFile)
-	p.damage = load[knownDamage](files, damageFile)
+	p.seeded = statedir.Load[seededServers](files, seededFile)
+	p.damage = statedir.Load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
+
+	p.site = &replication.Site{Layout: p.Layout, Servers: reached, Files: files, Logger: p.Logger}
+	p.site.PeerHost, _, _ = net.SplitHostPort(p.Peer)
+	p.site.ListCleaned = func() []string { return statedir.Load[Declaration](files, cleanedFile).Folders }
+	p.site.ReadActivation = func(ctx context.Context) (uint64, error) {
+		roles, err := p.Boundary.Roles(ctx)
+		return roles.Activation, err
+	}
+}
+
+func findStateDir(l dovecot.Layout) statedir.Dir {
+	return statedir.Dir(filepath.Join(l.StateDir, "mailboxes"))
 }
 
 // rolesFile has the last known roles.
@@ -260,7 +311,7 @@ const rolesFile = "roles"
 // readRoles asks the boundary for the roles. After an error, it returns the last known ones, which may be zero. With these the
 // service can go on, because it confirms the roles before each step that would harm an active server.
 func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
-	known := load[Roles](p.files, rolesFile)
+	known := statedir.Load[Roles](p.files, rolesFile)
 	roles, err := p.Boundary.Roles(ctx)
 	if err != nil {
 		return known, err
@@ -281,23 +332,11 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
 	}
 
-	return roles, store(p.files, rolesFile, roles)
+	return roles, statedir.Store(p.files, rolesFile, roles)
 }
 
 func (r Roles) equal(o Roles) bool {
 	return r.Activation == o.Activation && r.Switchover == o.Switchover
-}
-
-// confirmRoles returns an error unless the boundary still has the roles with which the work has begun.
-func (a *account) confirmRoles(ctx context.Context) error {
-	now, err := a.pair.Boundary.Roles(ctx)
-	if err != nil {
-		return fmt.Errorf("cannot ask the boundary which copy is active: %w", err)
-	}
-	if now.Activation != a.round.activation {
-		return errors.New("another copy was activated")
-	}
-	return nil
 }
 
 // synchronize runs a round, and reports it. A damaged mailbox is reseeded in a later round. So the boundary knows of the
@@ -344,77 +383,9 @@ func (p *Pair) notePassingFailure(r Result) bool {
 	p.wasClean = !hasFailed
 
 	isRecent := r.madeAt.Sub(p.failingSince) < passingTime
-	return hasFailed && isRecent && r.Damage == Undamaged
+	return hasFailed && isRecent && r.Damage == replication.Undamaged
 }
 
 func (r Result) needsReseed() bool {
-	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errReseedPending })
-}
-
-// runRound returns an error only if the cause is not a single mailbox.
-func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	err := p.prepareServers(ctx, roles)
-	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.other(), length: length}
-	current.began = time.Now() // before the list of users, which lacks those that are created later
-	current.isClosed = roles.Switchover != 0
-	if roles.Active != ThirdActive {
-		current.logTime = roles.LogTime
-	}
-
-	isFirst := p.jobs == nil
-	if err == nil && p.looksAtFiles && !p.hasRoster {
-		err = p.adoptRoster(ctx)
-	}
-	if err != nil && current.active == peer { // the peer cannot list its users, so the report is about the known ones
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.loadJobs()
-		return err
-	}
-	jobs, listErr := p.listJobs(ctx, current.active)
-	if err = errors.Join(err, listErr); err != nil {
-		return err
-	}
-
-	// Report at once that the passive server lacks the old mail. After a failure, the end of the round repeats this.
-	if isFirst && !p.seeded[current.passive] {
-		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied})
-	}
-
-	if p.looksAtFiles {
-		if err := p.look(ctx, jobs, &current); err != nil {
-			return err
-		}
-		if roles.CatchUp != 0 || roles.Switchover != 0 { // first, because verifyLocations would end the doubt
-			p.doubtUnlisted(ctx, jobs, current)
-		}
-		if p.hasExceptions {
-			p.verifyLocations(ctx, jobs, current)
-		}
-
-		current.lacksMostMailboxes, current.isPassiveSeeded = p.lacksMostMailboxes(jobs, current.active), p.seeded[current.passive]
-		if time.Since(p.expiredAt) > checkInterval {
-			p.expiredAt = time.Now()
-			p.running.Go(func() { p.deleteRemoved(ctx) })
-		}
-	}
-
-	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, func(a *account, ctx context.Context) error {
-		defer a.endListing()
-		return a.nameFullDisk(ctx, a.synchronizeOrDeny(ctx))
-	})
-}
-
-// prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.
-func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
-	if err := p.announceRole(ctx, local, roles); err != nil {
-		return err
-	}
-	if err := p.servers.checkPeer(ctx); err != nil {
-		return err
-	}
-	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
-		return err
-	}
-	return p.reach(roles.Source).EndSessions(ctx)
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.State == replication.ReseedPending })
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost/replication"
 )
 
 // A switchover has two phases. During the catch-up, users still work, and the service runs ordinary rounds until no mailbox has a
@@ -31,8 +32,8 @@ const (
 func (p *Pair) hasCaughtUp() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, j := range p.jobs {
-		if j.hasBacklog(p.catchUpBegan) {
+	for _, a := range p.accounts {
+		if a.hasBacklog(p.catchUpBegan) {
 			return false
 		}
 	}
@@ -40,29 +41,29 @@ func (p *Pair) hasCaughtUp() bool {
 }
 
 // hasBacklog reports whether a catch-up that began at a time must wait for this mailbox.
-func (j *job) hasBacklog(began time.Time) bool {
+func (a *account) hasBacklog(began time.Time) bool {
 	switch {
-	case j.isDisabled():
+	case a.isDisabled():
 		return false
-	case j.isSlow, j.isBulk, j.isRunning && time.Since(j.startedAt) > patience:
+	case a.isSlow, a.isBulk, a.isRunning && time.Since(a.startedAt) > patience:
 		// The report names the mailbox as failed, and the boundary decides.
 		return false
-	case j.err != nil:
+	case a.err != nil:
 		// The administrator may just have repaired the mailbox, so it gets another attempt.
-		return j.endedAt.Before(began)
-	case j.last.Through.Before(began):
+		return a.endedAt.Before(began)
+	case a.last.Through.Before(began):
 		return true
-	case j.isRunning:
-		return time.Since(j.startedAt) > shortJob
+	case a.isRunning:
+		return time.Since(a.startedAt) > shortJob
 	}
 
 	// The user may have added as much again during a long job. Only a later round shows that.
-	return j.endedAt.Sub(j.startedAt) > shortJob && j.last.Through.Before(j.endedAt)
+	return a.endedAt.Sub(a.startedAt) > shortJob && a.last.Through.Before(a.endedAt)
 }
 
 // doubtUnlisted causes a job for each user whom only the active server lists. Fingerprints do not show that the passive server has
 // lost an account, and would return its mail after the switch. It is best effort, because the watchdog reports a missing list.
-func (p *Pair) doubtUnlisted(ctx context.Context, all []*job, current round) {
+func (p *Pair) doubtUnlisted(ctx context.Context, all []*account, current round) {
 	listed, err := p.reach(current.passive).ListUsers(ctx)
 	if err != nil {
 		return
@@ -71,37 +72,27 @@ func (p *Pair) doubtUnlisted(ctx context.Context, all []*job, current round) {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, j := range all {
-		if _, isListed := slices.BinarySearch(listed, j.account.user); !isListed && !j.isUnlisted {
-			j.doubtedAt = current.began
+	for _, a := range all {
+		if _, isListed := slices.BinarySearch(listed, a.user); !isListed && !a.isUnlisted {
+			a.doubtedAt = current.began
 		}
-	}
-}
-
-// noteComparison records what a job that has just ended proves about the deliveries to its mailbox.
-func (j *job) noteComparison() {
-	switch {
-	case j.err != nil:
-		j.comparedAfter = 0
-	case j.account.isIndexed:
-		j.comparedAfter = j.account.logTime
 	}
 }
 
 // listCompared returns the last comparisons of the healthy mailboxes, sorted by name. It returns none in any doubt.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	// If Dovecot trusts its indexes, even a comparison misses a delivery to a locked Maildir.
-	if r.Err != nil || r.Damage != Undamaged || p.TrustsIndexes {
+	if r.Err != nil || r.Damage != replication.Undamaged || p.TrustsIndexes {
 		return nil
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, user := range r.Healthy {
-		j := p.jobs[user]
-		mayHaveLostMail := j.last.Quarantined > 0 || j.startedAt.Before(p.damage.FoundAt)
-		if j.comparedAfter != 0 && !mayHaveLostMail {
-			compared = append(compared, api.ComparedMailbox{Mailbox: user, After: j.comparedAfter})
+		a := p.accounts[user]
+		mayHaveLostMail := a.last.Quarantined > 0 || a.startedAt.Before(p.damage.FoundAt)
+		if a.comparedAfter != 0 && !mayHaveLostMail {
+			compared = append(compared, api.ComparedMailbox{Mailbox: user, After: a.comparedAfter})
 		}
 	}
 

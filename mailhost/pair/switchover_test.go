@@ -13,6 +13,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 // switchingSite runs the service against the model. Its boundary asks for the last round as soon as the catch-up is answered.
@@ -43,7 +44,7 @@ func (s *switchingSite) close() {
 	s.roles.Store(&Roles{Activation: 1, Switchover: 1, LogTime: closedLogTime})
 }
 
-func (s *switchingSite) execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
+func (s *switchingSite) Execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
 	switch {
 	case c.IsHook && c.Args[0] == "end-sessions":
 		s.closedAt = time.Now()
@@ -51,7 +52,7 @@ func (s *switchingSite) execute(ctx context.Context, on side, c doveadm.Command)
 	case c.Name == "sync":
 		await.Sleep(ctx, s.syncTime)
 	}
-	return s.history.execute(ctx, on, c)
+	return s.history.Execute(ctx, on, c)
 }
 
 func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
@@ -70,7 +71,7 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 			s.settle()
 			s.send(s.addLetter(), false)
 
-			s.service.Boundary, s.service.servers = s, s
+			s.service.Boundary, s.service.servers, s.service.site.Servers = s, s, s
 			s.roles.Store(&Roles{Activation: 1, CatchUp: 1, LogTime: catchUpLogTime})
 			defer time.AfterFunc(c.forcedAfter, s.close).Stop()
 			go func() {
@@ -84,7 +85,7 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 			if got := time.Since(s.closedAt); got != c.closedFor {
 				t.Errorf("%s: the server was closed for %v, want %v", name, got, c.closedFor)
 			}
-			failed, compared := []Failure{{Mailbox: modelUser, Err: errSlow}}, []api.ComparedMailbox(nil)
+			failed, compared := []Failure{{Mailbox: modelUser, State: replication.Failed, Err: errSlow}}, []api.ComparedMailbox(nil)
 			if c.isCopied {
 				failed, compared = nil, []api.ComparedMailbox{{Mailbox: modelUser, After: closedLogTime}}
 			}
@@ -97,11 +98,11 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 
 func TestFingerprintsAreNoComparison(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(2)
+		p, all := newPairWithUsers(2)
 		for _, logTime := range []mail.Time{catchUpLogTime, closedLogTime} {
-			jobs[1].seen[local]++
+			all[1].seen[local] += 4
 			current := round{passive: peer, began: time.Now(), logTime: logTime}
-			_ = p.runJobs(t.Context(), p.chooseJobs(jobs, current), current, findEqual)
+			playRound(t, p, all, current, findEqual)
 			time.Sleep(testRound)
 		}
 
@@ -123,12 +124,12 @@ type lockedSite struct {
 	err  error
 }
 
-func (s lockedSite) execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
+func (s lockedSite) Execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
 	if c.Name == "fetch" && c.Columns == "uid" {
 		time.Sleep(s.wait)
 		return []byte("[]"), s.err
 	}
-	return s.history.execute(ctx, on, c)
+	return s.history.Execute(ctx, on, c)
 }
 
 func TestJobIsAComparisonOnlyIfItHasOpenedAllFolders(t *testing.T) {
@@ -147,14 +148,14 @@ func TestJobIsAComparisonOnlyIfItHasOpenedAllFolders(t *testing.T) {
 			s.settle()
 			time.Sleep(testRound)
 
-			s.service.servers = s
+			s.service.servers, s.service.site.Servers = s, s
 			err := s.service.runRound(t.Context(), Roles{Activation: 1, LogTime: closedLogTime}, 0)
-			j := s.service.jobs[modelUser]
-			if err := errors.Join(err, j.err); err != nil {
+			a := s.service.accounts[modelUser]
+			if err := errors.Join(err, a.err); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			if j.comparedAfter != c.want {
-				t.Errorf("%s: compared after %v, want %v", name, j.comparedAfter, c.want)
+			if a.comparedAfter != c.want {
+				t.Errorf("%s: compared after %v, want %v", name, a.comparedAfter, c.want)
 			}
 		})
 	}

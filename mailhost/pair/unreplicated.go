@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 // Dovecot denies a disabled account, so no job can copy it to a new server. A site that renews both servers in turn would lose such
@@ -13,9 +14,9 @@ import (
 
 // listUnreplicated returns for each server the mailboxes that the other one lacks as a whole. The caller holds p.mu.
 func (p *Pair) listUnreplicated() (users [2][]string) {
-	for _, user := range slices.Sorted(maps.Keys(p.jobs)) {
-		for _, s := range bothSides {
-			if p.jobs[user].isOnlyOn(s) {
+	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
+		for _, s := range replication.BothSides {
+			if p.accounts[user].isOnlyOn(s) {
 				users[s] = append(users[s], user)
 			}
 		}
@@ -23,31 +24,20 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 	return users
 }
 
-func (j *job) isOnlyOn(s side) bool {
-	isEmpty := j.last.Folders[s] != nil && j.last.Folders[s].countMessages() == 0
-	hasFiles := j.seen[s] != 0 || j.isUnmounted[s]
+func (a *account) isOnlyOn(s side) bool {
+	isEmpty := a.last.Copies[s].IsRecorded && a.last.Copies[s].Messages == 0
+	hasFiles := a.seen[s] != 0 || a.isUnmounted[s]
 
 	switch {
-	case isEmpty || j.last.IsRemoved:
+	case isEmpty || a.last.IsRemoved:
 		return false
-	case hasFiles && j.seen[s.other()] == 0:
+	case hasFiles && a.seen[s.Other()] == 0:
 		return true
-	case j.isDisabled() && (j.wasLocated() || j.isUnlisted):
+	case a.isDisabled() && (a.wasLocated() || a.isUnlisted):
 		// The files are on both servers, perhaps by rsync, or on neither. Or the name was dropped before it has ever worked.
 		return false
 	}
-	return j.last.IsOnlyOn[s]
-}
-
-// noteUnreplicated records that the passive server has none of the mail. That stays true over a failover, until a push succeeds.
-func (a *account) noteUnreplicated() error {
-	lacksAll := a.Activation == 0 || a.Damage == Emptied
-	if !lacksAll || a.IsOnlyOn != [2]bool{} {
-		return nil
-	}
-
-	a.noteOnlyOn(a.active)
-	return a.save()
+	return a.last.Copies[s].IsOnly
 }
 
 // adoptRoster adds the mailboxes that only the peer remembers, because this host is new. It must precede the first look.
@@ -59,14 +49,13 @@ func (p *Pair) adoptRoster(ctx context.Context) error {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.loadJobs()
+	p.loadAccounts()
 	for _, l := range found.Roster {
-		if p.jobs[l.User] == nil {
-			p.jobs[l.User] = p.loadJob(l.User)
+		if p.accounts[l.User] == nil {
+			p.accounts[l.User] = p.openAccount(l.User)
 		}
-		if j := p.jobs[l.User]; j.last.Locations[peer].Mail == "" {
-			j.last.Locations[peer], j.account.Locations[peer] = l, l
-			j.account.IsAdopted = j.account.IsAdopted || l.Mail != "" // only its checkpoint is lost
+		if a := p.accounts[l.User]; a.last.Locations[peer].Mail == "" {
+			a.last.Locations[peer] = l
 		}
 	}
 	p.hasRoster = true

@@ -25,36 +25,36 @@ const (
 )
 
 // mayHaveMoved reports whether the name may lead to another mailbox than the recorded one. Only a job can settle that.
-func (j *job) mayHaveMoved() bool { return j.verifiedAt.Before(j.doubtedAt) }
+func (a *account) mayHaveMoved() bool { return a.verifiedAt.Before(a.doubtedAt) }
 
 // verifyLocations asks for the names that have waited longest.
-func (p *Pair) verifyLocations(ctx context.Context, all []*job, current round) {
+func (p *Pair) verifyLocations(ctx context.Context, all []*account, current round) {
 	p.mu.Lock()
-	needsJob := func(j *job) bool {
-		isUnmounted := j.isUnmounted[current.active] // the question would create directories
-		return j.mayHaveMoved() || j.last.Locations[current.active].Mail == "" || isUnmounted
+	needsJob := func(a *account) bool {
+		isUnmounted := a.isUnmounted[current.active] // the question would create directories
+		return a.mayHaveMoved() || a.last.Locations[current.active].Mail == "" || isUnmounted
 	}
 	due := slices.DeleteFunc(slices.Clone(all), needsJob)
-	slices.SortStableFunc(due, func(a, b *job) int { return a.verifiedAt.Compare(b.verifiedAt) })
+	slices.SortStableFunc(due, func(a, b *account) int { return a.verifiedAt.Compare(b.verifiedAt) })
 	p.mu.Unlock()
 
 	end := time.Now().Add(verifyTime)
-	for _, j := range due[:min(len(due), verifyMax)] {
+	for _, a := range due[:min(len(due), verifyMax)] {
 		if time.Now().After(end) {
 			return
 		}
 
-		path, err := p.findPathInTime(ctx, current.active, j.account.user)
+		path, err := p.findPathInTime(ctx, current.active, a.user)
 		if ctx.Err() != nil {
 			return
 		}
 
 		p.mu.Lock()
 		isDenied := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) // such a name gets no mail
-		if isDenied || path == j.last.Locations[current.active].Mail {
-			j.verifiedAt = current.began
+		if isDenied || path == a.last.Locations[current.active].Mail {
+			a.verifiedAt = current.began
 		} else {
-			j.doubtedAt = current.began
+			a.doubtedAt = current.began
 		}
 		p.mu.Unlock()
 	}
@@ -67,7 +67,7 @@ func (p *Pair) findPathInTime(ctx context.Context, s side, user string) (string,
 	answered := make(chan error, 1)
 	go func() {
 		var err error
-		path, err = p.findPath(ctx, s, user, mailbox.MailPath)
+		path, err = mailbox.Client{Server: p.reach(s), User: user}.FindPath(ctx, mailbox.MailPath, "INBOX")
 		answered <- err
 	}()
 
@@ -81,11 +81,11 @@ func (p *Pair) findPathInTime(ctx context.Context, s side, user string) (string,
 
 // limitToVerified lowers the time of a name to that up to which its location is known. earliest is the time of all mailboxes,
 // which holds wherever a name leads.
-func (p *Pair) limitToVerified(j *job, through, earliest time.Time) time.Time {
+func (p *Pair) limitToVerified(a *account, through, earliest time.Time) time.Time {
 	if !p.looksAtFiles { // each time comes from a job, which works on the mailbox to which the name leads
 		return through
 	}
-	return findEarlier(through, findLater(j.verifiedAt, earliest))
+	return findEarlier(through, findLater(a.verifiedAt, earliest))
 }
 
 func findEarlier(a, b time.Time) time.Time {

@@ -14,7 +14,7 @@ import (
 // aliasSite has users whose names lead to paths. The mailbox at the path "broken" cannot be copied.
 type aliasSite struct {
 	*Pair
-	all   []*job
+	all   []*account
 	paths map[string]string
 }
 
@@ -23,25 +23,28 @@ func newAliasSite(t *testing.T, count int) *aliasSite {
 	s.Pair, s.all = newPairWithUsers(count)
 	s.looksAtFiles = true
 	s.servers = scriptedServers{answer: func(_ side, c doveadm.Command) (string, error) { return s.paths[c.User], nil }}
-	for user, j := range s.jobs {
-		s.paths[user], j.account.pair, j.account.checkedAt = user, s.Pair, time.Time{}
+	for user, a := range s.accounts {
+		s.paths[user], a.checkedAt = user, time.Time{}
 	}
 	s.play(t, 1)
 
 	s.paths["user00"] = "broken"
-	s.all[0].seen[local]++
+	s.all[0].seen[local] += 4
 	return s
 }
 
 func (s *aliasSite) play(t *testing.T, rounds int) (r Result) {
-	work := func(a *account, ctx context.Context) error {
-		if a.mustLocate || a.isCheckDue(a.began) {
-			_ = a.locate(ctx) // the scripted servers do not fail
+	work := func(j *fakeJob, ctx context.Context) error {
+		if j.request.MustLocate {
+			if old := j.Summary.Locations[local].Mail; old != "" && old != s.paths[j.user] {
+				j.Summary.MovedAt, j.Summary.Through = time.Now(), findEarlier(j.Summary.Through, j.request.VerifiedAt)
+			}
+			j.Summary.Locations[local].Mail, j.IsLocated, j.IsVerified = s.paths[j.user], true, true
 		}
-		if s.paths[a.user] == "broken" {
+		if s.paths[j.user] == "broken" {
 			return errors.New("broken")
 		}
-		return findEqual(a, ctx)
+		return findEqual(j, ctx)
 	}
 
 	for range rounds {
@@ -50,7 +53,7 @@ func (s *aliasSite) play(t *testing.T, rounds int) (r Result) {
 		if s.hasExceptions {
 			s.verifyLocations(t.Context(), s.all, current)
 		}
-		r = s.summarize(Roles{}, s.runJobs(t.Context(), s.chooseJobs(s.all, current), current, work))
+		r = playRound(t, s.Pair, s.all, current, work)
 	}
 	return r
 }
@@ -103,7 +106,7 @@ type slowServer struct {
 	cancelled chan error
 }
 
-func (s slowServer) execute(ctx context.Context, _ side, _ doveadm.Command) ([]byte, error) {
+func (s slowServer) Execute(ctx context.Context, _ side, _ doveadm.Command) ([]byte, error) {
 	time.Sleep(time.Minute)
 	s.cancelled <- ctx.Err()
 	return nil, nil
@@ -111,12 +114,12 @@ func (s slowServer) execute(ctx context.Context, _ side, _ doveadm.Command) ([]b
 
 func TestSlowAnswerDoesNotCloseTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, jobs := newPairWithUsers(1)
+		p, all := newPairWithUsers(1)
 		slow := slowServer{cancelled: make(chan error, 1)}
-		p.servers, jobs[0].last.Locations[peer].Mail = slow, "/mail"
+		p.servers, all[0].last.Locations[peer].Mail = slow, "/mail"
 
-		p.verifyLocations(t.Context(), jobs, round{active: peer, began: time.Now()})
-		if !jobs[0].mayHaveMoved() {
+		p.verifyLocations(t.Context(), all, round{active: peer, began: time.Now()})
+		if !all[0].mayHaveMoved() {
 			t.Error("the name counts as verified without an answer")
 		}
 		if err := <-slow.cancelled; err != nil {

@@ -1,0 +1,151 @@
+package replication
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/statedir"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// scriptedServers answer each command with a function.
+type scriptedServers func(Side, doveadm.Command) (string, error)
+
+func (answer scriptedServers) Execute(_ context.Context, s Side, c doveadm.Command) ([]byte, error) {
+	out, err := answer(s, c)
+	return []byte(out), err
+}
+
+var (
+	denied = &doveadm.Outcome{Failure: "unknown user", ExitCode: doveadm.ExitUnknownUser}
+	broken = &doveadm.Outcome{Failure: "failed", ExitCode: 75}
+)
+
+func failAlways(err error) scriptedServers {
+	return func(Side, doveadm.Command) (string, error) { return "", err }
+}
+
+func newMailbox(t *testing.T, servers Servers, last checkpoint) *Mailbox {
+	site := &Site{Servers: servers, Files: statedir.Dir(t.TempDir()), Logger: hclog.NewNullLogger()}
+	site.Patterns = []string{"*"}
+	return &Mailbox{site: site, user: "ann", last: last}
+}
+
+func TestActiveServerDecidesWhetherAMailboxIsUnusable(t *testing.T) {
+	for name, c := range map[string]struct {
+		lookup, reading [2]error // the peer is active
+		want            State
+	}{
+		"the passive server cannot store": {reading: [2]error{Local: broken}, want: Failed},
+		"the passive server denies":       {lookup: [2]error{Local: denied}, reading: [2]error{Local: denied}, want: Failed},
+		"the user database is down":       {lookup: [2]error{broken, broken}, reading: [2]error{broken, broken}, want: Failed},
+		"the active server denies":        {lookup: [2]error{Peer: denied}, reading: [2]error{Peer: denied}, want: Unusable},
+		"a system user":                   {reading: [2]error{broken, broken}, want: Unusable},
+		"both deny":                       {lookup: [2]error{denied, denied}, reading: [2]error{denied, denied}, want: Denied},
+	} {
+		servers := scriptedServers(func(s Side, command doveadm.Command) (string, error) {
+			if command.Name == "" {
+				return "", c.lookup[s]
+			}
+			return "[]", c.reading[s]
+		})
+
+		r := newMailbox(t, servers, checkpoint{}).Replicate(t.Context(), Request{Activation: 1, Active: Peer, Meter: new(Meter)})
+		if r.State != c.want {
+			t.Errorf("%s: the state is %d, want %d", name, r.State, c.want)
+		}
+	}
+}
+
+func TestDisabledAccountKeepsOnlyFingerprintsThatItStillHas(t *testing.T) {
+	recorded := Fingerprints{4, 4}
+	for seen, want := range map[Fingerprints]Fingerprints{recorded: recorded, {8, 4}: {}} {
+		m := newMailbox(t, failAlways(denied), checkpoint{Activation: 1, Fingerprints: recorded})
+		r := m.Replicate(t.Context(), Request{Activation: 1, Seen: seen, MustLocate: true, Meter: new(Meter)})
+		if r.Summary.Fingerprints != want {
+			t.Errorf("after a look that has found %v, the fingerprints are %v", seen, r.Summary.Fingerprints)
+		}
+		if !r.IsLocated {
+			t.Error("the denial does not count as a check")
+		}
+	}
+}
+
+func TestVanishedFilesAreRecordedAlsoIfTheJobFails(t *testing.T) {
+	m := newMailbox(t, failAlways(broken), checkpoint{Activation: 1})
+	m.Replicate(t.Context(), Request{Activation: 1, HasVanished: true, Meter: new(Meter)})
+
+	if got := ReadSummary(m.site.Files, m.user).Copies[Peer].Damage; got != Emptied {
+		t.Errorf("the damage is %d", got)
+	}
+}
+
+func TestOnlyALargeFirstCopyIsPostponed(t *testing.T) {
+	for bytes, want := range map[int]error{bulkBytes: nil, bulkBytes + 1: errPostponed} {
+		servers := scriptedServers(func(Side, doveadm.Command) (string, error) { return fmt.Sprintf(`[{"vsize": %d}]`, bytes), nil })
+		j := newMailbox(t, servers, checkpoint{}).newJob(Request{MayPostpone: true, Meter: new(Meter)})
+
+		if err := j.seeder.measureFirstCopy(t.Context(), folders{Local: {"INBOX": {Messages: 1}}}); err != want {
+			t.Errorf("a copy of %d bytes ends with %v", bytes, err)
+		}
+		if got := j.Meter.Size.Load(); got != int64(bytes) {
+			t.Errorf("the meter has %d of %d bytes", got, bytes)
+		}
+	}
+}
+
+func TestLongPushRenewsItsLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMailbox(t, nil, checkpoint{RemovingAt: time.Now(), RemovingOn: Peer})
+		stop := m.newJob(Request{}).pusher.renewRemoving(t.Context())
+		time.Sleep(2 * removingLease)
+		stop()
+
+		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.RemovingAt) > removingLease {
+			t.Error("mail that the push removes now would not return after a failover")
+		}
+	})
+}
+
+// Go cannot keep a field from the rest of its package, so this test reads the source.
+func TestOnlyItsOwnMethodsChangeTheCheckpoint(t *testing.T) {
+	assignment := regexp.MustCompile(`\.last\.[\w.\[\]]+(, [\w.\[\]]+)*( [-+]?= |\+\+)`)
+	names, _ := filepath.Glob("*.go") // the pattern is valid
+	for _, name := range names {
+		source, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found := assignment.Find(source); found != nil {
+			t.Errorf("%s has %q; add a method to record.go", name, found)
+		}
+	}
+}
+
+func TestNameThatHasMovedIsCompleteOnlyUpToItsLastVerification(t *testing.T) {
+	servers := scriptedServers(func(_ Side, c doveadm.Command) (string, error) {
+		if c.Name == "mailbox path" {
+			return "/mail/bob", nil
+		}
+		return "", broken
+	})
+	m := newMailbox(t, servers, checkpoint{Activation: 1, NotedIn: 1, Locations: [2]doveadm.Location{Local: {Mail: "/mail/ann"}}})
+
+	verifiedAt := time.Now().Add(-time.Minute)
+	request := Request{Activation: 1, LooksAtFiles: true, MustLocate: true, Through: time.Now(), VerifiedAt: verifiedAt, Meter: new(Meter)}
+	got := m.Replicate(t.Context(), request).Summary
+	if !got.Through.Equal(verifiedAt) {
+		t.Errorf("the name is complete until %v after its verification", got.Through.Sub(verifiedAt))
+	}
+	if got.MovedAt.IsZero() {
+		t.Error("the move is not recorded")
+	}
+}

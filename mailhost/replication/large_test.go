@@ -1,0 +1,93 @@
+package replication
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := new(Site)
+		var begun atomic.Int32
+		list := func(a *account) {
+			if a.beginListing(t.Context()) == nil {
+				begun.Add(1)
+			}
+		}
+		expect := func(want int32, when string) {
+			if synctest.Wait(); begun.Load() != want {
+				t.Errorf("%d listings have begun %s, want %d", begun.Load(), when, want)
+			}
+		}
+
+		first := &account{Site: site, isLarge: true}
+		list(first)
+		for range 8 {
+			go list(&account{Site: site, isLarge: true})
+		}
+		expect(listingsMax, "for nine large mailboxes")
+
+		go list(&account{Site: site})
+		expect(listingsMax+1, "with a small mailbox")
+
+		first.endListing()
+		first.endListing()
+		expect(listingsMax+2, "after one has ended")
+	})
+}
+
+func TestDailyReadingsAreSpreadOverTheDay(t *testing.T) {
+	const users = 2300
+	copiedAt := time.Date(2027, 1, 1, 9, 0, 0, 0, time.UTC)
+
+	var byHour [23]int
+	for n := range users {
+		j := job{account: account{user: fmt.Sprintf("user%d@example.org", n)}, last: &checkpoint{ReadAt: copiedAt}}
+
+		readings := 0
+		for hour := range byHour {
+			if j.Began = copiedAt.Add(time.Duration(hour+1) * time.Hour); j.isReadingDue() {
+				j.last.noteReading(j.Began)
+				byHour[hour]++
+				readings++
+			}
+		}
+		if readings != 1 {
+			t.Fatalf("%s was read %d times in a day", j.user, readings)
+		}
+	}
+
+	if slices.Max(byHour[:]) > 2*users/len(byHour) {
+		t.Errorf("the readings of each hour are %v", byHour)
+	}
+}
+
+func TestOnlyAnEmptyFolderVanishesWithoutAListing(t *testing.T) {
+	inbox := folder{Name: "INBOX", GUID: "i", UIDNext: 3, Messages: 2}
+	expunged := folder{Name: "Expunged", GUID: "e", UIDNext: 1, IsExpunged: true}
+	for name, c := range map[string]struct {
+		recorded, copied number // messages of the folder
+		lost, tombstones number
+		want             bool
+	}{
+		"it was empty":                        {want: false},
+		"it had mail":                         {recorded: 1, want: true},
+		"the last push has copied mail to it": {copied: 1, want: true},
+		"the inbox has lost a message":        {lost: 1, want: true},
+		"its new mail makes up for that loss": {lost: 1, tombstones: 1, want: true},
+	} {
+		was := status{"INBOX": inbox, "Expunged": expunged, "Old": {Name: "Old", GUID: "o", UIDNext: 2, Messages: c.recorded}}
+		passive := status{"Old": {Name: "Old", GUID: "o", Messages: c.copied}}
+
+		inbox, expunged := inbox, expunged
+		inbox.Messages -= c.lost
+		expunged.UIDNext, expunged.Messages = 1+c.tombstones, c.tombstones
+		if got := (status{"INBOX": inbox, "Expunged": expunged}).mayHideLoss(was, passive); got != c.want {
+			t.Errorf("%s: a listing is needed: %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,151 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"mailraft/internal/await"
+	"mailraft/mailhost/mailbox"
+)
+
+// This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
+// because a folder never gives out a UID below its UIDNext. So the mailbox gets a reseed:
+//
+//  1. A job finds the damage, and notes it in the checkpoint (scheduleReseed).
+//  2. The scheduler reports the damage. The boundary then no longer relies on this mailbox.
+//  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (archivePassive).
+//  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
+//
+// Step 3 would discard mail that only the passive mailbox has. So if there is such mail, the mailbox is suspended instead, until an
+// administrator decides (order.go). A recovery then copies that mail to the active server before step 3 (recover.go).
+
+// errReseedPending means that a damaged mailbox waits until the boundary has got a report about the damage.
+var errReseedPending = errors.New("the passive mailbox is damaged, and will be reseeded")
+
+// logPassiveDamage logs the damage of the passive mailbox, because its reseed hides the damage.
+func (j *job) logPassiveDamage(found findings) {
+	lost := found.lost[j.passive]
+	fields := []any{"mailbox", j.user, "rolled_back", found.isRolledBack[j.passive], "missing", len(lost)}
+	if len(lost) > 0 {
+		fields = append(fields, "first_folder", lost[0].Folder, "first_uid", lost[0].UID)
+	}
+	j.Logger.Info("found damage on the passive server", fields...)
+}
+
+// reseedsMax limits the reseeds of a mailbox, whatever their cause, because each keeps the whole mailbox for a week.
+const reseedsMax = 3
+
+const overLimit = "the passive mailbox was reseeded too often, which would fill its disk"
+
+// reseedWithinLimit schedules a reseed, or suspends the mailbox after reseedsMax of them. Its error ends the job.
+func (j *job) reseedWithinLimit(d Damage) error {
+	if j.last.Reseeds < reseedsMax {
+		return j.scheduleReseed(d)
+	}
+
+	j.last.markDamage(j.passive, d)
+	j.last.noteOverLimit()
+	return j.suspend(overLimit)
+}
+
+// scheduleReseed records that the mailbox needs a reseed. It returns errReseedPending, which ends the job.
+func (j *job) scheduleReseed(d Damage) error {
+	j.last.markDamage(j.passive, d)
+	j.last.advance(reseedScheduled)
+	if err := j.save(); err != nil {
+		return err
+	}
+	return errReseedPending
+}
+
+// archivePassive ends the sessions in the passive mailbox, and moves it away. remaining is the status of the active one.
+func (j *job) archivePassive(ctx context.Context, remaining status) error {
+	if err := j.releasePassive(ctx); err != nil {
+		return err
+	}
+	if err := j.undoUnfinishedPush(ctx); err != nil {
+		return err
+	}
+
+	j.Logger.Warn("archiving a damaged mailbox of the passive server, will reseed it", "mailbox", j.user)
+	if err := j.on(j.passive).Archive(ctx); err != nil {
+		return err
+	}
+
+	j.last.recordArchive(remaining, time.Now())
+	return j.save()
+}
+
+// removingLease is how long after RemovingAt a push may still have removed mail.
+const removingLease = 15 * time.Minute
+
+// renewRemoving keeps RemovingAt up to date during a long push. The caller must not change the checkpoint until it has called stop.
+func (j pusher) renewRemoving(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	isRemoving := !j.last.RemovingAt.IsZero() && j.last.RemovingOn == j.passive
+
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for isRemoving && await.Sleep(ctx, time.Minute) {
+			j.last.noteRemoving(j.passive, time.Now())
+			_ = j.save() // the lease outlasts many failures
+		}
+	})
+	return func() { cancel(); renewing.Wait() }
+}
+
+// undoUnfinishedPush returns mail to INBOX that an interrupted push has removed from the server that is now active.
+//
+// Suppose that the user has moved a message on server A. The push to B removes it from the old folder, and A dies before the push
+// has stored it in the new one. B becomes active, and has the message only in RemovedFolder. A merge would repair that when A
+// returns. But if A returns damaged, its mailbox is archived, and the user would never see the message again.
+func (j *job) undoUnfinishedPush(ctx context.Context) error {
+	active := j.active
+
+	// A push sets RemovingAt and RemovingOn before it removes mail from a server, and clears RemovingAt when it has succeeded.
+	if j.last.RemovingAt.IsZero() || j.last.RemovingOn != active {
+		return nil
+	}
+
+	all, err := j.fetchEverything(ctx, []Side{active}, messageFields)
+	if err != nil {
+		return err
+	}
+
+	// A message must not return if the user sees it, or has deleted it after the failover. That failover has raised the UIDs, so
+	// such a deletion has a UID of the present activation.
+	firstNewUID := FirstBlock(j.activation, active) * uidBlock
+	isSettled := map[string]bool{} // by GUID
+	for _, m := range all {
+		isDeletedSince := m.isExpunged && uint64(m.UID) >= firstNewUID
+		if m.isInFolder() || isDeletedSince {
+			isSettled[m.GUID] = true
+		}
+	}
+
+	// The push has made the tombstones that came into RemovedFolder after the last checkpoint, and before its lease has ended. Later
+	// ones are from a "doveadm expunge" of the site.
+	pushEnd := j.last.RemovingAt.Add(removingLease).Unix()
+	var missing copies
+	for _, m := range all {
+		isRemovedSince := m.isRemoved && !m.isBefore(j.last.Removed[active])
+		isOfPush := isRemovedSince && int64(m.Saved) <= pushEnd
+		if isOfPush && !isSettled[m.GUID] {
+			missing = append(missing, m)
+			isSettled[m.GUID] = true // one copy is enough
+		}
+	}
+
+	// The copies get new UIDs. So the server must first claim the mailbox, which raises its UIDs above those of the other server.
+	for _, q := range buildQueries(missing) {
+		if err := j.on(active).Claim(ctx); err != nil {
+			return err
+		}
+		if err := j.transfer(ctx, mailbox.Transfer{}, "INBOX", q); err != nil {
+			return err
+		}
+	}
+	return nil
+}

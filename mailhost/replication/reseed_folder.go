@@ -1,0 +1,112 @@
+package replication
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+
+	"mailraft/mailhost/mailbox"
+)
+
+// A push is "doveadm sync" from the active server to the passive one. The source of a passive folder is its original on the
+// active server.
+//
+// doveadm takes a message for new mail of the passive server if it has missed the deletion on the active one, and gives the message
+// a new UID. The passive folder has then overtaken its source, which will give that UID to another message. No push can undo that.
+// So the service reseeds the folder: it deletes the passive folder, and the next push copies the source anew.
+//
+// Invariant: a spare folder on the passive server has all mail of the deleted one until that push was verified. So the last report
+// stays true for a failover, and the rules for damage still see each message that only the passive server has.
+
+// spareName begins the name of each spare folder.
+const spareName = "Mailraft-spare-"
+
+// reseedOvertaking reseeds the passive folders that have used more UIDs than their sources, and returns errDiffers if there are any.
+// f is the status after a push.
+func (j pusher) reseedOvertaking(ctx context.Context, f folders) error {
+	sources := f[j.active].byGUID()
+	var overtaking []folder
+	for _, name := range f[j.passive].listNames() {
+		copied := f[j.passive][name]
+		source, exists := sources[copied.GUID]
+		hasOvertaken := exists && copied.UIDNext > source.UIDNext
+		if hasOvertaken && j.canReseedFolder(copied) {
+			overtaking = append(overtaking, copied)
+		}
+	}
+
+	// A passive mailbox that was used has given out these UIDs itself, and needs a merge. A login or a delivery leaves a marker
+	// file, and NeedsMerge remembers such a use after the service has removed the marker.
+	if len(overtaking) == 0 || j.last.NeedsMerge {
+		return nil
+	}
+	if m, err := j.readMarker(ctx, j.passive); err != nil || m.exists {
+		return err
+	}
+
+	err := fmt.Errorf("%w: %s has used too many UIDs", errDiffers, overtaking[0].Name)
+	for _, copied := range overtaking {
+		err = errors.Join(err, j.reseedFolder(ctx, copied))
+	}
+	return err
+}
+
+// canReseedFolder reports whether a passive folder can be reseeded. A spare folder would show deleted mail, and the inbox of a Maildir
+// cannot be deleted.
+func (j pusher) canReseedFolder(f folder) bool {
+	isRoot := f.Name == "INBOX" && j.Format == "maildir"
+	return !f.IsExpunged && !isRoot
+}
+
+// reseedFolder copies the mail of a passive folder to a spare one, and deletes the folder.
+func (j pusher) reseedFolder(ctx context.Context, f folder) error {
+	if err := j.confirmRoles(ctx); err != nil {
+		return err
+	}
+	j.Logger.Info("reseeding a folder of the passive server", "mailbox", j.user, "folder", f.Name)
+
+	spare := j.Prefix + spareName + rand.Text()[:8]
+	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: j.passive}
+	if err := j.transfer(ctx, byCopyAboveQuota, spare, all); err != nil {
+		return err
+	}
+
+	j.last.forgetFolder(j.passive, f.GUID)
+	if err := errors.Join(j.save(), j.confirmRoles(ctx)); err != nil {
+		return err
+	}
+	return j.forgetFolder(ctx, f.Name)
+}
+
+// forgetFolder deletes a passive folder, so that the next push copies its source anew.
+func (a *account) forgetFolder(ctx context.Context, name string) error {
+	// Dovecot remembers the GUID of a deleted folder. It would never copy the source again, and a merge would delete the source.
+	if err := a.on(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
+		return err
+	}
+	return a.on(a.passive).Delete(ctx, name)
+}
+
+func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+spareName) }
+
+// deleteSpares deletes the spare folders after a push was verified, and removes them from f, the status after that push. Their mail
+// goes to RemovedFolder. A spare folder that a failover has given to the user is on both servers, and stays.
+func (j pusher) deleteSpares(ctx context.Context, f folders) error {
+	sources := f[j.active].byGUID()
+	for _, name := range f[j.passive].listNames() {
+		if _, hasSource := sources[f[j.passive][name].GUID]; hasSource || !j.isSpare(name) {
+			continue
+		}
+
+		if err := j.confirmRoles(ctx); err != nil {
+			return err
+		}
+		if err := j.on(j.passive).Delete(ctx, name); err != nil {
+			return err
+		}
+		delete(f[j.passive], name)
+	}
+	return nil
+}
