@@ -12,6 +12,10 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/emersion/go-imap/v2"
+
+	"mailraft/lab/mailuser"
 )
 
 // This file has the actions of TestPairInOrdinaryUse. The actions on one mailbox follow each other, so that the test knows
@@ -22,7 +26,7 @@ type routineUser struct {
 	name            string
 	active, passive syncPeer
 	random          *rand.Rand
-	session         *textproto.Conn // of IMAP; nil until an action needs it
+	session         *mailuser.Session // nil until an action needs it
 
 	folders    []string
 	letters    []filedLetter
@@ -33,7 +37,12 @@ type routineUser struct {
 }
 
 // filedLetter is a message in a folder. An action treats all copies in one folder alike.
-type filedLetter struct{ folder, subject string }
+type filedLetter struct {
+	folder string
+	number int
+}
+
+func (l filedLetter) subject() string { return formatSubject(l.number) }
 
 type routineEvent struct {
 	at   time.Time
@@ -130,14 +139,29 @@ func (u *routineUser) tellStory(before time.Time) string {
 // The record.
 
 // formatSubject returns subjects of equal length, because a search finds parts of words.
-func formatSubject(number int) string { return fmt.Sprintf("letter-%05d", number) }
+func formatSubject(number int) string { return fmt.Sprintf("letter#%05d", number) }
 
 // addLetter records a new message, and returns its text.
 func (u *routineUser) addLetter(folder string) string {
 	u.lastNumber++
-	subject := formatSubject(u.lastNumber)
-	u.letters = append(u.letters, filedLetter{folder: folder, subject: subject})
-	return fmt.Sprintf("Message-ID: <%s@example.org>\r\nSubject: %[1]s\r\n\r\n%s", subject, strings.Repeat("Some text.\r\n", 100))
+	l := filedLetter{folder: folder, number: u.lastNumber}
+	u.letters = append(u.letters, l)
+	return fmt.Sprintf("Message-ID: <%d@example.org>\r\nSubject: %s\r\n\r\n%s", l.number, l.subject(), strings.Repeat("Some text.\r\n", 100))
+}
+
+// expectMail returns the record for the audit.
+func (u *routineUser) expectMail() mailuser.Record {
+	record := mailuser.Record{}
+	for number := 1; number <= u.lastNumber; number++ {
+		var folders []string
+		for _, l := range u.letters {
+			if l.number == number {
+				folders = append(folders, l.folder)
+			}
+		}
+		record[number] = mailuser.Expectation{Match: mailuser.AnyFlags, Places: mailuser.In(folders...)}
+	}
+	return record
 }
 
 // withLetter calls an action with a random message and another folder, which may be its own.
@@ -151,7 +175,7 @@ func (u *routineUser) withLetter(action func(l filedLetter, target string) error
 func (u *routineUser) recordCopy(l filedLetter, target string) {
 	for _, other := range u.letters {
 		if other == l {
-			u.letters = append(u.letters, filedLetter{folder: target, subject: l.subject})
+			u.letters = append(u.letters, filedLetter{folder: target, number: l.number})
 		}
 	}
 }
@@ -207,51 +231,47 @@ func (u *routineUser) withDeletion(action func(name string) error) error {
 
 // The actions of the user.
 
-// send runs IMAP commands in the user's session, which stays open like that of a mail program. It returns the result of a search.
-func (u *routineUser) send(commands ...string) (found string, err error) {
+// do runs an action in the user's session, which stays open like that of a mail program.
+func (u *routineUser) do(what string, action func() error) (err error) {
 	if u.session == nil {
-		if u.session, err = textproto.Dial("tcp", u.active.shippedDovecot.imap); err != nil {
-			return "", err
-		}
-		commands = append([]string{"LOGIN " + u.name + " " + dovecotPassword}, commands...)
-	}
-
-	for _, command := range commands {
-		u.tell(command)
-		line, err := "", u.session.PrintfLine("x %s", command)
-		for err == nil && !strings.HasPrefix(line, "x ") {
-			if line, err = u.session.ReadLine(); strings.HasPrefix(line, "* SEARCH ") {
-				found = strings.ReplaceAll(strings.TrimPrefix(line, "* SEARCH "), " ", ",")
-			}
-		}
-		if !strings.HasPrefix(line, "x OK") {
-			return "", errors.Join(fmt.Errorf("%s: %s", command, line), err)
-		}
-	}
-	return found, nil
-}
-
-// sendAbout runs IMAP commands in the folder of a message. UIDS in a command stands for the message.
-func (u *routineUser) sendAbout(l filedLetter, commands ...string) error {
-	uids, err := u.send("SELECT "+l.folder, "UID SEARCH SUBJECT "+l.subject)
-	if err != nil {
-		return err
-	}
-	if uids == "" {
-		return fmt.Errorf("%s is missing in %s", l.subject, l.folder)
-	}
-
-	for _, command := range append(commands, "UNSELECT") {
-		if _, err := u.send(strings.ReplaceAll(command, "UIDS", uids)); err != nil {
+		u.tell("LOGIN")
+		if u.session, err = u.active.logIn(u.name); err != nil {
 			return err
 		}
+	}
+
+	u.tell(what)
+	if err := action(); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
 	}
 	return nil
 }
 
+// doWith runs an action with the UIDs of a message in its folder.
+func (u *routineUser) doWith(l filedLetter, what string, action func(uids []imap.UID) error) error {
+	return u.do(fmt.Sprintf("%s: %s in %s", what, l.subject(), l.folder), func() error {
+		folder, err := u.session.ReadFolder(l.folder, mailuser.ReadOptions{})
+		if err != nil {
+			return err
+		}
+
+		var uids []imap.UID
+		for _, m := range folder.Messages {
+			if m.Number == l.number {
+				uids = append(uids, m.UID)
+			}
+		}
+		if uids == nil {
+			return errors.New("the message is missing")
+		}
+		return errors.Join(action(uids), u.session.Unselect().Wait())
+	})
+}
+
 func (u *routineUser) logOut() {
 	if u.session != nil {
-		_, _ = u.send("LOGOUT") // all other commands have their replies
+		u.tell("LOGOUT")
+		_ = u.session.Logout().Wait() // all other commands have their replies
 		u.session.Close()
 		u.session = nil
 	}
@@ -292,16 +312,18 @@ func (u *routineUser) receive() error {
 func (u *routineUser) appendLetter() error {
 	folder := pickOne(u.random, u.folders)
 	text := u.addLetter(folder)
-	_, err := u.send(fmt.Sprintf("APPEND %s {%d+}\r\n%s", folder, len(text), text))
-	return err
+	return u.do(fmt.Sprintf("APPEND letter %d to %s", u.lastNumber, folder), func() error { return u.session.Save(folder, []byte(text)) })
 }
 
 var routineFlags = []string{`\Seen`, `\Flagged`, `\Answered`, "$Junk", "Later"}
 
 func (u *routineUser) changeFlag() error {
 	return u.withLetter(func(l filedLetter, _ string) error {
-		change := pickOne(u.random, []string{"+FLAGS ", "+FLAGS ", "-FLAGS "})
-		return u.sendAbout(l, "UID STORE UIDS "+change+pickOne(u.random, routineFlags))
+		isAdded, flag := pickOne(u.random, []bool{true, true, false}), imap.Flag(pickOne(u.random, routineFlags))
+		if isAdded {
+			return u.doWith(l, "add "+string(flag), func(uids []imap.UID) error { return u.session.AddFlag(flag, uids...) })
+		}
+		return u.doWith(l, "remove "+string(flag), func(uids []imap.UID) error { return u.session.RemoveFlag(flag, uids...) })
 	})
 }
 
@@ -312,7 +334,7 @@ func (u *routineUser) moveLetter() error {
 		}
 		u.recordCopy(l, target)
 		u.recordDeletion(l)
-		return u.sendAbout(l, "UID MOVE UIDS "+target)
+		return u.doWith(l, "MOVE to "+target, func(uids []imap.UID) error { return u.session.MoveTo(target, uids...) })
 	})
 }
 
@@ -320,7 +342,7 @@ func (u *routineUser) copyLetter() error {
 	return u.withLetter(func(l filedLetter, target string) error {
 		u.recordCopy(l, target)
 		u.copied = append(u.copied, l)
-		return u.sendAbout(l, "UID COPY UIDS "+target)
+		return u.doWith(l, "COPY to "+target, func(uids []imap.UID) error { return u.session.CopyTo(target, uids...) })
 	})
 }
 
@@ -341,7 +363,7 @@ func (u *routineUser) deleteLetter() error {
 
 func (u *routineUser) expunge(l filedLetter) error {
 	u.recordDeletion(l)
-	return u.sendAbout(l, `UID STORE UIDS +FLAGS \Deleted`, "EXPUNGE")
+	return u.doWith(l, "EXPUNGE", func(uids []imap.UID) error { return u.session.Remove(uids...) })
 }
 
 // deleteByPOP3 deletes the first message of INBOX. The record has the messages of each folder in the order of their UIDs.
@@ -351,7 +373,7 @@ func (u *routineUser) deleteByPOP3() error {
 		return errNothingToDo
 	}
 
-	u.tell("POP3 deletes " + u.letters[first].subject)
+	u.tell("POP3 deletes " + u.letters[first].subject())
 	u.letters = slices.Delete(u.letters, first, first+1)
 	return runDialogue(u.active.pop3, "USER "+u.name, "PASS "+dovecotPassword, "DELE 1", "QUIT")
 }
@@ -363,27 +385,27 @@ func (u *routineUser) createFolder() error {
 	}
 
 	u.folders = append(u.folders, name)
-	_, err := u.send("CREATE " + name)
-	return err
+	return u.do("CREATE "+name, func() error { return u.session.Create(name, nil).Wait() })
 }
 
 func (u *routineUser) renameFolder() error {
 	return u.withRenaming(func(old, name string) error {
-		_, err := u.send("RENAME " + old + " " + name)
-		return err
+		return u.do("RENAME "+old+" "+name, func() error { return u.session.Rename(old, name, nil).Wait() })
 	})
 }
 
 func (u *routineUser) deleteFolder() error {
 	return u.withDeletion(func(name string) error {
-		_, err := u.send("DELETE " + name)
-		return err
+		return u.do("DELETE "+name, func() error { return u.session.Delete(name).Wait() })
 	})
 }
 
 func (u *routineUser) changeSubscription() error {
-	_, err := u.send(pickOne(u.random, []string{"SUBSCRIBE ", "SUBSCRIBE ", "UNSUBSCRIBE "}) + pickOne(u.random, u.folders))
-	return err
+	subscribes, name := pickOne(u.random, []bool{true, true, false}), pickOne(u.random, u.folders)
+	if subscribes {
+		return u.do("SUBSCRIBE "+name, func() error { return u.session.Subscribe(name).Wait() })
+	}
+	return u.do("UNSUBSCRIBE "+name, func() error { return u.session.Unsubscribe(name).Wait() })
 }
 
 // The jobs of the administrator.
@@ -430,8 +452,8 @@ func (u *routineUser) runExpunge() error {
 		case 0:
 			return skipWithoutExpunged(u.run("expunge", "mailbox", expunged, "all"))
 		case 1:
-			u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.subject == l.subject })
-			return ignoreDeletedParents(u.run("expunge", "mailbox", "*", "subject", l.subject))
+			u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.number == l.number })
+			return ignoreDeletedParents(u.run("expunge", "mailbox", "*", "subject", l.subject()))
 		case 2:
 			if l.folder != "INBOX" {
 				u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.folder == l.folder })
@@ -439,7 +461,7 @@ func (u *routineUser) runExpunge() error {
 			}
 		}
 		u.recordDeletion(l)
-		return u.run("expunge", "mailbox", l.folder, "subject", l.subject)
+		return u.run("expunge", "mailbox", l.folder, "subject", l.subject())
 	})
 }
 
@@ -450,7 +472,7 @@ func (u *routineUser) runMove() error {
 		}
 		u.recordCopy(l, target)
 		u.recordDeletion(l)
-		return u.run("move", target, "mailbox", l.folder, "subject", l.subject)
+		return u.run("move", target, "mailbox", l.folder, "subject", l.subject())
 	})
 }
 
@@ -458,7 +480,7 @@ func (u *routineUser) runMove() error {
 func (u *routineUser) runUndelete() error {
 	number := u.lastNumber - u.random.IntN(20)
 	subject := formatSubject(number)
-	isShown := slices.ContainsFunc(u.letters, func(l filedLetter) bool { return l.subject == subject })
+	isShown := slices.ContainsFunc(u.letters, func(l filedLetter) bool { return l.number == number })
 	if isShown || number < 1 {
 		return errNothingToDo
 	}
@@ -466,7 +488,7 @@ func (u *routineUser) runUndelete() error {
 	if err := u.run("move", "INBOX", "mailbox", expunged, "subject", subject); err != nil {
 		return skipWithoutExpunged(err)
 	}
-	return u.recordArrivals(subject)
+	return u.recordArrivals(number)
 }
 
 func (u *routineUser) runDeduplicate() error {
@@ -579,18 +601,18 @@ func (u *routineUser) runImport() error {
 		return errNothingToDo
 	}
 	return u.withLetter(func(l filedLetter, _ string) error {
-		err := u.run("import", "maildir:"+u.findBackupDir(u.active), "", "subject", l.subject, "not", "mailbox", expunged)
-		return errors.Join(ignoreDeletedParents(err), u.recordArrivals(l.subject))
+		err := u.run("import", "maildir:"+u.findBackupDir(u.active), "", "subject", l.subject(), "not", "mailbox", expunged)
+		return errors.Join(ignoreDeletedParents(err), u.recordArrivals(l.number))
 	})
 }
 
 // recordArrivals records the further copies of a message that a job has stored. The record lacks the messages of the source.
-func (u *routineUser) recordArrivals(subject string) error {
-	out, err := u.runOn(u.active, "", "-f flow fetch", "mailbox", "subject", subject, "not", "mailbox", expunged)
+func (u *routineUser) recordArrivals(number int) error {
+	out, err := u.runOn(u.active, "", "-f flow fetch", "mailbox", "subject", formatSubject(number), "not", "mailbox", expunged)
 	known := slices.Clone(u.letters)
 
 	for line := range strings.Lines(out) {
-		l := filedLetter{folder: strings.TrimSpace(strings.TrimPrefix(line, "mailbox=")), subject: subject}
+		l := filedLetter{folder: strings.TrimSpace(strings.TrimPrefix(line, "mailbox=")), number: number}
 		if i := slices.Index(known, l); i >= 0 {
 			known = slices.Delete(known, i, i+1)
 			continue

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/mailuser"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-imap/v2/imapclient"
 )
 
 var costPage = flag.String("cost-page", "", "`file` whose last section TestSiteCost writes; empty skips that test")
@@ -126,7 +126,7 @@ type rival struct {
 	largeSite
 	kind     int
 	idleLoad float64 // in processors
-	session  *imapclient.Client
+	session  *mailuser.Session
 	lastUID  imap.UID // that an action has used
 }
 

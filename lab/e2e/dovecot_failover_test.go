@@ -19,6 +19,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
+	"mailraft/lab/mailuser"
 )
 
 // A mailbox server dies while its replica is behind and deliveries are in flight. Users work on the second server.
@@ -285,10 +286,11 @@ type deliveryCounts struct{ present, missing int }
 // countDeliveries reads the mailboxes of a server before its activation.
 func (s *mailSite) countDeliveries(d *shippedDovecot) (counts deliveryCounts) {
 	for _, u := range s.users {
-		found, err := u.readMailbox(d)
+		mailbox, err := d.readMailbox(u.address, mailuser.ReadOptions{})
 		if err != nil {
 			s.t.Fatalf("read the mail of %s: %v", u.address, err)
 		}
+		found := mailbox.Locate()
 		for number, l := range u.letters {
 			switch {
 			case l.isOwn:
@@ -399,10 +401,10 @@ func (s *mailSite) newLetter(r rule, isList bool) *letter {
 	switch {
 	case r == onlyForwards || r == discardsList && isList:
 	case r == filesLists && isList:
-		l.arrived = places{"Lists"}
+		l.arrived = mailuser.In("Lists")
 	default:
 		habits := []habit{ignores, ignores, reads, reads, archives, trashes, keepsCopy, deletes, deletes, deletes}
-		l.arrived, l.habit = places{"INBOX"}, habits[s.random.IntN(len(habits))]
+		l.arrived, l.habit = mailuser.In("INBOX"), habits[s.random.IntN(len(habits))]
 	}
 	return l
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"mailraft/lab/mailuser"
 )
 
 // mailPrograms are two real mail programs of one user, which keep a cache: mbsync for IMAP, and mpop for POP3. They
@@ -61,16 +63,9 @@ func (p *mailPrograms) fetch(d *shippedDovecot, folders ...string) {
 		"--passwordeval=echo "+dovecotPassword, "--keep=on", "--only-new=on", "--uidls-file="+p.dir+"/uidls", "--delivery=maildir,"+p.dir+"/pop")
 }
 
-// listFiles returns the files in a Maildir of the programs by the number in their subject.
+// listFiles returns the files in a Maildir of the programs by the numbers of their messages.
 func (p *mailPrograms) listFiles(maildir string) map[int][]string {
-	files := map[int][]string{}
-	paths, _ := filepath.Glob(filepath.Join(p.dir, maildir, "[cn][ue][rw]", "*"))
-	for _, path := range paths {
-		text, _ := os.ReadFile(path)
-		number, _ := findNumber(string(text))
-		files[number] = append(files[number], path)
-	}
-	return files
+	return mailuser.ListMaildir(filepath.Join(p.dir, maildir))
 }
 
 // judgeByPrograms lets the users with mail programs fetch their mail. Each program must have all that the server shows. Then
@@ -105,7 +100,7 @@ func (s *mailSite) judgeByPrograms(when string, d *shippedDovecot) {
 		u.letters[victim].handledOn[d] = true
 		u.programs.fetch(d, folders...)
 		f := findings{}
-		if err := u.auditMailbox(d, f); err != nil || len(f[mailMissing])+len(f[mailCameBack]) > 0 {
+		if err := u.auditMailbox(d, f); err != nil || len(f[mailuser.Missing])+len(f[mailuser.CameBack]) > 0 {
 			s.t.Errorf("%s: mbsync has deleted another message than #%d: %v %v", when, victim, err, f)
 		}
 	}
@@ -113,15 +108,15 @@ func (s *mailSite) judgeByPrograms(when string, d *shippedDovecot) {
 
 func (s *mailSite) compareCaches(when string, u *mailUser, d *shippedDovecot, folders []string) {
 	s.t.Helper()
-	stored, err := u.readMailbox(d)
+	mailbox, err := d.readMailbox(u.address, mailuser.ReadOptions{})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	fetched := u.programs.listFiles("pop")
+	stored, fetched := mailbox.Locate(), u.programs.listFiles("pop")
 	for _, folder := range folders {
 		cached := u.programs.listFiles("imap/" + folder)
 		for number, l := range u.letters {
-			isElsewhere := func(place string) bool { return strings.TrimSuffix(place, readMark) != folder }
+			isElsewhere := func(place mailuser.Place) bool { return place.Folder != folder }
 			count := len(slices.DeleteFunc(slices.Clone(stored[number]), isElsewhere))
 			// mbsync has seen the message leave on the other server, and does not look at its UID again.
 			hasLeft := len(l.handledOn) > 0 && !l.handledOn[d] && len(cached[number]) == 0

@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-imap/v2/imapclient"
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
+	"mailraft/lab/mailuser"
 )
 
 var (
@@ -68,10 +68,9 @@ type randomPair struct {
 
 	users      []string
 	letters    map[int]*randomLetter // by the number in the subject
-	seen       map[uidName]int       // the number of the message that a UID has named
-	modSeqs    map[uidName]uint64    // the highest one of each folder that users have seen
-	isDamaged  [2]bool               // by server, until the test has opened all its messages
-	wasDamaged [2]bool               // by server, at any time
+	history    mailuser.History
+	isDamaged  [2]bool // by server, until the test has opened all its messages
+	wasDamaged [2]bool // by server, at any time
 }
 
 type randomLetter struct {
@@ -90,17 +89,12 @@ func (p *randomPair) tell(number int, event string) {
 	l.story = append(l.story, fmt.Sprintf("%s %s while %s was active;", time.Now().Format("04:05.000"), event, p.names[p.active]))
 }
 
-type uidName struct {
-	user, folder string
-	validity     uint32
-	uid          imap.UID
-}
-
 func startRandomPair(t *testing.T, format string, random *rand.Rand) *randomPair {
 	params := map[string]string{"failover-after": "2s", "replication-slack": "1s", "retry-schedule": "1s"}
 	p := &randomPair{
 		boundary: startWithOptions(t, loopback.Options{Members: 1, Params: params}), random: random, names: [2]string{"a", "b"},
-		users: []string{"ann@example.org", "bob@example.org"}, letters: map[int]*randomLetter{}, seen: map[uidName]int{}, modSeqs: map[uidName]uint64{},
+		users: []string{"ann@example.org", "bob@example.org"}, letters: map[int]*randomLetter{},
+		history: mailuser.History{AllowsNewValidity: true},
 	}
 	for i := range p.servers {
 		p.servers[i] = startShippedDovecot(p.ctx, t, dovecotSite{format: format, hasOwnIndex: true, settings: "mdbox_rotate_size = 1k\n"})
@@ -233,8 +227,7 @@ func (p *randomPair) damageActive(damage func(server int)) {
 	p.servers[p.active].kill()
 	p.damage(p.active, damage)
 	p.start(p.active)
-	clear(p.seen)
-	clear(p.modSeqs)
+	p.history.Forget()
 	p.settle()
 	for _, user := range p.users {
 		p.cli("resubmit", "add", "--recipient", user)
@@ -304,7 +297,7 @@ func (p *randomPair) work() {
 	}
 	p.awaitEmptyQueue()
 	for _, user := range p.users {
-		var c *imapclient.Client
+		var c *mailuser.Session
 		p.eventually("the user logs in", func() (err error) { // the server may be closed after a planned switch
 			c, err = p.servers[p.active].logIn(user)
 			return err
@@ -335,30 +328,30 @@ func formatLetter(number int) string {
 }
 
 // act does one thing that a user may do.
-func (p *randomPair) act(c *imapclient.Client, user string) error {
+func (p *randomPair) act(c *mailuser.Session, user string) error {
 	folders := []string{"INBOX", "Work", "Sent"}
 	source, target := folders[max(p.random.IntN(5)-2, 0)], folders[p.random.IntN(3)]
 	action, pick := p.random.IntN(12), p.random.IntN(1000)
-	messages, err := readFolder(c, createFolder(c, source), false)
+	folder, err := c.ReadFolder(c.EnsureFolder(source), mailuser.ReadOptions{})
+	messages := folder.Messages
 	if err != nil || len(messages) == 0 || action < 3 {
 		p.letters[len(p.letters)] = &randomLetter{user: user}
 		p.tell(len(p.letters)-1, "saved")
-		return saveSentMail(c, formatLetter(len(p.letters)-1))
+		return c.Save(c.EnsureFolder("Sent"), []byte(formatLetter(len(p.letters)-1)))
 	}
 	m := messages[pick%len(messages)]
-	uid := imap.UIDSetNum(m.uid)
 	switch {
+	case action < 5 && m.IsRead:
+		return c.RemoveFlag(imap.FlagSeen, m.UID)
 	case action < 5:
-		op := map[bool]imap.StoreFlagsOp{false: imap.StoreFlagsAdd, true: imap.StoreFlagsDel}[m.isRead]
-		return c.Store(uid, &imap.StoreFlags{Op: op, Silent: true, Flags: []imap.Flag{imap.FlagSeen}}, nil).Close()
+		return c.AddFlag(imap.FlagSeen, m.UID)
 	case action < 8 && source != target:
-		p.letters[m.number].isJustMoved = true
-		p.tell(m.number, "moved from "+source+" to "+target)
-		_, err = c.Move(uid, createFolder(c, target)).Wait()
-		return err
+		p.letters[m.Number].isJustMoved = true
+		p.tell(m.Number, "moved from "+source+" to "+target)
+		return c.MoveTo(c.EnsureFolder(target), m.UID)
 	case action == 11 && source == "Work":
 		for _, m := range messages {
-			p.letters[m.number].isOptional = true
+			p.letters[m.Number].isOptional = true
 		}
 		err = errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
 		if err != nil && strings.Contains(err.Error(), "added to mailbox during deletion") {
@@ -366,8 +359,8 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 		}
 		return err
 	}
-	p.letters[m.number].isOptional = true
-	return deletes.apply(c, uid)
+	p.letters[m.Number].isOptional = true
+	return c.Remove(m.UID)
 }
 
 // listed is a message in a folder.
@@ -378,13 +371,25 @@ type listed struct {
 	isRead       bool
 }
 
-// list returns the messages of a server. It opens each of them, so that Dovecot notices lost files of mdbox, for which the
+// read returns the mailbox of a user. It opens each message, so that Dovecot notices lost files of mdbox, for which the
 // service would need up to a day.
-func (p *randomPair) list(server int) (all []listed) {
-	p.eventually("the mailboxes can be read", func() (err error) {
-		all, err = p.tryToList(server, func(uidName, uint64) {})
+func (p *randomPair) read(server int, user string) (mailbox mailuser.Mailbox) {
+	p.eventually("the mailbox can be read", func() (err error) {
+		mailbox, err = p.servers[server].readMailbox(user, mailuser.ReadOptions{WithText: true, WithModSeq: true})
 		return err
 	})
+	return mailbox
+}
+
+// list returns the messages of all users of a server.
+func (p *randomPair) list(server int) (all []listed) {
+	for _, user := range p.users {
+		for _, f := range p.read(server, user) {
+			for _, m := range f.Messages {
+				all = append(all, listed{user: user, folder: f.Name, uid: m.UID, number: m.Number, isRead: m.IsRead})
+			}
+		}
+	}
 	return leaveOutTombstones(all)
 }
 
@@ -412,70 +417,14 @@ func (p *randomPair) listWithoutDuplicates() []listed {
 	return all
 }
 
-// tryToList calls onFolder with each folder, its UIDVALIDITY and its HIGHESTMODSEQ.
-func (p *randomPair) tryToList(server int, onFolder func(uidName, uint64)) (all []listed, err error) {
-	for _, user := range p.users {
-		c, err := p.servers[server].logIn(user + "*" + dovecotMaster)
-		if err != nil {
-			return nil, err
-		}
-		defer c.Close()
-		folders, err := c.List("", "*", nil).Collect()
-		if err != nil {
-			return nil, err
-		}
-		slices.SortFunc(folders, func(a, b *imap.ListData) int { return strings.Compare(a.Mailbox, b.Mailbox) })
-		for _, f := range folders {
-			status, err := c.Select(f.Mailbox, &imap.SelectOptions{ReadOnly: true, CondStore: true}).Wait()
-			if err != nil {
-				return nil, err
-			}
-			onFolder(uidName{user: user, folder: f.Mailbox, validity: status.UIDValidity}, status.HighestModSeq)
-			if status.NumMessages == 0 {
-				continue
-			}
-			whole := &imap.FetchItemBodySection{Peek: true}
-			options := &imap.FetchOptions{UID: true, Flags: true, BodySection: []*imap.FetchItemBodySection{whole}}
-			fetched, err := c.Fetch(imap.SeqSet{{Start: 1}}, options).Collect()
-			if err != nil {
-				return nil, err
-			}
-			for _, m := range fetched {
-				number, isWhole := findNumber(string(m.FindBodySection(whole)))
-				if !isWhole {
-					return nil, fmt.Errorf("UID %d in %s of %s is empty", m.UID, f.Mailbox, user)
-				}
-				all = append(all, listed{user: user, folder: f.Mailbox, uid: m.UID, number: number, isRead: slices.Contains(m.Flags, imap.FlagSeen)})
-			}
-		}
-	}
-	return all, nil
-}
-
 // checkUIDs compares what the active server shows with all that users have seen before, on either server.
 func (p *randomPair) checkUIDs() {
-	var all []listed
-	folders := map[uidName]uidName{}
-	modSeqs := map[uidName]uint64{}
-	p.eventually("the mailboxes can be read", func() (err error) {
-		all, err = p.tryToList(p.active, func(f uidName, modSeq uint64) {
-			folders[uidName{user: f.user, folder: f.folder}], modSeqs[f] = f, modSeq
-		})
-		return err
-	})
-	for f, modSeq := range modSeqs {
-		if modSeq < p.modSeqs[f] {
-			p.t.Errorf("HIGHESTMODSEQ of %+v has fallen from %d to %d", f, p.modSeqs[f], modSeq)
+	for _, user := range p.users {
+		for _, folder := range p.read(p.active, user) {
+			if err := errors.Join(p.history.CheckModSeq(folder), p.history.CheckUIDs(folder)); err != nil {
+				p.t.Error(err)
+			}
 		}
-		p.modSeqs[f] = modSeq
-	}
-	for _, m := range all {
-		name := folders[uidName{user: m.user, folder: m.folder}]
-		name.uid = m.uid
-		if number, isKnown := p.seen[name]; isKnown && number != m.number {
-			p.t.Errorf("%+v has named #%d, and now names #%d", name, number, m.number)
-		}
-		p.seen[name] = m.number
 	}
 }
 
@@ -527,11 +476,25 @@ func (p *randomPair) audit() {
 	if !slices.Equal(onActive, onPassive) {
 		p.t.Errorf("the passive server is reported complete, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
 	}
-	for number, l := range p.letters {
-		isShown := slices.ContainsFunc(onActive, func(m listed) bool { return m.number == number && m.user == l.user && m.folder != expunged })
-		if !isShown && !l.isOptional {
-			p.t.Errorf("#%d is missing: %+v; users have\n%v", number, l, onActive)
+	for _, user := range p.users {
+		for _, d := range mailuser.Audit(p.read(p.active, user).Without(expunged), p.expectMail(user)) {
+			p.t.Errorf("%s %v: %+v; users have\n%v", user, d, p.letters[d.Number], onActive)
 		}
 	}
 	p.checkUIDs()
+}
+
+// expectMail returns the record of a user. A fault can undo a move, so the folders are unknown.
+func (p *randomPair) expectMail(user string) mailuser.Record {
+	record := mailuser.Record{}
+	for number, l := range p.letters {
+		switch {
+		case l.user != user:
+		case l.isOptional:
+			record[number] = mailuser.Expectation{Match: mailuser.Unknown}
+		default:
+			record[number] = mailuser.Expectation{Match: mailuser.Somewhere}
+		}
+	}
+	return record
 }

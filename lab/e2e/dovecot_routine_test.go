@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"mailraft/lab/mailuser"
 )
 
 var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")
@@ -101,17 +103,12 @@ func (u *routineUser) audit(service *syncService) {
 	t := u.active.t
 	t.Helper()
 
-	var want, got []string
-	for _, l := range u.letters {
-		want = append(want, l.folder+"\t"+l.subject)
+	mailbox, err := u.active.readMailbox(u.name, mailuser.ReadOptions{})
+	if err != nil {
+		t.Fatal(err)
 	}
-	for _, row := range u.active.readTable("fetch", "-u", u.name, "mailbox hdr.subject", "all") {
-		if !strings.HasPrefix(row, expunged+"\t") {
-			got = append(got, row)
-		}
-	}
-	if slices.Sort(want); !slices.Equal(got, want) {
-		t.Errorf("%s has\n%q\nwant\n%q", u.name, got, want)
+	for _, d := range mailuser.Audit(mailbox.Without(expunged), u.expectMail()) {
+		t.Error(u.name, d)
 	}
 
 	u.active.await("the passive server has the mailbox of "+u.name, func() error {

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"mailraft/lab/mailuser"
 )
 
 // lmtpTap forwards LMTP to a mailbox server. It can withhold the replies to messages, so that deliveries are certain
@@ -56,7 +58,7 @@ func (tap *lmtpTap) forward(member net.Conn) {
 	go func() {
 		defer server.Close()
 		copyLines(server, member, func(line string) bool {
-			if number, ok := findNumber(line); ok && tap.isWithholding.Load() {
+			if number, ok := mailuser.FindNumber([]byte(line)); ok && tap.isWithholding.Load() {
 				withheld.Store(&number)
 				tap.record(number, false)
 			}

@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/lab/mailuser"
 	"mailraft/lab/page"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-imap/v2/imapclient"
 )
 
 var (
@@ -225,15 +225,8 @@ func appendToInbox(host, user string, text []byte) error {
 		return err
 	}
 	defer c.Close()
-	defer closeAfter(c, loginPatience).Stop()
-
-	command := c.Append("INBOX", int64(len(text)), nil)
-	_, err = command.Write(text)
-	if err := errors.Join(err, command.Close()); err != nil {
-		return err
-	}
-	_, err = command.Wait()
-	return err
+	defer c.CloseAfter(loginPatience).Stop()
+	return c.Save("INBOX", text)
 }
 
 // awaitEachOnce waits until the inbox of writingUser has exactly one message with each subject.
@@ -301,7 +294,7 @@ func (s *site) addCrowd() {
 // connectCrowd opens a session for each user of the crowd, who reconnects as soon as that session ends. await returns the time
 // at which the last user was back.
 func (s *site) connectCrowd(host string) (await func() time.Time) {
-	var sessions []*imapclient.Client
+	var sessions []*mailuser.Session
 	for n := range crowdSize {
 		c, err := openInbox(host, nameCrowdUser(n))
 		if err != nil {

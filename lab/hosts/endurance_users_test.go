@@ -9,27 +9,25 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/smtp"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-imap/v2/imapclient"
 
 	"mailraft/lab/bench"
+	"mailraft/lab/mailuser"
 )
 
 const (
@@ -73,8 +71,8 @@ type users struct {
 	changeEvery  time.Duration // for each user
 
 	mu      sync.Mutex
-	letters []*letter       // by number
-	uids    map[uidName]int // the number of the letter that a UID has named
+	letters []*letter        // by number
+	history mailuser.History // allows no new UIDVALIDITY, because mbsync would fail then
 }
 
 type user struct {
@@ -82,15 +80,8 @@ type user struct {
 	programs string // directory with the caches of mbsync and mpop, or empty if the user has none
 }
 
-// uidName lacks the UIDVALIDITY, which must never change. mbsync would fail then.
-type uidName struct {
-	user   *user
-	folder string
-	uid    imap.UID
-}
-
 func newUsers(t *testing.T) *users {
-	s := &users{t: t, certificates: filepath.Join(t.TempDir(), "servers.pem"), uids: map[uidName]int{}}
+	s := &users{t: t, certificates: filepath.Join(t.TempDir(), "servers.pem")}
 	s.letterEvery, s.changeEvery = 500*time.Millisecond, 10*time.Second
 	for i := range userCount {
 		u := &user{address: fmt.Sprintf("user%d@example.org", i)}
@@ -113,11 +104,11 @@ func (s *users) trust(certificate string) {
 func (s *users) createFolders() {
 	for _, u := range s.all {
 		retry(s.t, func() error {
-			return u.inSession(func(c *imapclient.Client) error {
+			return u.inSession(func(c *mailuser.Session) error {
 				for _, folder := range userFolders[1:] {
-					_ = c.Create(folder, nil).Wait() // it may exist already
+					c.EnsureFolder(folder)
 				}
-				_, err := s.list(c, u)
+				_, err := s.list(c, u, mailuser.ReadOptions{})
 				return err
 			})
 		})
@@ -228,40 +219,25 @@ func (s *users) sendTo(host string, l *letter, text []byte) error {
 }
 
 // logIn connects to the HAProxy of either server, as a mail program does with a name that has both addresses.
-func (u *user) logIn() (c *imapclient.Client, err error) {
-	dialer := &net.Dialer{Timeout: 3 * time.Second}
-	config := &tls.Config{InsecureSkipVerify: true} // Debian's Dovecot has signed its own certificate
-	conn, err := tls.DialWithDialer(dialer, "tcp", net.JoinHostPort(servers[rand.IntN(2)].host, "993"), config)
-	if err != nil {
-		return nil, err
-	}
-	c = imapclient.New(conn, nil)
-	defer closeAfter(c, 20*time.Second).Stop()
-	if err := c.Login(u.address, "secret").Wait(); err != nil {
-		c.Close()
-		return nil, err
-	}
-	return c, nil
+func (u *user) logIn() (*mailuser.Session, error) {
+	server := reachIMAP(servers[rand.IntN(2)].host)
+	server.ConnectTimeout, server.LoginTimeout = 3*time.Second, 20*time.Second
+	return server.LogIn(u.address)
 }
 
-// closeAfter ends the wait for a server that has lost its power, unless the caller stops the timer.
-func closeAfter(c *imapclient.Client, timeout time.Duration) *time.Timer {
-	return time.AfterFunc(timeout, func() { c.Close() })
-}
-
-func (u *user) inSession(f func(*imapclient.Client) error) error {
+func (u *user) inSession(f func(*mailuser.Session) error) error {
 	c, err := u.logIn()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	defer closeAfter(c, time.Minute).Stop()
+	defer c.CloseAfter(time.Minute).Stop()
 	return f(c)
 }
 
 // useMailbox keeps a session open, and changes one message at each interval, until ctx ends.
 func (s *users) useMailbox(ctx context.Context, u *user) {
-	var c *imapclient.Client
+	var c *mailuser.Session
 	for range tick(ctx, s.changeEvery) {
 		if c == nil {
 			c, _ = u.logIn() // nil during a failover
@@ -269,7 +245,7 @@ func (s *users) useMailbox(ctx context.Context, u *user) {
 		if c == nil {
 			continue
 		}
-		timeout := closeAfter(c, 20*time.Second)
+		timeout := c.CloseAfter(20 * time.Second)
 		if err := s.changeOne(c, u); err != nil {
 			c.Close()
 			c = nil
@@ -282,25 +258,24 @@ func (s *users) useMailbox(ctx context.Context, u *user) {
 }
 
 // changeOne saves a sent message, or changes the newest unchanged one in the inbox.
-func (s *users) changeOne(c *imapclient.Client, u *user) error {
-	inbox, err := s.listFolder(c, u, "INBOX")
+func (s *users) changeOne(c *mailuser.Session, u *user) error {
+	inbox, err := s.listFolder(c, u, "INBOX", mailuser.ReadOptions{})
 	if err != nil {
 		return err
 	}
 	kind := []change{isRead, isMoved, isDeleted, isSaved}[rand.IntN(4)]
 	l, uid := s.claimLetter(inbox, kind)
-	addFlag := func(flag imap.Flag) error {
-		return c.Store(imap.UIDSetNum(uid), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Silent: true, Flags: []imap.Flag{flag}}, nil).Close()
-	}
 	switch {
 	case l == nil:
-		l, err = s.saveSentMail(c, u)
+		var text []byte
+		l, text = s.writeLetter(u, isSaved)
+		err = c.Save("Sent", text)
 	case kind == isRead:
-		err = addFlag(imap.FlagSeen)
+		err = c.AddFlag(imap.FlagSeen, uid)
 	case kind == isMoved:
-		_, err = c.Move(imap.UIDSetNum(uid), "Archive").Wait()
+		err = c.MoveTo("Archive", uid)
 	case kind == isDeleted:
-		err = errors.Join(addFlag(imap.FlagDeleted), c.UIDExpunge(imap.UIDSetNum(uid)).Close())
+		err = c.Remove(uid)
 	}
 	if err == nil {
 		s.update(func() { l.confirmed = time.Now() })
@@ -309,13 +284,13 @@ func (s *users) changeOne(c *imapclient.Client, u *user) error {
 }
 
 // claimLetter records that the newest unchanged message gets a change. It returns nil if there is none, or for isSaved.
-func (s *users) claimLetter(inbox []listed, kind change) (*letter, imap.UID) {
+func (s *users) claimLetter(inbox mailuser.Folder, kind change) (*letter, imap.UID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, m := range slices.Backward(inbox) {
-		if l := s.letters[m.number]; kind != isSaved && l.isFree() {
+	for _, m := range slices.Backward(inbox.Messages) {
+		if l := s.letters[m.Number]; kind != isSaved && l.isFree() {
 			l.change = kind
-			return l, m.uid
+			return l, m.UID
 		}
 	}
 	return nil, 0
@@ -324,17 +299,6 @@ func (s *users) claimLetter(inbox []listed, kind change) (*letter, imap.UID) {
 // isFree reports whether the user has the letter exactly once, and may still change it.
 func (l *letter) isFree() bool {
 	return l.change == unchanged && !l.isReserved && l.isAccepted && l.attempts == 1 && !l.firstSeen.IsZero()
-}
-
-func (s *users) saveSentMail(c *imapclient.Client, u *user) (*letter, error) {
-	l, text := s.writeLetter(u, isSaved)
-	command := c.Append("Sent", int64(len(text)), nil)
-	_, err := command.Write(text)
-	if err := errors.Join(err, command.Close()); err != nil {
-		return nil, err
-	}
-	_, err = command.Wait()
-	return l, err
 }
 
 // reserveLetter waits for a letter in a user's inbox that will stay there, and returns its number.
@@ -352,117 +316,124 @@ func (s *users) reserveLetter(u *user) (number int) {
 	return number
 }
 
-// listed is a message in a folder.
-type listed struct {
-	folder string
-	uid    imap.UID
-	number int
-	isRead bool
-}
-
-var numberInID = regexp.MustCompile(`Message-ID: <\w+\.(\d+)@`)
-
-func findNumber(text []byte) (number int, ok bool) {
-	match := numberInID.FindSubmatch(text)
-	if match == nil {
-		return 0, false
-	}
-	number, err := strconv.Atoi(string(match[1]))
-	return number, err == nil
-}
-
-// listFolder selects a folder, and returns its messages. It fails the test if a UID has named another message before, or if
+// listFolder selects a folder, and returns it. It fails the test if a UID has named another message before, or if
 // the folder has a message twice.
-func (s *users) listFolder(c *imapclient.Client, u *user, folder string) (messages []listed, err error) {
-	if status, err := c.Select(folder, nil).Wait(); err != nil || status.NumMessages == 0 {
-		return nil, err
+func (s *users) listFolder(c *mailuser.Session, u *user, name string, options mailuser.ReadOptions) (mailuser.Folder, error) {
+	folder, err := c.ReadFolder(name, options)
+	switch {
+	case errors.Is(err, mailuser.ErrUnnumbered) && options.WithText:
+		s.t.Error(err)
+	case errors.Is(err, mailuser.ErrUnnumbered): // another session has just removed the message
+	case err != nil:
+		return folder, err
 	}
-	id := &imap.FetchItemBodySection{Specifier: imap.PartSpecifierHeader, HeaderFields: []string{"Message-ID"}, Peek: true}
-	options := &imap.FetchOptions{UID: true, Flags: true, BodySection: []*imap.FetchItemBodySection{id}}
-	fetched, err := c.Fetch(imap.SeqSet{{Start: 1}}, options).Collect()
-	if err != nil {
-		return nil, err
-	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.history.CheckUIDs(folder); err != nil {
+		s.t.Error(err)
+	}
+
 	counts := map[int]int{}
-	for _, m := range fetched {
-		number, ok := findNumber(m.FindBodySection(id))
-		if !ok { // another session has just removed it
-			continue
+	for _, m := range folder.Messages {
+		l := s.letters[m.Number]
+		if counts[m.Number]++; counts[m.Number] > max(l.attempts, 1) || l.user != u {
+			s.t.Errorf("%s sees #%d of %s %d times in %s", u.address, m.Number, l.user.address, counts[m.Number], name)
 		}
-		name, l := uidName{user: u, folder: folder, uid: m.UID}, s.letters[number]
-		if old, isKnown := s.uids[name]; isKnown && old != number {
-			s.t.Errorf("UID %d in %s of %s has named #%d, and now names #%d", m.UID, folder, u.address, old, number)
-		}
-		s.uids[name] = number
-		if counts[number]++; counts[number] > max(l.attempts, 1) || l.user != u {
-			s.t.Errorf("%s sees #%d of %s %d times in %s", u.address, number, l.user.address, counts[number], folder)
+		if options.WithText && hashBody(m.Text) != l.body {
+			s.t.Errorf("a message in %s differs from the one that was sent:\n%.2000s", name, m.Text)
 		}
 		if l.firstSeen.IsZero() {
 			l.firstSeen = time.Now()
 		}
-		messages = append(messages, listed{folder: folder, uid: m.UID, number: number, isRead: slices.Contains(m.Flags, imap.FlagSeen)})
 	}
-	return messages, nil
+	return folder, nil
 }
 
-// list returns the messages in all folders of a user, by their number.
-func (s *users) list(c *imapclient.Client, u *user) (map[int][]listed, error) {
-	all := map[int][]listed{}
-	for _, folder := range userFolders {
-		messages, err := s.listFolder(c, u, folder)
+// read returns the folders of a user on the active server. It waits until the user can log in.
+func (s *users) read(u *user, options mailuser.ReadOptions) (mailbox mailuser.Mailbox) {
+	retry(s.t, func() error {
+		return u.inSession(func(c *mailuser.Session) (err error) {
+			mailbox, err = s.list(c, u, options)
+			return err
+		})
+	})
+	return mailbox
+}
+
+func (s *users) list(c *mailuser.Session, u *user, options mailuser.ReadOptions) (mailbox mailuser.Mailbox, err error) {
+	for _, name := range userFolders {
+		folder, err := s.listFolder(c, u, name, options)
 		if err != nil {
 			return nil, err
 		}
-		for _, m := range messages {
-			all[m.number] = append(all[m.number], m)
+		mailbox = append(mailbox, folder)
+	}
+	return mailbox, nil
+}
+
+// expectMail returns the record of a user, with the expectation of each letter. The caller must hold the lock.
+func (s *users) expectMail(u *user, expect func(*letter) mailuser.Expectation) mailuser.Record {
+	record := mailuser.Record{}
+	for _, l := range s.letters {
+		if l.user == u {
+			record[l.number] = expect(l)
 		}
 	}
-	return all, nil
+	return record
 }
 
 // audit compares the active server with all that users had seen or done before a time, and describes the changes that it lacks.
 // It fails the test if a message is gone that its user has left in the inbox. Users may go on working meanwhile.
 func (s *users) audit(before time.Time) (missing []string) {
 	for _, u := range s.all {
-		var mailbox map[int][]listed
-		retry(s.t, func() error {
-			return u.inSession(func(c *imapclient.Client) (err error) {
-				mailbox, err = s.list(c, u)
-				return err
-			})
-		})
+		mailbox := s.read(u, mailuser.ReadOptions{})
+
 		s.mu.Lock()
-		for _, l := range s.letters {
-			wasSeen := !l.firstSeen.IsZero() && l.firstSeen.Before(before)
-			wasChanged := !l.confirmed.IsZero() && l.confirmed.Before(before)
-			switch {
-			case l.user != u:
-			case wasSeen && (l.change == unchanged || l.change == isRead) && len(mailbox[l.number]) == 0:
-				s.t.Errorf("%s has lost #%d", u.address, l.number)
-			case wasChanged && !l.change.isShownBy(mailbox[l.number]):
-				age := before.Sub(l.confirmed).Round(100 * time.Millisecond)
-				missing = append(missing, fmt.Sprintf("#%d of %s, %s %s before", l.number, u.address, l.change, age))
+		record := s.expectMail(u, func(l *letter) mailuser.Expectation { return l.expectAt(before) })
+		for _, d := range mailuser.Audit(mailbox, record) {
+			l := s.letters[d.Number]
+			if d.Fault == mailuser.Foreign || d.Fault == mailuser.Missing && l.staysInInbox() {
+				s.t.Error(u.address, d)
+				continue
 			}
+			age := before.Sub(l.confirmed).Round(100 * time.Millisecond)
+			missing = append(missing, fmt.Sprintf("#%d of %s, %s %s before", l.number, u.address, l.change, age))
 		}
 		s.mu.Unlock()
 	}
 	return missing
 }
 
-// isShownBy reports whether the places of a message are those that the change should give.
-func (c change) isShownBy(places []listed) bool {
-	isOnlyIn := func(folder string) bool { return len(places) == 1 && places[0].folder == folder }
-	switch c {
-	case isRead:
-		return isOnlyIn("INBOX") && places[0].isRead
-	case isMoved:
-		return isOnlyIn("Archive")
-	case isSaved:
-		return isOnlyIn("Sent")
+// afterChange says where a message is after each change.
+var afterChange = map[change]mailuser.Expectation{
+	isRead:    {Places: []mailuser.Place{{Folder: "INBOX", IsRead: true}}},
+	isMoved:   {Match: mailuser.AnyFlags, Places: mailuser.In("Archive")},
+	isSaved:   {Match: mailuser.AnyFlags, Places: mailuser.In("Sent")},
+	isDeleted: {},
+}
+
+// expectAt returns what the user knew about the letter before a time.
+func (l *letter) expectAt(before time.Time) mailuser.Expectation {
+	wasSeen := !l.firstSeen.IsZero() && l.firstSeen.Before(before)
+	wasChanged := !l.confirmed.IsZero() && l.confirmed.Before(before)
+	switch {
+	case wasChanged:
+		return afterChange[l.change]
+	case wasSeen && l.staysInInbox():
+		return mailuser.Expectation{Match: mailuser.Somewhere}
 	}
-	return len(places) == 0
+	return mailuser.Expectation{Match: mailuser.Unknown}
+}
+
+func (l *letter) staysInInbox() bool { return l.change == unchanged || l.change == isRead }
+
+// expectIfAccepted demands a letter that Postfix has accepted and that the user has not deleted, even if the user has never seen it.
+func (l *letter) expectIfAccepted() mailuser.Expectation {
+	if l.isAccepted && l.change != isDeleted {
+		return mailuser.Expectation{Match: mailuser.Somewhere}
+	}
+	return mailuser.Expectation{Match: mailuser.Unknown}
 }
 
 // auditEverything checks the mailboxes byte for byte, and the caches of the mail programs. No mail may be on its way.
@@ -470,49 +441,18 @@ func (s *users) auditEverything() {
 	if missing := s.audit(time.Now()); missing != nil {
 		s.t.Errorf("these changes are missing at the end: %q", missing)
 	}
-	for _, u := range s.all {
-		var stored map[string][]int
-		retry(s.t, func() error {
-			return u.inSession(func(c *imapclient.Client) (err error) {
-				stored, err = s.checkBodies(c)
-				return err
-			})
-		})
-		for _, l := range s.letters {
-			isThere := slices.Contains(stored["INBOX"], l.number) || slices.Contains(stored["Archive"], l.number)
-			if l.user == u && l.isAccepted && l.change != isDeleted && !isThere {
-				s.t.Errorf("%s lacks #%d, which Postfix has accepted", u.address, l.number)
-			}
-		}
-		if u.programs != "" {
-			s.checkPrograms(u, stored)
-		}
-	}
-}
 
-// checkBodies reads all messages of a user, and returns their sorted numbers by folder.
-func (s *users) checkBodies(c *imapclient.Client) (map[string][]int, error) {
-	stored := map[string][]int{}
-	whole := &imap.FetchItemBodySection{Peek: true}
-	for _, folder := range userFolders {
-		if _, err := c.Select(folder, nil).Wait(); err != nil {
-			return nil, err
-		}
-		fetched, err := c.Fetch(imap.UIDSet{{Start: 1}}, &imap.FetchOptions{BodySection: []*imap.FetchItemBodySection{whole}}).Collect()
-		if err != nil {
-			return nil, err
-		}
-		for _, m := range fetched {
-			text := m.FindBodySection(whole)
-			number, ok := findNumber(text)
-			if !ok || hashBody(text) != s.letters[number].body {
-				s.t.Errorf("a message in %s differs from the one that was sent:\n%.2000s", folder, text)
+	for _, u := range s.all {
+		mailbox := s.read(u, mailuser.ReadOptions{WithText: true})
+		s.update(func() {
+			for _, d := range mailuser.Audit(mailbox.Without("Sent"), s.expectMail(u, (*letter).expectIfAccepted)) {
+				s.t.Errorf("%s %v; Postfix has accepted it", u.address, d)
 			}
-			stored[folder] = append(stored[folder], number)
+		})
+		if u.programs != "" {
+			s.checkPrograms(u, mailbox)
 		}
-		slices.Sort(stored[folder])
 	}
-	return stored, nil
 }
 
 const mbsyncSettings = `IMAPStore server
@@ -556,32 +496,26 @@ func (s *users) runPrograms(u *user) error {
 }
 
 // checkPrograms checks that mbsync has exactly what the server has, and that mpop has missed nothing in the inbox.
-func (s *users) checkPrograms(u *user, stored map[string][]int) {
+func (s *users) checkPrograms(u *user, mailbox mailuser.Mailbox) {
 	retry(s.t, func() error { return s.runPrograms(u) })
-	for _, folder := range userFolders {
-		if cached := listMaildir(filepath.Join(u.programs, "imap", folder)); !slices.Equal(cached, stored[folder]) {
-			s.t.Errorf("mbsync has in %s of %s\n%v\nand the server\n%v", folder, u.address, cached, stored[folder])
-		}
-	}
-	fetched := listMaildir(filepath.Join(u.programs, "pop"))
-	for _, number := range stored["INBOX"] {
-		if !slices.Contains(fetched, number) {
-			s.t.Errorf("mpop has missed #%d of %s", number, u.address)
-		}
-	}
-}
+	fetched := mailuser.ListMaildir(filepath.Join(u.programs, "pop"))
 
-// listMaildir returns the sorted numbers of the messages in a Maildir.
-func listMaildir(dir string) (numbers []int) {
-	paths, _ := filepath.Glob(filepath.Join(dir, "[cn][ue][rw]", "*")) // the pattern is valid
-	for _, path := range paths {
-		text, _ := os.ReadFile(path) // an unreadable message is missing
-		if number, ok := findNumber(text); ok {
-			numbers = append(numbers, number)
+	for _, folder := range mailbox {
+		stored, cached := map[int]int{}, map[int]int{}
+		for _, m := range folder.Messages {
+			stored[m.Number]++
+			if folder.Name == "INBOX" && fetched[m.Number] == nil {
+				s.t.Errorf("mpop has missed #%d of %s", m.Number, u.address)
+			}
+		}
+
+		for number, files := range mailuser.ListMaildir(filepath.Join(u.programs, "imap", folder.Name)) {
+			cached[number] = len(files)
+		}
+		if !maps.Equal(cached, stored) {
+			s.t.Errorf("mbsync has in %s of %s\n%v\nand the server\n%v", folder.Name, u.address, cached, stored)
 		}
 	}
-	slices.Sort(numbers)
-	return numbers
 }
 
 // count returns how many messages Postfix has accepted, and how many changes Dovecot has confirmed.

@@ -3,7 +3,6 @@
 package hosts
 
 import (
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -16,9 +15,9 @@ import (
 	"testing"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-imap/v2/imapclient"
 
 	"mailraft/admin/api"
+	"mailraft/lab/mailuser"
 	"mailraft/lab/page"
 )
 
@@ -393,14 +392,13 @@ func sendText(host, to, text string) error {
 // tidyInbox moves one message to a new folder, and deletes another one after it has been there too.
 func (s *installedSite) tidyInbox(host, tag string) {
 	s.t.Helper()
-	err := s.runAsAnna(host, func(c *imapclient.Client) error {
+	err := s.runAsAnna(host, func(c *mailuser.Session) error {
 		inbox, err := readUIDs(c, "INBOX")
 		err = errors.Join(err, c.Create(tag, nil).Wait())
-		_, unmoved := c.Move(imap.UIDSetNum(inbox[tag+"-moved"][0], inbox[tag+"-deleted"][0]), tag).Wait()
+		unmoved := c.MoveTo(tag, inbox[tag+"-moved"][0], inbox[tag+"-deleted"][0])
 
 		folder, unread := readUIDs(c, tag)
-		deleted := &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}
-		return errors.Join(err, unmoved, unread, c.Store(imap.UIDSetNum(folder[tag+"-deleted"]...), deleted, nil).Close(), c.Expunge().Close())
+		return errors.Join(err, unmoved, unread, c.Remove(folder[tag+"-deleted"]...))
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -414,7 +412,7 @@ func (s *installedSite) tidyInbox(host, tag string) {
 func (s *installedSite) expectMail(host string) {
 	s.t.Helper()
 	retry(s.t, func() error {
-		return s.runAsAnna(host, func(c *imapclient.Client) error {
+		return s.runAsAnna(host, func(c *mailuser.Session) error {
 			var found []string
 			folders, err := c.List("", "*", nil).Collect()
 			for _, f := range folders {
@@ -439,7 +437,7 @@ func (s *installedSite) expectMail(host string) {
 }
 
 // readUIDs selects a folder, and returns the UIDs of its messages by their subjects.
-func readUIDs(c *imapclient.Client, folder string) (map[string][]imap.UID, error) {
+func readUIDs(c *mailuser.Session, folder string) (map[string][]imap.UID, error) {
 	selected, err := c.Select(folder, nil).Wait()
 	if err != nil || selected.NumMessages == 0 {
 		return nil, err
@@ -453,20 +451,17 @@ func readUIDs(c *imapclient.Client, folder string) (map[string][]imap.UID, error
 	return uids, err
 }
 
-func (s *installedSite) runAsAnna(host string, run func(*imapclient.Client) error) error {
-	c, err := imapclient.DialTLS(net.JoinHostPort(host, "993"), &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-
+func (s *installedSite) runAsAnna(host string, run func(*mailuser.Session) error) error {
 	name := "anna@example.org"
 	if s.hasSystemUsers {
 		name = "anna"
 	}
-	if err := c.Login(name, "secret").Wait(); err != nil {
+
+	c, err := reachIMAP(host).LogIn(name)
+	if err != nil {
 		return err
 	}
+	defer c.Close()
 	return run(c)
 }
 

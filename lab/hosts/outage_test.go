@@ -6,7 +6,6 @@ package hosts
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"slices"
@@ -14,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/emersion/go-imap/v2/imapclient"
+	"mailraft/lab/mailuser"
 )
 
 // cutPower ends a host at once. It sends no further packet, so its connections stay open for the other hosts.
@@ -63,20 +62,21 @@ func (s *site) allowManySessions() {
 	}
 }
 
-// openInbox logs a user in, and selects the inbox.
-func openInbox(host, user string) (*imapclient.Client, error) {
-	config := &tls.Config{InsecureSkipVerify: true} // Debian's Dovecot has signed its own certificate
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: loginPatience}, "tcp", net.JoinHostPort(host, "993"), config)
-	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
-	}
-	c := imapclient.New(conn, nil)
-	defer closeAfter(c, loginPatience).Stop()
+// reachIMAP returns the IMAP port of a host.
+func reachIMAP(host string) mailuser.Server {
+	addr := net.JoinHostPort(host, "993")
+	return mailuser.Server{Addr: addr, UsesTLS: true, Password: "secret", ConnectTimeout: loginPatience, LoginTimeout: loginPatience}
+}
 
-	if err := c.Login(user, "secret").Wait(); err != nil {
-		c.Close()
-		return nil, fmt.Errorf("log in: %w", err)
+// openInbox logs a user in, and selects the inbox.
+func openInbox(host, user string) (*mailuser.Session, error) {
+	deadline := time.Now().Add(loginPatience)
+	c, err := reachIMAP(host).LogIn(user)
+	if err != nil {
+		return nil, err
 	}
+
+	defer c.CloseAfter(time.Until(deadline)).Stop()
 	if _, err := c.Select("INBOX", nil).Wait(); err != nil {
 		c.Close()
 		return nil, fmt.Errorf("select the inbox: %w", err)
