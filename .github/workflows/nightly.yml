@@ -1,4 +1,4 @@
-# Runs all steps of CI with new seeds. The last line of the output has the seed that repeats a failure.
+# Runs each step of ".ci/run all" as a job, with a new seed. The last line of a job has the seed that repeats a failure.
 name: nightly
 
 on:
@@ -10,9 +10,29 @@ permissions:
   contents: read
 
 jobs:
-  all:
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: |
+          steps=$(.ci/run list | jq --raw-input --null-input --compact-output '[inputs]')
+          echo "steps=$steps" >>"$GITHUB_OUTPUT"
+
+  step:
+    name: ${{ matrix.step }}
+    needs: list
+    runs-on: ubuntu-24.04
+    timeout-minutes: 270
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -23,7 +43,9 @@ jobs:
           cache: false
       - name: Install the keys of Debian, from which the tests build fresh machines
         run: sudo apt-get update -q && sudo apt-get install -qy debian-archive-keyring
-      - name: Run all steps as root
+      - name: Run the step as root
+        env:
+          STEP: ${{ matrix.step }}
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          sudo env "PATH=$PATH" .ci/run all
+          sudo env "PATH=$PATH" "SEED=$((GITHUB_RUN_ID % 1000000 + 2))" .ci/run "$STEP"

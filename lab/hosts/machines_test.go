@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"mailraft/lab/build"
@@ -68,6 +69,16 @@ var releases = map[string]struct {
 
 // buildPackages writes the Debian package of each of the named releases to DIR/NAME.
 func buildPackages(dir string, names []string) error {
+	// Each build empties bin/packages, so another test in this source tree must wait.
+	tree, err := os.Open("../..")
+	if err != nil {
+		return err
+	}
+	defer tree.Close()
+	if err := syscall.Flock(int(tree.Fd()), syscall.LOCK_EX); err != nil {
+		return fmt.Errorf("lock the source tree: %w", err)
+	}
+
 	for _, name := range names {
 		overlay, err := build.Overlay(dir, releases[name].edits...)
 		if err != nil {

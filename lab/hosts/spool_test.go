@@ -22,7 +22,9 @@ import (
 
 // A server fails while all kinds of mail wait in its Postfix. Each final receiver must get its message once, with a valid
 // signature: when the server returns after the takeover, and when it is lost for good. "make spool" runs these tests.
-func TestSpoolOnDebian12(t *testing.T) { loseSpool(t, "bookworm", (*spoolSite).awaitAutomaticTakeover) }
+func TestSpoolIsTakenOverOnDebian12(t *testing.T) {
+	loseSpool(t, "bookworm", (*spoolSite).awaitAutomaticTakeover)
+}
 func TestSpoolOnDebian13(t *testing.T) { loseSpool(t, "trixie", (*spoolSite).replaceLostServer) }
 
 func loseSpool(t *testing.T, release string, giveUp func(*spoolSite)) {
