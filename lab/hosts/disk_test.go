@@ -12,7 +12,7 @@ import (
 	"mailraft/admin/api"
 )
 
-// The mail disks of a site go missing, return, and are replaced, and a disabled account stays behind. "make site" runs these tests.
+// The mail disks of a site go missing, return, and are replaced, and a disabled account stays behind.
 func TestSiteLosesItsDisksOnDebian12(t *testing.T) { loseDisks(t, "bookworm") }
 func TestSiteLosesItsDisksOnDebian13(t *testing.T) { loseDisks(t, "trixie") }
 

@@ -3,5 +3,5 @@
 //
 // The machines are containers with systemd, their own disks and their own network. The program
 // debian-hosts in this directory starts them, and can also be used by hand. The tests have the
-// build tag e2e, need root, and run with "make hosts" and "make pages".
+// build tag e2e, and need root. Each is a step of CI, such as ".ci/run TestPackage".
 package hosts

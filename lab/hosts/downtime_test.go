@@ -27,7 +27,7 @@ var (
 )
 
 // These tests measure for how long users cannot log in after a switch, a reboot and a power cut. They assert the counts of
-// logins and messages, and only print the times. "make downtime" runs them.
+// logins and messages, and only print the times.
 func TestDowntimeOnDebian12(t *testing.T) { runOnSite(t, "bookworm", measureDowntimes) }
 func TestDowntimeOnDebian13(t *testing.T) { runOnSite(t, "trixie", measureDowntimes) }
 

@@ -11,7 +11,7 @@ import (
 )
 
 // A site that fails over after seconds must not do so without need, and must survive a failover from a server that was not dead.
-// Users receive, save and change mail during each fault, and their mailboxes are audited afterwards. "make faults" runs these tests.
+// Users receive, save and change mail during each fault, and their mailboxes are audited afterwards.
 func TestFaultsOnDebian12(t *testing.T) { injectFaults(t, "bookworm") }
 func TestFaultsOnDebian13(t *testing.T) { injectFaults(t, "trixie") }
 

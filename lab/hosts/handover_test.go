@@ -15,7 +15,6 @@ import (
 )
 
 // These tests check when a server gives up its users and when it does not, and that Postfix resumes after an outage.
-// "make handover" runs them.
 func TestHandoverOnDebian12(t *testing.T) { runOnSite(t, "bookworm", checkHandoverRules) }
 func TestHandoverOnDebian13(t *testing.T) { runOnSite(t, "trixie", checkHandoverRules) }
 

@@ -71,7 +71,7 @@ func listInstallers(guide *page.Page) []installer {
 }
 
 // An administrator adds mailraft to each site of docs/installers.md, loses the first server for a while, and goes back.
-// Anna must always find each message once, and where it belongs. "make installers" runs this test.
+// Anna must always find each message once, and where it belongs.
 func TestInstallers(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {

@@ -8,7 +8,7 @@ import "testing"
 const mostCommands = 10
 
 // An administrator protects two running Dovecots with docs/dovecot.md. The active one loses its power while
-// the other one is behind, and returns. Then each of them loses its disk. "make mailboxes" runs these tests.
+// the other one is behind, and returns. Then each of them loses its disk.
 func TestMailboxesOnDebian12(t *testing.T) { protectMailboxes(t, "bookworm", "2.3") }
 func TestMailboxesOnDebian13(t *testing.T) { protectMailboxes(t, "trixie", "2.4") }
 

@@ -15,7 +15,7 @@ import (
 )
 
 // An administrator follows docs/debian-13.md while mail arrives and users work. The tests differ in what becomes of the old
-// server. "make move" runs them.
+// server.
 func TestMoveAndUpgrade(t *testing.T) { moveToDebian13(t, (*movingSite).upgradeOldServer) }
 func TestMoveAndLeave(t *testing.T)   { moveToDebian13(t, func(*movingSite) {}) }
 

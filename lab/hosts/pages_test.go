@@ -23,7 +23,6 @@ const (
 
 // An administrator moves a domain from Postfix to mailraft with docs/postfix.md, and adds a second
 // Dovecot with docs/dovecot.md. All programs come from Debian packages, and run on their own machines.
-// "make pages" runs this test.
 func TestPages(t *testing.T) {
 	packages := runOnHosts(t, 6, "this")
 	if packages == "" {

@@ -12,7 +12,7 @@ import (
 
 // Users must keep their newest password whichever server fails. This file follows the recipe for MariaDB, and breaks its replication.
 
-// During a move, the first server has Debian 12, and the second one Debian 13. "make recipes" runs this test.
+// During a move, the first server has Debian 12, and the second one Debian 13.
 func TestRecipesBetweenReleases(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "bookworm")
 	packages := runOnHosts(t, 3, "this")

@@ -21,7 +21,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// An administrator follows docs/second-server.md on one site, whose servers then fail. "make recipes" runs these tests.
+// An administrator follows docs/second-server.md on one site, whose servers then fail.
 func TestRecipesOnDebian12(t *testing.T) { followRecipes(t, "bookworm") }
 func TestRecipesOnDebian13(t *testing.T) { followRecipes(t, "trixie") }
 

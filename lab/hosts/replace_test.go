@@ -16,7 +16,7 @@ const replaceCommandsMax = 5
 
 // An administrator installs a site, and then loses both of its servers, one after the other. The first one is replaced by a
 // server with another name and address, and with the settings of the survivor. The second one keeps its name and address.
-// With Debian 12, each command is first killed several times. "make site" runs these tests.
+// With Debian 12, each command is first killed several times.
 func TestInterruptedReplacementOnDebian12(t *testing.T) { replaceServers(t, "bookworm", true) }
 func TestSiteReplacesServersOnDebian13(t *testing.T)    { replaceServers(t, "trixie", false) }
 

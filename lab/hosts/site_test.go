@@ -47,7 +47,7 @@ webmail without TLS: 0
 `
 
 // An administrator adds mailraft to a running site with docs/behind-postfix.md. The site must work as before: afterwards,
-// after a power cut of the first server, and after the way back. "make site" runs these tests.
+// after a power cut of the first server, and after the way back.
 func TestSiteOnDebian12(t *testing.T) { addToSite(t, "bookworm", "host2") }
 func TestSiteOnDebian13(t *testing.T) { addToSite(t, "trixie", "host1") }
 

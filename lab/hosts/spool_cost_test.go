@@ -23,7 +23,7 @@ const (
 	postfixUnit = "postfix@-"
 )
 
-// The mirror must cost little while much mail is deferred. "make spool-cost" runs this test, which needs a calm machine.
+// The mirror must cost little while much mail is deferred. This test needs a calm machine.
 func TestSpoolCost(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {

@@ -21,7 +21,7 @@ import (
 )
 
 // A server fails while all kinds of mail wait in its Postfix. Each final receiver must get its message once, with a valid
-// signature: when the server returns after the takeover, and when it is lost for good. "make spool" runs these tests.
+// signature: when the server returns after the takeover, and when it is lost for good.
 func TestSpoolIsTakenOverOnDebian12(t *testing.T) {
 	loseSpool(t, "bookworm", (*spoolSite).awaitAutomaticTakeover)
 }

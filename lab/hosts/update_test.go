@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// An update must reach all that runs, or else the status must say so. "make update" runs these tests.
+// An update must reach all that runs, or else the status must say so.
 func TestUpdateOnDebian12(t *testing.T) { updateSite(t, "bookworm") }
 func TestUpdateOnDebian13(t *testing.T) { updateSite(t, "trixie") }
 

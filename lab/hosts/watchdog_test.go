@@ -21,7 +21,7 @@ import (
 )
 
 // The programs of a site with MariaDB and fail2ban break one at a time, on the active and on the passive server. The status
-// must name each fault once, and its remedy must end it. "make watchdog" runs these tests.
+// must name each fault once, and its remedy must end it.
 func TestWatchdogOnDebian12(t *testing.T) { watchSite(t, "bookworm") }
 func TestWatchdogOnDebian13(t *testing.T) { watchSite(t, "trixie") }
 

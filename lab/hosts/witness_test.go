@@ -29,7 +29,7 @@ const (
 )
 
 // Two hosts each run a member, Dovecot and HAProxy, and a third one is the witness. The host with the leader and the
-// active copy loses its power under load, and returns. "make shapes" runs this test.
+// active copy loses its power under load, and returns.
 func TestTwoServersAndWitness(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {

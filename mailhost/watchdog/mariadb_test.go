@@ -11,7 +11,7 @@ import (
 	"mailraft/admin/api"
 )
 
-// fakeMariaDB is both systemctl and the client. "make recipes" tries the real programs.
+// fakeMariaDB is both systemctl and the client. TestRecipes in lab/hosts tries the real programs.
 const fakeMariaDB = `[ "$1" != show ] || exec cat $dir/state
 echo >>$dir/logins
 [ ! -e $dir/denied -a "$HOME" = /root ] || { echo "ERROR 1698 (28000): Access denied for user 'root'@'localhost'" >&2; exit 1; }
