@@ -20,14 +20,21 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the generated parts of documents")
 
-// checkGenerated compares the generated end of a document with text. With -rewrite, it
+// endMark ends a generated part, unless that part is the end of its document.
+const endMark = "<!-- end -->\n"
+
+// checkGenerated compares the generated part of a document with text. With -rewrite, it
 // replaces that part.
 func checkGenerated(t *testing.T, path, text string) {
 	t.Helper()
 	command := "go test ./docs -run " + t.Name() + " -rewrite"
 	mark := "<!-- made by " + command + " -->\n"
 	old := read(t, path)
-	head, _, ok := strings.Cut(old, mark)
+	head, rest, ok := strings.Cut(old, mark)
+	if _, tail, hasTail := strings.Cut(rest, endMark); hasTail {
+		text += endMark + tail
+	}
+
 	switch {
 	case !ok:
 		t.Fatalf("%s: no line %s", path, mark)

@@ -62,14 +62,18 @@ func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
 	p.checkDuring("a member is cut off, and has missed the activation", func() {})
 	p.checkDuring("a member is killed, and there is no quorum", func() { b.kill(m2) })
 	p.checkDuring("only the outdated member runs", func() { b.kill(m3) })
-	p.checkDuring("HAProxy is reloaded without a quorum", func() {
-		p.reload()
-		time.Sleep(observationTime)
+	p.checkDuring("the quorum returns", func() {
 		b.startMember(m2)
 		b.startMember(m3)
 	})
 
 	b.kill(m1)
+	b.awaitHealthyCopy("DB2", "b")
+	p.checkDuring("the outdated member is dead", func() {})
+	b.kill(m2)
+	p.checkDuring("HAProxy is reloaded without a quorum", p.reload)
+	b.startMember(m2)
+
 	b.awaitHealthyCopy("DB2", "b")
 	b.cli("database", "resume-activation", "DB2")
 	first.kill()

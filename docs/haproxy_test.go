@@ -1,0 +1,45 @@
+package docs_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// haproxyEdits turn the template of "host connect" into lines that an administrator adds to Debian's haproxy.cfg, on a host
+// that runs neither a member nor Dovecot. All other lines, and so the rules for a failover, are those of the template.
+var haproxyEdits = []struct{ pattern, replacement string }{
+	// Debian's file has its own sections "global" and "defaults", so the timeouts move into ours.
+	{
+		pattern:     `(?s)\A.*?(    timeout client .*?)    #.*?\n(.*?\n)\nlisten users\n    mode tcp\n.*?{{- end}}{{end}}\n`,
+		replacement: "# /etc/haproxy/haproxy.cfg, at the end\nlisten imap\n    mode tcp\n    option tcplog\n    bind :143,:993\n$1$2",
+	},
+	{pattern: `nbsrv\(users\)`, replacement: "nbsrv(imap)"},
+	{pattern: `{{\.Database\.Name}}`, replacement: "DB1"},
+	{pattern: ` send-proxy-v2`, replacement: ""},
+	{
+		pattern:     `(?s)    {{- range \.Servers}}.*?{{- end}}\n`,
+		replacement: "    # One line for each copy, with its name in mailraft.\n    server a mbx1.example.org\n    server b mbx2.example.org\n",
+	},
+	{
+		pattern:     `(?s)    # The member of this host .*`,
+		replacement: "    server mx1 mx1.example.org:8125\n    server mx2 mx2.example.org:8125\n    server mx3 mx3.example.org:8125\n",
+	},
+}
+
+func TestHAProxyDocument(t *testing.T) {
+	const template = "mailhost/install/files/haproxy.cfg"
+	text := read(t, template)
+	for _, edit := range haproxyEdits {
+		pattern := regexp.MustCompile(edit.pattern)
+		if !pattern.MatchString(text) {
+			t.Fatalf("%s no longer matches %s; adapt haproxyEdits", template, pattern)
+		}
+		text = pattern.ReplaceAllString(text, edit.replacement)
+	}
+
+	if strings.Contains(text, "{{") {
+		t.Fatalf("%s has a new action; add its value to haproxyEdits:\n%s", template, text)
+	}
+	checkGenerated(t, "docs/dovecot.md", "```\n"+text+"```\n")
+}
