@@ -85,6 +85,23 @@ func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
 	}
 }
 
+// The recipient can attach to sendmail. With Dovecot 2.3, a socket of LMTP would give it the secret, and so root on both servers.
+func TestDovecotRunsSendmailWithoutAWayToTheSecret(t *testing.T) {
+	t.Parallel()
+	d := startSyncPeer(t, dovecotSite{settings: "submission_host =\nsendmail_path = DIR/sendmail --own\n"})
+	writeText(t, d.dir+"/sendmail", "#!/bin/sh\n{ echo \"$*\"; cat; ls -l /proc/$$/fd; } >"+d.dir+"/mail/sent\n", 0o755)
+	d.addUsers(map[string]string{"bob": `redirect "carl@example.org";`})
+	d.deliverStamped("bob", 1, 1)
+
+	sent := d.runScript("cat mail/sent")
+	if !strings.HasPrefix(sent, "--own ") || !strings.Contains(sent, "Subject: 1") {
+		t.Errorf("the site's sendmail lacks its option or the message:\n%s", sent)
+	}
+	if *dovecot24Tree == "" && strings.Contains(sent, "socket:") {
+		t.Errorf("sendmail has sockets:\n%s", sent)
+	}
+}
+
 // dovecot-lda lacks the extension that our script needs, and a script that fails would disable the rules of the user.
 func TestDovecotLeavesTheRulesOfLocalDeliveriesAlone(t *testing.T) {
 	t.Parallel()

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hook"
 )
 
 // No user can log in while the hook is missing, or does not fit its settings. So Dovecot runs a copy among our other files, and not
@@ -18,7 +20,7 @@ import (
 // Hook returns the path of the copy. Only root can read it, so Linux lets no user attach to a hook that is not root: see ptrace(2).
 func (l Layout) Hook() string { return filepath.Join(l.Server().OwnDir(), doveadm.Hook) }
 
-// addHook reads the original of the hook, which lies beside this program, and finds what it needs for lookups.
+// addHook reads the program to copy from beside mailraft, and records which system users run it in a login.
 func (a *additions) addHook(ctx context.Context) error {
 	self, err := system.Executable()
 	if err != nil {
@@ -62,6 +64,22 @@ func (a *additions) addLookup() {
 
 	if a.MailUser != "" {
 		a.hookSettings.LookupSocket = filepath.Join(a.hookSettings.BaseDir, "mailraft-userdb")
+	}
+}
+
+// wrapSendmail lets LMTP of Dovecot 2.3 send the mail of Sieve through the hook, which keeps the secret of the pair from the recipient.
+func (a *additions) wrapSendmail(ctx context.Context) {
+	if a.Version != "2.3" || !a.isPair() || a.Sendmail(ctx) == "" {
+		return
+	}
+	a.SendmailPath = a.Hook() + " " + hook.OpSendmail + " " + a.own.get("lmtp", "sendmail_path")
+
+	// The hook inherits the limit of LMTP, and Go reserves about a gigabyte of addresses at its start.
+	const needed, unlimited, unset = 2 << 30, 0, "18446744073709551615 B"
+	own := strings.TrimPrefix(a.own.get("", "service lmtp/vsz_limit"), unset)
+	limit := parseSize(cmp.Or(own, a.own.get("", "default_vsz_limit")))
+	if limit != unlimited && limit < needed {
+		a.LMTPSizeLimit = fmt.Sprint(needed>>30, "G")
 	}
 }
 

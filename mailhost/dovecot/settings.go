@@ -66,6 +66,13 @@ func isNumber(text string) bool {
 	return err == nil
 }
 
+// parseSize returns the bytes of a size such as "256 M".
+func parseSize(text string) uint64 {
+	digits, unit, _ := strings.Cut(text, " ")
+	number, _ := strconv.ParseUint(digits, 10, 64) // doveconf has checked it
+	return number << (10 * max(strings.Index("BkMGT", unit), 0))
+}
+
 func parseSettings(text string) (all settings) {
 	var sections []string
 	for line := range strings.Lines(text) {

@@ -240,6 +240,9 @@ type additions struct {
 	ProxyListen   string       // all addresses of the family that the proxies use
 	RequiresTLS   bool
 
+	// Only a pair with Dovecot 2.3 needs these. An empty one keeps the site's setting.
+	SendmailPath, LMTPSizeLimit string
+
 	// Only Dovecot 2.3 needs these. It logs errors about RemovedFolder wherever that namespace is unknown.
 	QuotaRules     []quotaRule
 	IndexExclusion string // the name of the setting that keeps the indexer away from RemovedFolder, or empty
@@ -272,6 +275,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 		return nil, err
 	}
 	a.addSieve()
+	a.wrapSendmail(ctx)
 	a.addProxy()
 
 	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail

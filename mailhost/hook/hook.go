@@ -54,9 +54,10 @@ type Settings struct {
 
 // The first arguments with which Dovecot starts the hook. Those of the service are in package mailbox.
 const (
-	OpLogin   = "login"   // PROGRAM...; from script-login
-	OpConfirm = "confirm" // PROGRAM...; from the site's own post-login script
-	OpSieve   = "sieve"   // KEY QUESTION VALUE; from script
+	OpLogin    = "login"    // PROGRAM...; from script-login
+	OpConfirm  = "confirm"  // PROGRAM...; from the site's own post-login script
+	OpSieve    = "sieve"    // KEY QUESTION VALUE; from script
+	OpSendmail = "sendmail" // PROGRAM...; from LMTP
 )
 
 // exitUsage is the exit code for wrong arguments: see sysexits(3).
@@ -108,6 +109,8 @@ func (r *request) serve(operation string, args []string) error {
 		return r.confirmLogin(args)
 	case OpSieve:
 		return r.answerSieve(args)
+	case OpSendmail:
+		return r.runSendmail(args)
 	}
 	return r.operate(mailbox.Operation(operation), args)
 }
@@ -158,6 +161,13 @@ func (r *request) getVariable(name string) string {
 		}
 	}
 	return ""
+}
+
+// runSendmail becomes the site's sendmail, which gets only the standard descriptors. The recipient can attach to that program, and
+// LMTP of Dovecot 2.3 would leave it a connection that reveals all settings, including the secret of the pair.
+func (r *request) runSendmail(command []string) error {
+	r.inherited = nil
+	return r.become(command)
 }
 
 // descriptorsMax is above the number of each descriptor that Dovecot passes on.

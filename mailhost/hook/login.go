@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"time"
@@ -136,10 +137,15 @@ func (r *request) become(next []string) error {
 		return errUsage
 	}
 
+	path, err := exec.LookPath(next[0])
+	if err != nil {
+		return err
+	}
+
 	for _, fd := range r.inherited {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
 			return err
 		}
 	}
-	return fmt.Errorf("cannot run %s: %w", next[0], unix.Exec(next[0], next, r.environment))
+	return fmt.Errorf("cannot run %s: %w", path, unix.Exec(path, next, r.environment))
 }
