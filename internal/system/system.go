@@ -22,6 +22,7 @@ var (
 	Geteuid      = os.Geteuid
 	LookupUser   = user.Lookup
 	LookupUserID = user.LookupId
+	LookupGroup  = user.LookupGroup
 
 	InterfaceAddrs = net.InterfaceAddrs
 	Listen         = net.Listen

@@ -184,7 +184,7 @@ func TestDovecotRaisesTheInboxOfADeliveryWithoutATurn(t *testing.T) {
 	d.expectBlock("*", 4)
 }
 
-// Each process of Dovecot reaches the socket, and can claim any name and any home.
+// A caller that reaches the socket can claim any name and any home.
 func TestDovecotAnswersSieveOnlyForTheOwnerOfTheMailbox(t *testing.T) {
 	t.Parallel()
 	d := startRaiseSite(t, "maildir", 1)

@@ -18,7 +18,7 @@ const commandsMax = 11
 
 // An administrator installs the package on three machines with docs/install.md. While mail arrives,
 // one machine loses its power, another one its disk, and all are upgraded. Removing the package
-// must keep the data.
+// must keep the data, and leave a Dovecot that admits its users.
 func TestPackage(t *testing.T) {
 	packages := runOnHosts(t, 3, "this", "next")
 	if packages == "" {
@@ -96,12 +96,30 @@ func TestPackage(t *testing.T) {
 		timeout 60 sh -c "while [ \$(systemctl show --property=MainPID --value mailraft) = $pid ]; do sleep 1; done"`)
 
 	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operate.md")
+	a.setUpDovecot("host3")
 	a.typeCommand("host3", "apt remove -y mailraft")
 	if out := a.typeCommand("host3", "apt purge -y mailraft"); !strings.Contains(out, "rm -r /var/lib/mailraft") {
 		t.Errorf("the package does not print how to delete its data:\n%s", out)
 	}
 	a.typeCommand("host3", "ls /var/lib/mailraft/content/*")
+	a.typeCommand("host3", "systemctl restart dovecot && "+selectInbox)
 }
+
+// setUpDovecot prepares a single Dovecot whose user Anna is in Dovecot's own group, as the user of a webmail can be.
+func (a *administrator) setUpDovecot(host string) {
+	a.installPackages(host, "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve")
+	a.typeCommand(host, "useradd --create-home --groups dovecot,mail anna && echo anna:secret | chpasswd")
+	a.typeCommand(host, "systemctl stop dovecot && mailraft dovecot setup >/dev/null && systemctl start dovecot && "+selectInbox)
+
+	const connect = `runuser -u anna -- perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(shift) or print $!' `
+	if out := a.typeCommand(host, connect+"/run/dovecot/empty/mailraft-hook"); !strings.Contains(out, "Permission denied") {
+		a.t.Errorf("Anna could flood the socket of the hook: %q", out)
+	}
+}
+
+// selectInbox succeeds if Anna gets a session.
+const selectInbox = `exec 3<>/dev/tcp/127.0.0.1/143 &&
+	printf '%s\r\n' 'a LOGIN anna secret' 'b SELECT INBOX' 'c LOGOUT' >&3 && grep '^b OK' <&3`
 
 // startFrontend sets a front end up on the machine of a member, with docs/frontend.md.
 func (a *administrator) startFrontend(host string) {

@@ -42,8 +42,8 @@ type sieveAdditions struct {
 	// LaterScripts has the site's settings that must change, so that our script can run first.
 	LaterScripts []laterScript
 
-	InternalGroup string // may use the sockets
-	LMTPGroups    string // the further groups of LMTP if it lacks that one, or empty
+	SocketGroup string // may use the sockets
+	LMTPGroups  string // the further groups of LMTP if it lacks that one, or empty
 
 	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
 	LoadSieve                         bool
@@ -80,12 +80,19 @@ func (a *additions) addSieve() {
 	}
 }
 
-// addSocketGroup lets only the processes of Dovecot reach the hook. A local account could otherwise flood the socket until the
-// calls for the mail of others fail. LMTP has that group for its other sockets, unless the site has replaced its groups.
+// hookGroup is a group without members, which the package creates.
+const hookGroup = "mailraft-hook"
+
+// addSocketGroup lets only LMTP reach the hook. A local account could otherwise flood the socket until the calls for the mail of
+// others fail. Dovecot's own group is only the fallback, because some sites add their webmail to it.
 func (a *additions) addSocketGroup(ctx context.Context) (err error) {
-	a.InternalGroup, err = a.Server().ReadSetting(ctx, "default_internal_group")
-	if groups := a.listExtraGroups(ctx, a.ownServices, "service lmtp"); !slices.Contains(groups, a.InternalGroup) {
-		a.LMTPGroups = strings.Join(append(groups, a.InternalGroup), groupSeparator)
+	a.SocketGroup = hookGroup
+	if _, missing := system.LookupGroup(hookGroup); missing != nil {
+		a.SocketGroup, err = a.Server().ReadSetting(ctx, "default_internal_group")
+	}
+
+	if groups := a.listExtraGroups(ctx, a.ownServices, "service lmtp"); !slices.Contains(groups, a.SocketGroup) {
+		a.LMTPGroups = strings.Join(append(groups, a.SocketGroup), groupSeparator)
 	}
 	return err
 }

@@ -58,6 +58,7 @@ func New(t *testing.T, site string) *Host {
 	replace(t, &system.Geteuid, func() int { return 0 })
 	replace(t, &system.LookupUser, h.lookUpUser)
 	replace(t, &system.LookupUserID, h.lookUpUser)
+	replace(t, &system.LookupGroup, func(name string) (*user.Group, error) { return &user.Group{Name: name}, nil })
 	replace(t, &system.InterfaceAddrs, func() ([]net.Addr, error) { return []net.Addr{&net.IPAddr{IP: net.ParseIP(Addr)}}, nil })
 	replace(t, &system.Listen, h.listen)
 	replace(t, &system.DialWith, dial)

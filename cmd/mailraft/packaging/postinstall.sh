@@ -25,6 +25,7 @@ getent passwd mailraft-frontend >/dev/null ||
 getent passwd mailraft-console >/dev/null ||
 	useradd --system --user-group --home-dir $data-console --shell /usr/sbin/nologin mailraft-console
 getent group mailraft-status >/dev/null || groupadd --system mailraft-status
+getent group mailraft-hook >/dev/null || groupadd --system mailraft-hook # Dovecot needs it, also after a removal
 [ -d /etc/mailraft-frontend ] || install -d -m 750 -g mailraft-frontend /etc/mailraft-frontend
 [ -d /etc/mailraft ] || install -d -m 750 -g mailraft /etc/mailraft
 [ -d $data ] || install -d -m 700 -o mailraft -g mailraft $data # the service may run as another user
