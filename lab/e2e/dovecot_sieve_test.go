@@ -85,6 +85,19 @@ func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
 	}
 }
 
+func TestDovecotStartsAfterABootHasRemovedTheDirectoryForSockets(t *testing.T) {
+	t.Parallel()
+	d := startLoginSite(t, inPluginSection("sieve_execute_socket_dir = sieve-execute\n"), "")
+	d.runScript("mkdir run/sieve-execute")
+	d.mustSetUp()
+
+	d.runScript("rm -r run/sieve-execute")
+	d.startAnew()
+	d.deliverStamped("ann", 1, 1)
+	d.deliverStamped("ann", 1, 2)
+	d.expectVisible("1 INBOX")
+}
+
 // The recipient can attach to sendmail. With Dovecot 2.3, a socket of LMTP would give it the secret, and so root on both servers.
 func TestDovecotRunsSendmailWithoutAWayToTheSecret(t *testing.T) {
 	t.Parallel()

@@ -79,6 +79,22 @@ func TestGoldenRefusals(t *testing.T) {
 	hosttest.Compare(t, "refusals", all)
 }
 
+func TestDirectoryWithTheSocketOfAnotherProgramIsKept(t *testing.T) {
+	h := hosttest.New(t, hosttest.BaseSite)
+	h.Answers["doveconf -aP"] = "plugin {\nsieve_execute_socket_dir = filters\n}\n" + h.Answers["doveconf -aP"]
+	h.WriteFile(strings.TrimSpace(h.Answers["doveconf -hPx base_dir"])+"/filters/spam", "")
+	plan, err := planPair(t, h)
+	h.Must(err)
+	h.Must(plan.Apply(t.Context()))
+
+	if settings := h.DescribeFiles("/etc"); !strings.Contains(settings, "sieve_execute_socket_dir = filters") {
+		t.Errorf("the rules of the site cannot reach the socket:\n%s", settings)
+	}
+	if notes := strings.Join(plan.Notes, "\n"); !strings.Contains(notes, "each boot creates it") {
+		t.Errorf("no note names the need for the directory:\n%s", notes)
+	}
+}
+
 func TestRejectedSettingsAreUndone(t *testing.T) {
 	h := hosttest.New(t, hosttest.BaseSite)
 	before := h.DescribeFiles("/etc")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -56,7 +57,7 @@ type laterScript struct{ Name, Value string }
 // addSieve adds the script that runs before the rules of the site and of the user.
 func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
-	a.ExecuteDir, a.PipeDir = a.replaceMissingDir(a.findSocketDir(executeDir)), a.replaceMissingDir(a.findPipeDir())
+	a.ExecuteDir, a.PipeDir = a.replaceUnusedDir(a.findSocketDir(executeDir)), a.replaceUnusedDir(a.findPipeDir())
 
 	// Our check for duplicates is a program. On a server that is busy after a failover, it can need more than Dovecot's default of
 	// 10 seconds, and the message would then be stored twice. a.own has the site's settings, without ours.
@@ -108,15 +109,23 @@ func (s *Setup) findSocketDir(setting string) string {
 	return cmp.Or(s.own.getOfPlugin("lmtp", setting), defaultSocketDir)
 }
 
-// replaceMissingDir returns the default for a directory that does not exist, and in which the site has no socket. Many sites have
-// copied its name from Dovecot's examples, and Dovecot 2.3 would not start with a socket there.
-func (a *additions) replaceMissingDir(dir string) string {
-	_, err := system.Stat(filepath.Join(a.hookSettings.BaseDir, dir))
-	hasSocket := len(a.ownServices.find("service */unix_listener "+dir+"/*/*")) > 0
-	if dir == "" || dir == "." || err == nil || hasSocket {
+// replaceUnusedDir returns the default for a directory that has no socket. Dovecot 2.3 does not start if the directory of our socket is
+// missing. Many sites have copied its name from Dovecot's examples, and one that was created by hand is gone after a boot.
+func (a *additions) replaceUnusedDir(dir string) string {
+	hasListener := len(a.ownServices.find("service */unix_listener "+dir+"/*/*")) > 0
+	if hasListener || slices.Contains([]string{"", ".", defaultSocketDir}, dir) {
 		return dir
 	}
-	return defaultSocketDir
+
+	// Another program may have its socket there.
+	path := filepath.Join(a.hookSettings.BaseDir, dir)
+	if entries, _ := os.ReadDir(system.Path(path)); len(entries) == 0 { // it may be missing
+		return defaultSocketDir
+	}
+	if a.Version == "2.3" {
+		a.addNote("Dovecot now has a socket in %s, and does not start without that directory. Make sure that each boot creates it first.", path)
+	}
+	return dir
 }
 
 // findPipeDir returns the value for PipeDir.
