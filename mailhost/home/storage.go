@@ -33,8 +33,8 @@ type Storage struct {
 	Paths []string // of the mail, the indexes and the control files of INBOX, with the mail first
 }
 
-// inboxSuffix is what follows the directory of the folder list in the path of INBOX, for each format.
-var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX.*|\.?INBOX)$`)
+// inboxSuffix matches the part of the path of INBOX that follows the directory of the folder list, in each format.
+var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX(/[^/]+)?|\.?INBOX)$`)
 
 // TrimInbox returns the directory of the folder list for a directory of INBOX.
 func TrimInbox(dir string) string {
@@ -108,7 +108,7 @@ func pruneArchives(dir string, now time.Time) error {
 		isExpired := now.Sub(time.Unix(seconds, 0)) >= archiveKeepTime
 		wasInterrupted := isDirectory(filepath.Join(path, removedDir))
 		if isExpired && isDirectory(path) && !wasInterrupted {
-			if err := os.RemoveAll(path); err != nil {
+			if err := removeAll(path); err != nil {
 				return err
 			}
 		}
@@ -196,7 +196,7 @@ func (s Storage) Retire(stamp int64) (archive string, err error) {
 // Erase deletes what Retire has renamed with the same stamp, and the expired archives of the mailbox.
 func (s Storage) Erase(stamp int64, now time.Time) error {
 	for _, dir := range s.listAllDirectories() {
-		if err := errors.Join(os.RemoveAll(nameRetired(dir, stamp)), pruneArchives(dir, now)); err != nil {
+		if err := errors.Join(removeAll(nameRetired(dir, stamp)), pruneArchives(dir, now)); err != nil {
 			return err
 		}
 	}
@@ -233,6 +233,12 @@ func (s Storage) visitScripts(visit func(path string) error) error {
 
 // walk is like filepath.WalkDir, but follows a link in the place of dir itself.
 func walk(dir string, visit fs.WalkDirFunc) error { return filepath.WalkDir(dir+"/", visit) }
+
+// removeAll is like os.RemoveAll, which would wait for ever if the user had put a pipe in the place of the parent directory.
+func removeAll(path string) error {
+	parent, name := filepath.Split(path)
+	return os.RemoveAll(parent + "./" + name) // only a directory has the entry "."
+}
 
 // isMissing reports whether a file is known not to exist. It is false if the file cannot be reached.
 func isMissing(path string) bool {

@@ -1,12 +1,14 @@
 package home
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -75,6 +77,7 @@ func (tr tree) expect(want ...string) {
 func TestFolderListIsFoundInEachFormat(t *testing.T) {
 	for inbox, want := range map[string]string{
 		"/srv/mailboxes/ann/Maildir":                          "/srv/mailboxes/ann/Maildir",
+		"/srv/mailboxes/INBOXES/Maildir":                      "/srv/mailboxes/INBOXES/Maildir",
 		"/index/ann/.INBOX":                                   "/index/ann",
 		"/index/ann/INBOX":                                    "/index/ann",
 		"/index/ann/mailboxes/INBOX":                          "/index/ann",
@@ -191,6 +194,14 @@ func TestEraseDeletesOnlyWhatWasRetiredWithItsStamp(t *testing.T) {
 	tr := newTree(t, append(kept, "ann/Maildir"+former+"/cur/1", "ann/mailraft-removed"+former+" -> bob", "ann/sieve/a.sieve"+former)...)
 	tr.must(tr.storage("ann", "ann/Maildir").Erase(stamp, now))
 	tr.expect(kept...)
+}
+
+func TestEraseDoesNotWaitForAPipeInThePlaceOfTheHome(t *testing.T) {
+	tr := newTree(t)
+	tr.must(syscall.Mkfifo(tr.path("ann"), 0o600))
+	if err := tr.storage("ann", "ann/Maildir").Erase(stamp, now); !errors.Is(err, syscall.ENOTDIR) {
+		t.Errorf("got %v", err)
+	}
 }
 
 func TestResetInboxDeletesOnlyTheIndexAndTheListOfUIDs(t *testing.T) {
