@@ -2,11 +2,9 @@ package doveadm
 
 import (
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"mailraft/mailhost/home"
@@ -39,17 +37,7 @@ func ReadDisks(stateDir string) Disks { return readJSON[Disks](filepath.Join(sta
 
 // ListUnmounted returns the mount points whose disk is missing now, sorted. A broken disk can block it.
 func (d Disks) ListUnmounted() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(d.Mounts)), isMountPoint)
-}
-
-// isMountPoint reports whether a directory is on another file system than its parent. A symbolic link to another disk counts too.
-func isMountPoint(dir string) bool {
-	own, ownErr := os.Stat(dir)
-	parent, parentErr := os.Stat(filepath.Dir(dir))
-	if ownErr != nil || parentErr != nil {
-		return false
-	}
-	return own.Sys().(*syscall.Stat_t).Dev != parent.Sys().(*syscall.Stat_t).Dev
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(d.Mounts)), home.IsMountPoint)
 }
 
 // listParents returns the directories above a mailbox. It leaves out those of the user, who could mount and unmount there.

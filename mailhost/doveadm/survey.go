@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"mailraft/internal/files"
+	"mailraft/mailhost/home"
 )
 
 // In each round, the service of a pair surveys both servers: it takes the fingerprints of their mailboxes, and checks their disks.
@@ -100,7 +101,7 @@ func (s *Surveyor) updateDisks(loss MassLoss) Disks {
 
 	for dir, mailboxes := range s.parents {
 		isSystemDisk := IsInside(s.StateDir, dir) // such as /var, without which Dovecot does not run
-		if !isSystemDisk && isMountPoint(dir) {
+		if !isSystemDisk && home.IsMountPoint(dir) {
 			d.Mounts[dir] = mailboxes
 		}
 	}

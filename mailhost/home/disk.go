@@ -1,6 +1,7 @@
 package home
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 
@@ -14,20 +15,23 @@ type Disk struct {
 	Inodes, FreeInodes uint64 // both are zero for Btrfs
 }
 
-// MeasureDisk returns the disk on which a path is, or would be created.
-func MeasureDisk(path string) (Disk, error) {
-	for !exists(path) && path != filepath.Dir(path) {
-		path = filepath.Dir(path)
-	}
+// MeasureDisks returns the disk on which each path is, or would be created. It leaves out the disks that it cannot measure.
+func MeasureDisks(paths ...string) (disks []Disk) {
+	host, _ := os.Hostname() // it only completes a message
+	for _, path := range paths {
+		for !exists(path) && path != filepath.Dir(path) {
+			path = filepath.Dir(path)
+		}
 
-	var room unix.Statfs_t
-	if err := unix.Statfs(path, &room); err != nil {
-		return Disk{}, &os.PathError{Op: "statfs", Path: path, Err: err}
+		var room unix.Statfs_t
+		if unix.Statfs(path, &room) == nil {
+			disks = append(disks, Disk{
+				Host: host, MountPoint: findMountPoint(path),
+				FreeBytes: room.Bavail * uint64(room.Bsize), Inodes: room.Files, FreeInodes: room.Ffree,
+			})
+		}
 	}
-
-	d := Disk{MountPoint: findMountPoint(path), FreeBytes: room.Bavail * uint64(room.Bsize), Inodes: room.Files, FreeInodes: room.Ffree}
-	d.Host, _ = os.Hostname() // it only completes a message
-	return d, nil
+	return disks
 }
 
 // findMountPoint returns the topmost directory above a path that is on the same file system.
@@ -36,11 +40,15 @@ func findMountPoint(path string) string {
 		path = resolved
 	}
 
-	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
-		var own, parent unix.Stat_t
-		if unix.Stat(path, &own) != nil || unix.Stat(filepath.Dir(path), &parent) != nil || own.Dev != parent.Dev {
-			break
-		}
+	for path != filepath.Dir(path) && !IsMountPoint(path) {
+		path = filepath.Dir(path)
 	}
 	return path
+}
+
+// IsMountPoint reports whether a directory is on another file system than its parent. A symbolic link to another disk counts too.
+func IsMountPoint(dir string) bool {
+	var own, parent unix.Stat_t
+	err := errors.Join(unix.Stat(dir, &own), unix.Stat(filepath.Dir(dir), &parent))
+	return err == nil && own.Dev != parent.Dev
 }

@@ -67,6 +67,7 @@ func (s Storage) Archive(now time.Time) error {
 		if !exists(dir) { // it may have moved with its parent
 			continue
 		}
+
 		archive := fmt.Sprint(dir, ".mailraft-", now.Unix())
 		if err := os.Rename(dir, archive); err != nil {
 			return err
@@ -176,7 +177,7 @@ func (s Storage) Retire(stamp int64) (archive string, err error) {
 
 	// The scripts may forward mail to the former owner.
 	err = s.visitScripts(func(path string) error {
-		if extension := filepath.Ext(path); extension != ".sieve" && extension != ".svbin" {
+		if !isScript(path) {
 			return nil
 		}
 		return os.Rename(path, nameRetired(path, stamp))
@@ -193,7 +194,7 @@ func (s Storage) Retire(stamp int64) (archive string, err error) {
 	return "", nil
 }
 
-// Erase deletes what Retire has renamed with the same stamp, and the expired archives of the mailbox.
+// Erase deletes the files that Retire has renamed with the same stamp, and the expired archives of the mailbox.
 func (s Storage) Erase(stamp int64, now time.Time) error {
 	for _, dir := range s.listAllDirectories() {
 		if err := errors.Join(removeAll(nameRetired(dir, stamp)), pruneArchives(dir, now)); err != nil {
@@ -202,11 +203,15 @@ func (s Storage) Erase(stamp int64, now time.Time) error {
 	}
 
 	return s.visitScripts(func(path string) error {
-		if !strings.HasSuffix(path, nameRetired(".sieve", stamp)) && !strings.HasSuffix(path, nameRetired(".svbin", stamp)) {
+		if original, isRetired := strings.CutSuffix(path, nameRetired("", stamp)); !isRetired || !isScript(original) {
 			return nil
 		}
 		return os.Remove(path)
 	})
+}
+
+func isScript(path string) bool {
+	return slices.Contains([]string{".sieve", ".svbin"}, filepath.Ext(path))
 }
 
 // visitScripts calls visit for each file or link that may be a Sieve script: those in the home, and in its directories.
@@ -216,15 +221,16 @@ func (s Storage) visitScripts(visit func(path string) error) error {
 		return nil
 	}
 
-	return walk(s.Home, func(path string, entry fs.DirEntry, err error) error {
+	top := filepath.Clean(s.Home)
+	return walk(top, func(path string, entry fs.DirEntry, err error) error {
 		path = filepath.Clean(path)
-		isHome, isInHome := path == filepath.Clean(s.Home), filepath.Dir(path) == filepath.Clean(s.Home)
+		mayHaveScripts := filepath.Dir(path) == top && !strings.Contains(filepath.Base(path), ".mailraft-")
 		switch {
-		case isHome:
+		case path == top:
 			return err
 		case !entry.IsDir():
 			return visit(path)
-		case err != nil || !isInHome || strings.Contains(entry.Name(), ".mailraft-"):
+		case err != nil || !mayHaveScripts:
 			return fs.SkipDir
 		}
 		return nil

@@ -1,6 +1,7 @@
 package hook
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -105,7 +106,9 @@ func (a *account) claimInTurn(ctx context.Context, dir *os.File, block uint64, p
 
 		if isFree || files.TryLock(dir) {
 			defer turn.release()
-			if now, err := a.readRole(); p == forLogin && (err != nil || now.isClosed() || now.block != block) {
+			now, err := a.readRole()
+			hasMoved := err != nil || now.isClosed() || now.block != block
+			if hasMoved && p == forLogin {
 				return nil // the login ends at its confirmation
 			}
 			return a.raise(ctx, block, allFolders)
@@ -162,7 +165,8 @@ func (a *account) raiseFolders(ctx context.Context, m *home.Marker, e extent) er
 
 	// A second raise would use up further blocks. The inbox comes first, because Sieve may not wait for all folders.
 	folders = slices.DeleteFunc(folders, func(f mailbox.Folder) bool {
-		return slices.Contains(m.Raised, f.GUID) || e == onlyInbox && f.Name != "INBOX"
+		isLeftOut := e == onlyInbox && f.Name != "INBOX"
+		return isLeftOut || slices.Contains(m.Raised, f.GUID)
 	})
 	if i := slices.IndexFunc(folders, func(f mailbox.Folder) bool { return f.Name == "INBOX" }); i > 0 {
 		folders[0], folders[i] = folders[i], folders[0]
@@ -177,9 +181,8 @@ func (a *account) raiseFolders(ctx context.Context, m *home.Marker, e extent) er
 				mu.Lock()
 				if err == nil {
 					m.Raised = append(m.Raised, f.GUID)
-				} else if failure == nil {
-					failure = err
 				}
+				failure = cmp.Or(failure, err)
 				mu.Unlock()
 			}
 		})

@@ -27,7 +27,7 @@ import (
 // SettingsFile is the file beside the program in which the setup leaves the Settings.
 const SettingsFile = "hook.json"
 
-// Settings are what the hook must know about Dovecot. It never asks doveconf, because that would cost more than the request.
+// Settings describe this Dovecot. The hook never asks doveconf, because that would cost more than the request.
 type Settings struct {
 	Version  string // "2.3" or "2.4"
 	Config   string // the main configuration file
@@ -41,7 +41,7 @@ type Settings struct {
 	Expunged string   // the folder for deleted mail
 	SieveKey string   // shows that the caller is our Sieve script, and not the rule of a user
 
-	DefaultUID, DefaultGID string // own the mail of a user for whom the user database names no owner
+	DefaultUID, DefaultGID string // mail_uid and mail_gid, which apply if the user database names no owner
 
 	// These are set only if the hook does not run as root for logins.
 	IsLoginUnprivileged bool
@@ -68,10 +68,10 @@ var errUsage = errors.New("only Dovecot and mailraft-host run this program")
 // request is one run of the hook.
 type request struct {
 	Settings
-	environment []string // as the caller has passed it
-	inherited   []int    // the descriptors from the caller, besides the standard ones
-	roleDir     string
-	server      doveadm.Server
+	variables map[string]string // of the caller, for the next program
+	inherited []int             // the descriptors from the caller, besides the standard ones
+	roleDir   string
+	server    doveadm.Server
 }
 
 // Run serves the request in the arguments of the program, and returns its exit code. It does not return after a successful login.
@@ -89,7 +89,7 @@ func Run(args []string) int {
 	}
 	logError(err)
 
-	// The service tells a denied user by the exit code of doveadm.
+	// The service needs the exit code of doveadm to recognize an unknown user.
 	switch outcome, isOfDoveadm := errors.AsType[*doveadm.Outcome](err); {
 	case err == nil:
 		return 0
@@ -117,17 +117,22 @@ func (r *request) serve(operation string, args []string) error {
 
 // newRequest reads the settings, and makes sure that doveadm inherits neither the variables nor the descriptors of the caller.
 func newRequest(settingsFile string) (*request, error) {
-	r := &request{environment: os.Environ(), inherited: hideDescriptors()}
+	r := &request{variables: map[string]string{}, inherited: hideDescriptors()}
 	text, err := os.ReadFile(settingsFile)
 	if err := cmp.Or(err, json.Unmarshal(text, &r.Settings)); err != nil {
 		return nil, fmt.Errorf(`cannot read the settings: %w; run "mailraft dovecot setup"`, err)
 	}
 
+	for _, variable := range os.Environ() {
+		name, value, _ := strings.Cut(variable, "=")
+		r.variables[name] = value
+	}
 	os.Clearenv()
 	if err := os.Setenv("PATH", filepath.Dir(r.Doveadm)+":/usr/bin:/bin"); err != nil {
 		return nil, err
 	}
 
+	// A rehearsal has its own role and user database.
 	r.roleDir = r.StateDir
 	r.server = doveadm.Server{Config: r.Config, Overrides: []string{"stats_writer_socket_path="}}
 	lookupSocket := ""
@@ -150,17 +155,7 @@ const (
 )
 
 func (r *request) isRehearsal() bool {
-	return strings.HasPrefix(r.getVariable("HOME"), r.RehearsalDir+"/")
-}
-
-// getVariable returns a variable that the caller has passed, or "".
-func (r *request) getVariable(name string) string {
-	for _, variable := range r.environment {
-		if value, isSet := strings.CutPrefix(variable, name+"="); isSet {
-			return value
-		}
-	}
-	return ""
+	return strings.HasPrefix(r.variables["HOME"], r.RehearsalDir+"/")
 }
 
 // runSendmail becomes the site's sendmail, which gets only the standard descriptors. The recipient can attach to that program, and

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"slices"
 	"strings"
 	"time"
 
@@ -22,7 +21,7 @@ import (
 // loginTime limits the raise of a login. Dovecot waits a minute for the whole chain.
 const loginTime = 50 * time.Second
 
-// blockVariable tells the second run of the hook in a login which block the first run has seen.
+// blockVariable passes the block of the role from the first run of the hook in a login to the second.
 const blockVariable = "MAILRAFT_BLOCK"
 
 // lastVariable names the last program of the chain. The second run needs it if the site's script drops the arguments, as with
@@ -34,11 +33,11 @@ func (r *request) logIn(next []string) error {
 	if len(next) == 0 {
 		return errUsage
 	}
-	r.setVariable(lastVariable, next[len(next)-1])
+	r.variables[lastVariable] = next[len(next)-1]
 
 	if r.isReader() { // the ACLs let this group read the folder for deleted mail
-		r.setVariable("ACL_GROUPS", strings.TrimPrefix(r.getVariable("ACL_GROUPS")+",mailraft-reader", ","))
-		r.setVariable("USERDB_KEYS", r.getVariable("USERDB_KEYS")+" ACL_GROUPS")
+		r.variables["ACL_GROUPS"] = strings.TrimPrefix(r.variables["ACL_GROUPS"]+",mailraft-reader", ",")
+		r.variables["USERDB_KEYS"] += " ACL_GROUPS"
 		return r.become(next)
 	}
 
@@ -55,16 +54,16 @@ func (r *request) logIn(next []string) error {
 	// A folder that is only slow would give out the UIDs of the other server. If a folder cannot be raised at all, the user must
 	// work nevertheless, and the service reports the mailbox.
 	if isSlow := err != nil && ctx.Err() != nil; isSlow && !seen.isSingle() {
-		return fmt.Errorf("closing a login of %s, because raising the UIDs takes long; the next one goes on", r.getVariable("USER"))
+		return fmt.Errorf("closing a login of %s, because raising the UIDs takes long; the next one goes on", r.variables["USER"])
 	}
 	logError(err)
 
-	r.setVariable(blockVariable, fmt.Sprint(seen.block))
+	r.variables[blockVariable] = fmt.Sprint(seen.block)
 	return r.confirmLogin(next)
 }
 
 // isReader reports whether a member logs in to see which messages the user has.
-func (r *request) isReader() bool { return r.getVariable("MASTER_USER") == "mailraft" }
+func (r *request) isReader() bool { return r.variables["MASTER_USER"] == "mailraft" }
 
 // confirmLogin becomes the next program, unless the users have moved since the login has begun. That can take long, also in the
 // site's own script.
@@ -74,7 +73,7 @@ func (r *request) confirmLogin(next []string) error {
 	}
 
 	now, err := r.readRole()
-	seenBlock := r.getVariable(blockVariable)
+	seenBlock := r.variables[blockVariable]
 	hasMoved := seenBlock != "" && seenBlock != fmt.Sprint(now.block)
 	if err != nil || now.isClosed() || hasMoved {
 		return err
@@ -84,18 +83,18 @@ func (r *request) confirmLogin(next []string) error {
 
 // prepareLogin claims the mailbox. On a single server, it only creates the folder for deleted mail.
 func (r *request) prepareLogin(ctx context.Context, seen role) error {
-	a := r.openAccount(r.getVariable("USER"))
+	a := r.openAccount(r.variables["USER"])
 	a.preferConnections()
 	if !doveadm.IsOneUser(a.user) {
 		return fmt.Errorf("cannot prepare the mailbox of %q, because doveadm would change those of other users", a.user)
 	}
 
 	// Find the owner as Dovecot does, which spares most logins a second lookup. A login does not get mail_home.
-	var err error
-	uid := cmp.Or(r.getVariable("UID"), r.getVariable("MAIL_UID"), r.DefaultUID)
-	gid := cmp.Or(r.getVariable("GID"), r.getVariable("MAIL_GID"), r.DefaultGID)
-	a.home = r.getVariable("HOME")
-	if a.owner, err = parseOwner(uid, gid); err != nil && isRoot() || a.home == "" {
+	uid := cmp.Or(r.variables["UID"], r.variables["MAIL_UID"], r.DefaultUID)
+	gid := cmp.Or(r.variables["GID"], r.variables["MAIL_GID"], r.DefaultGID)
+	named, err := parseOwner(uid, gid)
+	a.home, a.owner = r.variables["HOME"], named
+	if lacksOwner := err != nil && isRoot(); lacksOwner || a.home == "" {
 		if err := a.lookUp(ctx); err != nil {
 			return err
 		}
@@ -125,12 +124,6 @@ func (a *account) createExpungedOnce(ctx context.Context) error {
 	return a.owner.act(func() error { return home.MarkPrepared(a.home) })
 }
 
-// setVariable changes a variable for the next program.
-func (r *request) setVariable(name, value string) {
-	r.environment = slices.DeleteFunc(r.environment, func(variable string) bool { return strings.HasPrefix(variable, name+"=") })
-	r.environment = append(r.environment, name+"="+value)
-}
-
 // become replaces the hook by the next program, with all that the hook has inherited. It returns only after a failure.
 func (r *request) become(next []string) error {
 	if len(next) == 0 {
@@ -147,5 +140,10 @@ func (r *request) become(next []string) error {
 			return err
 		}
 	}
-	return fmt.Errorf("cannot run %s: %w", path, unix.Exec(path, next, r.environment))
+
+	var environment []string
+	for name, value := range r.variables {
+		environment = append(environment, name+"="+value)
+	}
+	return fmt.Errorf("cannot run %s: %w", path, unix.Exec(path, next, environment))
 }

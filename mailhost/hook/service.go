@@ -1,6 +1,7 @@
 package hook
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -47,42 +48,55 @@ func (r *request) operate(op mailbox.Operation, args []string) error {
 	}
 
 	a := r.openAccount(args[0])
-	if err := a.lookUp(ctx); err != nil {
-		return err
-	}
-	if err := a.requireHome(); err != nil {
+	if err := cmp.Or(a.lookUp(ctx), a.requireHome()); err != nil {
 		return err
 	}
 	return a.operateOnMailbox(ctx, op, args[1:])
 }
 
-// operateOnMailbox carries out an operation for a user whom Dovecot knows.
+// operateOnMailbox carries out an operation on one mailbox. The caller has looked up its home and its owner.
 func (a *account) operateOnMailbox(ctx context.Context, op mailbox.Operation, args []string) error {
 	switch op {
 	case mailbox.OpMarker:
-		return a.printMarker(ctx)
+		return a.actWithLock(ctx, a.printMarker)
+
 	case mailbox.OpClaim:
 		return a.claimForService(ctx)
+
 	case mailbox.OpRelease:
 		_, _ = a.server.Doveadm(ctx, "kick", "--", a.user) // it fails if the user has no session
 		return a.actWithLock(ctx, func() error { return home.RemoveMarker(a.home) })
+
 	case mailbox.OpRescan:
 		maildir, err := a.client().FindPath(ctx, mailbox.FolderPath, "INBOX")
 		return a.actUnless(err, func() error { return home.Rescan(maildir) })
+
 	case mailbox.OpResetInbox:
 		control, controlErr := a.client().FindPath(ctx, mailbox.ControlPath, "INBOX")
 		index, indexErr := a.client().FindPath(ctx, mailbox.IndexPath, "INBOX")
 		return a.actUnless(errors.Join(controlErr, indexErr), func() error { return home.ResetInbox(control, index) })
+
 	case mailbox.OpArchive:
 		storage, err := a.findStorage(ctx)
 		return a.actUnless(err, func() error { return storage.Archive(time.Now()) })
+
 	case mailbox.OpPrune:
 		storage, err := a.findStorage(ctx)
 		return a.actUnless(err, func() error { return storage.Prune(time.Now()) })
+
 	case mailbox.OpFindLink:
-		return a.printLink(ctx, strings.Join(args, ""))
+		dir, err := a.client().FindPath(ctx, mailbox.FolderPath, strings.Join(args, ""))
+		return a.actUnless(err, func() error { return printIfLink(dir) })
 	}
 	return errUsage
+}
+
+// printAnswer prints the answer for the service, unless there is an error.
+func printAnswer(answer any, err error) error {
+	if err == nil {
+		_, err = fmt.Println(answer)
+	}
+	return err
 }
 
 // actUnless calls work with the rights of the owner, unless there is an error already.
@@ -116,17 +130,12 @@ func (a *account) actWithLock(ctx context.Context, work func() error) error {
 }
 
 // printMarker prints the block and the state of the marker, or nothing if there is none.
-func (a *account) printMarker(ctx context.Context) error {
-	return a.actWithLock(ctx, func() error {
-		m, err := home.ReadMarker(a.home)
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		if err == nil {
-			_, err = fmt.Println(home.Marker{Block: m.Block, State: m.State})
-		}
-		return err
-	})
+func (a *account) printMarker() error {
+	m, err := home.ReadMarker(a.home)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return printAnswer(home.Marker{Block: m.Block, State: m.State}, err)
 }
 
 func (a *account) claimForService(ctx context.Context) error {
@@ -144,15 +153,11 @@ func (a *account) claimForService(ctx context.Context) error {
 	return a.claim(ctx, now.block, forService)
 }
 
-// printLink prints the directory of a folder if that is a symbolic link.
-func (a *account) printLink(ctx context.Context, folder string) error {
-	dir, err := a.client().FindPath(ctx, mailbox.FolderPath, folder)
-	return a.actUnless(err, func() (err error) {
-		if home.IsLink(dir) {
-			_, err = fmt.Println(dir)
-		}
-		return err
-	})
+func printIfLink(dir string) error {
+	if !home.IsLink(dir) {
+		return nil
+	}
+	return printAnswer(dir, nil)
 }
 
 func (a *account) findStorage(ctx context.Context) (home.Storage, error) {
@@ -162,21 +167,12 @@ func (a *account) findStorage(ctx context.Context) (home.Storage, error) {
 
 // printDisks prints the disk with the role, and those of a user unless the name is empty. A failure leaves only some out.
 func (r *request) printDisks(ctx context.Context, user string) (err error) {
-	var disks []home.Disk
-	measure := func(paths ...string) {
-		for _, path := range paths {
-			if d, err := home.MeasureDisk(path); err == nil {
-				disks = append(disks, d)
-			}
-		}
-	}
-	measure(r.StateDir)
-
+	disks := home.MeasureDisks(r.StateDir)
 	if a := r.openAccount(user); user != "" {
 		if err = a.lookUp(ctx); err == nil {
 			storage, _ := a.findStorage(ctx) // on a full disk, Dovecot may name only the home
 			err = a.owner.act(func() error {
-				measure(storage.ListDirectories(a.home)...)
+				disks = append(disks, home.MeasureDisks(storage.ListDirectories(a.home)...)...)
 				return nil
 			})
 		}
@@ -198,20 +194,13 @@ func operateOnStorage(op mailbox.Operation, args []string) error {
 		return err
 	}
 
-	return o.act(func() (err error) {
-		var answer any = ""
+	return o.act(func() error {
 		switch op {
 		case mailbox.OpInspect:
-			answer, err = storage.Inspect()
+			return printAnswer(storage.Inspect())
 		case mailbox.OpRetire:
-			answer, err = storage.Retire(stamp)
-		case mailbox.OpErase:
-			err = storage.Erase(stamp, time.Now())
+			return printAnswer(storage.Retire(stamp))
 		}
-
-		if err == nil {
-			_, err = fmt.Println(answer)
-		}
-		return err
+		return storage.Erase(stamp, time.Now())
 	})
 }

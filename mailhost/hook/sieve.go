@@ -21,8 +21,8 @@ import (
 )
 
 // Our Sieve script asks the hook through a socket of Dovecot's service "script", which starts the hook as root with that socket
-// as its standard input. Only the kernel's word about the caller is true. The name, the home and the arguments are what the caller
-// says, so they get no more than the caller's rights until Dovecot has confirmed that the caller owns the mailbox.
+// as its standard input. Only the caller's uid is trusted, because it comes from the kernel. The caller chooses the name, the home and
+// the arguments, so they get no more than its rights until Dovecot has confirmed that it owns the mailbox.
 //
 // The answer is the output. An exit code other than 0 means that the call has failed, and the script then repeats it.
 
@@ -47,8 +47,8 @@ func (r *request) answerSieve(args []string) error {
 	if err != nil {
 		return fmt.Errorf("cannot identify the caller: %w", err)
 	}
-	a := r.openAccount(r.getVariable("USER"))
-	a.home, a.owner = r.getVariable("HOME"), owner{uid: uid, gid: gid}
+	a := r.openAccount(r.variables["USER"])
+	a.home, a.owner = r.variables["HOME"], owner{uid: uid, gid: gid}
 	a.preferConnections()
 
 	ctx, cancel := limitTime(sieveTime)
