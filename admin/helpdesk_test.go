@@ -211,7 +211,8 @@ func TestHelpdeskSendsAMailboxOnlyItsOwnMail(t *testing.T) {
 		"*@example.test":    nil,
 	} {
 		b := newBoundaryWithAliases(t)
-		if w := askAsHelpdesk(b, "POST /v1/requests", fmt.Sprintf(`{"recipients":[%q],"own_mail":false}`, recipient)); w.Code != http.StatusOK {
+		body := fmt.Sprintf(`{"recipients":[%q],"own_mail":false}`, recipient)
+		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusOK {
 			t.Fatalf("%s: %s", recipient, w.Body)
 		}
 		advance(b, 1)

@@ -648,7 +648,8 @@ func (s *script) request(a args) string {
 	if a.word(0) != "add" {
 		return s.apply(command.KindRequestChange, command.RequestChange{Op: ops.Op(a.word(0)), Request: uint64(s.int(a.word(1))), ByBackPressure: a.word(2) == "auto", Reason: a.get("reason", ""), By: a.get("by", "")})
 	}
-	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipients: strings.Fields(strings.ReplaceAll(a.get("recipient", ""), ",", " ")),
+	recipients := strings.Fields(strings.ReplaceAll(a.get("recipient", ""), ",", " "))
+	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipients: recipients,
 		Sender: a.get("sender", ""), MessageID: a.get("message-id", ""),
 		ResubmitTo: a.get("to", ""), Unresponsive: a.get("unresponsive", ""), Correlation: a.get("correlation", ""), Rate: s.int(a.get("rate", "0")),
 		Again: a.word(2) == "again", OwnMail: a.word(2) == "own-mail", Returned: a.word(2) == "returned", Reason: a.get("reason", ""), By: a.get("by", "")}

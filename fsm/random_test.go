@@ -244,9 +244,11 @@ func (w *world) requests() {
 	v.Close()
 	switch n := w.rng.IntN(24); {
 	case n < 4 && open < 12:
-		c := command.RequestAdd{Database: pick("DB1", "DB1", "db2", ""), Recipients: strings.Fields(pick("", "", "", "a@example.test", "small1@example.test a@example.test")),
-			Sender:    pick("", "", "<>", "s@example.org"),
-			MessageID: pick("", "", "", "<1@x>"), ResubmitTo: pick("", "", "", "", "heir@example.test", "x@elsewhere.example"), Again: w.chance(3), Returned: w.chance(4)}
+		c := command.RequestAdd{Database: pick("DB1", "DB1", "db2", ""),
+			Recipients: strings.Fields(pick("", "", "", "a@example.test", "small1@example.test a@example.test")),
+			Sender:     pick("", "", "<>", "s@example.org"),
+			MessageID:  pick("", "", "", "<1@x>"),
+			ResubmitTo: pick("", "", "", "", "heir@example.test", "x@elsewhere.example"), Again: w.chance(3), Returned: w.chance(4)}
 		if w.chance(6) {
 			c.IDs = []mail.ID{w.id(), w.id(), w.id()}
 		}

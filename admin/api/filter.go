@@ -131,57 +131,77 @@ func (f *Filter) setField(name, text string) (err error) {
 		var id mail.ID
 		id, err = mail.ParseID(text)
 		f.IDs = append(f.IDs, id)
+
 	case "address":
 		f.Address, err = text, checkAddress(text)
+
 	case "sender":
 		f.Sender, err = text, checkAddress(text)
+
 	case "recipient":
 		f.Recipient, err = text, checkAddress(text)
+
 	case "user":
 		f.User = text
 		_, err = CompileAddress(text)
+
 	case "subject":
 		f.Subject = text
 		if !strings.ContainsFunc(text, isPartOfWord) {
 			err = BadRequestf("%q has no word; a search finds words of letters and digits", text)
 		}
+
 	case "words":
 		f.Words = text
 		if len(strings.Fields(text)) > wordsMax || strings.Count(text, "*") > wildcardsMax {
 			err = BadRequestf("a search can have at most %d words, and %d times *", wordsMax, wildcardsMax)
 		}
+
 	case "client":
 		f.Client = text
+
 	case "message_id":
 		f.MessageID = "<" + strings.Trim(text, "<>") + ">"
+
 	case "database":
 		f.Database = text
+
 	case "queue":
 		f.Queues = append(f.Queues, mail.QueueKey(text))
+
 	case "member":
 		f.Member = text
+
 	case "state":
 		var states []State
 		states, err = ParseChoices([]string{text}, States())
 		f.States = append(f.States, states...)
+
 	case "older":
 		f.Older, err = ParseMoment(text)
+
 	case "newer":
 		f.Newer, err = ParseMoment(text)
+
 	case "size":
 		f.SizeMin, f.SizeMax, err = parseSizeRange(text)
+
 	case "request":
 		f.Request, err = strconv.ParseUint(text, 10, 64)
 		if err != nil || f.Request == 0 {
 			err = BadRequestf("%q is not the ID of a resubmit request", text)
 		}
+
 	case "reason_match":
 		f.Reason = text
 		_, err = CompilePattern(text)
+
 	case "start":
 		f.Start, err = ParseMoment(text)
+
 	case "end":
 		f.End, err = ParseMoment(text)
+
 	case "limit":
 		f.Limit, err = ParseLimit(url.Values{"limit": {text}})
 	}

@@ -9,9 +9,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// This file checks each command line before a command sees it, so that no command ignores or widens what was typed.
-// The parser would keep only the last value of a repeated flag. And an unset variable of a script gives an empty value,
-// which would mean "everything" for a flag such as --recipient.
+// This file validates the command line before a command runs. It rejects repeated flags, because the parser would silently keep
+// only the last value. It also rejects empty values, because an unset variable in a script would make a flag such as --recipient
+// select everything.
 
 // arrangeArguments lets users place flags anywhere on the command line. It sorts the arguments into the only order
 // that the flag parser supports: command, flags, other arguments. args[0] is the name of the program.

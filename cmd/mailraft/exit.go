@@ -100,7 +100,8 @@ func explainError(err error) string {
 	case errors.Is(err, fs.ErrPermission) && errors.Is(err, api.ErrUnreachable):
 		return err.Error() + "\ntry sudo; without it, members of the group " + api.MonitorGroup + " may run status and check"
 	case errors.Is(err, api.ErrUnreachable):
-		return err.Error() + "\nif this host is a member, start it: systemctl start mailraft, or mailraft serve without the package; for a member on another host, add --addr HOST:PORT; if its socket is elsewhere, set MAILRAFT_SOCKET"
+		return err.Error() + "\nif this host is a member, start it: systemctl start mailraft, or mailraft serve without the package; " +
+			"for a member on another host, add --addr HOST:PORT; if its socket is elsewhere, set MAILRAFT_SOCKET"
 	default:
 		return err.Error()
 	}

@@ -24,7 +24,7 @@ type Grade int
 
 // The grades of a passive copy.
 const (
-	Ready    Grade = iota // users would get what they have now
+	Ready    Grade = iota // users would lose nothing by a move
 	Impaired              // users would lack something, but are better off there than on a dead server
 	Unusable              // it is down, or may lack old mail that the Safety Net cannot send again
 )

@@ -42,7 +42,8 @@ func editHookSettings(t *testing.T, dir string, edit func(*hook.Settings)) (undo
 func wrapDoveadm(t *testing.T, dir, script string) (undo func()) {
 	program, _ := exec.LookPath("doveadm")
 	runCommand(t, "mkdir", "-p", dir+"/wrapped")
-	writeText(t, dir+"/wrapped/doveadm", fmt.Sprintf("#!/bin/sh\nPATH=/usr/bin:/bin; cd %s\n%s\nexec %s \"$@\"\n", dir, script, program), 0o755)
+	wrapper := fmt.Sprintf("#!/bin/sh\nPATH=/usr/bin:/bin; cd %s\n%s\nexec %s \"$@\"\n", dir, script, program)
+	writeText(t, dir+"/wrapped/doveadm", wrapper, 0o755)
 	return editHookSettings(t, dir, func(s *hook.Settings) { s.Doveadm, s.BaseDir = dir+"/wrapped/doveadm", "/missing" })
 }
 

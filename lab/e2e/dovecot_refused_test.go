@@ -21,7 +21,8 @@ func TestDovecotFailoverNamesTheMailThatItCannotRestore(t *testing.T) {
 	setQuota := func(size string) {
 		s.b.addSettings(fmt.Sprintf(byVersion("plugin {\n quota_rule = *:storage=%s\n}\n", "quota_storage_size = %s\n"), size))
 	}
-	s.b.addSettings("mail_plugins = quota\nlmtp_rcpt_check_quota = yes\n" + byVersion("plugin {\n quota = maildir\n}\n", "quota user {\n}\n"))
+	s.b.addSettings("mail_plugins = quota\nlmtp_rcpt_check_quota = yes\n" +
+		byVersion("plugin {\n quota = maildir\n}\n", "quota user {\n}\n"))
 	s.b.addSettings(byVersion("plugin {\n quota_grace = 0\n}\n", "quota_storage_grace = 0\n"))
 	setQuota("10B")
 	s.awaitHealthyCopy("DB2", "b")

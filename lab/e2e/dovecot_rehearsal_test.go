@@ -47,12 +47,13 @@ func TestDovecotRehearsalRefusesAHookThatFailsInSilence(t *testing.T) {
 			script: "chmod 600 dovecot.conf", settings: withoutRoot, want: "Permission denied", remedy: "chmod 644 dovecot.conf",
 		},
 		"only root can read an included file": {
-			script: "echo >secret.conf; chmod 600 secret.conf", settings: withoutRoot + "log_debug = category=sieve\n!include DIR/secret.conf\n",
-			want: "secret.conf: Permission denied", remedy: "sed -i 's/^!include .*secret/!include_try secret/' dovecot.conf",
+			script:   "echo >secret.conf; chmod 600 secret.conf",
+			settings: withoutRoot + "log_debug = category=sieve\n!include DIR/secret.conf\n",
+			want:     "secret.conf: Permission denied", remedy: "sed -i 's/^!include .*secret/!include_try secret/' dovecot.conf",
 		},
 		"only root can look up users": {
-			settings: withoutRoot + "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n", want: "auth-userdb",
-			remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
+			settings: withoutRoot + "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n",
+			want:     "auth-userdb", remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
 		},
 		"only root can enter the directory for sockets": {
 			script: "mkdir -m 700 run/sockets", settings: inPluginSection("sieve_execute_socket_dir = sockets\n"), want: "sockets",

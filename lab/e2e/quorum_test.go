@@ -44,7 +44,8 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 		}
 		return nil
 	})
-	b.awaitAdvice(m, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.", "mailraft serve --config FILE")
+	b.awaitAdvice(m, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.",
+		"mailraft serve --config FILE")
 	var calls sync.WaitGroup
 	for _, command := range changes {
 		calls.Go(func() {

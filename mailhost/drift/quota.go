@@ -60,7 +60,7 @@ func (s *Server) compareLimits(ctx context.Context, peer Peer, own, other Invent
 	return slices.DeleteFunc(findDifferences(&own, &other, peer.IsFirst), isUnanswered), nil
 }
 
-// readLimits returns an item for each of some users for whom the Dovecot of this host tells the limits.
+// readLimits returns the quota that this Dovecot enforces for each user. It leaves out a user if doveadm fails.
 func readLimits(ctx context.Context, users []string) (map[string]Item, error) {
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {

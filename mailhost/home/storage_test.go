@@ -97,7 +97,8 @@ func TestNeitherTheRootNorARelativePathIsADirectoryOfAMailbox(t *testing.T) {
 
 func TestArchiveRenamesEachDirectoryOnce(t *testing.T) {
 	for _, user := range []string{"ann", "-rf", "a b\n*", "[a-z]", "änne"} {
-		tr := newTree(t, user+"/Maildir/cur/1", user+"/Maildir/control/uidlist", "index/"+user+"/.INBOX/index", user+"/main.sieve", "b/Maildir/2")
+		tr := newTree(t, user+"/Maildir/cur/1", user+"/Maildir/control/uidlist", "index/"+user+"/.INBOX/index",
+			user+"/main.sieve", "b/Maildir/2")
 		tr.must(tr.storage(user, user+"/Maildir", "index/"+user+"/.INBOX", user+"/Maildir/control").Archive(now))
 
 		const suffix = ".mailraft-1800000000"
@@ -140,7 +141,8 @@ func TestPruneTakesNoNameForAPattern(t *testing.T) {
 }
 
 func TestPruneFollowsNoLink(t *testing.T) {
-	tr := newTree(t, "ann/Maildir/cur/live", "bob/cur/1", "ann/Maildir"+expired+" -> ann/Maildir", "ann/Maildir.mailraft-1799000001/cur -> bob")
+	tr := newTree(t, "ann/Maildir/cur/live", "bob/cur/1", "ann/Maildir"+expired+" -> ann/Maildir",
+		"ann/Maildir.mailraft-1799000001/cur -> bob")
 	tr.must(tr.storage("ann", "ann/Maildir").Prune(now))
 	tr.expect("ann/Maildir/cur/live", "bob/cur/1")
 }
@@ -188,8 +190,8 @@ func TestRepeatedRetireLeavesTheMailOfTheNextOwner(t *testing.T) {
 
 func TestEraseDeletesOnlyWhatWasRetiredWithItsStamp(t *testing.T) {
 	kept := []string{
-		"ann/Maildir/cur/live", "ann/main.sieve", "ann/Maildir" + former + "-keep/1", fmt.Sprint("ann/Maildir.mailraft-former-", stamp+1, "/1"),
-		"ann/notes.txt" + former, "ann/Maildir" + recent + "/1", "bob/cur/1",
+		"ann/Maildir/cur/live", "ann/main.sieve", "ann/Maildir" + former + "-keep/1",
+		fmt.Sprint("ann/Maildir.mailraft-former-", stamp+1, "/1"), "ann/notes.txt" + former, "ann/Maildir" + recent + "/1", "bob/cur/1",
 	}
 	tr := newTree(t, append(kept, "ann/Maildir"+former+"/cur/1", "ann/mailraft-removed"+former+" -> bob", "ann/sieve/a.sieve"+former)...)
 	tr.must(tr.storage("ann", "ann/Maildir").Erase(stamp, now))

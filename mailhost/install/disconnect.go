@@ -116,8 +116,8 @@ func (h *host) retirePostfix() error {
 	return h.await(`Postfix has an empty queue; see "postqueue -p"`, func() (bool, error) {
 		n, stuck, err := drain.Flush(h.ctx)
 		if stuck > 0 { // such mail can wait for days
-			return false, fmt.Errorf(`the queue of Postfix still has %s that it has deferred or holds, as "postqueue -p" shows; give that mail to %s `+
-				`with "Pass on the queue" in docs/behind-postfix.md, and repeat this command`,
+			return false, fmt.Errorf(`the queue of Postfix still has %s that it has deferred or holds, as "postqueue -p" shows; `+
+				`give that mail to %s with "Pass on the queue" in docs/behind-postfix.md, and repeat this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
 		}
 
