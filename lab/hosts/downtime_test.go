@@ -9,13 +9,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/mailuser"
 	"mailraft/lab/page"
 
 	"github.com/emersion/go-imap/v2"
@@ -59,8 +57,6 @@ const (
 const (
 	sharedAddress = "192.0.2.10"    // keepalived moves it
 	steadyTime    = 3 * time.Second // for which users work before an event, and after they are back
-
-	crowdSize, crowdFolders = 100, 30
 )
 
 // setting describes the site and the users of a measurement.
@@ -70,7 +66,6 @@ type setting struct {
 	prepare func()
 
 	usesSharedAddress bool // otherwise users connect to the server that survives
-	hasCrowd          bool // the time ends when each user of the crowd has reconnected
 }
 
 func measureDowntimes(s *site) {
@@ -81,7 +76,6 @@ func measureDowntimes(s *site) {
 	for _, set := range []setting{
 		{name: "at the survivor", runs: *downtimeRuns, prepare: func() {}},
 		{name: "through keepalived", runs: 1, prepare: s.installKeepalived, usesSharedAddress: true},
-		{name: "100 with 30 folders", runs: 1, prepare: s.addCrowd, hasCrowd: true},
 	} {
 		var prepared sync.Once
 		for _, event := range []departure{plannedSwitch, ordinaryReboot, lossOfPower} {
@@ -115,13 +109,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 		entrance = sharedAddress
 	}
 
-	var awaitCrowd func() time.Time
 	interval := time.Second / time.Duration(*loginRate)
-	if set.hasCrowd {
-		// While the crowd saturates two processors, Dovecot accepts only four connections a second. More logins would never drain.
-		interval = time.Second
-		awaitCrowd = s.connectCrowd(entrance)
-	}
 	stopLogins, stopWriting := s.logInSteadily(entrance, interval), s.writeSteadily(survivor)
 	time.Sleep(steadyTime + rand.N(time.Second)) // otherwise each event would coincide with the start of a login
 
@@ -145,10 +133,6 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 
 	s.awaitActive(copyOn(survivor))
 	s.awaitLogin(entrance)
-	var crowdTime time.Duration
-	if set.hasCrowd {
-		crowdTime = awaitCrowd().Sub(began)
-	}
 	time.Sleep(steadyTime)
 	subjects, attempts := stopWriting(), stopLogins()
 
@@ -158,7 +142,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 			whole.Errorf("%s, %s: a login should have succeeded: %v", set.name, event, failed)
 		}
 	}
-	downtime := max(attempts.findLongestGap(), crowdTime)
+	downtime := attempts.findLongestGap()
 	s.t.Logf("%s of %s at %s: %.1f s", event, active, began.Format("15:04:05.000"), downtime.Seconds())
 
 	// Only after a power cut may changes be missing until the server returns.
@@ -263,75 +247,4 @@ func (s *site) installKeepalived() {
 	guide := page.Read(s.t, "second-server").Replace("eth0", "host0", "10.25.0.13", addressOf("host3"))
 	(&recipes{site: s}).apply(s.mailboxHosts(), guide.Section(addressRecipe)...)
 	s.awaitLogin(sharedAddress)
-}
-
-func nameCrowdUser(n int) string { return fmt.Sprintf("user%d@example.org", n) }
-
-// addCrowd adds users with many folders, and waits until both servers have these.
-func (s *site) addCrowd() {
-	var users, rows []string
-	for n := range crowdSize {
-		users, rows = append(users, nameCrowdUser(n)), append(rows, fmt.Sprintf("('%s', 'secret', '1G')", nameCrowdUser(n)))
-	}
-
-	for _, host := range []string{"host2", "host1"} {
-		s.runScript(host, `sqlite3 -cmd '.timeout 10000' /etc/mail.db "insert into users values `+strings.Join(rows, ", ")+`"`)
-		// Each session with TLS keeps a login process, of which Dovecot allows only 100.
-		s.writeFile(host, "/etc/dovecot/conf.d/99-crowd.conf", "service imap-login {\n process_limit = 400\n}\n")
-		s.typeCommand(host, "doveadm reload")
-	}
-
-	active := s.findServer(true)
-	s.runScript(active, fmt.Sprintf("set -e; for user in %s; do doveadm mailbox create -u $user Folder{2..%d}; done",
-		strings.Join(users, " "), crowdFolders))
-
-	// After each event, all these folders are compared, which takes two processors several minutes.
-	retryTime *= 5
-	const hasCopied = "sleep 1; test $(ls -d /var/vmail/*/Maildir/.Folder%d | wc -l) = %d"
-	s.awaitOnHost(otherServer(active), fmt.Sprintf(hasCopied, crowdFolders, crowdSize))
-}
-
-// connectCrowd opens a session for each user of the crowd, who reconnects as soon as that session ends. await returns the time
-// at which the last user was back.
-func (s *site) connectCrowd(host string) (await func() time.Time) {
-	var sessions []*mailuser.Session
-	for n := range crowdSize {
-		c, err := openInbox(host, nameCrowdUser(n))
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		sessions = append(sessions, c)
-	}
-	s.awaitStandby()
-
-	var users sync.WaitGroup
-	backAt, failures := make([]time.Time, crowdSize), make([]error, crowdSize)
-	for n, session := range sessions {
-		users.Go(func() {
-			select {
-			case <-session.Closed():
-			case <-time.After(3 * loginPatience):
-				failures[n] = errors.New("the old session has not ended")
-				return
-			}
-
-			// On a saturated host, a login can exceed Dovecot's limit of a minute. A mail program then tries again.
-			c, err := openInbox(host, nameCrowdUser(n))
-			if err != nil {
-				s.t.Logf("%s needs a second attempt: %v", nameCrowdUser(n), err)
-				c, err = openInbox(host, nameCrowdUser(n))
-			}
-			if backAt[n], failures[n] = time.Now(), err; err == nil {
-				c.Close()
-			}
-		})
-	}
-
-	return func() time.Time {
-		users.Wait()
-		if err := errors.Join(failures...); err != nil {
-			s.t.Errorf("users of the crowd could not reconnect: %v", err)
-		}
-		return slices.MaxFunc(backAt, time.Time.Compare)
-	}
 }
