@@ -3,11 +3,15 @@
 package e2e
 
 import (
+	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
+	"net/smtp"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -24,13 +28,28 @@ var costPage = flag.String("cost-page", "", "`file` whose last section TestSiteC
 const (
 	costHeading = "\n## The mailbox servers of a site\n"
 	costText    = `
-Mailboxes, and not the queue, limit a site. These are milliseconds of processor time for both Dovecots and the synchronization,
-without idle time, members, Postfix and HAProxy. Commit %s, Dovecot %s, Maildirs in memory, messages of 3 KB in one folder.
-The idle time is estimated and subtracted, so the ratios of single changes with 1,000 messages can differ threefold between runs.
+Mailboxes, and not the queue, limit a site. These are milliseconds of processor time on both servers, with their members,
+but without Postfix, HAProxy and the watchdog. Nothing is subtracted. Commit %s, Dovecot %s, quotas, mail in memory.
 
-| work | messages | one Dovecot | its replicator | mailraft | ratio to the replicator |
-|---|--:|--:|--:|--:|--:|
+The office has ten inboxes of 200 to 14,000 messages, 20 folders for each, and sessions in IDLE. It makes a change every two seconds:
+35 %% deliveries, 30 %% flags, 15 %% moves, 10 %% sent mail, 10 %% deletions. The large inbox has 100,000 messages, and a change every
+five seconds.
+
+| work | Maildir: one Dovecot | replicator | mailraft | ratio | mdbox: one Dovecot | replicator | mailraft | ratio |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|
 `
+)
+
+// workload describes the users of a measurement.
+type workload struct {
+	inboxes  []int // the number of messages in each
+	changes  int
+	interval time.Duration // between two changes of all users together
+}
+
+var (
+	office     = workload{inboxes: []int{200, 370, 600, 890, 1270, 1780, 2520, 3730, 6080, 14_000}, changes: 40, interval: 2 * time.Second}
+	largeInbox = workload{inboxes: []int{100_000}, changes: 10, interval: 5 * time.Second}
 )
 
 // TestSiteCost compares a pair with a single Dovecot, and with the replicator of Dovecot 2.3. "make site-cost" runs it.
@@ -40,35 +59,31 @@ func TestSiteCost(t *testing.T) {
 	}
 
 	var report costReport
-	t.Run("small", func(t *testing.T) {
-		r := startRivals(t, "maildir", 1000)
-		report.addRow(r, "first copy", r.measureFirstCopy())
-		r.logIn()
-		report.addRow(r, "a second of rest", r.measureRest())
-		report.addRow(r, "new message", r.measure(5, (*rival).deliver))
-		report.addRow(r, "flag", r.measure(6, (*rival).flag))
-		report.addRow(r, "move", r.measure(6, (*rival).move))
-		report.addRow(r, "deletion", r.measure(6, (*rival).expunge))
+	t.Run("office", func(t *testing.T) {
+		r := startRivals(t, office)
+		report.addRow("office: first copy", r.measure(1, (*rival).makeFirstCopy).total)
+		r.runEach((*rival).logIn)
+
+		change := r.measure(office.changes, (*rival).work)
+		report.addRow("a change", change.total)
+		report.addRow("… without the members", change.withoutMembers)
+		report.addRow("… on the active server", change.onActive)
+
+		const seconds = 20
+		report.addRow("a second of rest", r.measure(seconds, func(*rival) { time.Sleep(seconds * time.Second) }).total)
+		r.expectEqualServers()
 	})
 	t.Run("large", func(t *testing.T) {
-		r := startRivals(t, "maildir", 100_000)
-		for _, one := range r.all[withReplicator:] {
-			one.b.copyHome(one.a.home("ann"), "ann")
-		}
-		report.addRow(r, "first round after copying the files", r.measureFirstCopy())
-		r.logIn()
-		r.measureRest()
-		report.addRow(r, "new message", r.measure(2, (*rival).deliver))
-		report.addRow(r, "flag", r.measure(2, (*rival).flag))
-		r.measure(1, func(one *rival) error { return one.session.Create("Empty", nil).Wait() })
-		report.addRow(r, "deletion of an empty folder", r.measure(1, func(one *rival) error { return one.session.Delete("Empty").Wait() }))
-	})
-	t.Run("mdbox", func(t *testing.T) {
-		r := startRivals(t, "mdbox", 20_000)
-		report.addRow(r, "first copy, mdbox", r.measureFirstCopy())
-	})
-	t.Run("memory", func(t *testing.T) {
-		fmt.Fprintf(&report, "\nReading nine mailboxes of 100,000 messages, the synchronization grew to %d MB.\n", measureMemory(t))
+		r, user := startRivals(t, largeInbox), nameUser(0)
+		r.runEach(func(one *rival) { one.b.copyHome(one.a.home(user), user) })
+		report.addRow("large inbox: first round after copying the files", r.measure(1, (*rival).makeFirstCopy).total)
+		r.runEach((*rival).logIn)
+
+		report.addRow("a change", r.measure(largeInbox.changes, (*rival).work).total)
+		r.expectEqualServers()
+
+		peak := measureMemory(t, r[variant{system: singleDovecot, format: "mdbox"}].a.home(user))
+		fmt.Fprintf(&report, "\nReading nine mailboxes of 100,000 messages, the synchronization grew to %d MB.\n", peak)
 	})
 
 	if !t.Failed() {
@@ -76,28 +91,46 @@ func TestSiteCost(t *testing.T) {
 	}
 }
 
-// The systems that are compared.
+// system is one of the ways to run a site that are compared.
+type system string
+
 const (
-	singleDovecot = iota
-	withReplicator
-	withMailraft
+	singleDovecot  system = "one Dovecot"
+	withReplicator system = "replicator"
+	withMailraft   system = "mailraft"
 )
 
-// costs has the processor time of each system.
-type costs [3]time.Duration
+var (
+	costSystems = []system{singleDovecot, withReplicator, withMailraft}
+	costFormats = []string{"maildir", "mdbox"}
+)
+
+// variant is a system with a format of mailboxes.
+type variant struct {
+	system system
+	format string
+}
+
+// costs has the processor time of each variant.
+type costs map[variant]time.Duration
 
 type costReport struct{ strings.Builder }
 
-func (c *costReport) addRow(r *rivals, work string, used costs) {
-	ratio := ""
-	if used[withReplicator] >= 10*time.Millisecond { // the resolution of the kernel's counters
-		ratio = fmt.Sprintf("**%.1f**", used[withMailraft].Seconds()/used[withReplicator].Seconds())
+func (c *costReport) addRow(work string, used costs) {
+	row := "| " + work + " |"
+	for _, format := range costFormats {
+		milliseconds := func(s system) int64 { return used[variant{system: s, format: format}].Milliseconds() }
+		single, replicator, ours := milliseconds(singleDovecot), milliseconds(withReplicator), milliseconds(withMailraft)
+
+		ratio := ""
+		if replicator >= 10 { // the resolution of the kernel's counters
+			ratio = fmt.Sprintf("**%.1f**", float64(ours)/float64(replicator))
+		}
+		row += fmt.Sprintf(" %d | %d | %d | %s |", single, replicator, ours, ratio)
 	}
 
-	row := fmt.Sprintf("| %s | %d | %d | %d | %d | %s |\n", work, r.messages,
-		used[singleDovecot].Milliseconds(), used[withReplicator].Milliseconds(), used[withMailraft].Milliseconds(), ratio)
-	fmt.Print(row)
-	c.WriteString(row)
+	fmt.Println(row)
+	c.WriteString(row + "\n")
 }
 
 func (c *costReport) save(t *testing.T) {
@@ -115,34 +148,42 @@ func (c *costReport) save(t *testing.T) {
 	writeText(t, *costPage, page+costHeading+fmt.Sprintf(costText, "`"+commit+"`", version)+c.String(), 0o644)
 }
 
-// rivals are the three systems with the same mailbox. They work at the same time, so that noise hits them alike.
-type rivals struct {
-	all      [3]*rival
-	messages int
-}
+// rivals are all variants, with the same mailboxes. They work at the same time, so that noise hits them alike.
+type rivals map[variant]*rival
 
-// rival is one system. The second server of a single Dovecot stays idle.
+// rival is a running variant. The second server of a single Dovecot stays idle.
 type rival struct {
 	largeSite
-	kind     int
-	idleLoad float64 // in processors
-	session  *mailuser.Session
-	lastUID  imap.UID // that an action has used
+	variant
+	workload
+	desks []*desk
 }
 
-func startRivals(t *testing.T, format string, messages int) *rivals {
-	r := &rivals{messages: messages}
-	for kind := range r.all {
-		r.all[kind] = startRival(t, kind, format)
+func startRivals(t *testing.T, w workload) rivals {
+	r := rivals{}
+	for _, format := range costFormats {
+		for _, system := range costSystems {
+			one := startRival(t, system, format, len(w.inboxes))
+			one.workload, r[one.variant] = w, one
+		}
 	}
 
-	source := r.all[singleDovecot].a
-	source.writeOldInbox(format, messages, 3000)
-	for _, one := range r.all[withReplicator:] {
-		one.a.copyHome(source.home("ann"), "ann")
+	sources := t.TempDir()
+	runCommand(t, "chmod", "755", filepath.Dir(sources), sources)
+	for n, messages := range w.inboxes {
+		user, maildir := nameUser(n), filepath.Join(sources, nameUser(n))
+		writeOldMail(t, maildir, messages)
+		for _, format := range costFormats {
+			first := r[variant{system: singleDovecot, format: format}].a
+			first.importMail(maildir, format, user)
+			r[variant{system: withReplicator, format: format}].a.copyHome(first.home(user), user)
+			r[variant{system: withMailraft, format: format}].a.copyHome(first.home(user), user)
+		}
 	}
 	return r
 }
+
+const costQuota = "mail_plugins = quota\nplugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=10G\n}\n"
 
 // plainLMTP delivers as a site without mailraft does.
 const plainLMTP = `protocols = imap lmtp
@@ -156,226 +197,267 @@ protocol lmtp {
 }
 `
 
-// startRival starts the servers of a system, which do not replicate yet.
-func startRival(t *testing.T, kind int, format string) *rival {
-	one := &rival{kind: kind}
-	one.users = []string{"ann"}
+// startRival starts the servers of a variant, which do not replicate yet.
+func startRival(t *testing.T, s system, format string, users int) *rival {
+	one := &rival{variant: variant{system: s, format: format}}
 	start := startUnprepared
-	if kind == withMailraft {
-		start, one.boundary = startShippedDovecot, startWithOptions(t, loopback.Options{Members: 1})
+	if s == withMailraft {
+		defaults := map[string]string{"shadow-resubmit-time-span": "30s", "shadow-heartbeat-frequency": "10s"}
+		start, one.boundary = startShippedDovecot, startWithOptions(t, loopback.Options{Members: 2, Witness: true, Params: defaults})
 	}
 
-	site := dovecotSite{format: format, settings: "!include_try DIR/rival.conf\n"}
+	rules := map[string]string{}
+	for n := range users {
+		one.users, rules[nameUser(n)] = append(one.users, nameUser(n)), ""
+	}
+	site := dovecotSite{format: format, settings: costQuota + "!include_try DIR/rival.conf\n"}
 	one.a, one.b = start(limitScenario(t), t, site), start(limitScenario(t), t, site)
-	one.a.addUsers(map[string]string{"ann": ""})
-	one.b.addUsers(map[string]string{"ann": ""})
+	one.a.addUsers(rules)
+	one.b.addUsers(rules)
 	return one
 }
 
-// writeOldInbox gives ann the mail of ten years. size is that of a body, in bytes.
-func (d *shippedDovecot) writeOldInbox(format string, messages, size int) {
-	dir := filepath.Join(d.home("ann"), "old")
-	runCommand(d.t, "mkdir", "-p", dir+"/cur", dir+"/new", dir+"/tmp")
-
-	body := strings.Repeat(strings.Repeat("x", 76)+"\n", size/77)
-	for n := range messages {
-		received := time.Now().AddDate(0, 0, -2-3650*(messages-n)/messages)
-		text := fmt.Sprintf("From: s@sender.example\nSubject: %d\nMessage-ID: <%[1]d@sender.example>\n\n%s", n, body)
-		path := fmt.Sprintf("%s/cur/%d.M%dP4242.mail.example.org,S=%d,W=%d:2,S",
-			dir, received.Unix(), n, len(text), len(text)+strings.Count(text, "\n"))
-		writeText(d.t, path, text, 0o600)
-		_ = os.Chtimes(path, received, received)
+// writeOldMail writes a Maildir with 20 folders, and the mail of ten years. The newest messages of each folder are unread.
+func writeOldMail(t *testing.T, maildir string, inInbox int) {
+	const unread = 50
+	counts := map[string]int{".": inInbox, ".Sent": min(inInbox/10, 1000), ".Trash": 10}
+	for n := range 17 {
+		counts[fmt.Sprint(".Project", n)] = 10
 	}
-	runCommand(d.t, "chown", "-R", "65534:65534", dir)
 
+	for folder, count := range counts {
+		dir := filepath.Join(maildir, folder)
+		runCommand(t, "mkdir", "-p", dir+"/cur", dir+"/new", dir+"/tmp")
+		for n := range count {
+			received := time.Now().AddDate(0, 0, -2-3650*(count-n)/count)
+			text := fmt.Sprintf("From: s@sender.example\nSubject: %d\nMessage-ID: <%[1]d%s@sender.example>\n\nHello\n", n, folder)
+			path := fmt.Sprintf("%s/cur/%d.M%dP4242.mail%s,S=%d,W=%d:2,",
+				dir, received.Unix(), n, folder, len(text), len(text)+strings.Count(text, "\n"))
+			if n < count-unread {
+				path += "S"
+			}
+			writeText(t, path, text, 0o600)
+			_ = os.Chtimes(path, received, received)
+		}
+	}
+	runCommand(t, "chown", "-R", "65534:65534", maildir)
+}
+
+// importMail gives a user the mail of a Maildir, with the indexes and caches of a mailbox that is in use.
+func (d *shippedDovecot) importMail(maildir, format, user string) {
 	server := syncPeer{d}
 	if format == "maildir" {
-		runCommand(d.t, "mv", dir, d.home("ann")+"/Maildir")
+		runCommand(d.t, "cp", "-al", maildir, d.home(user)+"/Maildir")
 	} else {
-		server.doveadm("", "import", "-U", "ann", "-u", "ann", "maildir:"+dir, "", "all")
-		runCommand(d.t, "rm", "-r", dir)
+		server.doveadm("", "import", "-U", user, "-u", user, "maildir:"+maildir, "", "all")
 	}
-	server.createFolder("Archive")
-	server.doveadm("", "mailbox", "status", "-u", "ann", "messages guid highestmodseq", "*")
+	server.doveadm("", "mailbox", "status", "-u", user, "messages guid highestmodseq vsize", "*")
 }
 
 func (d *shippedDovecot) copyHome(source, user string) {
 	runCommand(d.t, "cp", "-aT", source, d.home(user))
 }
 
-// measureEach runs a measurement on all systems at once.
-func (r *rivals) measureEach(measure func(*rival) time.Duration) (used costs) {
+// runEach calls a function for all rivals at once.
+func (r rivals) runEach(f func(*rival)) {
 	var running sync.WaitGroup
-	for kind, one := range r.all {
-		running.Go(func() {
-			used[kind] = measure(one)
-			one.expectEqualServers()
-		})
+	for _, one := range r {
+		running.Go(func() { f(one) })
 	}
 	running.Wait()
-	return used
 }
 
-func (r *rivals) measureFirstCopy() costs {
-	return r.measureEach(func(one *rival) time.Duration {
-		began := time.Now()
-		one.startReplication()
-		before := one.readProcessorTime()
-		one.awaitCopy(began)
-		used := one.readProcessorTime() - before
+// measurement has the costs of some work, and two parts of them.
+type measurement struct{ total, withoutMembers, onActive costs }
 
-		if one.kind == withReplicator { // the first server has failed to reach the second one, and would pause for minutes
-			syncPeer{one.a}.doveadm("", "replicator", "replicate", "-p", "high", "ann")
-			one.awaitIdle()
+// measure returns the processor time that some work needs for each of its units.
+func (r rivals) measure(units int, work func(*rival)) measurement {
+	var mu sync.Mutex
+	m := measurement{total: costs{}, withoutMembers: costs{}, onActive: costs{}}
+	r.runEach(func(one *rival) {
+		before := one.readUsage()
+		work(one)
+		after := one.readUsage()
+
+		mu.Lock()
+		defer mu.Unlock()
+		m.total[one.variant] = (after.total - before.total) / time.Duration(units)
+		m.withoutMembers[one.variant] = (after.withoutMembers - before.withoutMembers) / time.Duration(units)
+		m.onActive[one.variant] = (after.onActive - before.onActive) / time.Duration(units)
+	})
+	return m
+}
+
+// processorUsage is the processor time that a rival has used since its start.
+type processorUsage struct{ total, withoutMembers, onActive time.Duration }
+
+func (one *rival) readUsage() processorUsage {
+	onA, onB := one.listProcesses()
+	if one.system == withMailraft {
+		onA, onB = append(onA, one.Members[0].PID()), append(onB, one.Members[1].PID())
+	}
+	return processorUsage{total: readTreeTime(slices.Concat(onA, onB)), withoutMembers: one.readProcessorTime(), onActive: readTreeTime(onA)}
+}
+
+// expectEqualServers makes sure that a system is not cheap because it has delivered or copied less than it should.
+func (r rivals) expectEqualServers() {
+	r.runEach(func(one *rival) {
+		count := func(d *shippedDovecot) string {
+			out := syncPeer{d}.doveadm("", "mailbox", "status", "-A", "messages unseen", "INBOX", "Sent", "Trash")
+			return strings.Join(slices.Sorted(strings.Lines(out)), "")
 		}
-		return used
+		want := count(r[variant{system: singleDovecot, format: one.format}].a)
+		if onA, onB := count(one.a), count(one.b); one.system != singleDovecot && (onA != want || onB != want) {
+			one.a.t.Errorf("the servers of %v have\n%s\nand\n%s\nwant\n%s", one.variant, onA, onB, want)
+		}
 	})
 }
 
-// measureRest returns what a second without work costs. Later measurements subtract that.
-func (r *rivals) measureRest() costs {
-	return r.measureEach(func(one *rival) time.Duration {
-		one.idleLoad = one.measureLoad(20 * time.Second)
-		return time.Duration(one.idleLoad * float64(time.Second))
-	})
-}
-
-// measure returns the mean cost of an action, until its system is at rest again.
-func (r *rivals) measure(repeats int, act func(*rival) error) costs {
-	return r.measureEach(func(one *rival) time.Duration {
-		began, before := time.Now(), one.readProcessorTime()
-		for range repeats {
-			actedAt := time.Now()
-			if err := act(one); err != nil {
-				one.a.t.Error(err)
-			}
-			one.awaitCopy(actedAt)
-		}
-
-		idle := time.Duration(one.idleLoad * float64(time.Since(began)))
-		return max(one.readProcessorTime()-before-idle, 0) / time.Duration(repeats)
-	})
-}
-
-// logIn opens the sessions, and gets the work of the first login and delivery out of the way.
-func (r *rivals) logIn() {
-	r.measure(1, func(one *rival) (err error) {
-		if one.session, err = one.a.logIn("ann"); err != nil {
-			return err
-		}
-		if _, err := one.session.Select("INBOX", nil).Wait(); err != nil {
-			return err
-		}
-		return one.deliver()
-	})
-}
-
-func (one *rival) startReplication() {
-	if one.kind == withMailraft {
+func (one *rival) makeFirstCopy() {
+	if one.system == withMailraft {
 		one.startSync()
-		return
+	} else {
+		// The replicator that starts last makes the first copy. That is many times cheaper if it runs on the empty server.
+		one.reloadAsPlainSite(one.a, one.b)
+		one.awaitIdle()
+		one.reloadAsPlainSite(one.b, one.a)
 	}
-
-	restart := func(d, other *shippedDovecot) {
-		settings := fmt.Sprintf(plainLMTP, portOfAddress(d.lmtp))
-		if one.kind == withReplicator {
-			settings = fmt.Sprintf(replicatorSettings, portOfAddress(d.doveadm), other.doveadm) + settings
-		}
-		writeText(d.t, d.dir+"/rival.conf", settings, 0o644)
-		d.kill()
-		d.awaitClosedPort(d.imap)
-		d.launch()
-		d.awaitPort(d.lmtp)
-	}
-
-	// The replicator that starts last makes the first copy. That is many times cheaper if it runs on the empty server.
-	restart(one.a, one.b)
-	one.awaitIdle()
-	restart(one.b, one.a)
+	one.awaitCopy()
 }
 
-// awaitCopy returns when a system has copied the changes since a time, and has nothing left to do.
-func (one *rival) awaitCopy(since time.Time) {
-	if one.kind == withMailraft {
-		for _, user := range one.users {
-			one.a.awaitRest(user, since)
-		}
-		return
+func (one *rival) reloadAsPlainSite(d, other *shippedDovecot) {
+	settings := fmt.Sprintf(plainLMTP, portOfAddress(d.lmtp))
+	if one.system == withReplicator {
+		settings = fmt.Sprintf(replicatorSettings, portOfAddress(d.doveadm), other.doveadm) + settings
 	}
+	writeText(d.t, d.dir+"/rival.conf", settings, 0o644)
+	syncPeer{d}.doveadm("", "reload") // unlike a restart, this keeps the count of its processor time
+	d.awaitPort(d.lmtp)
+}
 
-	one.awaitIdle()
+// awaitCopy returns when a system has copied all changes.
+func (one *rival) awaitCopy() {
+	if one.system == withMailraft {
+		one.awaitReport("DB2", "b")
+	} else {
+		one.awaitIdle()
+	}
 }
 
 func (one *rival) awaitIdle() {
 	one.a.await("the servers are idle", func() error { return errorUnless(one.measureLoad(3*time.Second) == 0) })
 }
 
-// expectEqualServers makes sure that a system is not cheap because it has copied nothing.
-func (one *rival) expectEqualServers() {
-	count := func(d *shippedDovecot) string {
-		return syncPeer{d}.doveadm("", "mailbox", "status", "-u", "ann", "messages", "INBOX")
-	}
-	if onA, onB := count(one.a), count(one.b); onA != onB && one.kind != singleDovecot {
-		one.a.t.Errorf("the servers of system %d have %q and %q", one.kind, onA, onB)
-	}
+// desk is the place of a user, who works through the inbox from the newest message.
+type desk struct {
+	user    string
+	session *mailuser.Session
+	nextUID imap.UID
 }
 
-func (one *rival) deliver() error {
-	one.a.deliverByLMTP("ann", "new")
-	time.Sleep(15 * time.Second) // mailraft keeps looking for ten seconds after a delivery
+// logIn opens two sessions for each user, of which one stays in IDLE. Then it gets the work of the first changes out of the way.
+func (one *rival) logIn() {
+	switch one.system {
+	case withReplicator: // the first server has failed to reach the second one, and would pause for minutes
+		syncPeer{one.a}.doveadm("", "replicator", "replicate", "-p", "high", "*")
+	case withMailraft:
+		one.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
+	}
+
+	t := one.a.t
+	for n, user := range one.users {
+		d := &desk{user: user, session: one.openInbox(user), nextUID: imap.UID(one.inboxes[n])}
+		one.desks = append(one.desks, d)
+		if _, err := one.openInbox(user).Idle(); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(one.deliver(d), one.move(d), one.saveSent(d)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	one.awaitCopy()
+	one.awaitAftermath()
+}
+
+func (one *rival) openInbox(user string) *mailuser.Session {
+	session, err := mailuser.Server{Addr: one.a.imap, Password: dovecotPassword}.LogIn(user)
+	if err == nil {
+		one.a.t.Cleanup(func() { session.Close() })
+		_, err = session.Select("INBOX", nil).Wait()
+	}
+	if err != nil {
+		one.a.t.Fatal(err)
+	}
+	return session
+}
+
+// work makes the changes of the workload, in the same order for all rivals, and returns when the system is at rest again.
+func (one *rival) work() {
+	type change = func(*desk) error
+	var mix []change
+	for _, kind := range []struct {
+		change  change
+		percent int
+	}{{one.deliver, 35}, {one.markRead, 30}, {one.move, 15}, {one.saveSent, 10}, {one.remove, 10}} {
+		mix = append(mix, slices.Repeat([]change{kind.change}, kind.percent)...)
+	}
+
+	began := time.Now()
+	for n, k := range rand.New(rand.NewPCG(1, 1)).Perm(one.changes) {
+		time.Sleep(time.Until(began.Add(time.Duration(n) * one.interval)))
+		if err := mix[k*len(mix)/one.changes](one.desks[n%len(one.desks)]); err != nil {
+			one.a.t.Error(err)
+		}
+	}
+	one.awaitAftermath()
+}
+
+// awaitAftermath waits for all work that the last change causes.
+func (one *rival) awaitAftermath() {
+	time.Sleep(12 * time.Second) // mailraft keeps looking for ten seconds after a delivery
+	one.awaitCopy()
+}
+
+var officeMail = "Subject: new\r\n\r\n" + strings.Repeat(strings.Repeat("x", 76)+"\r\n", 250)
+
+// deliver does what Postfix would do.
+func (one *rival) deliver(d *desk) error {
+	if one.system == withMailraft {
+		return smtp.SendMail(one.Members[0].SMTP, nil, "s@sender.example", []string{d.user}, []byte(officeMail))
+	}
+	one.a.deliverText(d.user, officeMail)
 	return nil
 }
 
-func (one *rival) takeUID() imap.UIDSet {
-	one.lastUID++
-	return imap.UIDSetNum(one.lastUID)
+func (one *rival) saveSent(d *desk) error { return d.session.Save("Sent", []byte(officeMail)) }
+func (one *rival) markRead(d *desk) error { return d.session.AddFlag(imap.FlagSeen, d.takeUID()) }
+func (one *rival) move(d *desk) error     { return d.session.MoveTo("Trash", d.takeUID()) }
+func (one *rival) remove(d *desk) error   { return d.session.Remove(d.takeUID()) }
+
+func (d *desk) takeUID() imap.UID {
+	d.nextUID--
+	return d.nextUID + 1
 }
 
-func (one *rival) addFlag(flag imap.Flag) error {
-	return one.session.Store(one.takeUID(), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{flag}}, nil).Close()
-}
-
-func (one *rival) flag() error { return one.addFlag(imap.FlagFlagged) }
-
-func (one *rival) move() error {
-	_, err := one.session.Move(one.takeUID(), "Archive").Wait()
-	return err
-}
-
-func (one *rival) expunge() error {
-	if err := one.addFlag(imap.FlagDeleted); err != nil {
-		return err
-	}
-	return one.session.Expunge().Close()
-}
-
-// measureMemory lets the service compare nine large mailboxes, and returns its peak of resident memory in MB.
-func measureMemory(t *testing.T) (peak int) {
+// measureMemory lets the service compare nine copies of a home with an mdbox, and returns its peak of resident memory in MB.
+func measureMemory(t *testing.T, home string) (peak int) {
 	const mailboxes, peakMax = 9, 500
 
-	one := startRival(t, withMailraft, "mdbox")
-	one.a.writeOldInbox("mdbox", 100_000, 0)
-	one.b.copyHome(one.a.home("ann"), "ann")
-	for n := range mailboxes - 1 {
-		user := nameUser(n)
-		one.users = append(one.users, user)
-		for _, d := range []*shippedDovecot{one.a, one.b} {
-			d.addUsers(map[string]string{user: ""})
-			d.copyHome(d.home("ann"), user)
-		}
+	one := startRival(t, withMailraft, "mdbox", mailboxes)
+	for _, user := range one.users {
+		one.a.copyHome(home, user)
+		one.b.copyHome(home, user)
 	}
 
 	// Only three first copies run at a time. These six mailboxes pass for copied ones, so that all nine jobs start at once.
-	runCommand(t, "mkdir", "-p", filepath.Dir(one.a.checkpointPath("ann")))
+	runCommand(t, "mkdir", "-p", filepath.Dir(one.a.checkpointPath(one.users[0])))
 	for _, user := range one.users[3:] {
 		const checkpoint = `{"Activation": 1, "Locations": [{"Index": %q, "Mail": %[1]q}, {"Index": %q, "Mail": %[2]q}]}`
 		const inbox = "/Maildir/mailboxes/INBOX/dbox-Mails"
 		writeText(t, one.a.checkpointPath(user), fmt.Sprintf(checkpoint, one.a.home(user)+inbox, one.b.home(user)+inbox), 0o600)
 	}
 
-	began := time.Now()
-	one.startReplication()
-	one.awaitCopy(began)
+	one.makeFirstCopy()
 
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", one.service.cmd.Process.Pid))
 	_, kilobytes, _ := strings.Cut(string(status), "VmHWM:")

@@ -161,6 +161,12 @@ func (d *shippedDovecot) awaitRest(user string, since time.Time) {
 
 func (d *shippedDovecot) deliverByLMTP(user, subject string) {
 	d.t.Helper()
+	d.deliverText(user, "Subject: "+subject+"\r\n\r\ntext\r\n")
+}
+
+// deliverText delivers a message whose lines end with CRLF, and do not begin with a dot.
+func (d *shippedDovecot) deliverText(user, text string) {
+	d.t.Helper()
 	c, err := textproto.Dial("tcp", d.lmtp)
 	if err != nil {
 		d.t.Error(err)
@@ -168,8 +174,7 @@ func (d *shippedDovecot) deliverByLMTP(user, subject string) {
 	}
 	defer c.Close()
 	_, _, err = c.ReadResponse(220)
-	text := "Subject: " + subject + "\r\n\r\ntext\r\n."
-	for _, command := range []string{"LHLO test", "MAIL FROM:<s@sender.example>", "RCPT TO:<" + user + ">", "DATA", text} {
+	for _, command := range []string{"LHLO test", "MAIL FROM:<s@sender.example>", "RCPT TO:<" + user + ">", "DATA", text + "."} {
 		code := 0
 		if err == nil {
 			_ = c.PrintfLine("%s", command) // the reply shows a failure
@@ -386,23 +391,53 @@ func (s *largeSite) measureLoad(length time.Duration) float64 {
 	return float64(s.readProcessorTime()-before) / float64(length)
 }
 
-// readProcessorTime returns the time that the process groups of the service and of both Dovecots have used (proc(5)).
-func (s *largeSite) readProcessorTime() (sum time.Duration) {
-	groups := []int{s.a.cmd.Process.Pid, s.b.cmd.Process.Pid}
-	if s.service != nil {
-		groups = append(groups, s.service.cmd.Process.Pid)
+// readProcessorTime returns the time that the service and both servers have used, without the members.
+func (s *largeSite) readProcessorTime() time.Duration {
+	return readTreeTime(slices.Concat(s.listProcesses()))
+}
+
+// listProcesses returns the ids of the processes that the test has started on each server.
+func (s *largeSite) listProcesses() (onA, onB []int) {
+	list := func(d *shippedDovecot) []int {
+		if d.host == nil {
+			return []int{d.cmd.Process.Pid}
+		}
+		return []int{d.cmd.Process.Pid, d.host.Process.Pid}
 	}
+
+	onA, onB = list(s.a), list(s.b)
+	if s.service != nil {
+		onA = append(onA, s.service.cmd.Process.Pid)
+	}
+	return onA, onB
+}
+
+// readTreeTime returns the processor time of some processes and all their descendants, also of those that have ended (proc(5)).
+func readTreeTime(roots []int) (sum time.Duration) {
+	const parent, userTime, tick = 1, 11, 10 * time.Millisecond // userTime is the first of four times
+
+	children, used := map[int][]int{}, map[int]time.Duration{}
 	paths, _ := filepath.Glob("/proc/[0-9]*/stat")
 	for _, path := range paths {
-		text, _ := os.ReadFile(path)
+		text, _ := os.ReadFile(path) // the process may have ended
 		var numbers []int
 		for _, field := range bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) {
 			number, _ := strconv.Atoi(string(field))
 			numbers = append(numbers, number)
 		}
-		if len(numbers) > 14 && slices.Contains(groups, numbers[2]) {
-			sum += time.Duration(numbers[11]+numbers[12]+numbers[13]+numbers[14]) * 10 * time.Millisecond
+		if len(numbers) == 0 {
+			continue
 		}
+
+		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
+		children[numbers[parent]] = append(children[numbers[parent]], pid)
+		for _, ticks := range numbers[userTime : userTime+4] {
+			used[pid] += time.Duration(ticks) * tick
+		}
+	}
+
+	for tree := slices.Clone(roots); len(tree) > 0; tree = append(tree[1:], children[tree[0]]...) {
+		sum += used[tree[0]]
 	}
 	return sum
 }
