@@ -1,9 +1,11 @@
 package doveadm
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
-	"hash/fnv"
 	"os"
+	"strings"
 	"time"
 
 	"mailraft/mailhost/home"
@@ -17,8 +19,8 @@ import (
 // while the service is down.
 //
 // There is one exception: a delivery to a Maildir folder that another process has locked is not recorded until the folder is
-// read. So our hook touches a file in the user's home, the marker, before each delivery. The fingerprint keeps changing while that
-// delivery may still be storing its message.
+// read. So our hook touches a file in the user's home, the marker, before each delivery. The fingerprint shows that such a
+// delivery has begun, and changes again when it must have ended.
 
 // A delivery takes less than usualDelivery, unless the disk hangs. The members give up after longestDelivery.
 const usualDelivery, longestDelivery = 10 * time.Second, 10 * time.Minute
@@ -31,9 +33,50 @@ type Location struct {
 	Home  string // the directory with the marker
 }
 
+// IsDbox reports whether the mailbox is an sdbox or an mdbox, to which each delivery writes the index. The path decides, because the
+// user database can override the format of the settings.
+func (l Location) IsDbox() bool { return strings.HasSuffix(l.Mail, "/dbox-Mails") }
+
 // Fingerprint changes whenever Dovecot changes a mailbox, and sometimes when it only reads. Zero means that the index files
 // are missing, so the service must ask Dovecot.
+//
+// Its high bits follow the index files, and its low bits the deliveries.
 type Fingerprint uint64
+
+const (
+	deliveryBits Fingerprint = 1<<24 - 1
+	underWayBit  Fingerprint = 1
+)
+
+// IndexPart returns the part that changes with the index files.
+func (f Fingerprint) IndexPart() Fingerprint { return f &^ deliveryBits }
+
+// DeliveryPart returns the part that changes when a delivery begins, and when it must have ended. It is zero if there was none.
+func (f Fingerprint) DeliveryPart() Fingerprint { return f & deliveryBits }
+
+// IsDelivering reports whether a delivery may still be storing its message without a change of the fingerprint.
+func (f Fingerprint) IsDelivering() bool { return f&underWayBit != 0 }
+
+// NewFingerprint combines any description of the index files with the start of the last delivery, which may be zero.
+func (l Location) NewFingerprint(index string, deliveredAt time.Time) Fingerprint {
+	f := hashText(index).IndexPart()
+	if deliveredAt.IsZero() {
+		return f
+	}
+
+	age := time.Since(deliveredAt).Abs()
+	mayHang := age <= longestDelivery && !l.IsDbox()
+	f |= hashText(fmt.Sprint(deliveredAt.UnixNano(), mayHang)).DeliveryPart() &^ underWayBit
+	if age < usualDelivery {
+		f |= underWayBit
+	}
+	return f
+}
+
+func hashText(text string) Fingerprint {
+	sum := sha256.Sum256([]byte(text))
+	return Fingerprint(binary.BigEndian.Uint64(sum[:]))
+}
 
 func (l Location) takeFingerprint() Fingerprint {
 	list, err := os.Stat(home.TrimInbox(l.Index) + "/dovecot.list.index.log")
@@ -44,16 +87,9 @@ func (l Location) takeFingerprint() Fingerprint {
 		return 0
 	}
 
-	hash := fnv.New64a()
-	fmt.Fprintln(hash, list.Size(), list.ModTime().UnixNano())
+	index := fmt.Sprintln(list.Size(), list.ModTime().UnixNano())
 	if inbox, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
-		fmt.Fprintln(hash, inbox.Size(), inbox.ModTime().UnixNano())
+		index += fmt.Sprintln(inbox.Size(), inbox.ModTime().UnixNano())
 	}
-
-	// The age counts for usualDelivery, so the fingerprint keeps changing for that time. It changes once more after longestDelivery.
-	if marker, err := os.Lstat(l.Home + "/" + home.MarkerFile); err == nil {
-		age := time.Since(marker.ModTime()).Abs()
-		fmt.Fprintln(hash, marker.ModTime().UnixNano(), min(age, usualDelivery), age > longestDelivery)
-	}
-	return Fingerprint(hash.Sum64())
+	return l.NewFingerprint(index, home.FindLastDelivery(l.Home))
 }

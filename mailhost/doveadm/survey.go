@@ -24,6 +24,7 @@ type SurveyRequest struct {
 	Locations   []Location // nil: those of the last request, so that they rarely cross the network
 	Loss        MassLoss   // the server records it for its watchdog
 	WantsRoster bool       // the server only returns its roster, and ignores the other fields
+	Only        *Location  // the server only takes this fingerprint; such a request may be concurrent with any other
 }
 
 // Survey is the answer to a SurveyRequest.
@@ -57,6 +58,10 @@ func MakeStateDir(dir string) error {
 
 // Survey answers a request. It retries a failed write at the next call, because a full disk must not stop the replication.
 func (s *Surveyor) Survey(r SurveyRequest) Survey {
+	if r.Only != nil {
+		return Survey{Fingerprints: []Fingerprint{r.Only.takeFingerprint()}}
+	}
+
 	roster := filepath.Join(s.StateDir, rosterFile)
 	if r.WantsRoster {
 		return Survey{Roster: readJSON[[]Location](roster)}

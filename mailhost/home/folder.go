@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -63,5 +64,5 @@ func DenyAccess(dir string) error {
 	if !isDirectory(dir) || slices.Contains(strings.Split(old, "\n"), rule) {
 		return nil
 	}
-	return replaceFile(path, rule+"\n")
+	return replaceFile(path, rule+"\n", time.Now())
 }

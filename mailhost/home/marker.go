@@ -1,6 +1,7 @@
 package home
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,7 +18,7 @@ import (
 // A server claims a mailbox at its first use in an activation: it raises the UIDs of all folders. The marker records that claim.
 // It is in the home directory, so that a restored mailbox has its old marker.
 
-// MarkerFile is the name of the marker. Each delivery also renews its time.
+// MarkerFile is the name of the marker. Its time of modification is the start of the last delivery.
 const MarkerFile = "mailraft-used"
 
 // markerMax limits the size of a marker in bytes. That is enough for 30,000 folders.
@@ -68,11 +70,24 @@ func ReadMarker(home string) (Marker, error) {
 }
 
 // WriteMarker replaces the marker in one step, because logins read it without a lock.
+// It keeps the time, so that a login does not pass for a delivery.
 func WriteMarker(home string, m Marker) error {
-	return replaceFile(filepath.Join(home, MarkerFile), m.String()+"\n")
+	return replaceFile(filepath.Join(home, MarkerFile), m.String()+"\n", cmp.Or(FindLastDelivery(home), never))
 }
 
-// TouchMarker renews the time of the marker, if there is one.
+// never is the time of a marker that no delivery has touched.
+var never = time.Unix(0, 0)
+
+// FindLastDelivery returns when TouchMarker was last called, or the zero time.
+func FindLastDelivery(home string) time.Time {
+	info, err := os.Lstat(filepath.Join(home, MarkerFile))
+	if err != nil || info.ModTime().Equal(never) {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
+
+// TouchMarker records that a delivery begins, if there is a marker.
 func TouchMarker(home string) error {
 	return ignoreMissing(unix.Lutimes(filepath.Join(home, MarkerFile), nil))
 }
@@ -93,7 +108,7 @@ func IsPrepared(home string) bool { return exists(filepath.Join(home, preparedFi
 
 // MarkPrepared records that the mailbox has its folder for deleted mail. It does nothing if the home directory is missing.
 func MarkPrepared(home string) error {
-	return ignoreMissing(replaceFile(filepath.Join(home, preparedFile), ""))
+	return ignoreMissing(replaceFile(filepath.Join(home, preparedFile), "", time.Now()))
 }
 
 // readRegularFile returns the start of a file. A link, a directory or a pipe in its place counts as missing.
@@ -115,7 +130,7 @@ func readRegularFile(path string) (string, error) {
 }
 
 // replaceFile writes a private file without following a link in its place. It does not sync, because a lost file only causes work.
-func replaceFile(path, text string) error {
+func replaceFile(path, text string, modified time.Time) error {
 	temporary := path + ".new"
 	_ = os.Remove(temporary) // a crash may have left it; if it stays, the next step fails
 	file, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -124,7 +139,9 @@ func replaceFile(path, text string) error {
 	}
 
 	_, err = file.WriteString(text)
-	if err := errors.Join(err, file.Close()); err != nil {
+	stamp := unix.NsecToTimespec(modified.UnixNano())
+	timeErr := unix.UtimesNanoAt(unix.AT_FDCWD, temporary, []unix.Timespec{stamp, stamp}, unix.AT_SYMLINK_NOFOLLOW)
+	if err := errors.Join(err, timeErr, file.Close()); err != nil {
 		return err
 	}
 	return os.Rename(temporary, path)

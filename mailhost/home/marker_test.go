@@ -50,3 +50,18 @@ func TestMarkerIsNotWrittenThroughALink(t *testing.T) {
 		t.Errorf("the target has %q", text)
 	}
 }
+
+func TestOnlyADeliverySetsTheTimeOfTheMarker(t *testing.T) {
+	tr := newTree(t)
+	tr.must(WriteMarker(tr.root, Marker{Block: 4, State: Done}))
+	if got := FindLastDelivery(tr.root); !got.IsZero() {
+		t.Errorf("a claim counts as a delivery at %v", got)
+	}
+
+	tr.must(TouchMarker(tr.root))
+	want := FindLastDelivery(tr.root)
+	tr.must(WriteMarker(tr.root, Marker{Block: 6, State: Done}))
+	if got := FindLastDelivery(tr.root); got.IsZero() || !got.Equal(want) {
+		t.Errorf("after the next claim, the delivery was at %v, want %v", got, want)
+	}
+}

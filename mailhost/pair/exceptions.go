@@ -33,7 +33,10 @@ func (a *account) isDisabled() bool {
 }
 
 // isUnchanged reports whether the fingerprints show that both servers still have the same mail.
-func (a *account) isUnchanged() bool {
+func (a *account) isUnchanged() bool { return a.hasSameFingerprints() && !a.seen.IsDelivering() }
+
+// hasSameFingerprints reports whether the last look has found the fingerprints of the last job, and these still count.
+func (a *account) hasSameFingerprints() bool {
 	hasFailed := a.err != nil && !a.isDisabled()
 	if hasFailed || a.mayHaveMoved() {
 		return false

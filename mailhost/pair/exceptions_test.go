@@ -37,7 +37,7 @@ func playWithDeniedUser(t *testing.T, isChanged bool) Result {
 
 	p.looksAtFiles = true
 	if isChanged {
-		all[0].seen[local] += 4
+		all[0].seen[local] += 1 << 32
 	}
 	return playRounds(t, p, all, 3*checkInterval, func(j *fakeJob, ctx context.Context) error {
 		if j.user == "user00" {
@@ -120,8 +120,8 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 		playRounds(t, p, all, testRound, findEqual)
 
 		// A snapshot has changed two mailboxes. The job of one finds the damage, and that of the other one takes long.
-		all[0].seen[peer] += 4
-		all[1].seen[peer] += 4
+		all[0].seen[peer] += 1 << 32
+		all[1].seen[peer] += 1 << 32
 		r := playRounds(t, p, all, 3*testRound, func(j *fakeJob, ctx context.Context) error {
 			if j.user == "user01" {
 				time.Sleep(patience / 2)

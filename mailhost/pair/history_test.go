@@ -46,6 +46,9 @@ func TestRandomHistoriesKeepThePromises(t *testing.T) {
 				failures := 0
 				for seed := *firstHistory + part; seed < *firstHistory+count && failures < failuresMax; seed += parts {
 					h := newModelHistory(seed, time.Now)
+					if seed%5 != 0 {
+						h.useFingerprints()
+					}
 					if err := h.play(); err != nil {
 						failures++
 						t.Errorf("%v\nrepeat it with: -first-history %d -histories 1\n%s", err, seed, strings.Join(h.story, "\n"))
@@ -75,6 +78,8 @@ type history struct {
 	// world is nil in a calm history, in which nothing happens during a round, and which can be replayed with real servers.
 	world *modelWorld
 	pause func() // lets time pass between two events
+	// hasFingerprints needs a world. Otherwise each round asks the servers, as a single round does.
+	hasFingerprints bool
 
 	service *Pair
 	files   map[string][]byte
@@ -95,6 +100,11 @@ func newModelHistory(seed uint64, now func() time.Time) *history {
 	h := newHistory(seed, both)
 	h.world, h.pause = world, func() { time.Sleep(2 * time.Second) }
 	return h
+}
+
+func (h *history) useFingerprints() {
+	h.hasFingerprints = true
+	h.restartService()
 }
 
 func newHistory(seed uint64, both [2]mailServer) *history {
@@ -151,7 +161,7 @@ var faults = []struct {
 // goOn lets the user work while the service runs. The service may be killed after any step, and the user may act between two.
 func (h *history) goOn() {
 	for range h.random.IntN(4) {
-		switch kind, step := h.random.IntN(5), h.random.IntN(30); {
+		switch kind, step := h.random.IntN(5), h.random.IntN(40); {
 		case kind < 2:
 			h.work()
 		case kind == 2 || h.world == nil:
@@ -323,7 +333,7 @@ func (h *history) damageOld(d damage) {
 func (h *history) loseFileDuringRound() {
 	h.work()
 	if h.world != nil {
-		h.runRoundWith(h.random.IntN(15), func() { h.damage(h.active, h.loseFile) })
+		h.runRoundWith(h.random.IntN(25), func() { h.damage(h.active, h.loseFile) })
 	}
 	h.goOnAfterDamage()
 }
@@ -464,7 +474,7 @@ func (h *history) killService() {
 func (h *history) restartService() {
 	layout := dovecot.Layout{Version: "2.3", Format: "maildir", Expunged: mail.ExpungedFolder, Patterns: []string{"*"}}
 	old := cmp.Or(h.service, &Pair{})
-	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout}
+	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout, looksAtFiles: h.hasFingerprints}
 	h.service.attach(h, h)
 	for user, pending := range old.orders.Range { // the command sends its order again
 		h.service.orders.Store(user, pending)
@@ -490,8 +500,16 @@ func (h *history) Execute(ctx context.Context, s side, c doveadm.Command) ([]byt
 	return nil, ctx.Err()
 }
 
-func (h *history) survey(context.Context, side, doveadm.SurveyRequest) (doveadm.Survey, error) {
-	panic("each round of a history asks the servers")
+func (h *history) survey(ctx context.Context, s side, r doveadm.SurveyRequest) (found doveadm.Survey, err error) {
+	if r.Only != nil {
+		r.Locations = []doveadm.Location{*r.Only}
+	}
+
+	h.beforeStep()
+	for _, l := range r.Locations {
+		found.Fingerprints = append(found.Fingerprints, h.servers[s].(*modelServer).takeFingerprint(l))
+	}
+	return found, ctx.Err()
 }
 
 func (h *history) checkPeer(ctx context.Context) error { return ctx.Err() }

@@ -112,6 +112,7 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 
 		MayReseed:   a.last.NeedsReseed && a.endedAt.Before(p.reportedAt),
 		MayPostpone: kind != bulk && !current.waitsForJobs(),
+		IsSwitching: current.isSwitching,
 	}
 }
 

@@ -49,6 +49,15 @@ func (p *Pair) look(ctx context.Context, all []*account, current *round) error {
 	return nil
 }
 
+// takeFingerprint looks at one mailbox on one server. It returns zero after a failure.
+func (p *Pair) takeFingerprint(ctx context.Context, s side, l doveadm.Location) doveadm.Fingerprint {
+	found, err := p.servers.survey(ctx, s, doveadm.SurveyRequest{Only: &l})
+	if err != nil || len(found.Fingerprints) != 1 {
+		return 0
+	}
+	return found.Fingerprints[0]
+}
+
 // checkInterval limits how long a mailbox is judged by its fingerprints alone. They do not show lost files, or that the user
 // database has moved the mailbox and left the old one behind.
 const checkInterval = time.Hour

@@ -40,6 +40,7 @@ func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, err
 
 	switch name := strings.Join(words, " "); name {
 	case "mailbox status":
+		s.home.lastRead = s.describeIndexes()
 		return s.printStatus(args[1:]), nil
 	case "mailbox list": // the user subscribes to nothing
 	case "mailbox path":
@@ -77,7 +78,7 @@ func (s *modelServer) runHook(args []string) []byte {
 			return fmt.Appendf(nil, "%d done\n", s.home.marked)
 		}
 	case "release":
-		s.home.marked = 0
+		s.home.marked, s.home.deliveredAt = 0, time.Time{}
 	case "claim":
 		s.claim(s.block)
 	case "archive":

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/mailbox"
 )
@@ -59,6 +61,9 @@ type modelHome struct {
 	deleted  map[string]bool         // the GUIDs of deleted folders
 	marked   number                  // the block in the marker; 0: there is no marker
 	isRaised bool                    // the marker says so; it does not if the user had no folder
+
+	deliveredAt time.Time // the time of the marker
+	lastRead    string    // the indexes at the last reading, which Dovecot also writes to them
 }
 
 type modelFolder struct {
@@ -94,7 +99,8 @@ func newHome() modelHome {
 }
 
 func (h modelHome) clone() modelHome {
-	copied := modelHome{folders: map[string]*modelFolder{}, deleted: maps.Clone(h.deleted), marked: h.marked, isRaised: h.isRaised}
+	copied := h
+	copied.folders, copied.deleted = map[string]*modelFolder{}, maps.Clone(h.deleted)
 	for name, f := range h.folders {
 		copied.folders[name] = f.clone()
 	}
@@ -176,6 +182,30 @@ func (s *modelServer) setFlag(folder string, uid number, flag string, isSet bool
 	f.modSeq++
 }
 
+// describeIndexes returns a text that changes with each change of the user's folders. A lost file is such a change, too.
+func (s *modelServer) describeIndexes() string {
+	var text []byte
+	for _, name := range s.listOwn() {
+		f := s.home.folders[name]
+		text = append(text, name+f.guid...)
+		text = strconv.AppendInt(append(text, ' '), int64(f.next), 10)
+		text = strconv.AppendInt(append(text, ' '), int64(f.modSeq), 10)
+		for _, m := range f.messages {
+			text = append(text, m.guid...)
+		}
+	}
+	return string(text)
+}
+
+// takeFingerprint returns zero while the user has no folder. The first reading after each change also changes the fingerprint.
+func (s *modelServer) takeFingerprint(l doveadm.Location) doveadm.Fingerprint {
+	indexes := s.describeIndexes()
+	if indexes == "" || l.Index == "" {
+		return 0
+	}
+	return l.NewFingerprint(indexes+s.home.lastRead, s.home.deliveredAt)
+}
+
 // claim creates Expunged, and raises the UIDs of all folders at the first use in an activation, as our hook does.
 func (s *modelServer) claim(block number) {
 	if block == 0 || s.home.marked >= block && s.home.isRaised {
@@ -210,6 +240,7 @@ func (s *modelServer) deliver(letter int, stamp mail.Stamp) {
 
 	if s.block > 0 {
 		s.claim(max(s.block, 2*number(stamp.Activation)+s.block%2))
+		s.home.deliveredAt = s.now()
 	}
 	s.store("INBOX", s.newMessage(letter, stamp))
 }

@@ -31,7 +31,7 @@ func newPairWithUsers(count int) (*Pair, []*account) {
 
 	var all []*account
 	for n := range count {
-		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), seen: fingerprints{4, 4}}
+		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), seen: fingerprints{1 << 32, 1 << 32}}
 		p.accounts[a.user], all = a, append(all, a)
 	}
 	return p, all
@@ -122,7 +122,7 @@ func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(20)
 		playRounds(t, p, all, testRound, findEqual)
-		all[7].seen[peer] += 4
+		all[7].seen[peer] += 1 << 32
 		var started atomic.Int32
 		count := func(j *fakeJob, ctx context.Context) error {
 			started.Add(1)
@@ -147,7 +147,7 @@ func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 		first := time.Now()
 		playRounds(t, p, all, testRound, findEqual)
 		for _, a := range all {
-			a.seen[local] += 4
+			a.seen[local] += 1 << 32
 		}
 		var attempts atomic.Int32
 		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
@@ -198,7 +198,7 @@ func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 		if r.Waiting != 98-jobsMax[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
-		all[98].seen[local] += 4
+		all[98].seen[local] += 1 << 32
 		if playRounds(t, p, all, testRound, copySlowly); all[98].last.Fingerprints != all[98].seen {
 			t.Error("the changed mailbox has waited")
 		}
@@ -244,7 +244,7 @@ func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 	for i, a := range all {
 		a.last = summarizeCopied()
 		a.last.Fingerprints = a.seen
-		a.seen[peer] = doveadm.Fingerprint(i / 2 * 4)
+		a.seen[peer] = doveadm.Fingerprint(i / 2 << 32)
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
 		t.Errorf("the damage is %d", r.Damage)

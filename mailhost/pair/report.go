@@ -78,7 +78,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		known++
 
 		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < patience
-		switch failure := a.findFailure(roles.CatchUp != 0 || roles.Switchover != 0); {
+		switch failure := a.findFailure(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
 		case time.Since(a.last.Through) > patience+a.pause && !isNewUser:

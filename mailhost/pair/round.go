@@ -21,8 +21,9 @@ type round struct {
 	// zero, the round ends with the last job.
 	length time.Duration
 
-	logTime  mail.Time // Roles.LogTime from before the round; zero if it is unknown, or neither server gets the mail
-	isClosed bool      // all users wait for the end of the round
+	logTime     mail.Time // Roles.LogTime from before the round; zero if it is unknown, or neither server gets the mail
+	isSwitching bool      // a planned switch waits for the round
+	isClosed    bool      // all users wait too
 
 	// The look sets these fields.
 	lacksMostMailboxes bool        // the active server seems to have lost most mailboxes
@@ -37,7 +38,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	err := p.prepareServers(ctx, roles)
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
 	current.began = time.Now() // before the list of users, which lacks those that are created later
-	current.isClosed = roles.Switchover != 0
+	current.isSwitching, current.isClosed = roles.isSwitching(), roles.Switchover != 0
 	if roles.Active != ThirdActive {
 		current.logTime = roles.LogTime
 	}
@@ -66,7 +67,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		if err := p.look(ctx, all, &current); err != nil {
 			return err
 		}
-		if roles.CatchUp != 0 || roles.Switchover != 0 { // first, because verifyLocations would end the doubt
+		if current.isSwitching { // first, because verifyLocations would end the doubt
 			p.doubtUnlisted(ctx, all, current)
 		}
 		if p.hasExceptions {

@@ -67,6 +67,8 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			if a.isCheckDue(current.began) && current.length > 0 {
 				q[background] = append(q[background], a)
 			}
+		case a.awaitsDelivery(current):
+			// One job follows when the delivery must have ended. The mailbox keeps its time until then.
 		case a.isDisabled() && a.seen == a.startedWith:
 			// Nothing shows that the account was enabled, so it waits for its turn.
 			if time.Since(a.endedAt) >= a.pause {
@@ -95,6 +97,14 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		slices.SortStableFunc(queue, byStart)
 	}
 	return q
+}
+
+// awaitsDelivery reports whether a job could only find out that a delivery has not written the index, which is rare. The wait is
+// short in any case, because it holds back the time of the report.
+func (a *account) awaitsDelivery(current round) bool {
+	const roundsMax = 3
+	hasWaited := current.began.Sub(a.last.Through) >= roundsMax*current.length
+	return a.hasSameFingerprints() && !hasWaited && !current.isSwitching
 }
 
 // runJobs runs several jobs at a time. The failure of one mailbox is kept with that mailbox. runJobs starts no more

@@ -213,8 +213,10 @@ func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wa
 	}
 }
 
+func (r Roles) isSwitching() bool { return r.CatchUp != 0 || r.Switchover != 0 }
+
 func (r Roles) pollInterval() time.Duration {
-	if r.CatchUp != 0 || r.Switchover != 0 {
+	if r.isSwitching() {
 		return switchInterval
 	}
 	return rolesInterval
@@ -294,6 +296,7 @@ func (p *Pair) attach(reached servers, files statedir.Files) {
 
 	p.site = &replication.Site{Layout: p.Layout, Servers: reached, Files: files, Logger: p.Logger}
 	p.site.PeerHost, _, _ = net.SplitHostPort(p.Peer)
+	p.site.TakeFingerprint = p.takeFingerprint
 	p.site.ListCleaned = func() []string { return statedir.Load[Declaration](files, cleanedFile).Folders }
 	p.site.ReadActivation = func(ctx context.Context) (uint64, error) {
 		roles, err := p.Boundary.Roles(ctx)

@@ -100,7 +100,7 @@ func TestFingerprintsAreNoComparison(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(2)
 		for _, logTime := range []mail.Time{catchUpLogTime, closedLogTime} {
-			all[1].seen[local] += 4
+			all[1].seen[local] += 1 << 32
 			current := round{passive: peer, began: time.Now(), logTime: logTime}
 			playRound(t, p, all, current, findEqual)
 			time.Sleep(testRound)

@@ -29,7 +29,7 @@ func newAliasSite(t *testing.T, count int) *aliasSite {
 	s.play(t, 1)
 
 	s.paths["user00"] = "broken"
-	s.all[0].seen[local] += 4
+	s.all[0].seen[local] += 1 << 32
 	return s
 }
 

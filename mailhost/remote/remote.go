@@ -72,6 +72,11 @@ func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (found dovea
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
 
+	if r.Only != nil {
+		err = p.Call(ctx, Service+".Survey", r, &found)
+		return found, err
+	}
+
 	isKnown := slices.Equal(r.Locations, p.locations)
 	p.locations = r.Locations
 	if isKnown {

@@ -35,11 +35,12 @@ type checkpoint struct {
 	// Former has the name, the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
 	Former []folder
 
-	// Fingerprints were taken before the last work on the mailbox. They are zero unless that has found nothing to do, because a
-	// restored backup could bring back the fingerprints from before a push.
+	// Fingerprints are zero unless the last job has found the mailboxes equal at its end (fingerprint.go).
 	//
-	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active.
+	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active. Only a delivery that
+	// the fingerprints show as under way can be missing.
 	Fingerprints Fingerprints
+	Indexed      doveadm.Fingerprint // the DeliveryPart with which the active server has last indexed all mail (unindexed.go)
 	Locations    [2]doveadm.Location
 	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 

@@ -26,6 +26,8 @@ type Site struct {
 
 	// ReadActivation asks a quorum of the boundary for the present activation.
 	ReadActivation func(context.Context) (uint64, error)
+	// TakeFingerprint returns the present fingerprint of a mailbox on one server, or zero.
+	TakeFingerprint func(context.Context, Side, doveadm.Location) doveadm.Fingerprint
 	// ListCleaned returns the folders in which a message that vanishes counts as deleted.
 	ListCleaned func() []string
 
@@ -84,13 +86,8 @@ type Request struct {
 
 	MayReseed   bool // the boundary has got a report about the damage of this mailbox
 	MayPostpone bool // a large first copy must leave its place to small ones
+	IsSwitching bool // a planned switch relies on Result.IsIndexed, so the job opens the folders after any change
 }
-
-// Fingerprints has the fingerprint of one mailbox on each server.
-type Fingerprints [2]doveadm.Fingerprint
-
-// IsKnown reports whether both servers have the files of the mailbox.
-func (f Fingerprints) IsKnown() bool { return f[Local] != 0 && f[Peer] != 0 }
 
 // Result is the end of a job.
 type Result struct {

@@ -59,6 +59,7 @@ func (j pusher) push(ctx context.Context, before folders, recent copies, isThoro
 		return err
 	}
 	isComparisonDue := isThorough || state == "" // a run without a state may have left something over
+	verifiedWith := j.takeFingerprints(ctx)
 	after, err := j.verifyPush(ctx, before, isComparisonDue)
 	if err != nil {
 		return err
@@ -81,6 +82,7 @@ func (j pusher) push(ctx context.Context, before folders, recent copies, isThoro
 	// Record the push. The user may have changed the active mailbox meanwhile, and doveadm may have missed that. So the checkpoint gets
 	// the active server's status from before the push, and the next job sees those changes as new.
 	isActiveChanged := !maps.Equal(before[active], j.last.Folders[active])
+	hasMovedOn := !maps.Equal(before[active], after[active])
 	after[active] = before[active]
 	j.last.recordPush(verifiedPush{
 		activation: j.activation, active: active, began: j.Began,
@@ -90,10 +92,20 @@ func (j pusher) push(ctx context.Context, before folders, recent copies, isThoro
 		return err
 	}
 
-	if !isActiveChanged {
-		return nil
+	if isActiveChanged {
+		if err := j.lookForClaim(ctx, recent); err != nil {
+			return err
+		}
 	}
-	return j.lookForClaim(ctx, recent)
+
+	// Spare the mailbox a further job, unless that would have work. After a thorough push, it records the hidden folders. And only
+	// a later reading shows that a surplus tombstone belongs to no deletion that is under way.
+	hasSurplus := j.last.Deleted[active].UIDNext != before[active].findExpunged().UIDNext
+	needsJob := hasMovedOn || isThorough || hasSurplus || j.isTidyingDue()
+	if !needsJob {
+		j.last.setFingerprints(j.confirmFingerprints(ctx, verifiedWith))
+	}
+	return nil
 }
 
 // clearNeedless removes the mail that is not worth copying: duplicates, expired mail, and the tombstones of moves.

@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/mailbox"
 )
 
@@ -21,7 +22,7 @@ func (j merger) removeReappeared(ctx context.Context, before copies, removed fol
 	if err != nil || len(tombstones) == 0 {
 		return err
 	}
-	if path, err := j.on(j.active).FindPath(ctx, mailbox.MailPath, "INBOX"); err != nil || isDbox(path) {
+	if path, err := j.on(j.active).FindPath(ctx, mailbox.MailPath, "INBOX"); err != nil || (doveadm.Location{Mail: path}).IsDbox() {
 		return err
 	}
 

@@ -42,7 +42,7 @@ func (e suspendedError) Error() string {
 // synchronize makes the passive mailbox equal to the active one. It sets Through if the passive server has all that the active
 // one had when the request began. It may return an error nevertheless.
 func (j *job) synchronize(ctx context.Context) (err error) {
-	mayHaveNewMail := j.Seen[j.active] == 0 || j.Seen[j.active] != j.last.Fingerprints[j.active]
+	recorded := j.last.Fingerprints
 	j.last.setFingerprints(Fingerprints{})
 
 	// Bring the checkpoint up to date with the roles. noteRemoved must run once in each activation, and sets NotedIn.
@@ -75,9 +75,9 @@ func (j *job) synchronize(ctx context.Context) (err error) {
 		}
 	}
 
-	// Opening all folders would cost too much in the hourly check of each mailbox.
-	if mayHaveNewMail {
-		j.result.IsIndexed = j.indexDeliveries(ctx)
+	j.result.IsIndexed = j.indexDeliveries(ctx, recorded[j.active])
+	if j.confirmRest(ctx, recorded) {
+		return j.save()
 	}
 	if err := j.attemptRepeatedly(ctx); err != nil {
 		return err
@@ -175,7 +175,7 @@ func (j *job) attempt(ctx context.Context) error {
 	isUnchanged := maps.Equal(f[active], j.last.Folders[active]) && j.subscribed == j.last.Subscribed
 	hasWork := !isUnchanged || isUnusual || j.isTidyingDue()
 	if !hasWork {
-		j.last.recordRest(active, j.Began, j.Seen)
+		j.last.recordRest(active, j.Began, j.confirmFingerprints(ctx, j.Seen))
 		return nil
 	}
 

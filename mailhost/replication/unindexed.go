@@ -2,9 +2,9 @@ package replication
 
 import (
 	"context"
-	"strings"
 	"time"
 
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/mailbox"
 )
 
@@ -12,11 +12,20 @@ import (
 // not wait for that lock either, and then prints the old counters. A job would find the mailboxes equal, and a switchover would not
 // send that message again. "doveadm fetch" does wait, so a job first opens the folders with it.
 
-// indexDeliveries makes the active server index all delivered mail. It reports whether that is certain.
-func (j *job) indexDeliveries(ctx context.Context) (isCertain bool) {
-	// Each delivery to a dbox writes the index.
-	if isDbox(j.last.Locations[j.active].Mail) {
+// indexDeliveries makes the active server index all delivered mail, if there may be any since the recorded fingerprint. It reports
+// whether it has made that certain.
+func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint) (isCertain bool) {
+	// Opening all folders is our dearest question. So it waits for a sign of a delivery, and is no part of the hourly check.
+	seen := j.Seen[j.active]
+	hasChanged := seen == 0 || seen != recorded || seen.IsDelivering()
+	mayHaveDelivery := seen == 0 || seen.DeliveryPart() != j.last.Indexed || seen.IsDelivering()
+	switch {
+	case !hasChanged:
+		return false
+	case j.last.Locations[j.active].IsDbox():
 		return true
+	case !mayHaveDelivery && !j.IsSwitching:
+		return false
 	}
 
 	began := time.Now()
@@ -28,8 +37,9 @@ func (j *job) indexDeliveries(ctx context.Context) (isCertain bool) {
 	}
 
 	// After two minutes, Dovecot gives up on a lock without an error.
-	return time.Since(began) < time.Minute
+	if time.Since(began) >= time.Minute {
+		return false
+	}
+	j.last.noteIndexed(seen)
+	return true
 }
-
-// isDbox reports whether the path of an inbox is that of a dbox. The user database can override the format of the settings.
-func isDbox(path string) bool { return strings.HasSuffix(path, "/dbox-Mails") }
