@@ -45,7 +45,7 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	var disabled []*account
+	var disabled, raised []*account
 	for _, a := range all {
 		// A mailbox is watched if its fingerprints show each change. endJob raises the pause with each failure, so a pause below
 		// the length of a round means that the failures have only just begun.
@@ -80,6 +80,8 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			if time.Since(a.endedAt) >= a.pause {
 				q[bulk] = append(q[bulk], a)
 			}
+		case a.followsRaise(current):
+			raised = append(raised, a)
 		case isPressing && wasCopied:
 			// The user has changed the mailbox, or its job has just failed for the first time.
 			q[urgent] = append(q[urgent], a)
@@ -95,6 +97,12 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	q[background] = append(q[background], disabled[:min(len(disabled), disabledMax)]...)
 	for _, queue := range q {
 		slices.SortStableFunc(queue, byStart)
+	}
+
+	// Users come before comparisons, and so do their changes.
+	if !p.crowd.isArriving(len(raised), current) {
+		slices.SortStableFunc(raised, byStart)
+		q[urgent] = append(q[urgent], raised...)
 	}
 	return q
 }
