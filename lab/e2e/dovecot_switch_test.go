@@ -54,6 +54,52 @@ func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
 	s.expectSubjects(s.b, bobAddress, "new", "old")
 }
 
+func TestDovecotSwitchRaisesNoUIDsOfAnEqualMailbox(t *testing.T) {
+	t.Parallel()
+	s := startSwitchSite(t, dovecotSite{})
+	s.send("new", annAddress, bobAddress)
+	s.a.runIMAP(annAddress, "CREATE Work", "SELECT INBOX", `STORE 2 +FLAGS \Seen`, "MOVE 1 Work")
+	s.awaitReplication("no delivery is under way", 11*time.Second, hasOnlyTheAlias)
+	ann, bob := s.a.readUIDNext(annAddress), s.a.readUIDNext(bobAddress)
+
+	s.switchTo("b")
+	s.b.await("the server has the waivers", func() error {
+		_, err := os.Stat(s.b.dir + "/run/mailraft/waivers")
+		return err
+	})
+	s.service.kill() // so that no comparison comes between the following steps
+
+	s.b.runIMAP(annAddress, "APPEND INBOX {15+}\r\nSubject: on-b\r\n")
+	if got := s.b.readUIDNext(annAddress); got != ann+1 {
+		t.Errorf("the equal mailbox has gone from UIDNEXT %d to %d", ann, got)
+	}
+
+	s.b.doveadm("Subject: saved\n\n", "save", "-u", bobAddress)
+	if s.b.runIMAP(bobAddress); s.b.readUIDNext(bobAddress) < bob+1<<15 {
+		t.Error("a mailbox that has changed since the switch was not raised")
+	}
+
+	// No hook runs for doveadm, so this message gets the UID that the user knows for the other one.
+	s.a.doveadm("Subject: on-a\n\n", "save", "-u", annAddress)
+	s.service = s.a.startService(s.command)
+	s.switchTo("a")
+
+	s.expectSubjects(s.a, annAddress, "new", "old", "on-a", "on-b")
+	found := s.a.doveadm("", "fetch", "-u", annAddress, "hdr.subject", "mailbox", "INBOX", "uid", fmt.Sprint(ann))
+	if strings.Contains(found, "on-a") {
+		t.Errorf("the UID %d names a second message", ann)
+	}
+}
+
+func (d syncPeer) readUIDNext(user string) (next int) {
+	d.t.Helper()
+	out := d.doveadm("", "mailbox", "status", "-u", user, "uidnext", "INBOX")
+	if _, err := fmt.Sscanf(out, "INBOX uidnext=%d", &next); err != nil {
+		d.t.Fatalf("%v: %s", err, out)
+	}
+	return next
+}
+
 // A delivery to a locked Maildir writes no index. If it is also slow, the fingerprints do not show it.
 func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 	maildirField := byVersion("default_fields = mail=maildir:~/Maildir", "fields {\n mail_driver = maildir\n}")

@@ -162,6 +162,12 @@ func (a *account) raise(ctx context.Context, block uint64, e extent) error {
 // raiseFolders adds each folder that it raises to the marker. One broken folder does not stop the others.
 func (a *account) raiseFolders(ctx context.Context, m *home.Marker, e extent) error {
 	folders, failure := a.listFolders(ctx)
+	if failure == nil && len(m.Raised) == 0 && a.isWaived(a.user, folders, m.Block) {
+		for _, f := range folders {
+			m.Raised = append(m.Raised, f.GUID)
+		}
+		return nil
+	}
 
 	// A second raise would use up further blocks. The inbox comes first, because Sieve may not wait for all folders.
 	folders = slices.DeleteFunc(folders, func(f mailbox.Folder) bool {

@@ -139,3 +139,27 @@ func TestRaiseWaitsWhileAllSlotsAreTaken(t *testing.T) {
 		t.Error("the wait has ended with a slot")
 	}
 }
+
+func TestWaiverHoldsOnlyForItsBlockItsUserAndItsCounters(t *testing.T) {
+	r, inbox := newTestRequest(t), []mailbox.Folder{{GUID: "a1", UIDNext: 7}}
+	if err := r.storeWaivers([]string{"4", string(mailbox.NewWaiver("ann", inbox))}); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, c := range map[string]struct {
+		user    string
+		folders []mailbox.Folder
+		block   uint64
+		want    bool
+	}{
+		"as the service has seen it": {user: "ann", folders: inbox, block: 4, want: true},
+		"a later activation":         {user: "ann", folders: inbox, block: 44},
+		"another user":               {user: "bob", folders: inbox, block: 4},
+		"a restored backup":          {user: "ann", folders: []mailbox.Folder{{GUID: "a1", UIDNext: 6}}, block: 4},
+		"an empty disk":              {user: "ann", block: 4},
+	} {
+		if got := r.isWaived(c.user, c.folders, c.block); got != c.want {
+			t.Errorf("%s: waived is %t", name, got)
+		}
+	}
+}

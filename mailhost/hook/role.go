@@ -13,6 +13,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/files"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 )
 
 // The service of a pair tells each server in advance which block of UIDs is its next one, and closes it during a switchover.
@@ -90,7 +91,7 @@ func (r *request) drainLogins(ctx context.Context) {
 }
 
 // endSessions ends the sessions of all users. It looks at least twice, because a login may have passed the hook just before the
-// server was closed.
+// server was closed. It prints mailbox.NoSessions unless a session has survived.
 func (r *request) endSessions(ctx context.Context) error {
 	const unit = 100 * time.Millisecond
 	for attempt, pause := range []time.Duration{0, 2 * unit, unit, 2 * unit, 5 * unit} {
@@ -99,7 +100,8 @@ func (r *request) endSessions(ctx context.Context) error {
 
 		switch hasFoundNone := doveadm.HasExitCode(err, doveadm.ExitNotFound); {
 		case hasFoundNone && attempt > 0:
-			return nil
+			_, err := fmt.Println(mailbox.NoSessions)
+			return err
 		case !hasFoundNone && err != nil:
 			return err
 		}

@@ -35,6 +35,8 @@ func (r *request) operate(op mailbox.Operation, args []string) error {
 			return errUsage
 		}
 		return r.announceRole(ctx, block, time.Duration(seconds)*time.Second)
+	case op == mailbox.OpWaive && len(args) > 0:
+		return r.storeWaivers(args)
 	case op == mailbox.OpEndSessions:
 		return r.endSessions(ctx)
 	case op == mailbox.OpNoteRemoval && len(args) == 2:

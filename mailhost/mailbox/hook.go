@@ -21,6 +21,7 @@ type Operation string
 const (
 	OpAnnounce    Operation = "announce"     // BLOCK SECONDS
 	OpEndSessions Operation = "end-sessions" // no arguments
+	OpWaive       Operation = "waive"        // BLOCK WAIVER...
 	OpNoteRemoval Operation = "note-removal" // USER TIME
 	OpDisks       Operation = "disks"        // USER, which may be empty
 
@@ -54,8 +55,14 @@ func (s Server) AnnounceRole(ctx context.Context, block uint64, closedFor time.D
 	return s.runHook(ctx, OpAnnounce, fmt.Sprint(block), fmt.Sprint(int(max(closedFor.Seconds(), 0))))
 }
 
-// EndSessions ends the sessions of all users.
-func (s Server) EndSessions(ctx context.Context) error { return s.runHook(ctx, OpEndSessions) }
+// NoSessions is the output of OpEndSessions if its last look has found none.
+const NoSessions = "none"
+
+// EndSessions ends the sessions of all users, and reports whether they are all gone.
+func (s Server) EndSessions(ctx context.Context) (areGone bool, err error) {
+	out, err := s.askHook(ctx, OpEndSessions)
+	return out == NoSessions, err
+}
 
 // ListDisks returns the disk with the files of the service, and those with the files of the user, unless User is empty. After a
 // failure, it returns those that it could measure.

@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/replication"
 )
 
 // This file knows the mail that the user of a history should have, and checks the promises of docs/failover.md:
@@ -272,6 +273,11 @@ func (h *history) auditEpisode() {
 
 // checkCopies checks that the passive server has no further copy of a letter that the user sees.
 func (h *history) checkCopies() {
+	// A server keeps the tombstones from its active time until the first comparison, which an unchanged mailbox gets within an hour.
+	if replication.ReadSummary(h, modelUser).Activation != h.activation {
+		return
+	}
+
 	passive := h.active.Other()
 	all := h.list(passive)
 	hidden := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return m.isVisible() || strings.Contains(m.Flags, mail.DuplicateKeyword) })
@@ -291,10 +297,16 @@ func (h *history) isRetrievable(n int) bool {
 	return countVisible(both, n) > 0 || h.world == nil || h.world.archived[n]
 }
 
-// checkUIDs compares what the active server shows with all that the user has seen before, on either server.
-func (h *history) checkUIDs(all []shown) {
+// noteLateUse records that both servers have changes of their own, and that the user has seen those of the former one.
+func (h *history) noteLateUse(former side) {
+	h.noteFailover()
+	h.checkUIDs(former, h.list(former))
+}
+
+// checkUIDs compares what a server shows with all that the user has seen before, on either server.
+func (h *history) checkUIDs(s side, all []shown) {
 	var folders []mailbox.Folder
-	table := h.mustExecute(h.active, doveadm.Command{Name: "mailbox status", Args: []string{"uidvalidity", "*"}, Columns: "mailbox uidvalidity"})
+	table := h.mustExecute(s, doveadm.Command{Name: "mailbox status", Args: []string{"uidvalidity", "*"}, Columns: "mailbox uidvalidity"})
 	if err := json.Unmarshal(table, &folders); err != nil {
 		panic(err)
 	}

@@ -90,6 +90,7 @@ type history struct {
 
 	active     side
 	activation uint64
+	isClosed   bool      // for the last round of a switch
 	through    time.Time // of the last report about the passive server
 
 	audit
@@ -143,7 +144,9 @@ var faults = []struct {
 	happen func(*history)
 }{
 	{name: "no fault", happen: (*history).goOn},
-	{name: "planned switch", happen: (*history).switchOver},
+	{name: "planned switch", happen: func(h *history) { h.switchOver(); h.goOn() }},
+	{name: "planned switch, and a late use of the former server", happen: (*history).switchOverWithLateUse},
+	{name: "planned switch, and a failover", happen: func(h *history) { h.switchOver(); h.runRound(); h.work(); h.failOver(); h.goOn() }},
 	{name: "failover", happen: func(h *history) { h.failOver(); h.goOn() }},
 	{name: "two failovers without a merge", happen: func(h *history) { h.failOver(); h.failOver(); h.goOn() }},
 	{name: "the passive server loses a file", happen: func(h *history) { h.damagePassive(h.loseFile) }},
@@ -229,7 +232,7 @@ func (h *history) useMailbox() {
 	server := h.servers[h.active]
 	server.logIn()
 	all := h.list(h.active)
-	h.checkUIDs(all)
+	h.checkUIDs(h.active, all)
 
 	kinds := []actionKind{writes, writes, marksRead, moves, moves, moves, deletes, deletes, deletesFolder, seesExpiry, isExpunged}
 	a := action{kind: kinds[h.random.IntN(len(kinds))], target: []string{"INBOX", "Work", "Sent"}[h.random.IntN(3)]}
@@ -281,15 +284,50 @@ func (h *history) activate() {
 	h.restartService()
 }
 
+// switchOver moves the user without a loss. The service runs on, so that it can waive the raise.
 func (h *history) switchOver() {
 	h.settle()
 	h.work()
-	h.settle() // the last round, without sessions
+	h.settle()
+	if h.world != nil && h.random.IntN(3) > 0 {
+		time.Sleep(time.Minute) // no delivery is under way any more
+	}
+
+	h.tell("the server is closed")
+	h.isClosed = true
+	h.settle()
 	before := h.list(h.active)
 
-	h.activate()
+	h.isClosed, h.active, h.activation, h.through = false, h.active.Other(), h.activation+1, time.Time{}
 	if after := h.list(h.active); !slices.Equal(after, before) {
 		h.fail("before the planned switch, the user had %v, and now %v", before, after)
+	}
+}
+
+// switchOverWithLateUse lets the former server give out a UID: to a delivery that has begun before the switch, and to a mail program
+// that comes when that server is open again. The user works on the new server meanwhile, and may be moved back.
+func (h *history) switchOverWithLateUse() {
+	h.switchOver()
+	former := h.active.Other()
+
+	if h.random.IntN(3) == 0 {
+		n := h.addLetter()
+		h.tell("#%d reaches the former server", n)
+		h.servers[former].deliver(n, mail.Stamp{Activation: h.activation - 1})
+		h.noteLateUse(former)
+	}
+	h.runRound()
+
+	if h.random.IntN(2) == 0 {
+		n := h.addLetter()
+		h.tell("the user writes #%d on the former server", n)
+		h.servers[former].act(action{kind: writes, target: "INBOX", letter: n})
+		h.noteLateUse(former)
+	}
+	h.work()
+
+	if h.random.IntN(2) == 0 {
+		h.switchOver()
 	}
 	h.goOn()
 }
@@ -540,7 +578,11 @@ func (h *history) changeFiles(change func()) error {
 
 // Roles implements Boundary.
 func (h *history) Roles(ctx context.Context) (Roles, error) {
-	return Roles{Activation: h.activation, Active: Role(h.active)}, ctx.Err()
+	roles := Roles{Activation: h.activation, Active: Role(h.active)}
+	if h.isClosed {
+		roles.Switchover = 1
+	}
+	return roles, ctx.Err()
 }
 
 // Report implements Boundary.

@@ -41,7 +41,7 @@ func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, err
 	switch name := strings.Join(words, " "); name {
 	case "mailbox status":
 		s.home.lastRead = s.describeIndexes()
-		return s.printStatus(args[1:]), nil
+		return json.Marshal(s.readStatus(args[1:]))
 	case "mailbox list": // the user subscribes to nothing
 	case "mailbox path":
 		return []byte("/home/ann/Maildir\n"), nil
@@ -90,7 +90,11 @@ func (s *modelServer) runHook(args []string) []byte {
 	case "reset-inbox":
 		delete(s.home.folders, "INBOX")
 		s.openFolder("INBOX")
-	case "disks", "end-sessions", "rescan", "prune":
+	case "waive":
+		s.waivers = args[1:]
+	case "end-sessions": // a session of the model ends with its action
+		return []byte(mailbox.NoSessions)
+	case "disks", "rescan", "prune":
 	default:
 		panic("the model lacks the operation " + args[0])
 	}
@@ -121,8 +125,7 @@ func (s *modelServer) listFolders(pattern string) []string {
 	return []string{pattern}
 }
 
-func (s *modelServer) printStatus(patterns []string) []byte {
-	var rows []mailbox.Folder
+func (s *modelServer) readStatus(patterns []string) (rows []mailbox.Folder) {
 	for _, pattern := range patterns {
 		for _, name := range s.listFolders(pattern) {
 			f := s.home.folders[name]
@@ -131,8 +134,7 @@ func (s *modelServer) printStatus(patterns []string) []byte {
 			})
 		}
 	}
-	table, _ := json.Marshal(rows) // numbers and strings cannot fail
-	return table
+	return rows
 }
 
 func (s *modelServer) deleteFolder(args []string) error {

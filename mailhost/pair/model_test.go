@@ -40,6 +40,8 @@ type modelServer struct {
 	other *modelServer
 	block number // the first block of UIDs that the service has announced
 
+	waivers []string // the arguments of the last "waive"
+
 	home     modelHome
 	snapshot modelHome
 }
@@ -49,8 +51,9 @@ type modelWorld struct {
 	now    func() time.Time
 	serial number // gives out GUIDs and values of UIDVALIDITY, and orders the changes of flags
 	// foldersLeft is the number of folders that "doveadm sync" completes before it is killed, or notLimited.
-	foldersLeft int
-	archived    map[int]bool // the letters in mailboxes that were archived
+	foldersLeft  int
+	waivedClaims int
+	archived     map[int]bool // the letters in mailboxes that were archived
 }
 
 const notLimited = -1
@@ -218,6 +221,10 @@ func (s *modelServer) claim(block number) {
 	if !s.home.isRaised {
 		return
 	}
+	if s.isWaived(block) {
+		s.waivedClaims++
+		return
+	}
 
 	for _, name := range s.listOwn() {
 		f := s.home.folders[name]
@@ -227,6 +234,13 @@ func (s *modelServer) claim(block number) {
 		}
 		f.next, f.modSeq = max(target, block)*uidBlock, max(f.modSeq+1<<32, block<<32)
 	}
+}
+
+func (s *modelServer) isWaived(block number) bool {
+	if len(s.waivers) == 0 || parseNumber(s.waivers[0]) != block {
+		return false
+	}
+	return slices.Contains(s.waivers, string(mailbox.NewWaiver(modelUser, s.readStatus([]string{"*"}))))
 }
 
 // deliver runs our Sieve script, and stores the message unless that has found it.

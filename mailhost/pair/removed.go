@@ -14,11 +14,8 @@ import (
 const massLossTime = 24 * time.Hour
 
 // lacksMostMailboxes reports whether the active server seems to have lost most mailboxes. Disabled accounts count too, because the
-// user database may have vanished with the same disk.
-func (p *Pair) lacksMostMailboxes(all []*account, active side) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
+// user database may have vanished with the same disk. The caller holds p.mu.
+func lacksMostMailboxes(all []*account, active side) bool {
 	var intact, missing int
 	for _, a := range all {
 		// A fingerprint is zero where the files of a mailbox are missing.

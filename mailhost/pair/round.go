@@ -35,7 +35,10 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 
 // runRound returns an error only if the cause is not a single mailbox.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	err := p.prepareServers(ctx, roles)
+	previous := p.handover
+	p.handover = handover{}
+	hasNoSessions, err := p.prepareServers(ctx, roles)
+
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
 	current.began = time.Now() // before the list of users, which lacks those that are created later
 	current.isSwitching, current.isClosed = roles.isSwitching(), roles.Switchover != 0
@@ -43,6 +46,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		current.logTime = roles.LogTime
 	}
 
+	// List the users.
 	isFirst := p.accounts == nil
 	if err == nil && p.looksAtFiles && !p.hasRoster {
 		err = p.adoptRoster(ctx)
@@ -67,33 +71,44 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		if err := p.look(ctx, all, &current); err != nil {
 			return err
 		}
-		if current.isSwitching { // first, because verifyLocations would end the doubt
-			p.doubtUnlisted(ctx, all, current)
+		if previous.precedes(current) {
+			p.waiveRaises(ctx, all, current)
 		}
-		if p.hasExceptions {
-			p.verifyLocations(ctx, all, current)
-		}
-
-		current.lacksMostMailboxes = p.lacksMostMailboxes(all, current.active)
-		if time.Since(p.expiredAt) > checkInterval {
-			p.expiredAt = time.Now()
-			p.running.Go(func() { p.site.DeleteRemoved(ctx) })
-		}
+		p.checkUsers(ctx, all, current)
 	}
 
-	return p.runJobs(ctx, p.chooseJobs(all, current), current)
+	err = p.runJobs(ctx, p.chooseJobs(all, current), current)
+	if isComplete := err == nil && ctx.Err() == nil; isComplete && hasNoSessions {
+		p.handover = handover{activation: current.activation, from: current.active, closedUntil: p.closedUntil[current.active]}
+	}
+	return err
 }
 
-// prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.
-func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
+// checkUsers looks for the changes of the user database that no fingerprint shows.
+func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
+	if current.isSwitching { // first, because verifyLocations would end the doubt
+		p.doubtUnlisted(ctx, all, current)
+	}
+	if p.hasExceptions {
+		p.verifyLocations(ctx, all, current)
+	}
+
+	if time.Since(p.expiredAt) > checkInterval {
+		p.expiredAt = time.Now()
+		p.running.Go(func() { p.site.DeleteRemoved(ctx) })
+	}
+}
+
+// prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions, and reports whether none is left.
+func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions bool, err error) {
 	if err := p.announceRole(ctx, local, roles); err != nil {
-		return err
+		return false, err
 	}
 	if err := p.servers.checkPeer(ctx); err != nil {
-		return err
+		return false, err
 	}
 	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
-		return err
+		return false, err
 	}
 	return p.reach(roles.Source).EndSessions(ctx)
 }

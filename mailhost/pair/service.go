@@ -43,6 +43,7 @@ type Pair struct {
 	closedUntil          [2]time.Time // until when each server keeps users out
 	catchUpBegan         time.Time    // when the service learned of the last catch-up
 	seeded               seededServers
+	handover             handover
 	crowd                crowd
 	wasClean             bool      // the last round had no failure, and no exception that needs repair
 	failingSince         time.Time // the end of the first round after the last clean one
@@ -189,6 +190,7 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 		}
 		select {
 		case <-ctx.Done():
+			return
 		case <-wake:
 		case <-time.After(pause - time.Since(began)):
 		}

@@ -57,7 +57,7 @@ type Mailbox struct {
 // Open reads the checkpoint of a user, who need not have one.
 func (s *Site) Open(user string) (*Mailbox, Summary) {
 	m := &Mailbox{site: s, user: user, last: loadCheckpoint(s.Files, user)}
-	return m, m.last.summarize()
+	return m, m.last.summarize(user)
 }
 
 // Request asks for one job. It has all that the rules know of the world outside of their mailbox.
@@ -122,7 +122,7 @@ func (m *Mailbox) Replicate(ctx context.Context, r Request) Result {
 	err := j.nameFullDisk(ctx, j.run(ctx))
 
 	result := j.result
-	result.State, result.Summary = classify(err), m.last.summarize()
+	result.State, result.Summary = classify(err), m.last.summarize(m.user)
 	if result.State != Postponed {
 		result.Err, result.IsBadFile = err, errors.As(err, new(badFileError))
 	}

@@ -7,6 +7,7 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/home"
+	"mailraft/mailhost/mailbox"
 )
 
 // The passive server lacks the last messages of the active one, so after a failover it would give out their UIDs again.
@@ -21,6 +22,25 @@ import (
 // FirstBlock returns the first block of UIDs that a server may use in an activation. The blocks of the two servers
 // alternate, so that they never meet, and later activations have higher ones.
 func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64(s) }
+
+// findWaiver returns the waiver for a server, or "" unless it had all UIDs and modification sequences of the other one at the last push.
+func (c *checkpoint) findWaiver(user string, s Side) mailbox.Waiver {
+	next, former := c.Folders[s], c.Folders[s.Other()]
+	if len(next) == 0 || !next.hasShapeOf(former) || c.needsRepair() {
+		return ""
+	}
+
+	var all []mailbox.Folder
+	for name, f := range next {
+		if f.HighestModSeq < former[name].HighestModSeq {
+			return ""
+		}
+		all = append(all, mailbox.Folder{
+			GUID: f.GUID, UIDValidity: f.UIDValidity, UIDNext: f.UIDNext, Messages: f.Messages, HighestModSeq: f.HighestModSeq,
+		})
+	}
+	return mailbox.NewWaiver(user, all)
+}
 
 // marker is the content of the marker of a mailbox.
 type marker struct {

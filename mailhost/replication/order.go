@@ -54,7 +54,7 @@ func (j recoverer) answerOrder(ctx context.Context) (err error) {
 	if j.Order == nil {
 		return nil
 	}
-	if !j.last.summarize().AwaitsDecision() { // a suspension can also end by itself
+	if !j.last.summarize(j.user).AwaitsDecision() { // a suspension can also end by itself
 		return j.sendAnswer(ctx, Answer{}, nil)
 	}
 	wanted := j.Order.Action

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/mailbox"
 	"mailraft/mailhost/statedir"
 )
 
@@ -34,6 +35,9 @@ type CopySummary struct {
 	Messages   int  // at that push
 	Shown      int  // those of them that were not deleted
 
+	// Waiver lets this server continue the UIDs of the other one, while both have the Fingerprints. It is empty if that is unsafe.
+	Waiver mailbox.Waiver
+
 	Damage    Damage // that a job has found while the server was passive
 	IsEmptied bool   // the server was active, and had lost all mail, at the last comparison
 	IsOnly    bool   // the other server has never got the mail, or has lost it all
@@ -45,10 +49,10 @@ func (s Summary) AwaitsDecision() bool { return s.IsSuspended || s.Quarantined >
 // ReadSummary returns the summary of a user's checkpoint as it is on the disk. It is zero if there is none.
 func ReadSummary(dir statedir.Files, user string) Summary {
 	c := loadCheckpoint(dir, user)
-	return c.summarize()
+	return c.summarize(user)
 }
 
-func (c *checkpoint) summarize() Summary {
+func (c *checkpoint) summarize(user string) Summary {
 	summary := Summary{
 		Activation: c.Activation, Through: c.Through, Fingerprints: c.Fingerprints,
 		Locations: c.Locations, MovedAt: c.MovedAt, SeedSize: c.SeedSize,
@@ -59,7 +63,7 @@ func (c *checkpoint) summarize() Summary {
 	for s, f := range c.Folders {
 		summary.Copies[s] = CopySummary{
 			IsRecorded: f != nil, Messages: int(f.countMessages()), Shown: int(f.countShown()),
-			IsEmptied: c.IsEmptied[s], IsOnly: c.IsOnlyOn[s],
+			Waiver: c.findWaiver(user, Side(s)), IsEmptied: c.IsEmptied[s], IsOnly: c.IsOnlyOn[s],
 		}
 	}
 	summary.Copies[c.Passive].Damage = c.Damage

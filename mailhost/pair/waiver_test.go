@@ -1,0 +1,88 @@
+package pair
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+)
+
+// stubbornSite has a session that survives its end.
+type stubbornSite struct{ *history }
+
+func (s stubbornSite) Execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
+	if c.IsHook && c.Args[0] == "end-sessions" {
+		return nil, nil
+	}
+	return s.history.Execute(ctx, on, c)
+}
+
+func TestOnlyACleanSwitchWaivesTheRaise(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after func(*history) // the last round, and the activation
+		isWaived      bool
+	}{
+		"nothing happens":         {isWaived: true},
+		"it has a late change":    {before: func(h *history) { h.useMailbox() }, isWaived: true},
+		"a delivery is under way": {before: func(h *history) { h.send(h.addLetter(), false) }},
+		"users can share folders": {before: func(h *history) { h.service.HasShared = true }},
+		"a session survives":      {before: func(h *history) { h.service.servers = stubbornSite{history: h} }},
+		"it is a failover":        {before: func(h *history) { h.isClosed = false }},
+
+		"the former server gets mail":   {after: func(h *history) { h.servers[local].deliver(h.addLetter(), mail.Stamp{}) }},
+		"doveadm stores mail there":     {after: func(h *history) { h.servers[local].(*modelServer).store("INBOX", modelMessage{}) }},
+		"it has opened again meanwhile": {after: func(*history) { time.Sleep(closedTime) }},
+		"the service is restarted":      {after: (*history).restartService},
+		"the first round fails": {after: func(h *history) {
+			ctx, cancel := context.WithCancel(context.Background())
+			cancel()
+			_ = h.service.runRound(ctx, Roles{Activation: h.activation, Source: peer}, 0)
+		}},
+	} {
+		testCountingSite(t, func(s *countingSite) {
+			s.isClosed = true
+			if c.before != nil {
+				c.before(s.history)
+			}
+			s.runRound()
+
+			s.isClosed, s.active, s.activation = false, peer, 2
+			if c.after != nil {
+				c.after(s.history)
+			}
+			s.runRound()
+
+			s.servers[peer].logIn()
+			if got := s.world.waivedClaims > 0; got != c.isWaived {
+				t.Errorf("%s: waived is %t", name, got)
+			}
+		})
+	}
+}
+
+// The hook does not run for such mail, so it gets a UID that the active server has given to another message.
+func TestPlannedSwitchDoesNotExposeMailThatDoveadmHasStoredOnThePassiveServer(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.isClosed = true
+		s.runRound()
+		s.isClosed, s.active, s.activation = false, peer, 2
+		s.runRound()
+
+		former := s.servers[local].(*modelServer)
+		former.store("INBOX", former.newMessage(s.addLetter(), mail.Stamp{}))
+		s.servers[peer].act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
+		s.checkUIDs(peer, s.list(peer))
+		if s.world.waivedClaims == 0 {
+			t.Error("the first switch has raised the UIDs")
+		}
+
+		s.switchOver()
+		s.useMailbox()
+		if s.auditEpisode(); s.broken != nil {
+			t.Errorf("%v\n%s", s.broken, strings.Join(s.story, "\n"))
+		}
+	})
+}
