@@ -91,16 +91,23 @@ func (s *Session) ReadMailbox(options ReadOptions) (Mailbox, error) {
 
 	var mailbox Mailbox
 	for _, name := range names {
-		if slices.Contains(name.Attrs, imap.MailboxAttrNoSelect) {
+		folder, err := s.ReadFolder(name.Mailbox, options)
+		if isDeletedParent(name, err) {
 			continue
 		}
-		folder, err := s.ReadFolder(name.Mailbox, options)
 		if err != nil {
 			return nil, err
 		}
 		mailbox = append(mailbox, folder)
 	}
 	return mailbox, nil
+}
+
+// isDeletedParent reports whether a name is listed only for its subfolders, given the error of its selection. Dovecot
+// does not always mark such a name as \Noselect. If a real folder is skipped, the audit reports its messages as missing.
+func isDeletedParent(name *imap.ListData, err error) bool {
+	reply, isReply := errors.AsType[*imap.Error](err)
+	return isReply && reply.Type == imap.StatusResponseTypeNo && slices.Contains(name.Attrs, imap.MailboxAttrHasChildren)
 }
 
 // Without returns the mailbox without one of its folders.
