@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -33,6 +34,10 @@ func TestPairInOrdinaryUse(t *testing.T) {
 				d.addUsers(map[string]string{"bob": "", "cyd": "", "dan": ""}) // both servers have ann
 			}
 			service := a.startService(a.syncCommand(b))
+			a.await("the server has its first role", func() error { // a new role closes the logins that are under way
+				_, err := os.Stat(a.dir + "/run/mailraft/role")
+				return err
+			})
 
 			var working sync.WaitGroup
 			for _, u := range users {
