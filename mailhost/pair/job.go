@@ -14,7 +14,7 @@ type replicator interface {
 	Replicate(context.Context, replication.Request) replication.Result
 }
 
-// account is all that the scheduler knows of one user. Pair.mu protects the fields after meter.
+// account is the state of one mailbox in the scheduler. Pair.mu protects the fields after meter.
 type account struct {
 	user       string
 	replicator replicator
@@ -121,7 +121,7 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	a.isRunning, a.endedAt = false, time.Now()
 	a.last, a.state, a.err, a.isBadFile = r.Summary, r.State, r.Err, r.IsBadFile
 
-	// Note what the job has proved.
+	// Note the proofs of the job.
 	if r.IsLocated {
 		a.checkedAt = started.began
 	}

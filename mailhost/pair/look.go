@@ -14,7 +14,7 @@ import (
 // fingerprints has the fingerprint of one mailbox on each server.
 type fingerprints = replication.Fingerprints
 
-// look takes the fingerprints of all mailboxes on both servers, and adds what they say about the disks to the round.
+// look takes the fingerprints of all mailboxes on both servers, and adds the state of the disks to the round.
 func (p *Pair) look(ctx context.Context, all []*account, current *round) error {
 	var requests [2]doveadm.SurveyRequest
 	p.mu.Lock()

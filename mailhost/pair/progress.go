@@ -38,7 +38,7 @@ func replicateUntilStalled(ctx context.Context, r replicator, request replicatio
 	return result
 }
 
-// findFailure returns what a report says about a mailbox. Its Err is nil if the mailbox has not failed. A long job is a failure only
+// findFailure returns the failure of a mailbox for a report. Its Err is nil if the mailbox has not failed. A long job is a failure only
 // if a switchover waits for it.
 func (a *account) findFailure(isSwitching bool) Failure {
 	last := Failure{Mailbox: a.user, State: a.state, Err: a.err}

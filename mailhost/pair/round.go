@@ -35,8 +35,8 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 
 // runRound returns an error only if the cause is not a single mailbox.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	previous := p.handover
-	p.handover = handover{}
+	previous := p.closedRound
+	p.closedRound = closedRound{}
 	hasNoSessions, err := p.prepareServers(ctx, roles)
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
@@ -79,7 +79,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 
 	err = p.runJobs(ctx, p.chooseJobs(all, current), current)
 	if isComplete := err == nil && ctx.Err() == nil; isComplete && hasNoSessions {
-		p.handover = handover{activation: current.activation, from: current.active, closedUntil: p.closedUntil[current.active]}
+		p.closedRound = closedRound{activation: current.activation, from: current.active, closedUntil: p.closedUntil[current.active]}
 	}
 	return err
 }

@@ -81,6 +81,7 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 				q[bulk] = append(q[bulk], a)
 			}
 		case a.followsRaise(current):
+			// Its job may have to wait for the logins of other users.
 			raised = append(raised, a)
 		case isPressing && wasCopied:
 			// The user has changed the mailbox, or its job has just failed for the first time.
@@ -99,7 +100,7 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		slices.SortStableFunc(queue, byStart)
 	}
 
-	// Users come before comparisons, and so do their changes.
+	// First comparisons come after the crowd, and after all other changes.
 	if !p.crowd.isArriving(len(raised), current) {
 		slices.SortStableFunc(raised, byStart)
 		q[urgent] = append(q[urgent], raised...)

@@ -35,30 +35,37 @@ type Pair struct {
 	Boundary Boundary
 	Logger   hclog.Logger
 
+	// These fields are set before the first round.
 	dovecot.Layout
-	servers              servers
-	files                statedir.Files
-	site                 *replication.Site
-	looksAtFiles         bool         // otherwise no mailbox has fingerprints
-	closedUntil          [2]time.Time // until when each server keeps users out
-	catchUpBegan         time.Time    // when the service learned of the last catch-up
-	seeded               seededServers
-	handover             handover
-	crowd                crowd
+	servers      servers
+	files        statedir.Files
+	site         *replication.Site
+	looksAtFiles bool // otherwise no mailbox has fingerprints
+
+	// These fields follow the roles.
+	closedUntil  [2]time.Time // until when each server keeps users out
+	catchUpBegan time.Time    // when the service learned of the last catch-up
+	closedRound  closedRound
+	crowd        crowd
+
+	// These fields follow the jobs (schedule.go).
+	running sync.WaitGroup
+	pending [priorities]int // the number of jobs whose ending runJobs has not seen yet
+	ended   chan ending
+	orders  sync.Map // maps a user to the *replication.Order of an administrator's command
+
+	// These fields follow the reports.
+	reportedAt           time.Time // the boundary knows the results of all jobs that have ended before
 	wasClean             bool      // the last round had no failure, and no exception that needs repair
 	failingSince         time.Time // the end of the first round after the last clean one
-	running              sync.WaitGroup
-	pending              [priorities]int // the number of jobs whose ending runJobs has not seen yet
-	ended                chan ending
-	reportedAt           time.Time   // the boundary knows the results of all jobs that have ended before
+	hasExceptions        bool      // in the last result
+	seeded               seededServers
 	damage, storedDamage knownDamage // the present one, and the content of damageFile
-	hasExceptions        bool        // in the last result
-	storedUsers          []string    // the content of usersFile
-	hasRoster            bool        // adoptRoster has succeeded
 
-	orders sync.Map // maps a user to the *replication.Order of an administrator's command
-
-	expiredAt time.Time // when the mailboxes of removed users were last deleted
+	// These fields follow the users.
+	storedUsers []string  // the content of usersFile
+	hasRoster   bool      // adoptRoster has succeeded
+	expiredAt   time.Time // when the mailboxes of removed users were last deleted
 
 	mu       sync.Mutex
 	accounts map[string]*account // by user

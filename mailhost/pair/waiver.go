@@ -18,16 +18,17 @@ import (
 //
 // Only the first round of an activation can show this. In any doubt there is no waiver, and the hook raises.
 
-// handover is what the last round of a switch leaves to the next round. The zero value allows no waiver.
-type handover struct {
+// closedRound describes a round that has found the active server closed and without sessions. The zero value allows no waiver.
+type closedRound struct {
 	activation  uint64
 	from        side
 	closedUntil time.Time
 }
 
-// precedes reports whether a round that has just announced the roles is the first one after this switch.
-func (h handover) precedes(current round) bool {
-	return h.activation+1 == current.activation && h.from == current.passive && current.began.Before(h.closedUntil)
+// precedes reports whether a round that has just announced the roles is the first one of the next activation,
+// and the former server is still closed.
+func (c closedRound) precedes(current round) bool {
+	return c.activation+1 == current.activation && c.from == current.passive && current.began.Before(c.closedUntil)
 }
 
 // waiveRaises gives the active server the waivers, after the look of that round.

@@ -68,7 +68,7 @@ type Request struct {
 	Meter      *Meter    // gets the progress
 	Order      *Order    // of an administrator, or nil
 
-	// These fields say what the caller has learned from the files of the mailbox.
+	// These fields describe the files of the mailbox, as the caller has seen them.
 	LooksAtFiles bool             // otherwise there are no fingerprints
 	Seen         Fingerprints     // taken after Began
 	Through      time.Time        // Summary.Through, which unchanged fingerprints may have advanced

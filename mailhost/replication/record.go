@@ -120,7 +120,7 @@ func (c *checkpoint) noteActivation(activation uint64, removed folder) {
 
 // The following methods concern the files of the mailbox.
 
-// noteWatched takes over what the caller has learned since the last job. See Request for the arguments.
+// noteWatched takes over the observations of the caller since the last job. See Request for the arguments.
 func (c *checkpoint) noteWatched(through time.Time, onPeer doveadm.Location) {
 	c.Through = through
 	if c.Locations[Peer].Mail == "" {
