@@ -41,6 +41,7 @@ type Layout struct {
 	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
 	HasQuota     bool        // doveadm loads the plugin quota
 	HasShared    bool        // there is a shared namespace
+	MayShare     bool        // there is one, or a disabled one that the user database may enable
 	foreign      []string    // how the names of shared and public folders begin
 	namespaces   []namespace // all but the one with INBOX, and disabled ones
 	views        []namespace // those that show the folders of a user, also disabled ones; the one with INBOX is the first
@@ -123,6 +124,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		}
 		if n.kind == shared || n.kind == public { // also a disabled one, because the user database may enable it
 			l.foreign = append(l.foreign, prefixEnd.ReplaceAllString(n.prefix, ""))
+			l.MayShare = l.MayShare || n.kind == shared
 		}
 		if n.section != l.inbox && all.get("imap", n.section+"/disabled") != "yes" {
 			l.namespaces = append(l.namespaces, n)

@@ -163,7 +163,9 @@ func (h *history) noteDamage(s side, before []shown) {
 	}
 
 	h.maySuspend = true
-	clear(h.uids)
+	if s == h.active { // a passive server raises its UIDs before it is used again
+		clear(h.uids)
+	}
 	for n, l := range h.letters {
 		wasOnlyCopy := l.id.IsZero() && countVisible(before, n) > 0 && countVisible(survivors, n) == 0
 		// An interrupted push may have copied only the tombstone of a move, which then keeps the Safety Net from storing the letter.

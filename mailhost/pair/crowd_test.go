@@ -85,3 +85,17 @@ func TestNeitherASwitchNorAFewUsersWaitForTheCrowd(t *testing.T) {
 		}
 	})
 }
+
+func TestBusyMailboxesDoNotStarveAFirstComparison(t *testing.T) {
+	testCrowdSite(t, func(s *crowdSite) {
+		s.play(s.all[1:], round{isSwitching: true})
+		for _, a := range s.all {
+			a.seen[local] += 1 << 32
+		}
+
+		q := s.chooseJobs(s.all, round{activation: 2, passive: peer, began: time.Now(), length: testRound})
+		if first := q[urgent][0]; first != s.all[0] {
+			t.Errorf("%s comes before the mailbox that has waited longest", first.user)
+		}
+	})
+}

@@ -71,7 +71,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		if err := p.look(ctx, all, &current); err != nil {
 			return err
 		}
-		if previous.precedes(current) {
+		if previous.precedes(current) && !p.forbidsWaivers {
 			p.waiveRaises(ctx, all, current)
 		}
 		p.checkUsers(ctx, all, current)

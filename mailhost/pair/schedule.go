@@ -92,18 +92,16 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		}
 	}
 
+	if !p.crowd.isArriving(len(raised), current) {
+		q[urgent] = append(q[urgent], raised...)
+	}
+
 	// Let the jobs go first that have waited longest, and only a few of the disabled accounts.
 	byStart := func(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
 	slices.SortStableFunc(disabled, byStart)
 	q[background] = append(q[background], disabled[:min(len(disabled), disabledMax)]...)
 	for _, queue := range q {
 		slices.SortStableFunc(queue, byStart)
-	}
-
-	// First comparisons come after the crowd, and after all other changes.
-	if !p.crowd.isArriving(len(raised), current) {
-		slices.SortStableFunc(raised, byStart)
-		q[urgent] = append(q[urgent], raised...)
 	}
 	return q
 }

@@ -43,10 +43,11 @@ type Pair struct {
 	looksAtFiles bool // otherwise no mailbox has fingerprints
 
 	// These fields follow the roles.
-	closedUntil  [2]time.Time // until when each server keeps users out
-	catchUpBegan time.Time    // when the service learned of the last catch-up
-	closedRound  closedRound
-	crowd        crowd
+	closedUntil    [2]time.Time // until when each server keeps users out
+	catchUpBegan   time.Time    // when the service learned of the last catch-up
+	closedRound    closedRound
+	forbidsWaivers bool
+	crowd          crowd
 
 	// These fields follow the jobs (schedule.go).
 	running sync.WaitGroup
@@ -138,6 +139,9 @@ func (p *Pair) Run(ctx context.Context, every time.Duration) error {
 		if roles.Activation == 0 {
 			await.Sleep(ctx, 5*rolesInterval)
 			continue
+		}
+		if roles.Switchover != 0 {
+			p.checkSettings(ctx)
 		}
 		p.keepRoles(ctx, roles, every)
 	}

@@ -2,10 +2,14 @@ package pair
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"time"
 
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/mailbox"
 	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 )
 
 // A raise of UIDs is most of the cost of a first login. After a planned switch, a mailbox needs none if the former server has given
@@ -14,7 +18,9 @@ import (
 //  1. The last round has ended all sessions on the former server, which has been closed ever since.
 //  2. That server knows its next block, so each later login or delivery raises there.
 //  3. A look after that finds the mailbox unchanged on both servers, and no delivery under way.
-//  4. No user can reach the folders of another one, because a colleague's login raises only her own.
+//  4. That server has claimed the mailbox in its own activation, or still has the counters of its own waiver. Otherwise the raise
+//     of an earlier failover is still due, because the UIDs of a lost disk are known only to mail programs.
+//  5. No user can reach the folders of another one, because a colleague's login raises only her own.
 //
 // Only the first round of an activation can show this. In any doubt there is no waiver, and the hook raises.
 
@@ -31,25 +37,48 @@ func (c closedRound) precedes(current round) bool {
 	return c.activation+1 == current.activation && c.from == current.passive && current.began.Before(c.closedUntil)
 }
 
+// waiversFile has the last grant.
+const waiversFile = "waivers"
+
+// grant has the waivers that a server has got for an activation.
+type grant struct {
+	Activation uint64
+	Waivers    []mailbox.Waiver // sorted
+}
+
+func (g grant) has(activation uint64, w mailbox.Waiver) bool {
+	_, isFound := slices.BinarySearch(g.Waivers, w)
+	return isFound && g.Activation == activation
+}
+
+// checkSettings decides whether the settings allow waivers. It reads them anew, because a site can add a namespace at any time.
+func (p *Pair) checkSettings(ctx context.Context) {
+	l, err := dovecot.ReadLayout(ctx, p.Local)
+
+	// If Dovecot trusts its indexes, a comparison can have missed a delivery.
+	p.forbidsWaivers = err != nil || l.MayShare || l.TrustsIndexes
+}
+
 // waiveRaises gives the active server the waivers, after the look of that round.
 func (p *Pair) waiveRaises(ctx context.Context, all []*account, current round) {
-	// If Dovecot trusts its indexes, a comparison can have missed a delivery.
-	if p.HasShared || p.TrustsIndexes {
-		return
-	}
+	earlier, next := statedir.Load[grant](p.files, waiversFile), grant{Activation: current.activation}
+	former := current.activation - 1
 
-	var waivers []mailbox.Waiver
 	p.mu.Lock()
 	for _, a := range all {
 		w := a.last.Copies[current.active].Waiver
-		if w != "" && a.err == nil && a.isUnchanged() {
-			waivers = append(waivers, w)
+		isEqual := w != "" && a.err == nil && a.isUnchanged()
+		owesNoRaise := a.last.Claimed == former || earlier.has(former, a.last.Copies[current.passive].Waiver)
+		if isEqual && owesNoRaise {
+			next.Waivers = append(next.Waivers, w)
 		}
 	}
 	p.mu.Unlock()
+	slices.Sort(next.Waivers)
 
 	block := replication.FirstBlock(current.activation, current.active)
-	if err := p.reach(current.active).WaiveRaises(ctx, block, waivers); err != nil {
+	err := p.reach(current.active).WaiveRaises(ctx, block, next.Waivers)
+	if err := errors.Join(err, statedir.Store(p.files, waiversFile, next)); err != nil {
 		p.Logger.Warn("cannot spare the first logins the raise of their UIDs", "error", err)
 	}
 }

@@ -28,7 +28,7 @@ func TestOnlyACleanSwitchWaivesTheRaise(t *testing.T) {
 		"nothing happens":         {isWaived: true},
 		"it has a late change":    {before: func(h *history) { h.useMailbox() }, isWaived: true},
 		"a delivery is under way": {before: func(h *history) { h.send(h.addLetter(), false) }},
-		"users can share folders": {before: func(h *history) { h.service.HasShared = true }},
+		"users can share folders": {before: func(h *history) { h.service.forbidsWaivers = true }},
 		"a session survives":      {before: func(h *history) { h.service.servers = stubbornSite{history: h} }},
 		"it is a failover":        {before: func(h *history) { h.isClosed = false }},
 
@@ -63,13 +63,49 @@ func TestOnlyACleanSwitchWaivesTheRaise(t *testing.T) {
 	}
 }
 
+// switchCleanly moves the user to the other server, and runs the first round there.
+func (h *history) switchCleanly() {
+	h.isClosed = true
+	h.runRound()
+	h.isClosed, h.active, h.activation = false, h.active.Other(), h.activation+1
+	h.runRound()
+}
+
+func TestReturnAfterARebootIsWaivedToo(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.switchCleanly()
+		s.restartService()
+		s.switchCleanly()
+
+		if s.servers[local].logIn(); s.world.waivedClaims != 1 {
+			t.Error("the mailbox was raised")
+		}
+	})
+}
+
+// The user is idle between a failover and the return to a server that has lost its last UID.
+func TestWaiverDoesNotCancelTheRaiseOfAFailover(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.servers[local].takeSnapshot()
+		s.servers[local].act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
+		s.checkUIDs(local, s.list(local))
+
+		s.activate()
+		s.servers[local].restoreSnapshot()
+		s.settle()
+		s.switchCleanly()
+
+		s.servers[local].act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
+		if s.checkUIDs(local, s.list(local)); s.broken != nil {
+			t.Error(s.broken)
+		}
+	})
+}
+
 // The hook does not run for such mail, so it gets a UID that the active server has given to another message.
 func TestPlannedSwitchDoesNotExposeMailThatDoveadmHasStoredOnThePassiveServer(t *testing.T) {
 	testCountingSite(t, func(s *countingSite) {
-		s.isClosed = true
-		s.runRound()
-		s.isClosed, s.active, s.activation = false, peer, 2
-		s.runRound()
+		s.switchCleanly()
 
 		former := s.servers[local].(*modelServer)
 		former.store("INBOX", former.newMessage(s.addLetter(), mail.Stamp{}))

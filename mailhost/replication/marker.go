@@ -26,7 +26,8 @@ func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64
 // findWaiver returns the waiver for a server, or "" unless it had all UIDs and modification sequences of the other one at the last push.
 func (c *checkpoint) findWaiver(user string, s Side) mailbox.Waiver {
 	next, former := c.Folders[s], c.Folders[s.Other()]
-	if len(next) == 0 || !next.hasShapeOf(former) || c.needsRepair() {
+	wasDamaged := c.needsRepair() || c.Reseeds > 0 // both servers may then have lost UIDs that a mail program knows
+	if len(next) == 0 || !next.hasShapeOf(former) || wasDamaged {
 		return ""
 	}
 

@@ -11,6 +11,7 @@ import (
 // Summary is all that other packages learn of a checkpoint. It is a value, so they can read it while the next job runs.
 type Summary struct {
 	Activation uint64    // of the last push; zero if the mailbox was never copied
+	Claimed    uint64    // the last activation in which a job has seen that the active server has claimed the mailbox
 	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
 	// Fingerprints are zero, or the mailboxes are equal while both servers have them, whichever is active.
 	Fingerprints Fingerprints
@@ -54,7 +55,7 @@ func ReadSummary(dir statedir.Files, user string) Summary {
 
 func (c *checkpoint) summarize(user string) Summary {
 	summary := Summary{
-		Activation: c.Activation, Through: c.Through, Fingerprints: c.Fingerprints,
+		Activation: c.Activation, Claimed: c.Claimed, Through: c.Through, Fingerprints: c.Fingerprints,
 		Locations: c.Locations, MovedAt: c.MovedAt, SeedSize: c.SeedSize,
 		IsSuspended: c.isSuspended(), NeedsReseed: c.needsReseed(), Quarantined: c.Quarantined, Accepted: c.Accepted,
 		LostAt: c.LostAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
