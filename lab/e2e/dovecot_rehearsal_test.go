@@ -56,7 +56,8 @@ func TestDovecotRehearsalRefusesAHookThatFailsInSilence(t *testing.T) {
 			want:     "auth-userdb", remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
 		},
 		"only root can enter the directory for sockets": {
-			script: "mkdir -m 700 run/sockets", settings: inPluginSection("sieve_execute_socket_dir = sockets\n"), want: "sockets",
+			script:   "mkdir -m 700 run/sockets; touch run/sockets/other", // the setup would replace an empty one
+			settings: inPluginSection("sieve_execute_socket_dir = sockets\n"), want: "sockets",
 			remedy: "chmod 755 run/sockets",
 		},
 	} {
