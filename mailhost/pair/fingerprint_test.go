@@ -114,3 +114,17 @@ func TestChangeAtAnyStepOfAJobIsCopied(t *testing.T) {
 		})
 	}
 }
+
+// The first job can begin before the log has an entry after these deliveries, so a switch needs a later comparison.
+func TestMailFromBeforeTheFirstRoundIsComparedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &countingSite{history: newModelHistory(1, time.Now)}
+		s.send(s.addLetter(), false)
+		s.useFingerprints()
+		s.service.site.Servers = s
+
+		if s.playFor(time.Minute); s.openings != 2 {
+			t.Errorf("the folders were opened %d times, want twice", s.openings)
+		}
+	})
+}

@@ -40,7 +40,7 @@ type checkpoint struct {
 	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active. Only a delivery that
 	// the fingerprints show as under way can be missing.
 	Fingerprints Fingerprints
-	Indexed      doveadm.Fingerprint // the DeliveryPart with which the active server has last indexed all mail (unindexed.go)
+	Indexed      doveadm.Fingerprint // of the active server when it last indexed all mail (unindexed.go); zero: unknown
 	Locations    [2]doveadm.Location
 	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 

@@ -130,7 +130,7 @@ func (c *checkpoint) noteWatched(through time.Time, onPeer doveadm.Location) {
 }
 
 func (c *checkpoint) setFingerprints(f Fingerprints)    { c.Fingerprints = f }
-func (c *checkpoint) noteIndexed(f doveadm.Fingerprint) { c.Indexed = f.DeliveryPart() }
+func (c *checkpoint) noteIndexed(f doveadm.Fingerprint) { c.Indexed = f }
 
 func (c *checkpoint) setLocation(s Side, l doveadm.Location, files home.Storage) {
 	c.Locations[s], c.Storage[s] = l, files

@@ -18,7 +18,8 @@ func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint)
 	// Opening all folders is our dearest question. So it waits for a sign of a delivery, and is no part of the hourly check.
 	seen := j.Seen[j.active]
 	hasChanged := seen == 0 || seen != recorded || seen.IsDelivering()
-	mayHaveDelivery := seen == 0 || seen.DeliveryPart() != j.last.Indexed || seen.IsDelivering()
+	isUnknown := seen == 0 || j.last.Indexed == 0 // as for the mail from before the first round, which has left no marker
+	mayHaveDelivery := isUnknown || seen.DeliveryPart() != j.last.Indexed.DeliveryPart() || seen.IsDelivering()
 	switch {
 	case !hasChanged:
 		return false
