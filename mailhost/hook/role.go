@@ -1,6 +1,7 @@
 package hook
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -94,11 +95,13 @@ func (r *request) drainLogins(ctx context.Context) {
 // server was closed. It prints mailbox.NoSessions unless a session has survived.
 func (r *request) endSessions(ctx context.Context) error {
 	const unit = 100 * time.Millisecond
-	for attempt, pause := range []time.Duration{0, 2 * unit, unit, 2 * unit, 5 * unit} {
+	for attempt, pause := range []time.Duration{0, 2 * unit, unit, 2 * unit, 5 * unit, 10 * unit} {
 		await.Sleep(ctx, pause)
-		_, err := r.server.Doveadm(ctx, "kick", "*")
+		out, err := r.server.Doveadm(ctx, "kick", "*")
 
-		switch hasFoundNone := doveadm.HasExitCode(err, doveadm.ExitNotFound); {
+		// Dovecot 2.3 fails if it finds no session, and 2.4 prints their number.
+		hasFoundNone := doveadm.HasExitCode(err, doveadm.ExitNotFound) || err == nil && bytes.HasPrefix(out, []byte("0 "))
+		switch {
 		case hasFoundNone && attempt > 0:
 			_, err := fmt.Println(mailbox.NoSessions)
 			return err
