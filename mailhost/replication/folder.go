@@ -3,9 +3,7 @@ package replication
 import (
 	"maps"
 	"slices"
-	"strings"
 
-	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/mailbox"
 )
 
@@ -79,6 +77,3 @@ func (now status) countGone() (count number) {
 	}
 	return count
 }
-
-// isHidden reports whether a folder is in the namespace that only doveadm knows.
-func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.RemovedPrefix) }
