@@ -35,8 +35,11 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 
 // runRound returns an error only if the cause is not a single mailbox.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
+	// If a closed round takes long, the next one begins before the boundary has answered. It must not erase the result of the first.
 	previous := p.closedRound
-	p.closedRound = closedRound{}
+	if staysClosed := roles.Switchover != 0 && roles.Activation == previous.activation; !staysClosed {
+		p.closedRound = closedRound{}
+	}
 	hasNoSessions, err := p.prepareServers(ctx, roles)
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}

@@ -36,6 +36,11 @@ func TestOnlyACleanSwitchWaivesTheRaise(t *testing.T) {
 		"doveadm stores mail there":     {after: func(h *history) { h.servers[local].(*modelServer).store("INBOX", modelMessage{}) }},
 		"it has opened again meanwhile": {after: func(*history) { time.Sleep(closedTime) }},
 		"the service is restarted":      {after: (*history).restartService},
+		"a second closed round is interrupted": {isWaived: true, after: func(h *history) {
+			ctx, cancel := context.WithCancel(context.Background())
+			cancel()
+			_ = h.service.runRound(ctx, Roles{Activation: 1, Switchover: 1}, 0)
+		}},
 		"the first round fails": {after: func(h *history) {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
