@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -82,7 +83,7 @@ type history struct {
 	hasFingerprints bool
 
 	service *Pair
-	files   map[string][]byte
+	files   sync.Map // contents by name; the service deletes removed mailboxes beside its jobs
 	// beforeStep runs before each command of the service, and before each change of its files.
 	beforeStep func()
 	kill       context.CancelFunc // ends the present round
@@ -109,7 +110,7 @@ func (h *history) useFingerprints() {
 }
 
 func newHistory(seed uint64, both [2]mailServer) *history {
-	h := &history{random: rand.New(rand.NewPCG(seed, 0)), servers: both, files: map[string][]byte{}, activation: 1}
+	h := &history{random: rand.New(rand.NewPCG(seed, 0)), servers: both, activation: 1}
 	h.pause, h.beforeStep = func() {}, func() {}
 	h.uids = map[uidName]int{}
 	h.restartService()
@@ -553,19 +554,19 @@ func (h *history) survey(ctx context.Context, s side, r doveadm.SurveyRequest) (
 func (h *history) checkPeer(ctx context.Context) error { return ctx.Err() }
 
 func (h *history) Read(name string) ([]byte, error) {
-	text, exists := h.files[name]
+	text, exists := h.files.Load(name)
 	if !exists {
 		return nil, fs.ErrNotExist
 	}
-	return text, nil
+	return text.([]byte), nil
 }
 
 func (h *history) Write(name string, text []byte) error {
-	return h.changeFiles(func() { h.files[name] = text })
+	return h.changeFiles(func() { h.files.Store(name, text) })
 }
 
 func (h *history) Remove(name string) error {
-	return h.changeFiles(func() { delete(h.files, name) })
+	return h.changeFiles(func() { h.files.Delete(name) })
 }
 
 func (h *history) changeFiles(change func()) error {
