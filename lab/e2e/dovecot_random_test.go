@@ -69,8 +69,9 @@ type randomPair struct {
 	users      []string
 	letters    map[int]*randomLetter // by the number in the subject
 	history    mailuser.History
-	isDamaged  [2]bool // by server, until the test has opened all its messages
-	wasDamaged [2]bool // by server, at any time
+	isReplaced map[string]bool // by user: Work was deleted, and no round has followed
+	isDamaged  [2]bool         // by server, until the test has opened all its messages
+	wasDamaged [2]bool         // by server, at any time
 }
 
 type randomLetter struct {
@@ -94,7 +95,7 @@ func startRandomPair(t *testing.T, format string, random *rand.Rand) *randomPair
 	p := &randomPair{
 		boundary: startWithOptions(t, loopback.Options{Members: 1, Params: params}), random: random, names: [2]string{"a", "b"},
 		users: []string{"ann@example.org", "bob@example.org"}, letters: map[int]*randomLetter{},
-		history: mailuser.History{AllowsNewValidity: true},
+		history: mailuser.History{AllowsNewValidity: true}, isReplaced: map[string]bool{},
 	}
 	for i := range p.servers {
 		p.servers[i] = startShippedDovecot(p.ctx, t, dovecotSite{format: format, hasOwnIndex: true, settings: "mdbox_rotate_size = 1k\n"})
@@ -353,6 +354,7 @@ func (p *randomPair) act(c *mailuser.Session, user string) error {
 		for _, m := range messages {
 			p.letters[m.Number].isOptional = true
 		}
+		p.isReplaced[user] = true
 		err = errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
 		if err != nil && strings.Contains(err.Error(), "added to mailbox during deletion") {
 			return nil // Dovecot keeps a folder that gets mail meanwhile, such as the duplicate that stays; it has no code for this
@@ -421,6 +423,9 @@ func (p *randomPair) listWithoutDuplicates() []listed {
 func (p *randomPair) checkUIDs() {
 	for _, user := range p.users {
 		for _, folder := range p.read(p.active, user) {
+			if folder.Name == "Work" && p.isReplaced[user] {
+				continue // a running push can give it the UIDVALIDITY of the deleted folder, until that push is verified
+			}
 			if err := errors.Join(p.history.CheckModSeq(folder), p.history.CheckUIDs(folder)); err != nil {
 				p.t.Error(err)
 			}
@@ -467,6 +472,7 @@ func (p *randomPair) settle() (recovered int) {
 	for _, l := range p.letters {
 		l.isJustMoved = false
 	}
+	clear(p.isReplaced)
 	return recovered
 }
 
