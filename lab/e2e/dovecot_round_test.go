@@ -28,6 +28,29 @@ func TestDovecotKeepsAMovedMessageIfItsServerIsLostDuringTheRound(t *testing.T) 
 	p.audit()
 }
 
+// The user moves a message after the round has read the counters, and after doveadm has passed the new folder.
+func TestDovecotKeepsAMessageThatIsMovedDuringTheLastRoundOfItsServer(t *testing.T) {
+	t.Parallel()
+	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
+	user, number := p.users[0], len(p.letters)
+	p.letters[number] = &randomLetter{user: user}
+	a := syncPeer{p.servers[0]}
+	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatLetter(number)), formatLetter(number)))
+	p.settle()
+	p.service.kill()
+
+	a.runIMAP(user, "SELECT Filed", `STORE 1 +FLAGS (\Flagged)`)
+	move := fmt.Sprintf("/usr/bin/doveadm -c %s move -u %s INBOX mailbox Filed all; ", a.config(), user)
+	p.runRoundWith(move + formatSyncAndKill("-f -m Filed"))
+	if slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == number }) {
+		t.Fatalf("the round has not removed the message from the passive server: %v", p.list(1))
+	}
+
+	p.failOver(func(server int) { p.loseVolume(server); p.isDamaged[server] = true })
+	p.settle()
+	p.audit()
+}
+
 // A crash ends a round after it has copied a message, and before it has recorded that. It also destroys the original.
 func TestDovecotKeepsAMessageThatTheLastRoundHasCopiedButNotRecorded(t *testing.T) {
 	t.Parallel()
@@ -70,8 +93,10 @@ func TestDovecotKeepsAMovedMessageWhoseFileIsLostDuringTheRound(t *testing.T) {
 }
 
 // killRoundAfterSync runs a round on the first server, and kills it after one "doveadm sync" with flags in place of its state.
-func (p *randomPair) killRoundAfterSync(flags string) {
-	p.runRoundWith(fmt.Sprintf(`/usr/bin/doveadm $(echo "$*" | sed 's/ -s [^ ]* / %s /'); kill -9 $PPID; exit`, flags))
+func (p *randomPair) killRoundAfterSync(flags string) { p.runRoundWith(formatSyncAndKill(flags)) }
+
+func formatSyncAndKill(flags string) string {
+	return fmt.Sprintf(`/usr/bin/doveadm $(echo "$*" | sed 's/ -s [^ ]* / %s /'); kill -9 $PPID; exit`, flags)
 }
 
 // runRoundWith runs a round on the first server, in which some commands of the shell come before each "doveadm sync".

@@ -156,7 +156,7 @@ func (a *audit) noteFailover() {
 
 // noteDamage records what the damage of a server has destroyed. before is what that server had.
 func (h *history) noteDamage(s side, before []shown) {
-	survivors := h.list(s.Other())
+	survivors, removed := h.list(s.Other()), h.listFolders(s.Other(), removedPattern)
 	hadOwnChanges := s == h.active || h.failovers > 0
 	if !hadOwnChanges {
 		return
@@ -169,7 +169,7 @@ func (h *history) noteDamage(s side, before []shown) {
 	for n, l := range h.letters {
 		wasOnlyCopy := l.id.IsZero() && countVisible(before, n) > 0 && countVisible(survivors, n) == 0
 		// An interrupted push may have copied only the tombstone of a move, which then keeps the Safety Net from storing the letter.
-		isOnlyTombstone := h.isInterrupted && l.isJustMoved && countVisible(survivors, n) == 0
+		isOnlyTombstone := h.isInterrupted && l.isJustMoved && countVisible(survivors, n) == 0 && countVisible(removed, n) == 0
 		if wasOnlyCopy || isOnlyTombstone || l.fate == deleted {
 			l.fate = open
 		}

@@ -101,6 +101,7 @@ func newModelHistory(seed uint64, now func() time.Time) *history {
 	world, both := newModelServers(now)
 	h := newHistory(seed, both)
 	h.world, h.pause = world, func() { time.Sleep(2 * time.Second) }
+	world.beforeFolder = func(string) { h.beforeStep() }
 	return h
 }
 

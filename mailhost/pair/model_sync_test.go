@@ -35,6 +35,7 @@ func (s *modelServer) synchronize(args []string) ([]byte, error) {
 		if only != "" && name != only {
 			continue
 		}
+		s.beforeFolder(name)
 		if s.foldersLeft == 0 {
 			return nil, refuse("doveadm was killed")
 		}

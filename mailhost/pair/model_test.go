@@ -52,6 +52,7 @@ type modelWorld struct {
 	serial number // gives out GUIDs and values of UIDVALIDITY, and orders the changes of flags
 	// foldersLeft is the number of folders that "doveadm sync" completes before it is killed, or notLimited.
 	foldersLeft  int
+	beforeFolder func(name string) // runs before "doveadm sync" copies a folder
 	waivedClaims int
 	archived     map[int]bool // the letters in mailboxes that were archived
 }
@@ -91,7 +92,7 @@ type flagChange struct {
 }
 
 func newModelServers(now func() time.Time) (*modelWorld, [2]mailServer) {
-	w := &modelWorld{now: now, foldersLeft: notLimited, archived: map[int]bool{}}
+	w := &modelWorld{now: now, foldersLeft: notLimited, beforeFolder: func(string) {}, archived: map[int]bool{}}
 	a, b := &modelServer{modelWorld: w, home: newHome()}, &modelServer{modelWorld: w, home: newHome()}
 	a.other, b.other = b, a
 	return w, [2]mailServer{a, b}

@@ -44,9 +44,7 @@ type checkpoint struct {
 	Locations    [2]doveadm.Location
 	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 
-	// RemovingAt is when a push was last seen running that removes mail from the server RemovingOn. It is zero after a success.
-	RemovingAt time.Time
-	RemovingOn Side
+	Unfinished unfinishedPush // zero unless a push may have copied half of a move (unfinished.go)
 
 	// These fields show whether the active server has claimed the mailbox, that is, has raised its UIDs (marker.go).
 	FirstActivation uint64 // in which the service has met the mailbox; users may have worked before it could raise UIDs

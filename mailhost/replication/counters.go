@@ -54,6 +54,12 @@ func (now status) countUnexplained(was status) number {
 	return count
 }
 
+// mayHaveShrunk reports whether messages may have left a folder since an earlier status.
+func (now status) mayHaveShrunk(was status) bool {
+	hasDeletions := now.findExpunged() != was.findExpunged() // a deleted folder lowers countGone
+	return hasDeletions || now.countGone() != was.countGone()
+}
+
 // mayHideLoss reports whether the counters cannot show that all mail of an earlier status is still there, or was deleted.
 // passive is the present status of the other server.
 func (now status) mayHideLoss(was, passive status) bool {

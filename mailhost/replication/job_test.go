@@ -104,12 +104,15 @@ func TestOnlyALargeFirstCopyIsPostponed(t *testing.T) {
 
 func TestLongPushRenewsItsLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMailbox(t, nil, checkpoint{RemovingAt: time.Now(), RemovingOn: Peer})
-		stop := m.newJob(Request{}).pusher.renewRemoving(t.Context())
-		time.Sleep(2 * removingLease)
+		m := newMailbox(t, nil, checkpoint{})
+		stop, err := m.newJob(Request{}).pusher.beginPush(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * pushLease)
 		stop()
 
-		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.RemovingAt) > removingLease {
+		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.Unfinished.SeenAt) > pushLease {
 			t.Error("mail that the push removes now would not return after a failover")
 		}
 	})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"time"
 
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/mailbox"
@@ -40,19 +39,13 @@ func (j pusher) push(ctx context.Context, before folders, recent copies, isThoro
 		return err
 	}
 
-	// countGone changes when a message leaves a folder, and the push will then remove that message from the passive server too. Save
-	// a note first, so that undoUnfinishedPush can return the mail if the active server dies in the middle of the push.
-	if before[active].countGone() != j.last.Folders[active].countGone() {
-		j.last.noteRemoving(passive, time.Now())
-		if err := j.save(); err != nil {
-			return err
-		}
-	}
-
 	// Copy the changes, and check the result. doveadm returns a state, from which the next push can continue without comparing
 	// everything. An empty state makes the next push compare everything.
 	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
-	stopRenewing := j.renewRemoving(ctx)
+	stopRenewing, err := j.beginPush(ctx)
+	if err != nil {
+		return err
+	}
 	state, err := j.copyChanges(ctx, before, len(recent), isThorough)
 	stopRenewing()
 	if err != nil {
@@ -83,10 +76,11 @@ func (j pusher) push(ctx context.Context, before folders, recent copies, isThoro
 	// the active server's status from before the push, and the next job sees those changes as new.
 	isActiveChanged := !maps.Equal(before[active], j.last.Folders[active])
 	hasMovedOn := !maps.Equal(before[active], after[active])
+	hasMetMove := after[active].mayHaveShrunk(before[active])
 	after[active] = before[active]
 	j.last.recordPush(verifiedPush{
 		activation: j.activation, active: active, began: j.Began,
-		folders: after, removed: removed, subscribed: j.subscribed, syncState: state,
+		folders: after, removed: removed, subscribed: j.subscribed, syncState: state, hasMetMove: hasMetMove,
 	})
 	if err := errors.Join(j.cleaner.tidy(ctx, isThorough), j.cleaner.limitRemovedMail(ctx)); err != nil {
 		return err
@@ -124,9 +118,7 @@ func (j pusher) clearNeedless(ctx context.Context, before folders, recent copies
 // findRemovedStatus returns the status of the passive server's RemovedFolder, given its other folders before and after a push.
 // It asks Dovecot only for a thorough push, or if messages may have left those folders. Otherwise the checkpoint is still right.
 func (j pusher) findRemovedStatus(ctx context.Context, before, after status, isThorough bool) (folder, error) {
-	hasDeletions := after.findExpunged() != before.findExpunged() // a deleted folder lowers countGone
-	hasRemoved := hasDeletions || after.countGone() != before.countGone()
-	if !isThorough && !hasRemoved {
+	if !isThorough && !after.mayHaveShrunk(before) {
 		return j.last.Removed[j.passive], nil
 	}
 

@@ -23,6 +23,7 @@ type verifiedPush struct {
 	removed    [2]folder // the status of RemovedFolder at the same times
 	subscribed string
 	syncState  string
+	hasMetMove bool // mail may have left a folder of the active server during the run
 }
 
 // recordPush moves the checkpoint to a verified push.
@@ -46,7 +47,10 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 	c.rememberFormer(p.folders)
 	c.Folders, c.Removed, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
-	c.Activation, c.Through, c.RemovingAt = p.activation, p.began, time.Time{}
+	c.Activation, c.Through = p.activation, p.began
+	if !p.hasMetMove {
+		c.Unfinished = unfinishedPush{}
+	}
 	c.noteVerified()
 }
 
@@ -61,6 +65,7 @@ func (c *checkpoint) recordRest(active Side, through time.Time, f Fingerprints) 
 func (c *checkpoint) recordArchive(remaining status, now time.Time) {
 	c.rememberFormer(folders{remaining})
 	c.Folders, c.Deleted, c.SyncState = folders{}, [2]folder{}, ""
+	c.Unfinished = unfinishedPush{}
 	c.advance(passiveReplaced)
 	c.ReseededAt = now
 	c.Reseeds++
@@ -93,8 +98,13 @@ func (c *checkpoint) forgetFolder(s Side, guid string) {
 // forgetSyncState makes the next push compare everything.
 func (c *checkpoint) forgetSyncState() { c.SyncState = "" }
 
-// noteRemoving records that a push is removing mail from a server.
-func (c *checkpoint) noteRemoving(s Side, now time.Time) { c.RemovingAt, c.RemovingOn = now, s }
+// notePushing records that a push to a server is running. It continues an unfinished one.
+func (c *checkpoint) notePushing(to Side, now time.Time) {
+	if !c.Unfinished.isTo(to) {
+		c.Unfinished = unfinishedPush{To: to, Removed: c.Removed[to]}
+	}
+	c.Unfinished.SeenAt = now
+}
 
 // noteHidden records the counters of the hidden folders. own is the status of the user's folders, and was read later.
 func (c *checkpoint) noteHidden(hidden, own folders, passive Side) {
@@ -205,6 +215,11 @@ func (c *checkpoint) noteLimited(s Side)       { c.Limited[s] = c.Removed[s].UID
 func (c *checkpoint) noteTidied(left int)      { c.Untidied = number(left) }
 func (c *checkpoint) addUnpurged(bytes number) { c.Unpurged += bytes }
 func (c *checkpoint) notePurge()               { c.Unpurged = 0 }
+
+// demandTidying makes the tidying of the passive server due, as if each of its messages had left a tombstone.
+func (c *checkpoint) demandTidying(passive Side) {
+	c.Untidied += c.Folders[passive].countMessages() + 1
+}
 
 // setStatus records a change of a folder that was our own work, so that the next job does not take it for a user's.
 func (c *checkpoint) setStatus(s Side, now status) { c.Folders[s] = now }

@@ -3,11 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
-
-	"mailraft/internal/await"
-	"mailraft/mailhost/mailbox"
 )
 
 // This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
@@ -76,76 +72,4 @@ func (j *job) archivePassive(ctx context.Context, remaining status) error {
 
 	j.last.recordArchive(remaining, time.Now())
 	return j.save()
-}
-
-// removingLease is how long after RemovingAt a push may still have removed mail.
-const removingLease = 15 * time.Minute
-
-// renewRemoving keeps RemovingAt up to date during a long push. The caller must not change the checkpoint until it has called stop.
-func (j pusher) renewRemoving(ctx context.Context) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	isRemoving := !j.last.RemovingAt.IsZero() && j.last.RemovingOn == j.passive
-
-	var renewing sync.WaitGroup
-	renewing.Go(func() {
-		for isRemoving && await.Sleep(ctx, time.Minute) {
-			j.last.noteRemoving(j.passive, time.Now())
-			_ = j.save() // the lease outlasts many failures
-		}
-	})
-	return func() { cancel(); renewing.Wait() }
-}
-
-// undoUnfinishedPush returns mail to INBOX that an interrupted push has removed from the server that is now active.
-//
-// Suppose that the user has moved a message on server A. The push to B removes it from the old folder, and A dies before the push
-// has stored it in the new one. B becomes active, and has the message only in RemovedFolder. A merge would repair that when A
-// returns. But if A returns damaged, its mailbox is archived, and the user would never see the message again.
-func (j *job) undoUnfinishedPush(ctx context.Context) error {
-	active := j.active
-
-	// A push sets RemovingAt and RemovingOn before it removes mail from a server, and clears RemovingAt when it has succeeded.
-	if j.last.RemovingAt.IsZero() || j.last.RemovingOn != active {
-		return nil
-	}
-
-	all, err := j.fetchEverything(ctx, []Side{active}, messageFields)
-	if err != nil {
-		return err
-	}
-
-	// A message must not return if the user sees it, or has deleted it after the failover. That failover has raised the UIDs, so
-	// such a deletion has a UID of the present activation.
-	firstNewUID := FirstBlock(j.activation, active) * uidBlock
-	isSettled := map[string]bool{} // by GUID
-	for _, m := range all {
-		isDeletedSince := m.isExpunged && uint64(m.UID) >= firstNewUID
-		if m.isInFolder() || isDeletedSince {
-			isSettled[m.GUID] = true
-		}
-	}
-
-	// The push has made the tombstones that came into RemovedFolder after the last checkpoint, and before its lease has ended. Later
-	// ones are from a "doveadm expunge" of the site.
-	pushEnd := j.last.RemovingAt.Add(removingLease).Unix()
-	var missing copies
-	for _, m := range all {
-		isRemovedSince := m.isRemoved && !m.isBefore(j.last.Removed[active])
-		isOfPush := isRemovedSince && int64(m.Saved) <= pushEnd
-		if isOfPush && !isSettled[m.GUID] {
-			missing = append(missing, m)
-			isSettled[m.GUID] = true // one copy is enough
-		}
-	}
-
-	// The copies get new UIDs. So the server must first claim the mailbox, which raises its UIDs above those of the other server.
-	for _, q := range buildQueries(missing) {
-		if err := j.on(active).Claim(ctx); err != nil {
-			return err
-		}
-		if err := j.transfer(ctx, mailbox.Transfer{}, "INBOX", q); err != nil {
-			return err
-		}
-	}
-	return nil
 }

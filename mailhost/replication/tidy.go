@@ -105,8 +105,12 @@ func (j cleaner) dropExpired(ctx context.Context, f folders) error {
 // tidy destroys the surplus tombstones on both servers after a push was recorded. With isThorough, it does not wait for more of them.
 func (j cleaner) tidy(ctx context.Context, isThorough bool) error {
 	hasCopies := j.last.Removed[j.passive].Messages+j.last.Folders[j.passive].findExpunged().Messages > 0
-	cannotWait := hasCopies && isThorough
-	if cannotWait || j.isTidyingDue() {
+	if hasCopies && isThorough {
+		j.last.demandTidying(j.passive)
+	}
+
+	hasHalfMove := j.last.Unfinished.isTo(j.passive) // its evidence is in RemovedFolder, and another push follows
+	if j.isTidyingDue() && !hasHalfMove {
 		if err := j.dropOldTombstones(ctx); err != nil {
 			return err
 		}
