@@ -164,7 +164,9 @@ func (m *mailboxes) loseDisk(host, copy string) {
 // update moves the database away from the first server and back.
 func (m *mailboxes) update() {
 	m.t.Helper()
-	for i, block := range m.Section("Update a mailbox server") {
+	blocks := m.Section("Update a mailbox server")
+	m.play("host1", blocks[0]) // waits until the site is ready
+	for i, block := range blocks[1:] {
 		m.play("host1", block)
 		m.awaitActive([]string{"b", "a"}[i])
 		m.send(2)
