@@ -31,13 +31,13 @@ type Chronicle struct {
 	Samples  []Sample
 }
 
-// Move is a failover or a planned switch.
+// Move is a failover, a planned switch or a reboot.
 type Move struct {
 	At      time.Duration // since the beginning of the run
 	Cause   string
-	Outage  time.Duration // until a user could log in on the other server
+	Outage  time.Duration // until a user could log in again
 	Recent  int           // changes that users had made in the minute before
-	Missing int           // changes of any age that the other server lacked
+	Missing int           // changes of any age that users lacked then
 }
 
 // Sample is what the programs of one host use at one time.
@@ -181,12 +181,12 @@ and writes this page.
 %d users got %d messages of [real mail](benchmarks.md). They read, moved, deleted or saved %d by IMAP, and some also ran mbsync and mpop.
 **No message was lost or doubled, and no UID named two messages.** Missing changes came back with the old server.
 
-| minute | event | seconds until a login on the other server | users' changes in the minute before | missing afterwards |
+| minute | event | seconds until a login | users' changes in the minute before | missing afterwards |
 |--:|---|--:|--:|--:|
 `
 
 const enduranceGrowth = `
-The time of a planned switch includes up to 15 seconds in which users still work.
+The time of a planned switch includes up to 15 seconds in which users still work. In the reboot they wait, because a mailbox fails.
 
 In between, %s. During the whole run, one inbox was shared with a colleague, and one mailbox could not be synchronized.
 

@@ -41,7 +41,7 @@ func TestEndurance(t *testing.T) {
 	// The programs of mbx1 restart only at first, so that leaks of its member and of the service can show.
 	events := []func(){
 		e.loseServerForGood,
-		e.cutPower, e.loseFileOfPassiveMailbox,
+		e.cutPower, e.rebootActive, e.loseFileOfPassiveMailbox,
 		e.cutPower, e.damageContent,
 		e.switchOver, e.loseFileOfActiveMailbox,
 		e.cutPower, e.damageState,
@@ -173,6 +173,18 @@ func (e *endurance) cutPower() {
 	debianHosts(e.t, "", "start", host)
 }
 
+// rebootActive expects that the users wait for the boot, because the failing mailbox impairs the other server.
+func (e *endurance) rebootActive() {
+	server := servers[e.active]
+	move := e.interruptUsers(server.name+" reboots", e.active, func() {
+		debianHosts(e.t, "", "stop", server.host)
+		debianHosts(e.t, "", "start", server.host)
+	})
+	if move.Missing > 0 {
+		e.t.Errorf("users miss %d changes after a reboot", move.Missing)
+	}
+}
+
 func (e *endurance) killDovecot() {
 	host := servers[e.active].host
 	e.failOver("Dovecot is killed on "+servers[e.active].name, func() {
@@ -189,14 +201,19 @@ func (e *endurance) switchOver() {
 	}
 }
 
-// failOver lets a cause move the users to the other server, and records what they miss there.
+// failOver lets a cause move the users to the other server.
 func (e *endurance) failOver(name string, cause func()) bench.Move {
+	return e.interruptUsers(name, 1-e.active, cause)
+}
+
+// interruptUsers lets a cause end the users' sessions, and records what they miss on the server that is active next.
+func (e *endurance) interruptUsers(name string, next int, cause func()) bench.Move {
 	began := time.Now()
 	cause()
 	caused := time.Now()
-	e.active = 1 - e.active
+	e.active = next
 	host := servers[e.active].host
-	e.await("the other copy is active", host, "mailraft database show DB1 -o json | grep '\"active\": *\""+servers[e.active].copy+"\"'")
+	e.await("the expected copy is active", host, "mailraft database show DB1 -o json | grep '\"active\": *\""+servers[e.active].copy+"\"'")
 	e.awaitLogin(host)
 	move := bench.Move{At: began.Sub(e.began), Cause: name, Outage: time.Since(began), Recent: e.users.countChanges(began)}
 	e.awaitResubmissions(host)
