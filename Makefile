@@ -70,6 +70,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 ## Runs the race detector. Needs gcc.
 race:
 	CGO_ENABLED=1 go test -race -tags e2e,pebblegozstd -vet=off -timeout 40m -skip '$(REPEATED)|$(RACY_LIBRARY)' $(RACE)
+	CGO_ENABLED=1 go test -race -tags pebblegozstd -vet=off -short ./mailhost/...
 
 ## Vets the program and its tests for macOS. Nothing runs them there.
 macos:

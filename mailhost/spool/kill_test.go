@@ -83,14 +83,15 @@ func (c *chaos) run() {
 
 func (c *chaos) causeEvent(s *server) {
 	switch v, n := c.victim, c.IntN(100); {
-	case s.isPostfixDown && n < 30:
+	case s.isPostfixDown.Load() && n < 30:
 		s.boot()
 		if s.mirror == nil && c.lostPower[s] { // during the fence
-			s.member, s.isPostfixDown = MemberUnknown, true
+			s.member = MemberUnknown
+			s.isPostfixDown.Store(true)
 		} else {
 			s.pickUp()
 		}
-	case s.mirror == nil && !s.isPostfixDown && n < 70:
+	case s.mirror == nil && !s.isPostfixDown.Load() && n < 70:
 		s.stopService()
 		s.startService()
 	case s.isCut && n < 70:
@@ -144,7 +145,7 @@ func (c *chaos) interfere(s *server, st step) error {
 }
 
 func (c *chaos) stepPostfix(s *server) {
-	if s.isPostfixDown {
+	if s.isPostfixDown.Load() {
 		return
 	}
 
@@ -174,7 +175,7 @@ func (c *chaos) stepPostfix(s *server) {
 	time.AfterFunc(33*time.Millisecond+1, func() {
 		c.pickUpMu.Lock()
 		defer c.pickUpMu.Unlock()
-		if !s.isPostfixDown {
+		if !s.isPostfixDown.Load() {
 			s.pickUp()
 		}
 	})
@@ -199,7 +200,8 @@ func (c *chaos) noteConfirmed(request any) error {
 
 func (c *chaos) cutPower(s *server) {
 	c.PowerCuts++
-	s.mirror, s.member, s.isPostfixDown, c.lostPower[s] = nil, MemberDown, true, true
+	s.mirror, s.member, c.lostPower[s] = nil, MemberDown, true
+	s.isPostfixDown.Store(true)
 
 	// Only the victim may be taken over, because its disk can be lost before the mail has a new copy.
 	if s == c.survivor {

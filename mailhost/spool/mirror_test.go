@@ -128,7 +128,7 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 		"it is dead":                 {fail: (*server).shutDown, isTaken: true},
 		"its service is stopped":     {fail: (*server).stopService},
 		"its member is stopped":      {fail: func(a *server) { a.member = MemberDown }},
-		"only Postfix runs":          {fail: func(a *server) { a.shutDown(); a.isPostfixDown = false }},
+		"only Postfix runs":          {fail: func(a *server) { a.shutDown(); a.isPostfixDown.Store(false) }},
 		"the link to it is cut":      {fail: func(a *server) { a.other.isCut = true }},
 		"there is no quorum":         {fail: func(a *server) { a.shutDown(); a.member = MemberUnknown }},
 		"it has rebooted":            {fail: func(a *server) { a.shutDown(); a.pass(2 * time.Minute); a.boot() }},

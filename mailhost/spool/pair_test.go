@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,8 +27,8 @@ type server struct {
 	sender *sender
 
 	member        MemberState
-	isPostfixDown bool
-	isCut         bool // from the other server
+	isPostfixDown atomic.Bool // a timer reads it
+	isCut         bool        // from the other server
 	beforeStep    func(*server, step) error
 	afterCall     func(request any) error // sees each call of this server that has succeeded
 }
@@ -71,7 +72,7 @@ func (s *server) startService() {
 		FindQueue:   func(context.Context) (string, error) { return s.dir, nil },
 		Wake:        func(context.Context) {},
 		AskQuorum:   func(context.Context, time.Time) MemberState { return s.other.member },
-		AnswersSMTP: func(context.Context) bool { return !s.other.isPostfixDown && !s.isCut },
+		AnswersSMTP: func(context.Context) bool { return !s.other.isPostfixDown.Load() && !s.isCut },
 	}
 	m.Dial = func(context.Context) (Conn, error) { return &conn{from: s, own: m, remote: s.other.mirror}, nil }
 	m.beforeStep = func(st step) error {
@@ -95,7 +96,8 @@ func (s *server) stopService() {
 
 func (s *server) shutDown() {
 	s.stopService()
-	s.member, s.isPostfixDown = MemberDown, true
+	s.member = MemberDown
+	s.isPostfixDown.Store(true)
 }
 
 // boot starts the programs in the order of systemd.
@@ -104,7 +106,8 @@ func (s *server) boot() {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
 	defer cancel()
 	_ = s.mirror.Fence(ctx) // Postfix starts in any case
-	s.member, s.isPostfixDown = MemberUp, false
+	s.member = MemberUp
+	s.isPostfixDown.Store(false)
 }
 
 func (s *server) replaceDisk() {
@@ -193,7 +196,7 @@ func (s *server) limitDisk(bytes int64) {
 func (s *server) expect(want map[string]int) {
 	s.t.Helper()
 	for _, x := range []*server{s, s.other} {
-		if !x.isPostfixDown {
+		if !x.isPostfixDown.Load() {
 			x.flush()
 		}
 	}
