@@ -53,3 +53,34 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 		})
 	}
 }
+
+func TestCopiedDeletionOutlastsTheLossOfItsServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newModelHistory(1, time.Now)
+		h.runRound()
+		const deleted = 0
+		for range 3 {
+			h.send(h.addLetter(), false)
+		}
+		h.settle()
+
+		deleteFirst := func() {
+			h.servers[local].act(action{kind: deletes, folder: "INBOX", uid: h.listFolders(local, "INBOX")[0].UID})
+		}
+		deleteFirst()
+		h.world.beforeFolder = func(folder string) {
+			if folder == "INBOX" {
+				deleteFirst() // so the push may have copied half of a move
+			}
+		}
+		h.runRound()
+		h.world.beforeFolder = func(string) {}
+
+		h.activate()
+		h.loseVolume(local)
+		h.settle()
+		if countVisible(h.list(peer), deleted) > 0 {
+			t.Errorf("the user has %v", h.list(peer))
+		}
+	})
+}

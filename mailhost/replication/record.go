@@ -101,7 +101,7 @@ func (c *checkpoint) forgetSyncState() { c.SyncState = "" }
 // notePushing records that a push to a server is running. It continues an unfinished one.
 func (c *checkpoint) notePushing(to Side, now time.Time) {
 	if !c.Unfinished.isTo(to) {
-		c.Unfinished = unfinishedPush{To: to, Removed: c.Removed[to]}
+		c.Unfinished = unfinishedPush{To: to, Expunged: c.Folders[to].findExpunged(), Removed: c.Removed[to]}
 	}
 	c.Unfinished.SeenAt = now
 }

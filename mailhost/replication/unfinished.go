@@ -19,9 +19,9 @@ import (
 
 // unfinishedPush describes the pushes to a server that may have copied half of a move.
 type unfinishedPush struct {
-	To      Side
-	Removed folder    // the status of that server's RemovedFolder before the first of them
-	SeenAt  time.Time // when the last one was seen running
+	To                Side
+	Expunged, Removed folder    // the status of these folders on that server before the first of them
+	SeenAt            time.Time // when the last one was seen running
 }
 
 func (p unfinishedPush) isTo(s Side) bool { return !p.SeenAt.IsZero() && p.To == s }
@@ -60,12 +60,14 @@ func (j *job) undoUnfinishedPush(ctx context.Context) error {
 	}
 
 	// A message must not return if the user sees it, or has deleted it after the failover. That failover has raised the UIDs, so
-	// such a deletion has a UID of the present activation.
+	// such a deletion has a UID of the present activation. Neither must it return if one of the pushes has seen its deletion from the
+	// start, and was verified. An older tombstone proves nothing, because it can be from an earlier move.
 	firstNewUID := FirstBlock(j.activation, active) * uidBlock
 	isSettled := map[string]bool{} // by GUID
 	for _, m := range all {
 		isDeletedSince := m.isExpunged && uint64(m.UID) >= firstNewUID
-		if m.isInFolder() || isDeletedSince {
+		isDeletionCopied := m.isBefore(j.last.Deleted[j.passive]) && !m.isBefore(push.Expunged)
+		if m.isInFolder() || isDeletedSince || isDeletionCopied {
 			isSettled[m.GUID] = true
 		}
 	}
