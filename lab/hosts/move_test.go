@@ -277,6 +277,7 @@ func (m *movingSite) recoverIntoFullMailbox() {
 	m.awaitComplete("a")
 
 	m.typeCommand(newHost, "rm $(grep -rl ^Subject /var/vmail/"+user+"/Maildir/{cur,new})")
+	m.awaitCount(newHost, user, "INBOX", 0) // in an idle mailbox, Dovecot would notice the loss only in the hourly check
 	m.await("the message is quarantined", oldHost, "mailraft dovecot quarantine | grep ^"+user)
 	m.typeCommand(newHost, save)
 	m.typeCommand(oldHost, "mailraft dovecot recover "+user)
