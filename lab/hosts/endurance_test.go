@@ -206,7 +206,7 @@ func (e *endurance) failOver(name string, cause func()) bench.Move {
 	return e.interruptUsers(name, 1-e.active, cause)
 }
 
-// interruptUsers lets a cause end the users' sessions, and records what they miss on the server that is active next.
+// interruptUsers calls cause, and waits until users can log in on the server next. It records the outage and their missing changes.
 func (e *endurance) interruptUsers(name string, next int, cause func()) bench.Move {
 	began := time.Now()
 	cause()
