@@ -71,7 +71,9 @@ var resources = []resource{
 	{title: "member: open files", source: "process_open_fds", unit: 1},
 	{title: "content/, MB", source: "content", unit: megabyte, slack: 1},
 	{title: "state/, MB", source: "state", unit: megabyte, slack: 1, limit: "keeps the answer to each message for an hour"},
-	{title: "raft/, MB", source: "raft", unit: megabyte},
+	// bbolt doubles its file when it is full, and never shrinks it. The log of this load nearly fills 2 MiB, so any resubmission
+	// can cause that step.
+	{title: "raft/, MB", source: "raft", unit: megabyte, slack: 2},
 	{title: "tracking/, MB", source: "tracking", unit: megabyte, mayGrow: true, limit: "is deleted in whole days"},
 	{title: "service: memory, MB", source: "service_memory", unit: megabyte},
 	{title: "service: open files", source: "service_files", unit: 1, slack: 2},
@@ -195,7 +197,7 @@ In between, %s. During the whole run, one inbox was shared with a colleague, and
 So that mail expires during the run, the replication slack was only 5 minutes, and mail was kept for 13 minutes.
 It was erased every minute. These are the medians on ~mbx1~.
 The run fails if one in the last quarter is a tenth above its peak in the second. Content and state may have 1 MB
-more than that, the service's files and the queue of Postfix 2 more, and the tracking records may grow.
+more than that, the Raft log 2 MB, the service's files and the queue of Postfix 2 more, and the tracking records may grow.
 A member is still warming up after half an hour, so its memory may have 32 MB more, except with ~ENDURANCETIME=2h~.
 
 | quarter | second | last | |

@@ -49,6 +49,23 @@ func TestAStepOfMemoryIsWarmUpOnlyInAShortRun(t *testing.T) {
 	}
 }
 
+func TestTheFileOfTheLogMayDoubleOnlyOnce(t *testing.T) {
+	const journal = 1 << 20
+	for size, wantsError := range map[float64]bool{4 << 20: false, 8 << 20: true} {
+		c := chronicleOf(func(int) int { return 100 })
+		for _, s := range c.Samples {
+			s.Values["raft"] = journal + 2<<20
+			if s.At > 40*time.Minute {
+				s.Values["raft"] = journal + size
+			}
+		}
+
+		if err := c.checkGrowth(); (err != nil) != wantsError {
+			t.Errorf("from 2 MiB to %.0f bytes: %v", size, err)
+		}
+	}
+}
+
 func TestAServiceWithoutSamplesFailsTheRun(t *testing.T) {
 	c := chronicleOf(func(int) int { return 100 })
 	for _, s := range c.Samples {
