@@ -232,6 +232,7 @@ hosts:
 		go -C lab test -tags e2e -vet=off -v -count=1 -timeout $(HOSTTIME) -run '$(HOSTTEST)$$' ./hosts $(HOSTFLAGS)
 
 # No mail may be lost or doubled, and nothing may keep growing. A shorter run writes only bin/endurance.json.
+# The site keeps more than one processor busy. With only two, run no other test beside it, or its waits can time out.
 ## Runs a site for ENDURANCETIME=1h with users and faults, and writes docs/endurance.md.
 endurance: export ENDURANCETIME ?= 1h
 endurance: lab

@@ -243,7 +243,7 @@ func (c *Chronicle) drawChart() []byte {
 		fmt.Fprintf(&w, `<path d="M%d 18 h20" stroke="%s" stroke-width="3"/>`, left, hostColors[host])
 		fmt.Fprintf(&w, `<text x="%d" y="22">%s</text>`+"\n", left+26, label)
 	}
-	fmt.Fprintln(&w, `<path d="M500 10 v16" stroke="#999" stroke-dasharray="3 3"/><text x="508" y="22">users move to the other server</text>`)
+	fmt.Fprintln(&w, `<path d="M500 10 v16" stroke="#999" stroke-dasharray="3 3"/><text x="508" y="22">failover, switch or reboot</text>`)
 	for i, r := range resources {
 		fmt.Fprintf(&w, `<g transform="translate(%d %d)">`+"\n", i%2*panelWidth+plotLeft, legendSpace+i/2*panelHeight+plotTop)
 		c.drawPlot(&w, r)
