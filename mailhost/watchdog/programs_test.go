@@ -104,6 +104,12 @@ func startServer(t *testing.T, expiry time.Time) *server {
 		t.Skip("this test needs root, Dovecot and HAProxy") // "go test ./..." must work with Go alone
 	}
 
+	for _, program := range []string{"imap", "pop3", "lmtp", "managesieve"} {
+		if _, err := os.Stat("/usr/lib/dovecot/" + program); err != nil {
+			t.Skipf("this test needs the package dovecot-%sd", program)
+		}
+	}
+
 	hosttest.BuildHook(t)
 
 	dir, err := os.MkdirTemp("", "watchdog") // the path of a socket must be short, and other users must reach it
