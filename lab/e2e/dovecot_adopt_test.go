@@ -182,16 +182,17 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 		a.save("INBOX", n, "", "\ntext\n")
 	}
 	a.imap("CREATE Old", "SELECT INBOX", "MOVE 1 Old")
+
+	// The first run of a replicator can come before its peer listens, or meet the peer's own run, and leave work undone for a long
+	// time. A running site has that behind it, so repeat the replicator's command here.
 	a.await("the replicator has copied the mail", func() error {
+		if err := a.command("doveadm", "-c", a.config(), "sync", "-u", "ann", "-f", "-d", "-l", "30").Run(); err != nil {
+			return err
+		}
 		if files := b.listFiles(); len(files) != 6 || !strings.Contains(files["1"].path, "/.Old/") {
 			return errNotYet
 		}
 		return nil
-	})
-
-	// The first runs of the two replicators can meet, and leave work undone. A running site has that behind it.
-	a.await("the replicator has finished", func() error {
-		return a.command("doveadm", "-c", a.config(), "sync", "-u", "ann", "-f", "-d", "-l", "30").Run()
 	})
 	before := b.listFiles()
 
