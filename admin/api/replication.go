@@ -28,6 +28,8 @@ type Replication struct {
 	Unseeded bool            `json:"unseeded,omitempty"` // it is new or was emptied, and is not activated automatically
 	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
 	Seeding  Seeding         `json:"seeding,omitzero"`   // missing if no mailbox is being seeded
+	// number of mailboxes whose folder subscriptions couldn't be replicated
+	StaleSubscriptions int `json:"stale_subscriptions,omitempty"`
 	// its server lacks the mail disk, or has not reported since it returned; it is not activated automatically
 	MayBeEmpty bool `json:"may_be_empty,omitempty"`
 	// mailboxes that are behind the others; the times above, and data_through of the copy, do not hold for them

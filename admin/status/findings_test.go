@@ -68,6 +68,22 @@ func TestMetricCountsMailboxesWithQuarantinedMail(t *testing.T) {
 	}
 }
 
+func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
+	b := admintest.NewSite(t)
+	for _, count := range []int{2, 0} {
+		b.ReportReplication(command.DatabaseChange{Run: api.RunState{Prepares: true, StaleSubscriptions: count}})
+
+		status := currentStatus(t, b)
+		isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "outdated folder subscriptions")
+		if isWarned != (count > 0) {
+			t.Errorf("with %d affected mailboxes, the problems are %q", count, status.Reasons)
+		}
+		if _, metrics := fetch(newReporter(b).Health(), "/metrics"); !hasSeries(metrics, `mailraft_answer{question="failover"} 1`) {
+			t.Errorf("with %d affected mailboxes, a failover isn't expected to work", count)
+		}
+	}
+}
+
 func TestMonitorLearnsTheFaultOfAServerWithoutItsDetails(t *testing.T) {
 	for _, tt := range []struct {
 		fault siteFault

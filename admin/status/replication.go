@@ -56,6 +56,19 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	if r.Stale {
 		j.reportStaleCopy(d, c)
 	}
+	if r.StaleSubscriptions > 0 && !isExplained {
+		j.reportStaleSubscriptions(d, c)
+	}
+}
+
+func (j *judgement) reportStaleSubscriptions(d *api.Database, c api.DatabaseCopy) {
+	key := fmt.Sprintf("database %s: copy %s has outdated folder subscriptions", d.Name, c.Name)
+	j.add(problem{
+		key:      key,
+		text:     fmt.Sprintf("%s; mailboxes affected: %d", key, c.Replication.StaleSubscriptions),
+		headline: fmt.Sprintf("Some users may have to resubscribe to folders after a failover of %s. No mail is at risk.", d.Name),
+		remedies: []remedy{advise("Find the mailboxes and the cause on the mailbox servers", replicationLog+" -g subscriptions")},
+	})
 }
 
 // reportUnseededCopy reports a new or emptied copy that has not got all mailboxes yet.

@@ -114,6 +114,8 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	hold := v.Params().SafetyNetHoldTime
 	record := d.ReplicationOf(c.Name)
 	r := &api.Replication{Failures: record.Failures, Failed: record.Failed, Unseeded: record.Unseeded, Waiting: record.Waiting}
+	r.StaleSubscriptions = record.StaleSubscriptions
+
 	since := now               // the copy is behind since this time
 	limit := hold / staleShare // it is stale if it is further behind
 	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)

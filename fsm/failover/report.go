@@ -150,6 +150,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	r := d.ReplicationOf(reported.Name)
 	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
+	r.StaleSubscriptions = c.Run.StaleSubscriptions
 	if r.Switchover != 0 {
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
@@ -209,7 +210,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
-			r.Seeding = tables.Seeding{}
+			r.Seeding, r.StaleSubscriptions = tables.Seeding{}, 0
 		}
 		records = append(records, r)
 	}

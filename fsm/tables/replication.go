@@ -31,6 +31,8 @@ type Replication struct {
 	Waiting int `cbor:"10,keyasint,omitempty"`
 	// Seeding is RunState.Seeding of the last report.
 	Seeding Seeding `cbor:"21,keyasint,omitempty"`
+	// StaleSubscriptions is RunState.StaleSubscriptions of the last report.
+	StaleSubscriptions int `cbor:"23,keyasint,omitempty"`
 
 	// Exceptions is set if the last reported time holds only for the healthy mailboxes. That time is HealthyThrough.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
@@ -94,6 +96,8 @@ type RunState struct {
 	CatchUp mail.Time `cbor:"6,keyasint,omitempty" json:"catch_up,omitzero"`
 	// missing if no mailbox is being seeded
 	Seeding Seeding `cbor:"7,keyasint,omitempty" json:"seeding,omitzero"`
+	// number of mailboxes whose folder subscriptions couldn't be replicated; doesn't affect failover
+	StaleSubscriptions int `cbor:"8,keyasint,omitempty" json:"stale_subscriptions,omitempty"`
 }
 
 // Seeding is the progress of the first copies: those of all mailboxes for a new copy, and otherwise those that have not ended.
