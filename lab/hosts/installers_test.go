@@ -29,6 +29,7 @@ type installer struct {
 	changes  []string // by hand, on each server, before the installation
 
 	hasFilter      bool // it needs a further change by hand, after the installation
+	trainsFilter   bool // moving mail into or out of Junk trains the spam filter
 	hasSystemUsers bool // they have no quota, and no rule for spam
 
 	// tryFeature tries what is special about the site. It runs after the installation, and after the failover.
@@ -40,7 +41,7 @@ func listInstallers(guide *page.Page) []installer {
 	rule, allow := strings.TrimSpace(guide.Block("ip saddr")), strings.TrimSpace(guide.Block("ufw allow"))
 
 	return []installer{
-		{name: "ISPmail", packages: []string{"dovecot-fts-xapian"}},
+		{name: "ISPmail", packages: []string{"dovecot-fts-xapian"}, trainsFilter: true},
 		{name: "ISPConfig", tryFeature: (*installedSite).updatePanel},
 		{name: "Modoboa", tryFeature: (*installedSite).checkLoginScript},
 		{
@@ -53,7 +54,8 @@ func listInstallers(guide *page.Page) []installer {
 			},
 		},
 		{
-			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw"}, hasFilter: true, tryFeature: (*installedSite).takeFilterPort,
+			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw", "dovecot-antispam"},
+			hasFilter: true, trainsFilter: true, tryFeature: (*installedSite).takeFilterPort,
 			changes: []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done"},
 		},
 		{
@@ -182,6 +184,7 @@ func (s *installedSite) install() {
 	s.typeOnServers("truncate -s 0 " + errorLog) // the installation has restarted Dovecot
 
 	s.use("host2", "passive")
+	s.expectQuotaIgnoresDeletedMail("host1")
 	if s.tryFeature != nil {
 		s.tryFeature(s, "host1")
 	}
@@ -341,6 +344,7 @@ func (s *installedSite) use(host, tag string) {
 	if s.hasSystemUsers {
 		return
 	}
+	s.sortJunk(host, tag)
 	if err := sendText(host, "full@example.org", "Subject: "+tag+"-bounced\r\n\r\n"+strings.Repeat("too much text\r\n", 200)); err != nil {
 		s.t.Fatal(err)
 	}
@@ -408,6 +412,47 @@ func (s *installedSite) tidyInbox(host, tag string) {
 	s.mail = append(s.mail, tag+" "+tag+"-moved")
 }
 
+// sortJunk moves a message into Junk and back, and deletes the spam. Only the two
+// moves may train the filter.
+func (s *installedSite) sortJunk(host, tag string) {
+	s.t.Helper()
+	err := s.runAsAnna(host, func(c *mailuser.Session) error {
+		inbox, err := readUIDs(c, "INBOX")
+		if err := errors.Join(err, c.MoveTo("Junk", inbox[tag]...)); err != nil {
+			return err
+		}
+		junk, err := readUIDs(c, "Junk")
+		return errors.Join(err, c.MoveTo("INBOX", junk[tag]...), c.Remove(junk[tag+"-offer"]...))
+	})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.mail = slices.DeleteFunc(s.mail, func(m string) bool { return m == "Junk "+tag+"-offer" })
+	s.expectMail(host)
+
+	if !s.trainsFilter {
+		return
+	}
+	active := host
+	if tag == "passive" {
+		active = passiveBeside[host]
+	}
+	if got, want := s.typeCommand(active, "grep "+tag+" /var/log/training"), "spam "+tag+"\nham "+tag+"\n"; got != want {
+		s.t.Errorf("the filter learned %q, want %q", got, want)
+	}
+}
+
+func (s *installedSite) expectQuotaIgnoresDeletedMail(active string) {
+	s.t.Helper()
+	if s.hasSystemUsers {
+		return
+	}
+	usage := s.typeCommand(active, "doveadm -f tab quota get -u anna@example.org")
+	if !strings.Contains(usage, fmt.Sprintf("MESSAGE\t%d\t", len(s.mail))) {
+		s.t.Errorf("Anna has %d messages, but her quota usage is:\n%s", len(s.mail), usage)
+	}
+}
+
 // expectMail waits until Anna has exactly the mail that she should have. She sees Expunged only after the way back.
 func (s *installedSite) expectMail(host string) {
 	s.t.Helper()
@@ -473,7 +518,7 @@ var loggedError = regexp.MustCompile(`.*(Error|Fatal|Panic): .*`)
 func (s *installedSite) expectNoErrors() {
 	s.t.Helper()
 	for _, host := range s.mailboxHosts() {
-		log := s.typeCommand(host, "cat "+errorLog)
+		log := s.typeCommand(host, "sed /mailraft-skips-expunged/d "+errorLog) // documented in docs/plugins.md
 		if found := loggedError.FindAllString(log, -1); found != nil {
 			s.t.Errorf("Dovecot on %s has logged:\n%s", host, strings.Join(found, "\n"))
 		}

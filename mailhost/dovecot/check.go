@@ -107,7 +107,10 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 		wanted, present = parseSettings(f.New), parseSettings(f.Old)
 	}
 
-	if name := findDifference(wanted, present); name != "" {
+	switch name := findDifference(wanted, present); {
+	case strings.HasPrefix(name, "imapsieve_"):
+		return errors.New("the imapsieve rules have changed since setup, so moving mail or spam training may fail")
+	case name != "":
 		return fmt.Errorf("the setting %s in %s does not fit", name, f.Path)
 	}
 	return nil

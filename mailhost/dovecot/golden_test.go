@@ -67,6 +67,13 @@ func TestGoldenRefusals(t *testing.T) {
 		{"dovecot-2.4", settings, "namespace news {; type = public; prefix = News/; }"},
 		{"dovecot-2.4", settings, "acl anyone {; rights = lr; }"},
 		{"dovecot-2.4", fields, "quota/User/storage_size\t1G"},
+		{"dovecot-2.3", settings, "plugin {; quota = dirsize:User; }"},
+		{"dovecot-2.3", settings, "protocol imap {; mail_plugins = mail_crypt; }; plugin {; mail_crypt_curve = secp521r1; }"},
+		{"dovecot-2.4", settings, "mail_plugins {; mail_crypt = yes; }; crypt_user_key_curve = secp521r1"},
+		{"ISPmail", settings, "plugin {; imapsieve_mailbox3_name = Expunged; }"},
+		{"ISPmail", settings, "remote 192.0.2.0/24 {; plugin {; imapsieve_mailbox3_name = *; }; }"},
+		{"ISPmail", fields, "imapsieve_mailbox3_name\t*"},
+		{"Mail-in-a-Box", fields, "antispam_trash\tBin"},
 		{"iRedMail", settings, "namespace shared {; hidden = yes; }"},
 		{"iRedMail", settings, "plugin {; acl = vfile:/etc/acl/%d; }"},
 		{"Modoboa", settings, "service postlogin {; chroot = empty; }"},
@@ -92,6 +99,18 @@ func TestDirectoryWithTheSocketOfAnotherProgramIsKept(t *testing.T) {
 	}
 	if notes := strings.Join(plan.Notes, "\n"); !strings.Contains(notes, "each boot creates it") {
 		t.Errorf("no note names the need for the directory:\n%s", notes)
+	}
+}
+
+func TestCheckSetupReportsALaterImapsieveRule(t *testing.T) {
+	h := hosttest.New(t, "ISPmail")
+	plan, err := planPair(t, h)
+	h.Must(err)
+	h.Must(plan.Apply(t.Context()))
+
+	h.Answers["doveconf -aP"] += "plugin {\nimapsieve_mailbox3_name = *\nimapsieve_mailbox3_from = Spam\n}\n"
+	if err := CheckSetup(t.Context(), doveadm.Server{}); err == nil || !strings.Contains(err.Error(), "imapsieve rules have changed") {
+		t.Errorf("CheckSetup returned %v", err)
 	}
 }
 

@@ -40,6 +40,7 @@ type Layout struct {
 
 	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
 	HasQuota     bool        // doveadm loads the plugin quota
+	HasWelcome   bool        // logins or deliveries load the welcome plugin
 	HasShared    bool        // there is a shared namespace
 	MayShare     bool        // there is one, or a disabled one that the user database may enable
 	foreign      []string    // how the names of shared and public folders begin
@@ -103,6 +104,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
 	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
+	l.HasWelcome = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
 	l.Patterns = []string{l.Prefix + "*"}

@@ -30,6 +30,18 @@ import (
 
 var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
 
+const indexer = "indexer-worker"
+
+// protocolsToLock returns lockedProtocols, plus the search indexer if there are
+// virtual folders. An indexer that can see Expunged adds deleted mail to those
+// folders, which crashes the IMAP sessions that have them open.
+func (a *additions) protocolsToLock() []string {
+	if a.own.lists(indexer, "mail_plugins", "virtual") && a.own.lists(indexer, "mail_plugins", "fts") {
+		return append(slices.Clone(lockedProtocols), indexer)
+	}
+	return lockedProtocols
+}
+
 // lockAdditions are the values for the templates that concern the lock.
 type lockAdditions struct {
 	Locks       []lock   // empty: the folder is not locked
@@ -208,7 +220,7 @@ func (a *additions) lockBySettings() error {
 
 	hasSettings := hasRules || hasDriver
 	var unprotected []string
-	for _, protocol := range lockedProtocols {
+	for _, protocol := range a.protocolsToLock() {
 		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl")}
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
@@ -218,7 +230,7 @@ func (a *additions) lockBySettings() error {
 			switch {
 			case n.kind == personal:
 				l.Namespaces = append(l.Namespaces, lockedNamespace{Name: strings.TrimPrefix(n.section, "namespace "), HasOwnACL: hasACL})
-			case !hasACL && protocol != "pop3":
+			case !hasACL && protocol != "pop3" && protocol != indexer:
 				unprotected = append(unprotected, protocol)
 			}
 		}
@@ -245,7 +257,7 @@ func (a *additions) lockByFiles() error {
 	texts := map[string]string{}
 
 	// Choose for each protocol the file that gets our rules.
-	for _, protocol := range lockedProtocols {
+	for _, protocol := range a.protocolsToLock() {
 		site := a.findGlobalACL(protocol)
 		siteRules, err := site.readRules()
 		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl"), HasOwnACL: site.isOn}

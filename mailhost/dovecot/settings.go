@@ -172,15 +172,33 @@ func (all settings) findWith(pattern, value string) (setting, bool) {
 	return setting{}, false
 }
 
-// findUnused returns the first unused names in a series such as "quota_rule2", "quota_rule3".
-// Dovecot reads such a series only up to its first gap.
-func (all settings) findUnused(series string, count int) (names []string) {
-	for n := 2; len(names) < count; n++ {
-		if name := series + strconv.Itoa(n); all.get("lmtp", "plugin/"+name) == "" {
+// findUnused returns the first count names that a protocol doesn't use in a series
+// such as "quota_rule", "quota_rule2". Dovecot stops reading at the first gap.
+func (all settings) findUnused(protocol, series string, count int) (names []string) {
+	name := series
+	for next := 2; len(names) < count; next++ {
+		if all.get(protocol, "plugin/"+name) == "" {
 			names = append(names, name)
 		}
+		name = series + strconv.Itoa(next)
 	}
 	return names
+}
+
+// plugins returns the mail plugins that a protocol loads.
+func (all settings) plugins(protocol string) []string {
+	names := all.get(protocol, "mail_plugins")
+	for _, s := range slices.Concat(all.find("mail_plugins/*"), all.find("protocol "+protocol+"/mail_plugins/*")) {
+		if all.lists(protocol, "mail_plugins", s.name) {
+			names = addWord(names, s.name)
+		}
+	}
+	return strings.Fields(names)
+}
+
+// loadsPlugin reports whether a mail plugin is loaded for logins or deliveries.
+func (all settings) loadsPlugin(name string) bool {
+	return slices.ContainsFunc(lockedProtocols, func(protocol string) bool { return all.lists(protocol, "mail_plugins", name) })
 }
 
 func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }

@@ -60,7 +60,7 @@ record_difference Debian-prepared
 record_installer ISPConfig
 record_installer Modoboa
 record_installer ISPmail dovecot-fts-xapian
-record_installer Mail-in-a-Box spampd ufw
+record_installer Mail-in-a-Box spampd ufw dovecot-antispam
 hosts down
 
 boot_server trixie

@@ -1,9 +1,8 @@
-# Not even this host may relay. Mail is indexed as it arrives, folders expire, and moving mail to Junk runs a program.
+# Not even this host may relay. Mail is indexed as it arrives, folders expire, and moving mail into or out of Junk trains the spam filter.
 add_virtual_users ', 2000 as uid, 2000 as gid' 'fts fts_xapian'
 add_quota_policy reject_unauth_destination
 write_spam_rule /etc/dovecot/after.sieve
-mkdir /etc/dovecot/programs
-printf '#!/bin/sh\ncat >/dev/null\n' | install /dev/stdin /etc/dovecot/programs/learn
+write_trainer
 configure <<'END'
 ssl = required
 namespace inbox {
@@ -12,7 +11,7 @@ namespace inbox {
   }
 }
 protocol imap {
-  mail_plugins = $mail_plugins imap_sieve
+  mail_plugins = $mail_plugins imap_quota imap_sieve
 }
 service indexer-worker {
   vsz_limit = 0
@@ -24,12 +23,21 @@ plugin {
   sieve_after = /etc/dovecot/after.sieve
   sieve_plugins = sieve_imapsieve sieve_extprograms
   sieve_global_extensions = +vnd.dovecot.pipe
-  sieve_pipe_bin_dir = /etc/dovecot/programs
+  sieve_pipe_bin_dir = /usr/local/lib/training
   imapsieve_mailbox1_name = Junk
   imapsieve_mailbox1_causes = COPY
-  imapsieve_mailbox1_before = /etc/dovecot/learn.sieve
+  imapsieve_mailbox1_before = /etc/dovecot/learn-spam.sieve
+  imapsieve_mailbox2_name = *
+  imapsieve_mailbox2_from = Junk
+  imapsieve_mailbox2_causes = COPY
+  imapsieve_mailbox2_before = /etc/dovecot/learn-ham.sieve
 }
 END
-echo 'require ["vnd.dovecot.pipe", "copy"]; pipe :copy "learn";' >/etc/dovecot/learn.sieve
+echo 'require ["vnd.dovecot.pipe", "copy"]; pipe :copy "learn" ["spam"];' >/etc/dovecot/learn-spam.sieve
+cat >/etc/dovecot/learn-ham.sieve <<'END'
+require ["vnd.dovecot.pipe", "copy", "imapsieve", "environment"];
+if not environment :is "imap.mailbox" "Trash" { pipe :copy "learn" ["ham"]; }
+END
 systemctl restart dovecot # sievec asks the running Dovecot for its settings
-sievec /etc/dovecot/learn.sieve
+sievec /etc/dovecot/learn-spam.sieve
+sievec /etc/dovecot/learn-ham.sieve

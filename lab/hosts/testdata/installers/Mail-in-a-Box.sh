@@ -1,10 +1,11 @@
 # spampd passes the LMTP of Postfix on to Dovecot, and marks spam. The home is the Maildir, and only its owner can read
-# Dovecot's settings. IMAP without TLS is for this host only.
+# Dovecot's settings. IMAP without TLS is for this host only. The antispam plugin trains the filter.
 add_virtual_users ", 'mail' as uid, 'mail' as gid"
 add_quota_policy 'permit_mynetworks, reject_unlisted_recipient'
 postconf -e 'virtual_transport = lmtp:[127.0.0.1]:10025'
 
 write_spam_rule /etc/dovecot/before.sieve
+write_trainer
 mkdir /var/vmail/rules
 configure <<'END'
 ssl = required
@@ -26,7 +27,20 @@ service pop3-login {
     port = 0
   }
 }
+protocol imap {
+  mail_plugins = $mail_plugins imap_quota antispam
+}
+protocol pop3 {
+  mail_plugins = $mail_plugins antispam
+}
 plugin {
+  antispam_backend = pipe
+  antispam_spam_pattern_ignorecase = JUNK
+  antispam_trash_pattern_ignorecase = trash;Deleted *
+  antispam_allow_append_to_spam = yes
+  antispam_pipe_program = /usr/local/lib/training/learn
+  antispam_pipe_program_spam_args = spam
+  antispam_pipe_program_notspam_args = ham
   sieve_before = /etc/dovecot/before.sieve
   sieve_before2 = /var/vmail/rules
   sieve = file:/var/vmail/rules/%d/%n;active=/var/vmail/rules/%d/%n.sieve

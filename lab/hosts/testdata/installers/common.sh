@@ -26,6 +26,15 @@ write_spam_rule() {
 	sievec "$1"
 }
 
+# write_trainer creates a stand-in for the spam filter's training program, which records its argument and the subject.
+write_trainer() {
+	install -m 666 /dev/null /var/log/training
+	install -D /dev/stdin /usr/local/lib/training/learn <<-'END'
+		#!/bin/sh
+		/bin/sed -n "s/\r//; s/^Subject: /$1 /p" >>/var/log/training
+	END
+}
+
 # add_virtual_users FIELDS [PLUGINS] gives Postfix and Dovecot a database. One account is listed, but disabled.
 add_virtual_users() {
 	sqlite3 /etc/mail.db <<-'END'

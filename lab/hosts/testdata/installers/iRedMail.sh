@@ -1,6 +1,7 @@
 # The row of each domain names a pipe to dovecot-lda, which files mail by the detail of its address. LMTP listens on loopback,
 # each user is its own master user, the table of shares has no place for groups, and the firewall drops all that it does not know.
-add_virtual_users ", name as master_user, 'maildir:~/Maildir/' as mail" 'mailbox_alias acl mail_log notify'
+# The userdb exempts Trash from the quota, as iRedMail's documentation suggests.
+add_virtual_users ", name as master_user, 'maildir:~/Maildir/' as mail, 'Trash:ignore' as quota_rule2" 'mailbox_alias acl mail_log notify'
 add_quota_policy reject_unlisted_recipient
 table transports "select transport from domains where name = '%s'"
 postconf -M 'dovecot/unix=dovecot unix - n n - - pipe flags=DRh user=vmail argv=/usr/lib/dovecot/deliver -f ${sender} -d ${user}@${domain} -m ${extension}'
@@ -93,7 +94,7 @@ namespace shared {
   list = children
 }
 protocol imap {
-  mail_plugins = $mail_plugins imap_acl
+  mail_plugins = $mail_plugins imap_quota imap_acl
 }
 protocol lda {
   mail_plugins = $mail_plugins sieve

@@ -1,0 +1,103 @@
+package dovecot
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// With lazy_expunge, an IMAP MOVE copies the message twice: to its destination,
+// and to Expunged. If an imapsieve script matches the second copy, the MOVE
+// fails, because our ACL doesn't let imapsieve open Expunged. Relaxing the ACL
+// is no solution, since the usual training rule would learn deleted spam as ham.
+//
+// Dovecot 2.4 can disable scripts for one folder, which the template does.
+// Dovecot 2.3 can't, but it skips all the scripts for a copy if one of them has
+// an unknown storage driver. We add such a script for Expunged. It logs an error
+// each time, so it's limited to the source folders that need it.
+
+// skipRule is an imapsieve rule for Dovecot 2.3 that keeps scripts from running
+// on copies to Expunged.
+type skipRule struct {
+	Prefix string // of its settings, such as "imapsieve_mailbox3"
+	From   string // pattern for the source folder
+}
+
+// exemptFromImapsieve keeps imapsieve scripts from running on copies to Expunged,
+// or returns an error that says what the admin has to change.
+func (a *additions) exemptFromImapsieve() error {
+	switch {
+	case !a.own.lists("imap", "mail_plugins", "imap_sieve"):
+		return nil
+	case a.Version == "2.3":
+		return a.addSkipRules()
+	case a.allowsUserScripts():
+		// Per-folder settings don't apply to a user's own script.
+		return errors.New("users who activate their own imapsieve script would no longer be able to move mail; " +
+			"remove the imapsieve_url setting, which your global scripts don't need")
+	}
+	return nil
+}
+
+// addSkipRules appends our rules to the site's. It returns an error for rules
+// that would still break MOVE or stop working.
+func (a *additions) addSkipRules() error {
+	var found preflightErrors
+	for _, s := range a.own {
+		if strings.HasPrefix(s.name, "imapsieve_mailbox") && otherFilter.MatchString(s.sections[0]) {
+			found.add(`the imapsieve rules in "%s" could keep users from moving mail; move them to "protocol imap"`, s.sections[0])
+		}
+	}
+
+	// Dovecot reads rules until it finds one without a name.
+	var sources []string
+	number := 1
+	get := func(field string) string { return a.own.getOfPlugin("imap", rulePrefix(number)+"_"+field) }
+	for ; get("name") != ""; number++ {
+		runsOnCopy := get("causes") == "" || strings.Contains(strings.ToUpper(get("causes")), "COPY")
+		switch {
+		case get("name") == a.Expunged:
+			found.add("imapsieve cannot run scripts in %s, where mailraft keeps deleted mail; "+
+				"remove the %s_* settings and renumber the rules that follow", a.Expunged, rulePrefix(number))
+		case runsOnCopy && mayMatchFolder(get("name"), a.Expunged):
+			sources = append(sources, cmp.Or(get("from"), "*"))
+		}
+	}
+	if a.allowsUserScripts() {
+		sources = append(sources, "*")
+	}
+	if len(sources) == 0 {
+		return found.join()
+	}
+
+	slices.Sort(sources)
+	sources = slices.Compact(sources)
+	for _, source := range sources {
+		a.SkipRules = append(a.SkipRules, skipRule{Prefix: rulePrefix(number), From: source})
+		number++
+	}
+	a.EndOfRules = rulePrefix(number)
+
+	a.addNote(`Dovecot will log a harmless error that mentions "mailraft-skips-expunged" when a user moves mail out of %s. `+
+		`See "Spam training" in docs/plugins.md.`, strings.Join(sources, ", "))
+	return found.join()
+}
+
+// allowsUserScripts reports whether users can attach a script of their own to
+// all folders (RFC 6785, section 2.3.1).
+func (a *additions) allowsUserScripts() bool {
+	return a.own.getOfPlugin("imap", "imapsieve_url") != "" && a.own.get("imap", "imap_metadata") == "yes"
+}
+
+func rulePrefix(number int) string { return fmt.Sprint("imapsieve_mailbox", number) }
+
+// mayMatchFolder reports whether an IMAP LIST pattern could match a folder. It
+// treats "%" like "*", because an unnecessary skip rule only costs a log line.
+func mayMatchFolder(pattern, folder string) bool {
+	expr := strings.NewReplacer(`\*`, ".*", "%", ".*").Replace(regexp.QuoteMeta(pattern))
+	matches, _ := regexp.MatchString("(?i)^"+expr+"$", folder) // only fails on invalid UTF-8, which can't match
+	return matches
+}

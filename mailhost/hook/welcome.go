@@ -1,0 +1,23 @@
+package hook
+
+import (
+	"context"
+	"slices"
+
+	"mailraft/mailhost/mailbox"
+)
+
+// welcome opens INBOX with Dovecot's welcome plugin loaded, which runs the site's
+// welcome script if the mailbox is new. It must be our first command for the
+// mailbox, because others can create INBOX as a side effect. The caller must not
+// hold the lock on the home directory, since the script may deliver mail.
+func (a *account) welcome(ctx context.Context) {
+	if a.LoadWelcome == "" || a.isRehearsal() {
+		return
+	}
+
+	server := a.server
+	server.Overrides = append(slices.Clone(server.Overrides), a.LoadWelcome)
+	_, err := mailbox.Client{Server: server.Execute, User: a.user}.Status(ctx, "INBOX")
+	logError(err)
+}
