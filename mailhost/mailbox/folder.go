@@ -95,6 +95,39 @@ func (c Client) ListSubscriptions(ctx context.Context) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
+// Subscribe subscribes the user to folders, which don't have to exist.
+func (c Client) Subscribe(ctx context.Context, names []string) error {
+	return c.runOnFolders(ctx, "mailbox subscribe", names)
+}
+
+// Unsubscribe removes the user's subscriptions to folders.
+func (c Client) Unsubscribe(ctx context.Context, names []string) error {
+	return c.runOnFolders(ctx, "mailbox unsubscribe", names)
+}
+
+func (c Client) runOnFolders(ctx context.Context, command string, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	return c.run(ctx, command, append([]string{"--"}, names...)...)
+}
+
+// HasFolderKey reports whether a folder has its own mail_crypt key. It returns
+// false if doveadm doesn't load that plugin.
+func (c Client) HasFolderKey(ctx context.Context, name string) (bool, error) {
+	command := doveadm.Command{Name: "mailbox cryptokey list", Args: []string{"--", name}, Columns: "box active pubid"}
+	out, err := c.execute(ctx, command)
+
+	// A site with a global key usually has no mailbox attributes. doveadm then
+	// logs an error, but still prints an empty table and exits with status 0.
+	var keys []struct{}
+	isAnswered := json.Unmarshal(out, &keys) == nil && doveadm.HasExitCode(err, 0)
+	if isAnswered || doveadm.HasExitCode(err, doveadm.ExitUsage) {
+		err = nil
+	}
+	return len(keys) > 0, err
+}
+
 // Create creates a folder. It fails if the folder exists.
 func (c Client) Create(ctx context.Context, name string) error {
 	return c.run(ctx, "mailbox create", "--", name)

@@ -65,6 +65,8 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		Prepares:   !b.IsSingleRound,
 		Switchover: r.Switchover,
 		CatchUp:    r.CatchUp,
+
+		StaleSubscriptions: r.StaleSubscriptions,
 	}
 	if len(r.Compared) > 0 {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}

@@ -42,7 +42,12 @@ func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, err
 	case "mailbox status":
 		s.home.lastRead = s.describeIndexes()
 		return json.Marshal(s.readStatus(args[1:]))
-	case "mailbox list": // the user subscribes to nothing
+	case "mailbox list":
+		return []byte(s.subscriptions), nil
+	case "mailbox subscribe":
+		return nil, &doveadm.Outcome{Failure: "the subscriptions file is read-only"}
+	case "mailbox cryptokey list":
+		return []byte("[]"), nil
 	case "mailbox path":
 		return []byte("/home/ann/Maildir\n"), nil
 	case "mailbox create":

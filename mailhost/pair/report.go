@@ -36,6 +36,8 @@ type Result struct {
 	CatchUp  mail.Time             // the deadline of the catch-up that this round has ended, or zero
 	Compared []api.ComparedMailbox // only with Switchover
 
+	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
+
 	Failed []Failure // without disabled accounts
 	Err    error     // why the round could not be completed; Failed is empty then
 
@@ -76,6 +78,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			continue
 		}
 		known++
+		if a.last.HasStaleSubscriptions {
+			r.StaleSubscriptions++
+		}
 
 		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < patience
 		switch failure := a.findFailure(roles.isSwitching()); {

@@ -45,6 +45,9 @@ type checkpoint struct {
 	MovedAt      time.Time // when the name was last found to lead to another mailbox than before
 
 	Unfinished unfinishedPush // zero unless a push may have copied half of a move (unfinished.go)
+	Merging    mergeAttempts  // zero unless a merge has been attempted since the last verified push
+
+	HasStaleSubscriptions bool // the last push couldn't replicate the folder subscriptions
 
 	// These fields show whether the active server has claimed the mailbox, that is, has raised its UIDs (marker.go).
 	FirstActivation uint64 // in which the service has met the mailbox; users may have worked before it could raise UIDs

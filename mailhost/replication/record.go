@@ -51,7 +51,19 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 	if !p.hasMetMove {
 		c.Unfinished = unfinishedPush{}
 	}
+	c.Merging = mergeAttempts{}
 	c.noteVerified()
+}
+
+func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptions = isStale }
+
+// noteMergeAttempt records the number of extra copies at the start of a merge attempt.
+func (c *checkpoint) noteMergeAttempt(extraCopies int) {
+	if c.Merging.Count > 0 && extraCopies > c.Merging.ExtraCopies {
+		c.Merging.Increases++
+	}
+	c.Merging.Count++
+	c.Merging.ExtraCopies = extraCopies
 }
 
 // recordRest records that both servers still had the status of the last push, after a time and with some fingerprints.
@@ -169,6 +181,7 @@ func (c *checkpoint) addQuarantined(messages int) { c.Quarantined += messages }
 func (c *checkpoint) noteDecision() {
 	c.noteMergeDue(false)
 	c.StrayUses, c.Reseeds = 0, 0
+	c.Merging = mergeAttempts{}
 }
 
 // countStrayUse records that the passive mailbox was used, and returns the number of such uses in a row.

@@ -25,6 +25,8 @@ type Summary struct {
 	Quarantined int // messages that the servers keep until an administrator decides
 	Accepted    int // messages that they still keep after their loss was accepted
 
+	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date
+
 	LostAt         time.Time // when a job failed while the active server lacked most mailboxes; zero after a success
 	IsBeingRemoved bool      // the user was removed, and the passive mailbox is not archived yet
 	IsRemoved      bool      // that mailbox was archived, and both servers have denied the name ever since
@@ -59,6 +61,7 @@ func (c *checkpoint) summarize(user string) Summary {
 		Locations: c.Locations, MovedAt: c.MovedAt, SeedSize: c.SeedSize,
 		IsSuspended: c.isSuspended(), NeedsReseed: c.needsReseed(), Quarantined: c.Quarantined, Accepted: c.Accepted,
 		LostAt: c.LostAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
+		HasStaleSubscriptions: c.HasStaleSubscriptions,
 	}
 
 	for s, f := range c.Folders {

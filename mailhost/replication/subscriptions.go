@@ -1,0 +1,56 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+)
+
+// When "doveadm sync" renames a folder, it leaves the subscription under the old
+// name. Clients that only show subscribed folders would lose the folder after a
+// switchover, so we compare subscriptions ourselves.
+
+// repairSubscriptions makes one attempt to give the passive server the active
+// server's subscriptions, and records whether any of the given folders still
+// differ. No mail is at risk, so a failure doesn't fail the job.
+func (j pusher) repairSubscriptions(ctx context.Context, existing status) {
+	only, err := j.diffSubscriptions(ctx)
+	var repairErr error
+	if len(only[Local])+len(only[Peer]) > 0 {
+		passive := j.on(j.passive)
+		repairErr = errors.Join(passive.Subscribe(ctx, only[j.active]), passive.Unsubscribe(ctx, only[j.passive]))
+		only, err = j.diffSubscriptions(ctx)
+	}
+
+	// Don't warn about deleted, shared or public folders, which one server may
+	// be unable to list.
+	differing := slices.DeleteFunc(slices.Concat(only[:]...), func(name string) bool { return existing[name].GUID == "" })
+	j.last.setStaleSubscriptions(err != nil || len(differing) > 0)
+	if j.last.HasStaleSubscriptions {
+		j.Logger.Warn("cannot replicate folder subscriptions", "mailbox", j.user, "folders", differing,
+			"error", errors.Join(err, repairErr))
+	}
+}
+
+// diffSubscriptions returns, for each server, the folders that are only
+// subscribed there. Both lists are empty after an error.
+func (a *account) diffSubscriptions(ctx context.Context) (only [2][]string, err error) {
+	var names [2][]string
+	for _, s := range BothSides {
+		list, err := a.on(s).ListSubscriptions(ctx)
+		if err != nil {
+			return only, err
+		}
+		names[s] = slices.Sorted(strings.FieldsFuncSeq(list, func(r rune) bool { return r == '\n' }))
+	}
+
+	for _, s := range BothSides {
+		for _, name := range names[s] {
+			if _, isOnBoth := slices.BinarySearch(names[s.Other()], name); !isOnBoth {
+				only[s] = append(only[s], name)
+			}
+		}
+	}
+	return only, nil
+}
