@@ -129,11 +129,11 @@ GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|Te
 GUARDS := $(GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator|TestUsersGetTheSameAsFromPostfixAlone
 # The scenarios with the settings of real sites, which differ between the versions of Dovecot.
 SITE_SETTINGS = TestDovecotTakesNoSharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
-SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair|TestDovecotLocks
+SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair|TestDovecotLocks|TestDovecotBehavesTheSame
 
 ## Runs the part of e2e that guards mail best.
 scenarios:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 15m -run '$(GUARDS)|$(SITE_SETTINGS)' ./e2e
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(GUARDS)|$(SITE_SETTINGS)' ./e2e
 
 ## Sends the same messages through five mail programs, and compares them in four kinds of mailbox.
 matrix:
@@ -183,7 +183,7 @@ $(DOVECOT24)/bin/bash:
 
 ## Tries the settings of real sites with Dovecot 2.4.
 dovecot24: | $(DOVECOT24)/bin/bash
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 15m -run '$(SITE_SETTINGS)' ./e2e -dovecot24 $(DOVECOT24)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(SITE_SETTINGS)|TestDovecotPair' ./e2e -dovecot24 $(DOVECOT24)
 
 # It needs both cores, so it does not run beside other scenarios.
 ## Kills a Dovecot whose replica is behind, brings it back, and audits the mailboxes of 30 users.
