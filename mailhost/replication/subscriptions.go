@@ -12,20 +12,26 @@ import (
 // switchover, so we compare subscriptions ourselves.
 
 // repairSubscriptions makes one attempt to give the passive server the active
-// server's subscriptions, and records whether any of the given folders still
-// differ. No mail is at risk, so a failure doesn't fail the job.
+// server's subscriptions, and records whether any of the given folders is still
+// missing. No mail is at risk, so a failure doesn't fail the job.
 func (j pusher) repairSubscriptions(ctx context.Context, existing status) {
+	exists := func(name string) bool { return existing[name].GUID != "" }
+
+	// An extra subscription to an existing folder is harmless, and may be the only
+	// record left if the active server has lost its subscriptions file.
 	only, err := j.diffSubscriptions(ctx)
+	missing, obsolete := only[j.active], slices.DeleteFunc(only[j.passive], exists)
+
 	var repairErr error
-	if len(only[Local])+len(only[Peer]) > 0 {
+	if len(missing)+len(obsolete) > 0 {
 		passive := j.on(j.passive)
-		repairErr = errors.Join(passive.Subscribe(ctx, only[j.active]), passive.Unsubscribe(ctx, only[j.passive]))
+		repairErr = errors.Join(passive.Subscribe(ctx, missing), passive.Unsubscribe(ctx, obsolete))
 		only, err = j.diffSubscriptions(ctx)
 	}
 
 	// Don't warn about deleted, shared or public folders, which one server may
 	// be unable to list.
-	differing := slices.DeleteFunc(slices.Concat(only[:]...), func(name string) bool { return existing[name].GUID == "" })
+	differing := slices.DeleteFunc(only[j.active], func(name string) bool { return !exists(name) })
 	j.last.setStaleSubscriptions(err != nil || len(differing) > 0)
 	if j.last.HasStaleSubscriptions {
 		j.Logger.Warn("cannot replicate folder subscriptions", "mailbox", j.user, "folders", differing,
