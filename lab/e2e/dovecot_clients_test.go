@@ -72,16 +72,18 @@ func TestDovecotPairReplicatesSubscriptions(t *testing.T) {
 	a.mustSync(b)
 	expect("Second")
 
-	// Dovecot's timestamps favor the passive server's change, so dsync never undoes it.
-	b.doveadm("", "mailbox", "subscribe", "-u", "ann", "INBOX")
-	a.imap("CREATE Other", "SUBSCRIBE Other")
-	a.mustSync(b)
-	expect("Other", "Second")
-
 	// The folder is renamed just before a failover, and arrives through a merge.
 	rename(b, "Second", "Third")
 	a.mustSync(b)
-	expect("Other", "Third")
+	expect("Third")
+
+	// Losing the file on one server must not erase the other server's subscriptions.
+	a.runScript("rm mail/ann/Maildir/subscriptions mail/ann/Maildir/dovecot.mailbox.log")
+	a.save("INBOX", 2, "", "\ntext\n")
+	a.mustSync(b)
+	if got := b.doveadm("", "mailbox", "list", "-s", "-u", "ann"); got != "Third\n" {
+		t.Errorf("the passive server's subscriptions are %q", got)
+	}
 }
 
 func TestDovecotPairWelcomesEachUserOnce(t *testing.T) {
@@ -115,6 +117,12 @@ func TestDovecotPairWelcomesEachUserOnce(t *testing.T) {
 	}
 	if got := b.awaitCalls(0); len(got) > 0 {
 		t.Errorf("the passive server ran %q", got)
+	}
+
+	// Replication must also get the plugins that the admin adds later.
+	a.editFile("dovecot.conf", byVersion("$mail_plugins welcome", "welcome = yes"), byVersion("welcome quota", "welcome = yes\nquota = yes"))
+	if log := a.run("doveadm", "-D", "-c", a.config(), "mailbox", "list", "-u", "ann"); !strings.Contains(log, "lib10_quota_plugin") {
+		t.Errorf("doveadm doesn't load the new plugin:\n%s", log)
 	}
 }
 

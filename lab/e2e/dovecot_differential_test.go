@@ -36,7 +36,9 @@ func TestDovecotBehavesTheSameAfterSetup(t *testing.T) {
 			if before != after {
 				t.Errorf("setup changed the session:\n%s", hosttest.Diff(before, after))
 			}
-			if d.doveadm("", "search", "-u", "bob", "mailbox", site.prefix+"Expunged") == "" {
+
+			options := strings.Fields(byVersion("-o plugin/fts=", "")) // see "Virtual folders" in docs/plugins.md
+			if d.doveadm("", append(options, "search", "-u", "bob", "mailbox", site.prefix+"Expunged", "subject", "m03")...) == "" {
 				t.Error("no deleted mail was retained")
 			}
 		})
@@ -150,7 +152,10 @@ func (s *recordedSession) recordFolders() {
 	s.send("LOGOUT")
 }
 
-var loggedProblem = regexp.MustCompile(`(Error|Fatal|Panic): .*`)
+var (
+	loggedProblem = regexp.MustCompile(`(Error|Fatal|Panic): .*|Warning: Event .*`)
+	skippedCopy   = regexp.MustCompile(`mailraft-skips-expunged|Event \S+ leaked`)
+)
 
 func (s *recordedSession) recordSideEffects(minCalls int) {
 	for _, call := range s.awaitCalls(minCalls) {
@@ -159,7 +164,7 @@ func (s *recordedSession) recordSideEffects(minCalls int) {
 
 	log, _ := os.ReadFile(s.dir + "/errors.log") // recordSession created it
 	for _, line := range loggedProblem.FindAllString(string(log), -1) {
-		if !s.logsSkippedCopies || !strings.Contains(line, "mailraft-skips-expunged") {
+		if !s.logsSkippedCopies || !skippedCopy.MatchString(line) {
 			s.record("log", line)
 		}
 	}

@@ -64,6 +64,13 @@ func pluginSites() map[string]pluginSite {
 		},
 	}
 	if *dovecot24Tree != "" {
+		for name, rule := range map[string]string{
+			"nested script for every copy": "namespace inbox {\nmailbox * {\n%s}\n}\n",
+			"nested training script":       "protocol imap {\nmailbox * {\nimapsieve_from Junk {\n%s}\n}\n}\n",
+		} {
+			settings := imapsieveSettings() + fmt.Sprintf(rule, copyScript("ham"))
+			sites[name] = pluginSite{imapPlugins: "imap_sieve", settings: settings, evidence: []string{"call: ham m00"}}
+		}
 		return sites
 	}
 

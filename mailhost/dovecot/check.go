@@ -108,7 +108,7 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 	}
 
 	switch name := findDifference(wanted, present); {
-	case strings.HasPrefix(name, "imapsieve_"):
+	case strings.HasPrefix(name, "imapsieve_"), name == "sieve_script_type":
 		return errors.New("the imapsieve rules have changed since setup, so moving mail or spam training may fail")
 	case name != "":
 		return fmt.Errorf("the setting %s in %s does not fit", name, f.Path)

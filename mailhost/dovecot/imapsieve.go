@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"mailraft/internal/mail"
 )
 
 // With lazy_expunge, an IMAP MOVE copies the message twice: to its destination,
@@ -39,8 +41,40 @@ func (a *additions) exemptFromImapsieve() error {
 		return errors.New("users who activate their own imapsieve script would no longer be able to move mail; " +
 			"remove the imapsieve_url setting, which your global scripts don't need")
 	}
-	return nil
+	return a.overrideNestedScripts()
 }
+
+// nestedScript is a Dovecot 2.4 script whose filter is specific enough to take
+// precedence over our general setting for Expunged.
+type nestedScript struct {
+	Name string
+	From string // pattern of its imapsieve_from filter, or empty
+}
+
+// overrideNestedScripts finds the scripts that we have to disable by name.
+func (a *additions) overrideNestedScripts() error {
+	var found preflightErrors
+	for _, s := range a.own {
+		script := nestedScript{Name: s.enclosing("sieve_script"), From: s.enclosing("imapsieve_from")}
+		folder := cmp.Or(s.enclosing("mailbox"), "*")
+		hasCause := strings.HasSuffix(s.name, "cause") || strings.EqualFold(s.name, "copy") // doveconf may print the list as a section
+		if script.Name == "" || !hasCause || !mayMatchFolder(folder, mail.ExpungedFolder) {
+			continue
+		}
+
+		switch {
+		case otherFilter.MatchString(s.sections[0]):
+			found.add(conditionalRuleFormat, s.sections[0])
+		case s.enclosing("namespace") == "" && s.enclosing("mailbox") == "":
+			// Our general setting wins.
+		case !slices.Contains(a.NestedScripts, script):
+			a.NestedScripts = append(a.NestedScripts, script)
+		}
+	}
+	return found.join()
+}
+
+const conditionalRuleFormat = `the imapsieve rules in "%s" could keep users from moving mail; move them to "protocol imap"`
 
 // addSkipRules appends our rules to the site's. It returns an error for rules
 // that would still break MOVE or stop working.
@@ -48,7 +82,7 @@ func (a *additions) addSkipRules() error {
 	var found preflightErrors
 	for _, s := range a.own {
 		if strings.HasPrefix(s.name, "imapsieve_mailbox") && otherFilter.MatchString(s.sections[0]) {
-			found.add(`the imapsieve rules in "%s" could keep users from moving mail; move them to "protocol imap"`, s.sections[0])
+			found.add(conditionalRuleFormat, s.sections[0])
 		}
 	}
 
@@ -94,10 +128,10 @@ func (a *additions) allowsUserScripts() bool {
 
 func rulePrefix(number int) string { return fmt.Sprint("imapsieve_mailbox", number) }
 
-// mayMatchFolder reports whether an IMAP LIST pattern could match a folder. It
+// mayMatchFolder reports whether a wildcard pattern could match a folder. It
 // treats "%" like "*", because an unnecessary skip rule only costs a log line.
 func mayMatchFolder(pattern, folder string) bool {
-	expr := strings.NewReplacer(`\*`, ".*", "%", ".*").Replace(regexp.QuoteMeta(pattern))
+	expr := strings.NewReplacer(`\*`, ".*", "%", ".*", `\?`, ".").Replace(regexp.QuoteMeta(pattern))
 	matches, _ := regexp.MatchString("(?i)^"+expr+"$", folder) // only fails on invalid UTF-8, which can't match
 	return matches
 }

@@ -19,8 +19,8 @@ import (
 
 // pluginAdditions holds the template values for the site's plugins.
 type pluginAdditions struct {
-	UnloadWelcome  bool   // from doveadm
-	DoveadmPlugins string // doveadm's mail_plugins, without welcome
+	MuteWelcome   bool           // doveadm must not run the welcome script
+	NestedScripts []nestedScript // only for Dovecot 2.4
 
 	// The remaining fields only apply to Dovecot 2.3.
 	QuotaRules     []quotaRule // one per quota root
@@ -43,6 +43,7 @@ func (a *additions) adaptPlugins(ctx context.Context) error {
 	a.moveWelcomeToHook()
 	a.warnAboutVirtualFolders()
 	a.warnAboutQResync()
+	a.warnAboutFilesystemQuota()
 	return errors.Join(a.exemptFromQuota(), a.exemptFromImapsieve(), a.checkFolderKeys(), a.checkPluginFields(ctx))
 }
 
@@ -113,6 +114,13 @@ func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
 	}
 }
 
+func (a *additions) warnAboutFilesystemQuota() {
+	backends := slices.Concat(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]"), a.own.find("quota */*driver"))
+	if slices.ContainsFunc(backends, func(s setting) bool { return strings.HasPrefix(s.value, "fs") }) {
+		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/plugins.md.`, a.KeepDeletedDays)
+	}
+}
+
 // moveWelcomeToHook makes our hook responsible for triggering the welcome script.
 // The script runs when Dovecot creates INBOX, which our own commands would
 // otherwise do on both servers, or without the plugin noticing.
@@ -120,11 +128,13 @@ func (a *additions) moveWelcomeToHook() {
 	if !a.HasWelcome {
 		return
 	}
-	a.UnloadWelcome = a.isPair()
+	a.MuteWelcome = a.isPair() && a.own.lists("doveadm", "mail_plugins", "welcome")
 
-	plugins := slices.DeleteFunc(a.own.plugins("doveadm"), func(name string) bool { return name == "welcome" })
-	a.DoveadmPlugins = addWord(strings.Join(plugins, " "), "lazy_expunge")
-	a.hookSettings.LoadWelcome = "mail_plugins=" + addWord(a.DoveadmPlugins, "welcome")
+	overrides := []string{"mail_plugins=" + addWord(a.own.plugins("doveadm"), "welcome")}
+	if script := cmp.Or(a.own.get("imap", "plugin/welcome_script"), a.own.get("lmtp", "plugin/welcome_script")); script != "" {
+		overrides = append(overrides, "plugin/welcome_script="+script)
+	}
+	a.hookSettings.WelcomeOverrides = overrides
 }
 
 func (a *additions) warnAboutVirtualFolders() {

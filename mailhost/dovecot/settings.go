@@ -32,6 +32,17 @@ func (s setting) nameSection() string {
 	return name
 }
 
+// enclosing returns the name of the surrounding section of a given kind, such as
+// "Junk" for "mailbox". It returns "" if there's no such section.
+func (s setting) enclosing(kind string) string {
+	for _, section := range s.sections {
+		if name, ok := strings.CutPrefix(section, kind+" "); ok {
+			return name
+		}
+	}
+	return ""
+}
+
 // readSettings returns the settings of a configuration file, including passwords and most defaults.
 func readSettings(ctx context.Context, config string) (settings, error) {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-aP")
@@ -185,15 +196,15 @@ func (all settings) findUnused(protocol, series string, count int) (names []stri
 	return names
 }
 
-// plugins returns the mail plugins that a protocol loads.
-func (all settings) plugins(protocol string) []string {
+// plugins returns the mail plugins that a protocol loads, separated by spaces.
+func (all settings) plugins(protocol string) string {
 	names := all.get(protocol, "mail_plugins")
 	for _, s := range slices.Concat(all.find("mail_plugins/*"), all.find("protocol "+protocol+"/mail_plugins/*")) {
 		if all.lists(protocol, "mail_plugins", s.name) {
 			names = addWord(names, s.name)
 		}
 	}
-	return strings.Fields(names)
+	return names
 }
 
 // loadsPlugin reports whether a mail plugin is loaded for logins or deliveries.

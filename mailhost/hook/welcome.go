@@ -12,12 +12,12 @@ import (
 // mailbox, because others can create INBOX as a side effect. The caller must not
 // hold the lock on the home directory, since the script may deliver mail.
 func (a *account) welcome(ctx context.Context) {
-	if a.LoadWelcome == "" || a.isRehearsal() {
+	if len(a.WelcomeOverrides) == 0 || a.isRehearsal() {
 		return
 	}
 
 	server := a.server
-	server.Overrides = append(slices.Clone(server.Overrides), a.LoadWelcome)
+	server.Overrides = slices.Concat(server.Overrides, a.WelcomeOverrides)
 	_, err := mailbox.Client{Server: server.Execute, User: a.user}.Status(ctx, "INBOX")
 	logError(err)
 }
