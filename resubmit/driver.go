@@ -263,7 +263,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	begun := time.Now()
 	p.stall = nil
 	piece, err := d.requests.Advance(ctx, q.ID, rows)
-	d.window.recordPiece(time.Since(begun), begun)
+	d.window.recordPiece(time.Since(begun), time.Now())
 	if isRefusal(err) { // for example because the request has ended in the meantime
 		d.log.Debug("resubmit request refused to advance", "request", q.ID, "error", err)
 		p.pausedUntil = now.Add(errorMax)

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 func TestSlowPiecesShrinkTheWindow(t *testing.T) {
@@ -53,4 +55,25 @@ func TestWindowAdaptsToASlowerDisk(t *testing.T) {
 	if w.size != windowMax {
 		t.Errorf("the window is %d after a quarter of an hour on a slower disk", w.size)
 	}
+}
+
+func TestEverySlowPieceShrinksTheWindowWhileLatencyRises(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestRequests()
+		q := r.add(1, 1000)
+		d := NewDriver(r, nil, hclog.NewNullLogger())
+		d.window.size = 1024 - windowStep
+		d.paces[q.ID] = &pace{}
+
+		for _, ms := range []time.Duration{5, 20, 50, 120, 300} {
+			r.commitTime = ms * time.Millisecond
+			d.paces[q.ID].foundNone = true // bypasses the rate limit
+			if err := d.advance(t.Context(), &q.Request, time.Now()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if d.window.size != 324 {
+			t.Errorf("window = %d, want 324: 1024 reduced by a quarter four times", d.window.size)
+		}
+	})
 }
