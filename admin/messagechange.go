@@ -43,6 +43,7 @@ func planMessages(p *plan, order api.MessageOrder) error {
 	if err != nil {
 		return err
 	}
+	selection.Subaddresses = op == ops.Retry
 	if order.Text != "" && op != ops.Bounce {
 		return api.BadRequestf("only bounce takes a text for the sender")
 	}

@@ -69,6 +69,8 @@ type Recipient struct {
 	Original    string   `json:"original,omitempty"` // address in the envelope, if it is a different one
 	Via         []string `json:"via,omitempty"`      // groups that the recipient is a member of
 	Destination string   `json:"destination"`        // name of the queue, such as db/DB1
+	// if the recipient is a subaddress such as anna+shop@example.org, its addresses without the detail
+	BaseAddresses []string `json:"base_addresses,omitempty"`
 	// pending, delivered, relayed, failed, expired, deleted, undelivered, redirected
 	State       State       `json:"state"`
 	Attempts    int         `json:"attempts"`

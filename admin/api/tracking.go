@@ -51,7 +51,10 @@ func (d *MessageDetail) findRecipient(words string) int {
 		if d == nil || err != nil {
 			continue
 		}
-		if i := slices.IndexFunc(d.Recipients, func(r Recipient) bool { return pattern.MatchString(r.Address) }); i >= 0 {
+		isNamed := func(r Recipient) bool {
+			return pattern.MatchString(r.Address) || slices.ContainsFunc(r.BaseAddresses, pattern.MatchString)
+		}
+		if i := slices.IndexFunc(d.Recipients, isNamed); i >= 0 {
 			return i
 		}
 	}

@@ -56,7 +56,7 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 }
 
 // matchTexts reports whether a message has the addresses and words, except for those of a single recipient.
-func (p *patterns) matchTexts(m *tables.Message) bool {
+func (p *patterns) matchTexts(m *tables.Message, addressesOf func(*tables.Message) []string) bool {
 	switch {
 	case p.sender != nil && !p.sender.MatchString(m.Envelope.ReversePath),
 		p.user != nil && (m.Trace.User == "" || !p.user.MatchString(m.Trace.User)),
@@ -83,12 +83,27 @@ func (p *patterns) HasParts(text []byte) bool {
 }
 
 // addressesOf returns the sender, and the recipients before and after aliases were resolved.
-func addressesOf(m *tables.Message) []string {
+func (s *Selection) addressesOf(m *tables.Message) []string {
 	addresses := append([]string{m.Envelope.ReversePath}, m.Envelope.Recipients...)
 	for i := range m.Recipients {
 		addresses = append(addresses, m.Recipients[i].Address)
+		addresses = append(addresses, baseAddresses(s.view, &m.Recipients[i])...)
 	}
 	return addresses
+}
+
+// namesRecipient reports whether the filter's recipient pattern selects r.
+func (s *Selection) namesRecipient(r *tables.Recipient) bool {
+	if s.recipient.MatchString(r.Address) || s.recipient.MatchString(r.Original) {
+		return true
+	}
+	return s.Subaddresses && slices.ContainsFunc(baseAddresses(s.view, r), s.recipient.MatchString)
+}
+
+// baseAddresses returns the addresses that r is a subaddress of.
+func baseAddresses(v *tables.View, r *tables.Recipient) []string {
+	address, original := v.BaseAddresses(r)
+	return slices.DeleteFunc(slices.Compact([]string{address, original}), func(s string) bool { return s == "" })
 }
 
 func hasMessageID(m *tables.Message, id string) bool {

@@ -29,6 +29,10 @@ type Selection struct {
 	now      mail.Time
 	requests []uint64 // the resubmit request of the filter, and its parts that other members serve
 
+	// Subaddresses makes the recipient anna@ also select anna+shop@. It's on by
+	// default, and turned off for changes that could harm mail nobody named.
+	Subaddresses bool
+
 	isTracking bool // the messages are tracking records, whose times the caller compares
 	patterns
 }
@@ -36,7 +40,7 @@ type Selection struct {
 // NewSelection returns a selection. If the filter names an object that does not exist, such as a
 // message or a database, it returns an error.
 func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
-	s = &Selection{Filter: f, Names: NamesOf(v), view: v, now: v.Tables.Applied().Time}
+	s = &Selection{Filter: f, Names: NamesOf(v), view: v, now: v.Tables.Applied().Time, Subaddresses: true}
 	if s.patterns, err = compilePatterns(f); err != nil {
 		return nil, err
 	}
@@ -195,7 +199,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 func (s *Selection) Match(m *tables.Message) bool {
 	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
-	case !s.matchTexts(m),
+	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
 		!s.isTracking && !s.isWithin(m.Accepted, s.Newer, s.Older),
@@ -248,14 +252,16 @@ func (s *Selection) hasRecipientFilter() bool {
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
 	// An address of the envelope has no recipient of its own if another address leads to the same mailbox.
-	isNamed := func(address string) bool { return s.isTracking && isSelected(tables.Recipient{Address: address}) }
+	isNamed := func(address string) bool {
+		return s.isTracking && (s.recipient == nil || s.recipient.MatchString(address)) && isSelected(tables.Recipient{Address: address})
+	}
 	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected) || slices.ContainsFunc(m.Envelope.Recipients, isNamed)
 }
 
 // MatchRecipient reports whether a recipient of a selected message is selected.
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	switch {
-	case s.recipient != nil && !s.recipient.MatchString(r.Address) && !s.recipient.MatchString(r.Original),
+	case s.recipient != nil && !s.namesRecipient(r),
 		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
 		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
 		s.SelectsDeliveries() && (!r.Held() || !s.isWithin(r.Done, s.Start, s.End)), // Held: in the Safety Net

@@ -132,7 +132,7 @@ func domainKind() objectKind[api.Domain] {
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "ask the mailbox server or next hop whether a recipient exists that the directory does not list"),
 			boolFlag("has-list", "relay only the mail for recipients that the directory lists, as a backup MX should"),
-			clearableFlag("delimiters", "`CHARACTERS` that separate a user from a detail, such as +-; + if not set"),
+			clearableFlag("delimiters", "`CHARACTERS` that separate a user from a detail, such as +-, or none; + if not set"),
 			stringFlag("next-hop",
 				"`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
 		},

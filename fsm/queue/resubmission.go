@@ -21,7 +21,7 @@ func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) 
 	if r == nil {
 		return nil // the request ended long ago and was removed
 	}
-	return slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(x) })
+	return slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(t.Tables, x) })
 }
 
 // noteUnrestored is called when the resubmission to a recipient has failed. It records if the user may lack the message

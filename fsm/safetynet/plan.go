@@ -85,22 +85,6 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 	return p, nil
 }
 
-// HasMatch reports whether RequestAdd would select any delivery. Unlike a dry run, it ends at the first match. It also
-// returns false if the command is invalid, or if stop returns true before a match is found.
-func HasMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
-	r, refusal := parseRequest(t, c, now)
-	for refusal == nil && !r.Scanned && !stop() {
-		for _, m := range readMessages(t, nextDeliveries(t, &r, planRows)) {
-			for i := 0; m != nil && i < len(m.Recipients); i++ {
-				if matches(&r, m, i) {
-					return true
-				}
-			}
-		}
-	}
-	return false
-}
-
 // planRows is how many deliveries are looked at between two calls of stop.
 const planRows = 500
 
@@ -133,7 +117,7 @@ func (p *Plan) add(d *decider, c choice) {
 		next, groups = directory.Expand(d, groups, command.RecipientsPerRow, wasSent)
 		var recipients []tables.Recipient
 		for _, x := range next {
-			if d.request.Wants(x) {
+			if d.request.Wants(d.Tables, x) {
 				recipients = append(recipients, resubmissionTo(x))
 			}
 		}

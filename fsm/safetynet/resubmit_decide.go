@@ -125,7 +125,7 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 	}
 
 	for _, i := range recipients {
-		if matches(d.request, m, i) && !d.isSpared(&m.Recipients[i]) {
+		if matches(d.Tables, d.request, m, i) && !d.isSpared(&m.Recipients[i]) {
 			c.matched = append(c.matched, i)
 		}
 	}
@@ -386,7 +386,7 @@ func (d *decider) selectFromEnvelope(c *choice) {
 		if x.Kind == directory.ToRelay {
 			c.outside++
 		}
-		if d.request.Wants(x) && !d.wasSent(c, x.Address) {
+		if d.request.Wants(d.Tables, x) && !d.wasSent(c, x.Address) {
 			rc := resubmissionTo(x)
 			rc.IsCopied = !mayBeMissing
 			c.addRecipient(rc, d.now)

@@ -189,7 +189,7 @@ func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 
 // matches reports whether the request asks for the delivery of a message to its
 // i-th recipient.
-func matches(r *tables.Request, m *tables.Message, i int) bool {
+func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
 	if i >= len(m.Recipients) {
 		return false
 	}
@@ -200,6 +200,13 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case !r.Returned && !rc.Held(): // the recipient is not in the Safety Net, for example because its delivery has expired
 		return false
+	}
+	return passesFilter(t, r, m, rc)
+}
+
+// passesFilter is like matches, but ignores the outcome of the delivery.
+func passesFilter(t tables.Tables, r *tables.Request, m *tables.Message, rc *tables.Recipient) bool {
+	switch {
 	case rc.Done < r.Start || rc.Done >= r.End:
 		return false
 	case r.Database != "" && !tables.SameName(r.Database, rc.Database):
@@ -210,10 +217,7 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case r.Sender != "" && r.Sender != tables.SenderKey(m.Envelope.ReversePath):
 		return false
-	case len(r.Recipients) > 0 && !r.NamesRecipient(rc.Address) && !r.NamesRecipient(rc.Original):
-		return false
-	case r.OwnMail && !r.NamesRecipient(rc.Address):
-		// A helpdesk may only restore the mail that the named mailbox got itself, and not that of a group's members.
+	case !r.SelectsRecipient(t, rc):
 		return false
 	case r.OwnMail && m.Suspension != nil:
 		// The new message would not be suspended, so a helpdesk could release mail that an administrator holds back.

@@ -3,7 +3,9 @@ package tables
 import (
 	"iter"
 	"slices"
+	"strings"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -134,6 +136,24 @@ func (r *Recipient) Held() bool {
 func (r *Recipient) IsReturned() bool {
 	hasFailed := r.State == Failed || r.State == Expired
 	return hasFailed && r.Database != "" && !r.BouncedByOperator
+}
+
+// BaseAddresses returns a recipient's Address and Original without their detail,
+// such as "+shop". Each result is "" unless the address is a subaddress. Searches
+// and resubmit requests share this rule, so they agree on what a user's mail is.
+func (t Tables) BaseAddresses(r *Recipient) (address, original string) {
+	address = directory.BaseAddress(t, r.Address, r.Address)
+	if address != "" {
+		// Without a mailbox server to strip the detail, each address has its own Maildir.
+		d, _ := t.SharedDatabase(r.Database)
+		if c := d.ActiveCopy(); c != nil && strings.HasPrefix(c.Addr, "maildir:") {
+			return "", ""
+		}
+	}
+	if r.Original != "" {
+		original = directory.BaseAddress(t, r.Original, r.Address)
+	}
+	return address, original
 }
 
 // Destination returns the queue in which the recipient waits.

@@ -171,7 +171,7 @@ func (d Domain) relay(a mail.Address) Resolved {
 // cutDetail splits user+detail@domain into user@domain and "+detail" (RFC 5233). detail is "" if there is none.
 func (d Domain) cutDetail(a mail.Address) (user mail.Address, detail string) {
 	i := strings.IndexAny(a.Local, cmp.Or(d.Delimiters, "+"))
-	if i <= 0 {
+	if i <= 0 || d.Delimiters == NoDelimiters {
 		return a, ""
 	}
 	// Mail for the manager of a mailing list must not go to the list (RFC 2142 §6).

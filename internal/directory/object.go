@@ -71,6 +71,7 @@ type Domain struct {
 	// HasList means that the directory lists the recipients of a relay domain, as a backup MX needs it.
 	HasList bool `cbor:"7,keyasint,omitempty" json:"has_list,omitempty"`
 	// Delimiters are the characters that separate a user from a detail. If there are none, "+" does.
+	// "none" means that the domain has no subaddresses.
 	Delimiters string `cbor:"8,keyasint,omitempty" json:"delimiters,omitempty"`
 }
 
@@ -112,7 +113,7 @@ func (d Domain) Validate() error {
 		return fmt.Errorf("name: %q is not a domain name", d.Name)
 	case d.HasList && (d.Kind != Relay || d.Name == DefaultRoute):
 		return errors.New("has_list: it is only for a named domain with a next hop")
-	case strings.Trim(d.Delimiters, "+-_.=") != "":
+	case d.Delimiters != NoDelimiters && strings.Trim(d.Delimiters, ValidDelimiters) != "":
 		return fmt.Errorf("delimiters: %q has characters other than + - _ . =", d.Delimiters)
 	}
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 	"mailraft/mailhost/site"
@@ -36,6 +37,7 @@ func (h *host) addDatabase() error {
 	}
 
 	all := api.Domain{Name: "*", Kind: api.Accepted, Database: name, AnyMailbox: true}
+	all.Delimiters = directory.DelimitersFor(h.setup.Naming.Delimiters) // Dovecot decides which addresses share a mailbox
 	return h.changeBoundary("route all domains to "+name, "/v1/directory", &api.DirectoryOrder{Mode: ops.Add, Domains: []api.Domain{all}})
 }
 

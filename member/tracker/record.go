@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 
@@ -105,13 +106,13 @@ func termsOf(m *keptRow, outcomes []outcome) []string {
 	terms := make([]string, 0, 16) // most messages have fewer
 	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
-		terms = appendAddress(terms, termRecipient, address)
+		terms = appendRecipient(terms, address)
 	}
 
 	for i, r := range outcomes {
 		// The outcomes have the addresses after aliases and groups were resolved. Those of the envelope are added already.
 		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
-			terms = appendAddress(terms, termRecipient, r.Address)
+			terms = appendRecipient(terms, r.Address)
 		}
 		terms = append(terms, termOutcome+r.State.String())
 	}
@@ -141,4 +142,17 @@ func appendAddress(terms []string, kind, address string) []string {
 		terms = append(terms, kind+address[at:])
 	}
 	return terms
+}
+
+// appendRecipient also indexes a recipient under every address it could be a
+// subaddress of. Delimiters can change after the record is written, so the
+// search decides which of these count.
+func appendRecipient(terms []string, address string) []string {
+	at := strings.LastIndexByte(address, '@')
+	for _, delimiter := range directory.ValidDelimiters {
+		if i := strings.IndexRune(address, delimiter); 0 < i && i < at {
+			terms = append(terms, termRecipient+strings.ToLower(address[:i]+address[at:]))
+		}
+	}
+	return appendAddress(terms, termRecipient, address)
 }

@@ -9,6 +9,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 )
@@ -229,4 +230,25 @@ func BenchmarkSearchWithoutMatch(b *testing.B) {
 		}
 	}
 	b.ReportMetric(float64(records*b.N)/b.Elapsed().Seconds(), "records/s")
+}
+
+func TestRecordsOfSubaddressesAreFoundByTheirUser(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	b.apply(func(t *tables.Tx) {
+		t.PutDomain(directory.Domain{Name: "*", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"})
+	})
+	for _, to := range []string{"anna+shop@example.org", "anna-lena@example.org"} {
+		id := b.accept(to, "")
+		b.deliver(id)
+		follow(t, tr)
+		b.expire(id)
+	}
+
+	const anna = "anna@example.org"
+	for _, query := range []api.Filter{{Recipient: anna}, {Address: anna}, {Words: anna}} {
+		if got := search(t, tr, query); !slices.Equal(got, []string{"anna+shop@example.org delivered"}) {
+			t.Errorf("%+v finds %q", query, got)
+		}
+	}
 }
