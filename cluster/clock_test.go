@@ -89,16 +89,19 @@ func TestTimekeeper(t *testing.T) {
 			{time.Second, []time.Duration{jumpMax, jumpMax, jumpMax}, jumpMax, true},
 		}},
 		{"all start with clocks that are ahead, and the common time waits after they are corrected", 0, []step{
-			{time.Second, []time.Duration{3 * day, 3 * day, 3 * day}, 3 * day, true},
-			{time.Hour, []time.Duration{0, 0, 0}, 3 * day, true},
-			{time.Hour, []time.Duration{0, 0, 0}, 3*day - 30*time.Minute, true},
-			{day, []time.Duration{0, silent, silent}, 3*day - 30*time.Minute - day/2, false},
-			{day, []time.Duration{0, 0, 0}, 3*day - 30*time.Minute - day/2, true}, // full speed while no clocks agree
+			{time.Second, []time.Duration{day, day, day}, day, true},
+			{time.Hour, []time.Duration{0, 0, 0}, day, true},
+			{time.Hour, []time.Duration{0, 0, 0}, day - 30*time.Minute, true},
+			{day, []time.Duration{0, silent, silent}, day/2 - 30*time.Minute, false},
+			{day, []time.Duration{0, 0, 0}, day/2 - 30*time.Minute, true}, // full speed while no clocks agree
 			{7 * day, []time.Duration{0, 0, 0}, 0, true},
 		}},
-		{"all were switched off for three days", 3 * day, []step{
-			{time.Second, []time.Duration{0, silent, silent}, -3 * day, false},
+		{"all were switched off for a day", day, []step{
+			{time.Second, []time.Duration{0, silent, silent}, -day, false},
 			{time.Second, []time.Duration{0, 0, silent}, 0, true},
+		}},
+		{"a longer outage isn't believed at once", 3 * day, []step{
+			{time.Second, []time.Duration{0, 0, silent}, -3 * day, true},
 		}},
 		{"all were switched off, and the leader's clock was reset", 3 * day, []step{
 			{time.Second, []time.Duration{-20000 * day, 0, 0}, -3 * day, false},

@@ -15,6 +15,10 @@ import (
 // jumpMax is the largest jump of running clocks that the common time follows at once.
 const jumpMax = 10 * time.Minute
 
+// maxStartupStep is the longest apparent outage that is believed at once. Hosts
+// that boot with wrong clocks look just like hosts that were switched off.
+const maxStartupStep = 24 * time.Hour
+
 // jumpDetector reads the wall clock of this member, and notices if it jumps ahead.
 type jumpDetector struct {
 	clock   Clock
@@ -48,4 +52,23 @@ func (n *Node) ClocksJumped() (jumped, known bool) {
 	commonAhead, known := n.Trusted()
 	clocksAhead := -commonAhead
 	return known && clocksAhead > jumpMax, known
+}
+
+// StartedAhead reports whether the leader's clock is more than maxStartupStep
+// ahead of the common time, and some member showing that time saw no jump.
+func (n *Node) StartedAhead() bool {
+	l := n.readyLeadership()
+	return l != nil && l.time.startedAhead()
+}
+
+func (k *timekeeper) startedAhead() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	wall, boot := k.clock.Wall(), k.clock.Boot()
+	for _, r := range k.readings {
+		if !r.jumped && r.shows(wall, boot) {
+			return wall.Sub(k.timeAt(boot)) > maxStartupStep
+		}
+	}
+	return false
 }

@@ -49,3 +49,35 @@ func TestCommonTimeWaitsAfterAJumpOfAllClocks(t *testing.T) {
 		expect("after the wait", jump)
 	})
 }
+
+func TestCommonTimeWaitsAfterALargeStepAtStartup(t *testing.T) {
+	for step, mustWait := range map[time.Duration]bool{23 * time.Hour: false, 365 * 24 * time.Hour: true} {
+		inWorld(t, 3, 5, func(w *world) {
+			hasAdopted := func() bool {
+				time.Sleep(20 * time.Second)
+				node := w.leader().node
+				if _, err := node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 1)); err != nil {
+					t.Fatal(err)
+				}
+				now, _ := node.Time()
+				return now > mail.At(time.Now().Add(time.Hour))
+			}
+			hasAdopted() // stores the correct time
+			for _, h := range w.hosts {
+				h.stop()
+			}
+			for _, h := range w.hosts[:2] {
+				h.clock.set(step)
+				h.start()
+			}
+
+			if hasAdopted() == mustWait || w.leader().node.StartedAhead() != mustWait {
+				t.Errorf("step of %v: want waiting = %t", step, mustWait)
+			}
+			w.followJumpAt.Store(1)
+			if !hasAdopted() {
+				t.Errorf("step of %v wasn't adopted after the wait", step)
+			}
+		})
+	}
+}

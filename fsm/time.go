@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"time"
 
 	"mailraft/fsm/command"
@@ -15,8 +16,6 @@ const (
 	// silenceMax is the longest time between two entries that is not an outage. The
 	// leader writes several each minute while there is a quorum.
 	silenceMax = 10 * time.Minute
-	// graceTime is how long queued mail is tried after an outage before it is returned.
-	graceTime = time.Hour
 	// jumpWait is how long a jump of the clocks must last before the common time follows it.
 	jumpWait = time.Hour
 )
@@ -37,7 +36,15 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 	}
 	b.QuorumReturned = at
 	if at >= b.GraceUntil { // otherwise repeated outages could keep mail from ever being returned
-		b.GraceFrom, b.GraceUntil = at, at.Add(graceTime)
+		b.GraceFrom, b.GraceUntil = at, at.Add(tables.GracePeriod)
+	}
+
+	if b.StartedAheadAt != 0 {
+		// We can't know how much of this step really passed, so restart the timers.
+		p := t.Params()
+		b.Step = tables.ClockStep{Noticed: b.StartedAheadAt, From: was, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
+		b.GraceFrom, b.GraceUntil = at, max(b.GraceUntil, at.Add(p.MessageExpirationTimeout))
+		b.StartedAheadAt = 0
 	}
 	t.PutBoundary(b)
 }
@@ -69,12 +76,15 @@ func recordClocks(t *tables.Tx, clocks command.Clocks) {
 	b := t.Settings().Boundary
 	isWaiting := b.FollowJumpAt != 0
 	switch {
+	case clocks == command.ClocksStartedAhead && b.StartedAheadAt == 0:
+		b.StartedAheadAt = t.Now()
+		b.FollowJumpAt = cmp.Or(b.FollowJumpAt, t.Now().Add(jumpWait))
 	case clocks == command.ClocksJumped && !isWaiting:
 		b.FollowJumpAt = t.Now().Add(jumpWait)
 	case clocks == command.ClocksConfirmed && isWaiting:
 		b.FollowJumpAt = t.Now()
 	case clocks == command.ClocksSteady && isWaiting:
-		b.FollowJumpAt = 0
+		b.FollowJumpAt, b.StartedAheadAt = 0, 0
 	default:
 		return
 	}

@@ -9,7 +9,10 @@ import (
 
 // tickClocks jumped|steady|confirmed|unknown: a tick says this about the clocks.
 func (s *script) tickClocks(a args) string {
-	verdicts := map[string]command.Clocks{"jumped": command.ClocksJumped, "steady": command.ClocksSteady, "confirmed": command.ClocksConfirmed}
+	verdicts := map[string]command.Clocks{
+		"jumped": command.ClocksJumped, "steady": command.ClocksSteady, "confirmed": command.ClocksConfirmed,
+		"started-ahead": command.ClocksStartedAhead,
+	}
 	return s.apply(command.KindTick, command.Tick{Clocks: verdicts[a.word(0)]})
 }
 

@@ -119,6 +119,8 @@ type SafetyNetInfo struct {
 	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since then are kept, unless they were purged
 	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // why nothing expires
 	Pins        []RequestPin `json:"pins,omitempty"`         // requests that need deliveries older than the hold time
+	// nothing expires before this time, because members started with their clocks more than a day ahead
+	PausedUntil mail.Time `json:"paused_until,omitzero"`
 }
 
 // ExpiryPause is the reason why no delivery expires. After a long time without a quorum,

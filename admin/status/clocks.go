@@ -57,7 +57,7 @@ func (j *judgement) judgeClocks() {
 	// A wrong time server can move all clocks ahead at once, and mail would then expire early. So the time of the boundary
 	// follows a jump only after a delay, in which an administrator can correct the clocks.
 	if at := j.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
-		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail then expires",
+		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail can then expire",
 			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(j.now), 0)))
 		j.warnWithKey("the clocks have jumped ahead", text,
 			advise("Check the clocks, and correct the time server if they are wrong", "timedatectl"),

@@ -266,6 +266,6 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 // writeSafetyNet writes the reasons why the Safety Net may keep mail for longer than usual.
 func writeSafetyNet(w metric.Writer, n *api.SafetyNetInfo) {
 	w.Gauge("safetynet_expiry_paused", "1 if nothing in the Safety Net expires, because there was no quorum for a long time.",
-		metric.Bool(n.ExpiryPause != nil))
+		metric.Bool(n.ExpiryPause != nil || n.PausedUntil != 0))
 	w.Gauge("safetynet_pins", "Open resubmit requests that need deliveries older than the hold time.", float64(len(n.Pins)))
 }

@@ -8,6 +8,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/failover"
+	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -121,9 +122,13 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)
 	if missing.Through != 0 {
 		since = missing.Through
-		margin := missing.Through.Sub(missing.At) // a failover also sends the mail of this time before
+		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // a failover also sends the mail of this time before
 		limit = (hold - margin) / staleShare
-		r.LossFrom = max(missing.At, v.Settings().Boundary.Created).Add(hold)
+		b := &v.Settings().Boundary
+		r.LossFrom = max(missing.At, b.Created).Add(hold)
+		if !missing.BeyondSafetyNet {
+			r.LossFrom = max(r.LossFrom, b.Step.PausedUntil)
+		}
 	} else if n := len(record.Progress); n > 0 { // it is not known which mail it has, so count from its last record
 		since = record.Progress[n-1].At
 	}

@@ -167,7 +167,7 @@ func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	case m.Suspension != nil:
 		return 0
 	}
-	return m.Accepted.Add(v.Params().MessageExpirationTimeout)
+	return v.Settings().BounceTime(m, mail.EveryQueue)
 }
 
 // describeRedirect returns the address and destination that replace a recipient. It is empty if

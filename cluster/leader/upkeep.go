@@ -51,7 +51,7 @@ func (d *duties) tick(ctx context.Context) error {
 	v.Close()
 	tick := command.Tick{Clocks: d.judgeClocks()}
 	// Retries and the wait after a jump of the clocks go by the time in the log, so it must pass in small steps.
-	isBusy := hasMail || tick.Clocks == command.ClocksJumped || settings.Boundary.FollowJumpAt != 0
+	isBusy := hasMail || tick.Clocks.AreAhead() || settings.Boundary.FollowJumpAt != 0
 
 	beats := d.node.Heartbeats()
 	for _, was := range settings.Members {
@@ -91,6 +91,8 @@ func (d *duties) tick(ctx context.Context) error {
 // judgeClocks returns what a tick says about the clocks of the members.
 func (d *duties) judgeClocks() command.Clocks {
 	switch jumped, known := d.node.ClocksJumped(); {
+	case jumped && d.node.StartedAhead():
+		return command.ClocksStartedAhead
 	case jumped:
 		return command.ClocksJumped
 	case known:

@@ -203,6 +203,9 @@ func printDatabases(w screen, st api.Status) {
 			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
 	}
 
+	if until := st.SafetyNet.PausedUntil; until != 0 {
+		w.printf("        expiry is paused until %s, because the clocks were far ahead at startup\n", formatTime(until))
+	}
 	for _, p := range st.SafetyNet.Pins {
 		w.printf("        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
 	}

@@ -39,11 +39,15 @@ type Clocks uint8
 
 // The values of Clocks.
 const (
-	ClocksUnknown   Clocks = iota // the clocks do not agree
-	ClocksSteady                  // they are not far ahead
-	ClocksJumped                  // they are far ahead
-	ClocksConfirmed               // they are far ahead, and an administrator says that they are right
+	ClocksUnknown      Clocks = iota // the clocks do not agree
+	ClocksSteady                     // they are not far ahead
+	ClocksJumped                     // they are far ahead
+	ClocksConfirmed                  // they are far ahead, and an administrator says that they are right
+	ClocksStartedAhead               // they were more than a day ahead when the members started
 )
+
+// AreAhead reports whether the clocks are far ahead, and not confirmed.
+func (c Clocks) AreAhead() bool { return c == ClocksJumped || c == ClocksStartedAhead }
 
 // Complete reports that a member has stored all content of the messages that were
 // created at or before Index.

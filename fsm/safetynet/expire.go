@@ -29,7 +29,11 @@ import (
 // submissions, requests that ended long ago, and old events of the boundary.
 func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	limit := tables.LimitRows(c.Rows)
+	moreAnswers := t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
 	morePins := unpinMessages(t, limit)
+	if t.Settings().Boundary.Step.Pauses(t.Now()) {
+		return command.Answer{More: moreAnswers || morePins}
+	}
 
 	due := expiredMessages(t, limit)
 	requests := slices.Collect(t.OpenRequests())
@@ -45,7 +49,6 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 		}
 	}
 
-	moreAnswers := t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
 	moreRequests := removeOldRequests(t, limit)
 	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
 
@@ -74,15 +77,20 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cut)) != nil
 	}
 
+	if hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) || len(obsoletePins(t)) > 0 {
+		return true
+	}
+	if t.Settings().Boundary.Step.Pauses(now) {
+		return false
+	}
+
 	p := t.Params()
 	_, isPausedByOutage := FindPause(t, now)
 	_, isPausedByRestore := t.PausedByRestore(now)
 	mayMailExpire := !isPausedByOutage && !isPausedByRestore
 
 	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) || // delivered mail
-		hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) || // answers to submissions
 		hasOlder(tables.TabRequestEnded, p.RequestRetention) || // requests that have ended
-		len(obsoletePins(t)) > 0 ||
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
 }
 

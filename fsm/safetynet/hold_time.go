@@ -23,8 +23,12 @@ func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 	s := t.Settings()
 	// While expiry is paused, after an outage or after a restore from a backup, the hold time counts back from
 	// the last moment at which mail could expire.
+	isPausedByStep := s.Boundary.Step.Pauses(now)
 	if h, ok := FindPause(t, now); ok {
 		now = h.From
+	}
+	if isPausedByStep {
+		now = min(now, s.Boundary.Step.From)
 	}
 	if r, ok := t.PausedByRestore(now); ok {
 		now = min(now, r.BackupTime)

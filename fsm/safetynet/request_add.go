@@ -112,7 +112,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		MessageID:      c.MessageID,
 		OwnMail:        c.OwnMail,
 		Returned:       c.Returned,
-		Start:          c.Start,
+		Start:          t.Settings().Boundary.Step.Rewind(c.Start),
 		End:            now + 1, // includes deliveries of the current millisecond
 		Correlation:    c.Correlation,
 		Rate:           c.Rate,

@@ -50,12 +50,17 @@ type Boundary struct {
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
 	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"`
 	// GraceFrom is the end of an outage. Mail that was queued then could not be tried during the outage, so it is not
-	// returned to its sender before GraceUntil, an hour later.
+	// returned to its sender before GraceUntil: an hour later, or message-expiration-timeout after a ClockStep.
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 	// FollowJumpAt is set when the clocks of the members jump ahead, say by a year. That may be a mistake, so the time in
 	// the log entries follows only at FollowJumpAt, if the jump lasts until then. It is zero without a jump.
 	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
+	// StartedAheadAt is when the pending jump was noticed, if members started with it. Step is the last one adopted.
+	StartedAheadAt mail.Time `cbor:"43,keyasint,omitempty"`
+	Step           ClockStep `cbor:"44,keyasint,omitzero"`
+	// Resumed lists the queues that were resumed recently.
+	Resumed []QueueGrace `cbor:"45,keyasint,omitempty"`
 	// HeldFrom is set when the hold time is made longer, which brings no deleted mail back. Mail that was delivered before
 	// HeldFrom may be gone, although it is younger than the new hold time.
 	HeldFrom mail.Time `cbor:"24,keyasint,omitempty"`

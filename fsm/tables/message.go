@@ -45,6 +45,8 @@ type Message struct {
 	Events     []Event     `cbor:"13,keyasint,omitempty"`
 	// HasHiddenAttempts is set if Events has dropped an event for which hidesAttempt is true.
 	HasHiddenAttempts bool `cbor:"40,keyasint,omitempty"`
+	// GraceUntil is set when the message is resumed. It doesn't expire before then.
+	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 
 	// Safety Net.
 	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient got its outcome; zero while active

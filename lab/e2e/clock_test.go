@@ -192,20 +192,32 @@ func TestWrongClocks(t *testing.T) {
 		c.startMember(m)
 	}
 	c.awaitReady()
+	c.awaitHealth("degraded", "the clocks have jumped ahead")
+	c.cli("queue", "resume", "db/DB1") // mail must flow while the step isn't adopted
+	c.audit(waiting.Ledger)
+	c.cli("queue", "suspend", "db/DB1", "--reason", "test with wrong clocks")
+	waiting.Run(c.ctx)
+	c.cli("boundary", "confirm-time")
 	c.eventually("the boundary follows the clocks", func() error {
 		if off := c.timeAhead(); off < threeDays-time.Minute {
 			return fmt.Errorf("%s ahead", off)
 		}
 		return nil
 	})
-	if n := c.countItems("message", "list", "--state", "active"); n != 70 {
-		t.Errorf("%d of 70 messages are queued", n)
+	if n := c.countItems("message", "list", "--state", "active"); n != 10 {
+		t.Errorf("%d of 10 messages are queued", n)
 	}
 	c.awaitHealth("degraded", "queued mail has become too old")
 	c.awaitAdvice(c.Members[0], "The queue db/DB1 has been suspended for 3d", "mailraft queue resume db/DB1")
 	c.cli("queue", "resume", "db/DB1")
 	c.audit(waiting.Ledger)
 	c.checkRefusingNextHop()
+	if out := c.cli("status"); !strings.Contains(out, "expiry is paused until") {
+		t.Errorf("status doesn't mention the pause:\n%s", out)
+	}
+	if n := c.countItems("message", "list", "--state", "delivered", "--limit", "1000"); n != 100 {
+		t.Errorf("%d of 100 deliveries are held after the step", n)
+	}
 
 	// The clocks are corrected. The time of the boundary must not go back.
 	c.setAllClocks(0)

@@ -312,7 +312,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		Fields:      m.Fields,
 		Overlay:     m.Overlay,
 		Accepted:    m.Accepted,
-		Expires:     m.Accepted.Add(q.params.MessageExpirationTimeout),
+		Expires:     q.v.Settings().BounceTime(m, to.Key),
 		Retry:       q.retry,
 		Destination: to,
 		RowSize:     len(m.Recipients),

@@ -184,6 +184,7 @@ func (t *Tracker) renew() error {
 func (t *Tracker) trim() error {
 	v := t.State.View()
 	now, keep := v.Applied().Time, v.Params().TrackingHoldTime
+	step := v.Settings().Boundary.Step
 	v.Close()
 	if keep == 0 { // tracking is switched off, so today's records are deleted too
 		t.rejected.forget()
@@ -192,6 +193,9 @@ func (t *Tracker) trim() error {
 	used, err := t.Store.Size()
 	if err != nil {
 		return err
+	}
+	if step.Pauses(now) {
+		now = step.From
 	}
 	return t.Store.Trim(now.Add(-keep), t.SizeMax(used))
 }

@@ -691,3 +691,25 @@ func TestIdleTrackerRarelyWrites(t *testing.T) {
 		t.Errorf("%d positions were stored in 20 minutes, want one in ten minutes", len(positions))
 	}
 }
+
+func TestRecordsSurviveAStartupClockStepForOneHoldTime(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	id := b.accept("anna@example.org", "")
+	b.deliver(id)
+	follow(t, tr)
+	b.expire(id)
+
+	nextYear := b.at.Time.Add(365 * 24 * time.Hour)
+	step := tables.ClockStep{From: b.at.Time, To: nextYear, PausedUntil: nextYear.Add(48 * time.Hour)}
+	for i, now := range []mail.Time{step.To, step.PausedUntil} {
+		b.at.Time = now
+		b.apply(func(t *tables.Tx) { t.PutBoundary(tables.Boundary{Step: step}) })
+		if err := tr.trim(); err != nil {
+			t.Fatal(err)
+		}
+		if got := search(t, tr, api.Filter{}); len(got) != 1-i {
+			t.Errorf("at %s, found %q", now, got)
+		}
+	}
+}
