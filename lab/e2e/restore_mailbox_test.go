@@ -184,3 +184,19 @@ func (s *askedSite) checkMessages(want int) error {
 	}
 	return nil
 }
+
+func TestRestoreOneMailboxIncludesSubaddresses(t *testing.T) {
+	t.Parallel()
+	s := startAskedSite(t)
+	for _, to := range []string{"ann@example.org", "ann+shop@example.org", "bob+ann@example.org"} {
+		s.eventually("the message is accepted", func() error {
+			return smtp.SendMail(s.Members[0].SMTP, nil, "eve@client.example", []string{to}, []byte("Subject: hello\r\n\r\ntext\r\n"))
+		})
+	}
+	s.awaitEmptyQueue()
+	s.wantMessages(2)
+
+	s.loseMailbox()
+	s.restore(s.Block("resubmit add --recipient"), "2 sent, 2 delivered")
+	s.wantMessages(2)
+}
