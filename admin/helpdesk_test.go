@@ -159,6 +159,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"unresponsive_primary": {value: `"m1"`},
 		"correlation_id":       {value: `"x"`},
 		"returned":             {value: `true`},
+		"unrestored":           {value: `"1"`},
 		"rate":                 {value: `1`},
 	}
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.AddRequestOrder]()) {

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -11,6 +12,7 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -24,21 +26,28 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	if err != nil {
 		return err
 	}
-	if filter.Client == "" && filter.Sender == "" {
-		return api.BadRequestf("nothing is selected; use --client or --sender")
+	if filter.Client == "" && filter.Sender == "" && order.Retained == "" {
+		return api.BadRequestf("nothing is selected; use --client, --sender or --retained")
 	}
 
+	filter.Database = cmp.Or(order.Retained, filter.Database)
 	filter.States = []api.State{api.StateAll} // so that the preview also lists the messages that stay in the queue
 	selection, err := view.NewSelection(p.v, filter)
 	if err != nil {
 		return err
 	}
+	selection.Subaddresses = false
 
 	requests := slices.Collect(p.v.OpenRequests())
 	var ids []mail.ID
 	var kept []api.ChangeItem
 	var bytes int64
+	isUnrestored, unrestored := safetynet.UnrestoredFilter(p.v.Tables, p.now), 0
 	for m := range selection.Messages() {
+		if order.Retained != "" && (!isRetainedOnlyFor(m, order.Retained) || isUnrestored(m)) {
+			continue
+		}
+
 		item := newItem(ops.Message, m.ID.String(), ops.Purge)
 		if reason, isKept := safetynet.WhyKept(p.v.Tables, m, requests); isKept {
 			kept = append(kept, skipItem(item, reason))
@@ -47,6 +56,9 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 		p.add(item)
 		ids = append(ids, m.ID)
 		bytes += m.ChargedBytes()
+		if isUnrestored(m) {
+			unrestored++
+		}
 	}
 
 	done := 0
@@ -61,5 +73,16 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	}
 	loss := fmt.Sprintf("this change deletes %s (%s) from the Safety Net, so that a failover cannot send this mail again",
 		english.Plural(len(ids), "message", ""), humanize.IBytes(uint64(bytes)))
+	if unrestored > 0 {
+		loss += fmt.Sprintf("; users are still missing %d of them after a failover", unrestored)
+	}
 	return p.requireConsent(order.Consent, loss)
+}
+
+// isRetainedOnlyFor reports whether every remaining delivery of m went to the database and is past its hold time.
+func isRetainedOnlyFor(m *tables.Message, database string) bool {
+	isOther := func(r tables.Recipient) bool {
+		return r.Held() && !(r.Retained && tables.SameName(r.Database, database))
+	}
+	return m.IsRetained() && !slices.ContainsFunc(m.Recipients, isOther)
 }

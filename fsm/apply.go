@@ -54,6 +54,9 @@ func applyCommand(t *tables.Tx, l *raft.Log) (a command.Answer) {
 	case isKnown:
 		a = handle(t, body)
 		saveRequests(t)
+		if a.Refused == nil && affectsOutages(kind) {
+			safetynet.TrackOutages(t)
+		}
 		if a.Refused != nil { // the change that the note describes was not made
 			record = nil
 		}
@@ -70,6 +73,15 @@ func applyCommand(t *tables.Tx, l *raft.Log) (a command.Answer) {
 		t.Log.Trace("entry refused", "index", l.Index, "kind", kind, "reason", a.Refused.String())
 	}
 	return a
+}
+
+// affectsOutages reports whether a command can start or end the outage of a database.
+func affectsOutages(kind command.Kind) bool {
+	switch kind {
+	case command.KindHealth, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRefound:
+		return true
+	}
+	return false
 }
 
 // handlers has a function for each command.

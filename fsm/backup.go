@@ -91,6 +91,10 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 		b, _ := t.Boundary()
 		b.HeldFrom = t.Now()
 		t.PutBoundary(b)
+		for d := range v.Databases() {
+			d.Outage.HeldFrom = t.Now()
+			t.PutDatabase(d)
+		}
 	}
 	f.commit(t)
 }

@@ -646,13 +646,15 @@ func (s *script) addExceptions(c *command.DatabaseChange, a args) {
 // database. request suspend 7: by number.
 func (s *script) request(a args) string {
 	if a.word(0) != "add" {
-		return s.apply(command.KindRequestChange, command.RequestChange{Op: ops.Op(a.word(0)), Request: uint64(s.int(a.word(1))), ByBackPressure: a.word(2) == "auto", Reason: a.get("reason", ""), By: a.get("by", "")})
+		return s.apply(command.KindRequestChange, command.RequestChange{Op: ops.Op(a.word(0)), Request: uint64(s.int(a.word(1))),
+			ByBackPressure: a.word(2) == "auto", Dismiss: a.word(2) == "dismiss", Reason: a.get("reason", ""), By: a.get("by", "")})
 	}
 	recipients := strings.Fields(strings.ReplaceAll(a.get("recipient", ""), ",", " "))
 	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipients: recipients,
 		Sender: a.get("sender", ""), MessageID: a.get("message-id", ""),
 		ResubmitTo: a.get("to", ""), Unresponsive: a.get("unresponsive", ""), Correlation: a.get("correlation", ""), Rate: s.int(a.get("rate", "0")),
 		Again: a.word(2) == "again", OwnMail: a.word(2) == "own-mail", Returned: a.word(2) == "returned", Reason: a.get("reason", ""), By: a.get("by", "")}
+	c.Unrestored = uint64(s.int(a.get("unrestored", "0")))
 	if a.has("ids") {
 		c.IDs = s.idList(strings.Split(a.get("ids", ""), ","))
 	}

@@ -189,7 +189,7 @@ func TestMessageNeedsFewAllocations(t *testing.T) {
 	for range 4 {
 		least = min(least, measureLife(t, "alice@example.test").allocations)
 	}
-	if limit := 330; least > limit {
+	if limit := 345; least > limit {
 		t.Errorf("%d allocations, want at most %d", least, limit)
 	}
 }

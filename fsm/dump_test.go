@@ -381,7 +381,7 @@ func (s *script) dumpResent(v *tables.View, a args) string {
 }
 
 func (s *script) dumpHeld(v *tables.View, _ args) string {
-	out := "all since " + clock(safetynet.HeldSince(v.Tables, s.now))
+	out := "all since " + clock(safetynet.HeldSince(v.Tables, safetynet.AllDatabases, s.now))
 	if h, ok := safetynet.FindPause(v.Tables, s.now); ok {
 		out += fmt.Sprintf("; no quorum from %s to %s: nothing expires before %s, for %s", clock(h.From), clock(h.Since), clock(h.Until), strings.Join(h.Databases, ","))
 	}

@@ -116,7 +116,7 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 		b.PreviousSpan, b.SpanChanged = mail.DurationOf(span), t.Now()
 	}
 	if was.SafetyNetHoldTime < p.SafetyNetHoldTime {
-		b.HeldFrom = safetynet.HeldSince(t.Tables, t.Now())
+		b.HeldFrom = safetynet.HeldSince(t.Tables, safetynet.AllDatabases, t.Now())
 	}
 	t.PutBoundary(b)
 }

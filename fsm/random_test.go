@@ -249,6 +249,9 @@ func (w *world) requests() {
 			Sender:     pick("", "", "<>", "s@example.org"),
 			MessageID:  pick("", "", "", "<1@x>"),
 			ResubmitTo: pick("", "", "", "", "heir@example.test", "x@elsewhere.example"), Again: w.chance(3), Returned: w.chance(4)}
+		if c.Again && c.Database == "" {
+			c = command.RequestAdd{Unrestored: number}
+		}
 		if w.chance(6) {
 			c.IDs = []mail.ID{w.id(), w.id(), w.id()}
 		}
@@ -263,7 +266,8 @@ func (w *world) requests() {
 		}
 		w.request(c)
 	case n < 6:
-		w.do(command.KindRequestChange, command.RequestChange{Op: ops.Op(pick("suspend", "resume", "resume", "cancel", "burn")), Request: number, ByBackPressure: w.chance(2)})
+		w.do(command.KindRequestChange, command.RequestChange{Op: ops.Op(pick("suspend", "resume", "resume", "cancel", "burn")), Request: number,
+			ByBackPressure: w.chance(2), Dismiss: len(w.log)%2 == 0})
 	case n < 7:
 		c := command.Configure{Set: map[string]string{"shadow-resubmit-recipients": pick("original", "resolved"), "unresponsive-primary-timeout": pick("1s", "20s")}}
 		w.do(command.KindConfigure, command.Recorded{Command: c, Record: command.Record{Nonce: w.rng.Uint64N(5), By: pick("ann", ""), Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "x"}}}})
@@ -352,6 +356,7 @@ func planOf(t tables.Tables, id uint64) (p safetynet.Plan) {
 func summary(p safetynet.Plan) (out string) {
 	for _, r := range append([]tables.Request{p.Request}, p.Shadows...) {
 		r.Counts.Messages, r.Counts.Bytes, r.Counts.Delivered, r.Counts.Failed, r.Counts.Duplicates = 0, 0, 0, 0, 0
+		r.Counts.Awaited = 0
 		slices.SortFunc(r.ServedBy, func(a, b tables.RequestServer) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 		out += fmt.Sprintf("%s of %d: %+v %v %v by %v, %v to %v\n", r.Database, r.OnBehalfOf, r.Counts, r.Waiting, r.Gaps, r.ServedBy, r.First, r.Last)
 	}

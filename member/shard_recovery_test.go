@@ -247,7 +247,7 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	h.start(i)
 	h.until("the member leads", h.members[i].node.Lease().Valid)
 	v := h.members[i].fsm.View()
-	if since := safetynet.HeldSince(v.Tables, r.Of.Time); since != r.Of.Time {
+	if since := safetynet.HeldSince(v.Tables, safetynet.AllDatabases, r.Of.Time); since != r.Of.Time {
 		t.Errorf("the Safety Net claims to reach back to %s, before the backup of %s", since, r.Of.Time)
 	}
 	v.Close()

@@ -58,7 +58,9 @@ type MissingMail struct {
 type PurgeOrder struct {
 	Order
 	Consent string `json:"consent,omitempty"` // name of the boundary, to accept that the mail cannot be sent again
+	// name of a database: only messages that are past their hold time, and kept solely because of its outage
+	Retained string `json:"retained,omitempty"`
 }
 
-// PurgeFilterNames are the filters that select the messages to purge. One of the first two is required.
+// PurgeFilterNames are the filters that select the messages to purge. One of the first two, or PurgeOrder.Retained, is required.
 var PurgeFilterNames = []string{"client", "sender", "newer", "older", "size"}

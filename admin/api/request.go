@@ -60,9 +60,10 @@ type RequestFilter struct {
 	Recipients []string  `json:"recipients,omitempty"` // any of them
 	Sender     string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
 	MessageID  string    `json:"message_id,omitempty"`
-	Start      mail.Time `json:"start,omitzero"`     // delivered at this time or later; none for everything that is kept
-	End        mail.Time `json:"end"`                // delivered before this time
-	Returned   bool      `json:"returned,omitempty"` // mail that was returned in that time, instead of delivered mail
+	Start      mail.Time `json:"start,omitzero"`       // delivered at this time or later; none for everything that is kept
+	End        mail.Time `json:"end"`                  // delivered before this time
+	Returned   bool      `json:"returned,omitempty"`   // mail that was returned in that time, instead of delivered mail
+	Unrestored string    `json:"unrestored,omitempty"` // ID of a failover's request: only the mail it failed to restore
 }
 
 // DescribeIDs names the messages that the filter selects by queue ID. It returns "" if there are none.
@@ -143,16 +144,11 @@ type LeftOut struct {
 type RequestAlias = tables.RequestAlias
 
 // AdviseAlias returns the command that sends such mail to its owner, whose address the administrator must fill in.
+// The interval has whole seconds, because texts for people show no fractions.
 func AdviseAlias(a RequestAlias) string {
-	return AdviseResubmit(a.First, a.Last, "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS")
-}
-
-// AdviseResubmit returns the command that repeats the deliveries from first to last that some flags select. The interval has whole
-// seconds, because texts for people show no fractions.
-func AdviseResubmit(first, last mail.Time, flags ...string) string {
 	format := func(t mail.Time) string { return t.Std().Format(time.RFC3339) }
-	flags = append(flags, "--start", format(first), "--end", format(last.Add(time.Second)), "--watch")
-	return mail.ShellCommand("mailraft resubmit add", flags...)
+	return mail.ShellCommand("mailraft resubmit add", "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS",
+		"--start", format(a.First), "--end", format(a.Last.Add(time.Second)), "--watch")
 }
 
 // RequestGap is a time for which deliveries are missing from the Safety Net.
@@ -194,7 +190,7 @@ type RequestTotal struct {
 }
 
 // AddRequestOrder is the body of POST /v1/requests. It needs a database, a recipient, a
-// sender, a Message-ID or queue IDs.
+// sender, a Message-ID, queue IDs or "unrestored".
 type AddRequestOrder struct {
 	Order
 	IDs           []mail.ID `json:"ids,omitempty"` // queue IDs
@@ -214,6 +210,8 @@ type AddRequestOrder struct {
 	OwnMail bool `json:"own_mail,omitempty"`
 	// mail for mailboxes that was returned to its sender, instead of delivered mail
 	Returned bool `json:"returned,omitempty"`
+	// ID of a failover's request: only the mail it failed to restore
+	Unrestored string `json:"unrestored,omitempty"`
 }
 
 // UnmarshalJSON refuses unknown fields, and selectors that are present but empty. An empty one is probably an unset variable of a
@@ -223,7 +221,7 @@ func (o *AddRequestOrder) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &fields); err != nil {
 		return err
 	}
-	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to"} {
+	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to", "unrestored"} {
 		list, isList := fields[name].([]any)
 		if fields[name] == "" || isList && len(list) == 0 {
 			return fmt.Errorf("%s is empty; give it a value, or leave it out", name)

@@ -120,7 +120,16 @@ type SafetyNetInfo struct {
 	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // why nothing expires
 	Pins        []RequestPin `json:"pins,omitempty"`         // requests that need deliveries older than the hold time
 	// nothing expires before this time, because members started with their clocks more than a day ahead
-	PausedUntil mail.Time `json:"paused_until,omitzero"`
+	PausedUntil mail.Time         `json:"paused_until,omitzero"`
+	Retained    []OutageRetention `json:"retained,omitempty"` // databases whose mail is kept past the hold time
+}
+
+// OutageRetention describes mail that is retained because its database is, or
+// recently was, down or suspended. No message is kept more than 14 extra days.
+type OutageRetention struct {
+	Database string    `json:"database"`
+	From     mail.Time `json:"from"`           // deliveries since this time are kept
+	Until    mail.Time `json:"until,omitzero"` // when normal expiry resumes; missing while the outage lasts
 }
 
 // ExpiryPause is the reason why no delivery expires. After a long time without a quorum,

@@ -128,6 +128,7 @@ func newFakeMember() *fakeMember {
 		"POST /v1/queues/suspend":             api.Change{Count: 1},
 		"POST /v1/members/m2/drain":           api.Change{Count: 1},
 		"POST /v1/queues/retry":               api.Change{Count: 1},
+		"POST /v1/requests/cancel":            api.Change{Warnings: []string{"3 messages will be deleted"}},
 		"POST /v1/requests":                   api.AddedRequest{ID: "9", Plan: &api.Plan{Total: api.RequestTotal{Sent: 12}}},
 		"POST /v1/databases/DB1/activate":     api.Activation{Request: "9", Start: now - 1_800_000, Plan: &api.Plan{Total: api.RequestTotal{Sent: 12}}},
 	}}
@@ -251,7 +252,7 @@ func TestPagesShowTheBoundary(t *testing.T) {
 		"/databases/DB1/activate?copy=b": {"12 deliveries since", "mailraft database activate DB1 --copy b"},
 		"/members/m2/drain":              {"no other member may fail"},
 		"/requests/new":                  {"Enter an address"},
-		"/requests/8/cancel":             {"5 deliveries that were found are not sent"},
+		"/requests/8/cancel":             {"5 deliveries that were found are not sent", "3 messages will be deleted"},
 		"/messages/" + testID.String() + "/resend": {"12 deliveries are sent again", "resubmit add " + testID.String()},
 	}
 	for _, path := range slices.Sorted(maps.Keys(pages)) {

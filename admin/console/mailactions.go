@@ -301,6 +301,13 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 		if doc.Database != "" {
 			a.Note = doc.Database + " may then be missing mail that was delivered since " + doc.Start.String() + "."
 		}
+
+		order := &api.ChangeRequestsOrder{Order: api.Order{DryRun: true}, IDs: []string{id}}
+		preview, err := send[api.Change](r, "/v1/requests/cancel", order)
+		if err != nil {
+			return nil, err
+		}
+		a.Steps = append(a.Steps, preview.Warnings...)
 	default:
 		return nil, errNoSuchPage
 	}

@@ -38,7 +38,7 @@ func describeRequest(m moment, r *api.Request) requestLine {
 	l := requestLine{
 		Request:        *r,
 		Mark:           cmp.Or(requestMarks[r.State], markWarn),
-		Target:         cmp.Or(r.Database, strings.Join(r.Recipients, ", "), r.MessageID, r.Sender, r.DescribeIDs()),
+		Target:         cmp.Or(r.Database, strings.Join(r.Recipients, ", "), r.MessageID, r.Sender, r.DescribeIDs(), "unrestored mail"),
 		From:           m.Minute(r.Start),
 		Until:          m.Minute(r.End),
 		Asked:          m.Minute(r.Created),

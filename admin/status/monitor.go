@@ -18,7 +18,7 @@ var monitorTexts = []string{
 	"Status.Health", "Headline.Value", "StatusAnswer.Value", "StatusAnswer.Short", "BoundaryInfo.Name", "Check.Name",
 	"MemberStatus.Name", "MemberStatus.Version", "MemberStatus.Role", "MemberStatus.LeaderName", "Certificate.File",
 	"Pressure.Level", "Resource.Name", "Resource.Level", "MemberInfo.Name", "MemberInfo.State", "MemberInfo.Role",
-	"Database.Name", "Database.Active", "Copy.Name", "Unreplicated.Copy",
+	"Database.Name", "Database.Active", "Copy.Name", "Unreplicated.Copy", "OutageRetention.Database",
 	"Server.Name", "Server.Database", "Server.Copy", "Condition.Value", "Condition.Short", "Finding.Kind",
 }
 

@@ -73,8 +73,8 @@ func TestRefusedMailOfAFailoverIsNamedUntilItIsRepeated(t *testing.T) {
 	b := deliverToBen(t, false)
 	activateB(b, mail.Failed)
 	refusedAt := b.Now
-	repeat := "mailraft resubmit add --recipient ben@example.test --start " + refusedAt.Std().Format(time.RFC3339)
-	expectShortfall(t, b, "1 message for ben@example.test: 552 5.2.2 Quota exceeded", refusedAt.Add(48*time.Hour).String(), repeat)
+	repeat := "mailraft resubmit add --unrestored 1"
+	expectShortfall(t, b, "1 message for ben@example.test: 552 5.2.2 Quota exceeded", refusedAt.Add(30*24*time.Hour).String(), repeat)
 
 	again := command.RequestAdd{Recipients: []string{"ben@example.test"}, Start: refusedAt, End: refusedAt + 1}
 	b.Must(command.KindRequestAdd, again)
@@ -95,13 +95,14 @@ func TestRefusedMailOfAFailoverIsReportedAfterItsExpiryUntilItIsDismissed(t *tes
 	}
 	v.Close()
 
-	b.Pass(49 * time.Hour)
+	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"request-retention": "60d"}})
+	b.Pass(30 * 24 * time.Hour)
 	b.Must(command.KindExpire, command.Limit{Rows: 64})
 	b.ReportServer("a", admintest.HealthyServer())
 	b.ReportServer("b", admintest.HealthyServer())
 	expectShortfall(t, b, "has left the Safety Net", "mailraft resubmit cancel 1")
 
-	b.Must(command.KindRequestChange, command.RequestChange{Op: ops.Cancel, Request: 1})
+	b.Must(command.KindRequestChange, command.RequestChange{Op: ops.Cancel, Request: 1, Dismiss: true})
 	expectNoShortfall(t, b)
 }
 

@@ -127,6 +127,7 @@ func requestFilter(r tables.Request) api.RequestFilter {
 		Start:      r.Start,
 		End:        r.End,
 		Returned:   r.Returned,
+		Unrestored: RequestID(r.Unrestored),
 	}
 }
 

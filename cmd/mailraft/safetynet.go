@@ -15,7 +15,8 @@ func safetynetCommand() *cli.Command {
 	disk := boolFlag("disk", "show the disk space on each member; this reads all messages")
 	hours := boolFlag("hours", "show the deliveries of each hour")
 	consent := consentFlag("boundary", "this mail cannot be sent again")
-	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), consent)
+	retained := stringFlag("retained", "only mail kept past its hold time because of an outage of the database `NAME`")
+	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), retained, consent)
 	return newGroup("safetynet", "show or purge delivered mail that can be sent again",
 		newQuery("summary",
 			"show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now\n"+
@@ -36,7 +37,7 @@ func purgeMail(s *session) error {
 	if err != nil {
 		return err
 	}
-	order := api.PurgeOrder{Consent: s.String("consent")}
+	order := api.PurgeOrder{Consent: s.String("consent"), Retained: s.String("retained")}
 	return s.sendChange("/v1/safetynet/purge", q, &order)
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -203,6 +204,11 @@ func printDatabases(w screen, st api.Status) {
 			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
 	}
 
+	for _, kept := range st.SafetyNet.Retained {
+		w.printf("        %s: because of an outage, mail delivered since %s is retained until %s (14 extra days at most)\n",
+			kept.Database, formatTime(kept.From), cmp.Or(formatTime(kept.Until), "one hold time after delivery resumes"))
+		w.printf("        to release it early: %s\n", mail.ShellCommand("mailraft safetynet purge --retained", kept.Database))
+	}
 	if until := st.SafetyNet.PausedUntil; until != 0 {
 		w.printf("        expiry is paused until %s, because the clocks were far ahead at startup\n", formatTime(until))
 	}

@@ -10,7 +10,7 @@ import (
 // Package safetynet applies these commands.
 
 // RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender,
-// MessageID and IDs is required. A delivery matches if it has all the given properties.
+// MessageID, IDs and Unrestored is required. A delivery matches if it has all the given properties.
 type RequestAdd struct {
 	Database       string    `cbor:"1,keyasint,omitempty"`
 	Recipients     []string  `cbor:"2,keyasint,omitempty"`
@@ -29,6 +29,7 @@ type RequestAdd struct {
 	OwnMail        bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
 	Returned       bool      `cbor:"16,keyasint,omitempty"` // select returned mail instead of delivered mail
 	IDs            []mail.ID `cbor:"17,keyasint,omitempty"` // queue ids
+	Unrestored     uint64    `cbor:"18,keyasint,omitempty"` // see tables.Request
 }
 
 // Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so
@@ -49,6 +50,8 @@ type RequestChange struct {
 	ByBackPressure bool   `cbor:"3,keyasint,omitempty"`
 	Reason         string `cbor:"4,keyasint,omitempty"`
 	By             string `cbor:"5,keyasint,omitempty"`
+	// Dismiss makes a cancellation also end the warning about unrestored mail, and release that mail.
+	Dismiss bool `cbor:"6,keyasint,omitempty"`
 }
 
 // Purge is an operator's order to delete finished messages from the Safety Net before their hold time is over.

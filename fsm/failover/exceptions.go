@@ -70,7 +70,7 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 
 	// A disabled account may be older than the Safety Net for ever. That must not end each failover with a gap.
 	if r.Exceptions.Disabled == r.Exceptions.Count {
-		all.At = max(all.At, safetynet.HeldSince(t, now))
+		all.At = max(all.At, safetynet.HeldSince(t, d.Name, now))
 	}
 	if s.At <= all.At {
 		return s

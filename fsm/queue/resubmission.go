@@ -29,7 +29,7 @@ func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) 
 func noteUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	r := t.EditRequest(m.Request)
 	isOfActivation := r != nil && r.Activation != 0
-	if !isOfActivation || rc.IsCopied || rc.BouncedByOperator {
+	if !isOfActivation || rc.IsCopied {
 		return
 	}
 
@@ -41,18 +41,24 @@ func noteUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 
 // noteRestored is called when a resubmission has reached a recipient. That makes up for all earlier ones that have failed.
 func noteRestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
-	rc.Unrestored = false
-	if !t.HasUnrestored() {
+	rc.Unrestored, rc.Retained, rc.RetainedFor = false, false, 0
+	if !t.HasIncomplete() {
 		return
 	}
 
-	isMadeUpFor := func(earlier tables.Recipient) bool {
-		return earlier.Unrestored && isSameAddress(earlier.Address, rc.Address)
+	related := slices.Collect(t.Resubmissions(m.Origin))
+	if original, ok := t.Message(m.Origin); ok {
+		related = append(related, original)
 	}
-	for _, earlier := range slices.Collect(t.Resubmissions(m.Origin)) {
+
+	isMadeUpFor := func(earlier tables.Recipient) bool {
+		return (earlier.Unrestored || earlier.RetainedFor != 0) && isSameAddress(earlier.Address, rc.Address)
+	}
+	for _, earlier := range related {
 		if i := slices.IndexFunc(earlier.Recipients, isMadeUpFor); i >= 0 && earlier.ID != m.ID {
 			e := t.Open(earlier.ID)
-			e.Recipients[i].Unrestored = false
+			restored := &e.Recipients[i]
+			restored.Unrestored, restored.Retained, restored.RetainedFor = false, false, 0
 			t.Save(e)
 		}
 	}

@@ -14,13 +14,15 @@ import (
 // same messages at the same point of the log.
 //
 // A message is removed when the hold time (the parameter safety-net-hold-time) has passed since its last
-// recipient got an outcome. There are three exceptions:
+// recipient got an outcome. There are four exceptions:
 //
 //  1. Nothing is removed for a while after an outage or a restore, because mailbox servers may have
 //     lost mail that has not been asked for yet (isPaused and PausedByRestore; see hold_time.go).
 //  2. An open resubmit request may still need the message. Then the message is pinned: it stays until the request has
 //     nothing more to send (pinned.go).
 //  3. A message stays longer if its shadow server has not confirmed the delivery (expireMessage).
+//  4. A delivery is retained if a failover couldn't restore it (unrestored.go), or if its database has had an
+//     outage (outage.go). It moves to the index TabRetained, so it doesn't hold up the expiry of other mail.
 
 // Expire applies Expire: it removes mail from the Safety Net after its hold time,
 // the oldest first, and at most c.Rows messages. The hold time begins with the
@@ -37,6 +39,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 
 	due := expiredMessages(t, limit)
 	requests := slices.Collect(t.OpenRequests())
+	retaining := retainingActivations(t.Tables, t.Now())
 	n := 0
 	for i, id := range due {
 		isRepeated := i > 0 && id == due[i-1]
@@ -44,7 +47,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 			continue
 		}
 		if e := t.Open(id); e != nil {
-			expireMessage(t, e, requests)
+			expireMessage(t, e, requests, retaining)
 			n++
 		}
 	}
@@ -67,7 +70,28 @@ func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 	for _, k := range t.Before(tables.TabExpiry, t.Ago(t.Params().SafetyNetHoldTime), limit) {
 		due = append(due, tables.LastID(k))
 	}
-	return due
+	return append(due, releasedMessages(t.Tables, t.Now(), limit-len(due))...)
+}
+
+// releasedMessages returns up to limit messages with a delivery whose retention has ended.
+func releasedMessages(t tables.Tables, now mail.Time, limit int) (ids []mail.ID) {
+	for _, r := range t.Retainers() {
+		end := r.Prefix().End()
+		if r.Request == 0 {
+			cutoff := max(now.Add(-t.Params().SafetyNetHoldTime), 0)
+			end = r.Prefix().Time(extendForOutage(t, r.Database, cutoff, now))
+		} else if slices.ContainsFunc(retainingActivations(t, now), func(a *activation) bool { return a.request.ID == r.Request }) {
+			continue
+		}
+
+		for k := range t.Scan(r.Prefix(), end) {
+			if len(ids) == limit {
+				return ids
+			}
+			ids = append(ids, tables.LastID(k))
+		}
+	}
+	return ids
 }
 
 // Expirable reports whether Expire would have something to do at the given time.
@@ -90,13 +114,14 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 	mayMailExpire := !isPausedByOutage && !isPausedByRestore
 
 	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) || // delivered mail
+		mayMailExpire && len(releasedMessages(t, now, 1)) > 0 ||
 		hasOlder(tables.TabRequestEnded, p.RequestRetention) || // requests that have ended
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
 }
 
 // expireMessage removes the expired deliveries of a message from the Safety Net, and then the message itself if
 // its own hold time is over. If one of the open requests needs the message, it is pinned instead.
-func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
+func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request, retaining []*activation) {
 	e.KeptForRequest = findPinning(t.Tables, e.Message, requests)
 	if e.KeptForRequest != 0 {
 		t.Save(e)
@@ -109,13 +134,22 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request) {
 		// Each delivery that is still in the Safety Net (Held) has its own hold time, which begins at Done. But if only
 		// the shadow server still keeps the message, the deliveries stay until the message is removed.
 		r := &e.Recipients[i]
-		hasExpired := r.Held() && r.Done < cut
-		if hasExpired && e.Status != tables.StatusShadowOnly {
-			r.LeftSafetyNet = true
+		r.Retained, r.RetainedFor = false, 0
+		if !r.Held() || r.Done >= cut {
+			continue
 		}
+
+		for _, a := range retaining {
+			if a.isMissing(e.Message, i) {
+				r.RetainedFor = a.request.ID
+			}
+		}
+		r.Retained = r.RetainedFor != 0 || r.Done >= extendForOutage(t.Tables, r.Database, cut, t.Now())
+		r.LeftSafetyNet = !r.Retained && e.Status != tables.StatusShadowOnly
 	}
 
 	switch {
+	case e.IsRetained():
 	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
 		// The message stays, because it has pending recipients, or its own hold time is not over. That time begins at
 		// Finished, and once more at ShadowHoldStart, which is zero until the next case sets it.

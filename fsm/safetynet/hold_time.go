@@ -6,6 +6,7 @@ import (
 
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -17,9 +18,12 @@ import (
 //     whether that is so, and returns the reason as a Pause. isPaused is its variant for log entries.
 //  3. Is the hold time too short for a failover to a copy (HoldWarnings)?
 
-// HeldSince returns the time since which the Safety Net is complete: all mail that
-// was delivered at this time or later can still be resubmitted.
-func HeldSince(t tables.Tables, now mail.Time) mail.Time {
+// AllDatabases makes HeldSince return a time that is valid for every database.
+const AllDatabases = ""
+
+// HeldSince returns the time since which the Safety Net is complete for a database:
+// all mail that was delivered at this time or later can still be resubmitted.
+func HeldSince(t tables.Tables, database string, now mail.Time) mail.Time {
 	s := t.Settings()
 	// While expiry is paused, after an outage or after a restore from a backup, the hold time counts back from
 	// the last moment at which mail could expire.
@@ -34,7 +38,20 @@ func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 		now = min(now, r.BackupTime)
 	}
 	// A longer hold time does not bring expired mail back, so HeldFrom has how far the Safety Net reached before the change.
-	return max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
+	held := max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
+	return extendForOutage(t, database, held, now)
+}
+
+// HeldSinceFor is HeldSince for the databases that a request's filter can reach.
+func HeldSinceFor(t tables.Tables, database string, recipients []string, now mail.Time) (held mail.Time) {
+	if database != AllDatabases || len(recipients) == 0 {
+		return HeldSince(t, database, now)
+	}
+	for _, address := range recipients {
+		home, _ := directory.FindDatabase(t, address) // AllDatabases unless it's a mailbox
+		held = max(held, HeldSince(t, home, now))
+	}
+	return held
 }
 
 // FindPause returns the reason why nothing in the Safety Net expires after an outage.

@@ -16,7 +16,6 @@ import (
 // Purge applies Purge. It skips the messages for which WhyKept has a reason.
 func Purge(t *tables.Tx, c command.Purge) (a command.Answer) {
 	requests := slices.Collect(t.OpenRequests())
-	held := HeldSince(t.Tables, t.Now())
 	for _, id := range c.IDs {
 		e := t.Open(id)
 
@@ -29,7 +28,7 @@ func Purge(t *tables.Tx, c command.Purge) (a command.Answer) {
 
 		for i := range e.Recipients {
 			if r := &e.Recipients[i]; r.Held() {
-				t.RecordPurged(r.Database, r.Done, held)
+				t.RecordPurged(r.Database, r.Done, HeldSince(t.Tables, r.Database, t.Now()))
 			}
 		}
 
@@ -41,7 +40,7 @@ func Purge(t *tables.Tx, c command.Purge) (a command.Answer) {
 
 // WhyKept returns why a message must not be purged, or false if it may be. requests are the open resubmit requests.
 func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
-	isMissing := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.Held() }
+	isMissing := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.Held() && !r.Retained }
 	switch {
 	case m.Active():
 		return "it is still in the queue", true

@@ -1,6 +1,7 @@
 package safetynet
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -62,6 +63,9 @@ func describeSelection(c command.RequestAdd) string {
 	if c.Returned {
 		text = "returned"
 	}
+	if c.Unrestored != 0 {
+		text += fmt.Sprintf(" unrestored=%d", c.Unrestored)
+	}
 	for _, filter := range []struct{ name, value string }{
 		{"database", c.Database},
 		{"recipient", strings.Join(c.Recipients, ",")},
@@ -112,6 +116,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		MessageID:      c.MessageID,
 		OwnMail:        c.OwnMail,
 		Returned:       c.Returned,
+		Unrestored:     c.Unrestored,
 		Start:          t.Settings().Boundary.Step.Rewind(c.Start),
 		End:            now + 1, // includes deliveries of the current millisecond
 		Correlation:    c.Correlation,
@@ -135,7 +140,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 	}
 
-	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.NamesMessages()
+	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.NamesMessages() || c.Unrestored != 0
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
 	case !hasFilter:
@@ -168,6 +173,11 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 			return r, mail.Replyf(550, "5.1.0", "there is no member %s", c.Unresponsive)
 		}
 		r.Unresponsive = []mail.MemberID{m.ID}
+	}
+
+	if r.Unrestored != 0 { // this mail is retained, so the expiry of other mail leaves no gap
+		refusal = limitToUnrestored(t, &r)
+		return r, refusal
 	}
 
 	r.Gaps = findGaps(t, r, now)
@@ -249,6 +259,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		Recipients:  r.Recipients,
 		OwnMail:     r.OwnMail,
 		Returned:    r.Returned,
+		Unrestored:  r.Unrestored,
 		Sender:      r.Sender,
 		MessageID:   r.MessageID,
 		Start:       part.start,
@@ -273,7 +284,7 @@ type lostPart struct {
 // lostParts returns one part of a request's interval for each former member that was removed without handing over
 // its Primary Safety Net. The part is the time in which it was a member. Parts whose mail has expired are left out.
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
-	held := HeldSince(t, now)
+	held := HeldSinceFor(t, r.Database, r.Recipients, now)
 	for f := range t.Formers() {
 		start, end := max(r.Start, f.Joined), min(r.End, f.At) // f.At is when the member left
 		isStillHeld := start < end && end > held
@@ -287,7 +298,7 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 // findGaps returns the parts of a request's interval whose mail the Safety Net does not hold any more, because it has
 // expired or was purged. A request without a start asks for all that has not expired, so expiry makes no gap in it.
 func findGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
-	held := HeldSince(t, now)
+	held := HeldSinceFor(t, r.Database, r.Recipients, now)
 	start := max(r.Start, t.Settings().Boundary.Created)
 	end := min(held, r.End)
 	if r.Start != 0 && start < end {

@@ -49,7 +49,9 @@ func RequestOfActivation(t tables.Tables, d tables.Database, start mail.Time, sp
 func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 	reason := fmt.Sprintf("taken over by request %d", t.Settings().Boundary.LastRequest+1)
 	for _, old := range unsentRequests(t.Tables, r.Database) {
-		endRequest(t, t.EditRequest(old.ID), tables.RequestCancelled, reason, "")
+		e := t.EditRequest(old.ID)
+		endRequest(t, e, tables.RequestCancelled, reason, "")
+		e.UnsentFrom = 0 // the new request is responsible for that mail
 	}
 	r.RetryCursor = tables.Tab(tables.TabDue) // begin with the mail that is still queued; see retryQueuedMail
 	return addRequest(t, r)
@@ -75,7 +77,7 @@ func extend(t tables.Tables, next, old *tables.Request, unsent, now mail.Time) {
 	// A request does not pin all the mail that its scan has passed. If some of that mail is unsent, and old is older than
 	// the hold time, the mail may have expired. Then all gaps that follow from the hold time count.
 	hasPassedUnsentMail := unsent < old.Position()
-	if hasPassedUnsentMail && old.Created < HeldSince(t, now) {
+	if hasPassedUnsentMail && old.Created < HeldSince(t, old.Database, now) {
 		for _, g := range findGaps(t, tables.Request{Database: old.Database, Start: unsent, End: old.End}, now) {
 			addGap(g)
 		}
@@ -95,7 +97,7 @@ func extend(t tables.Tables, next, old *tables.Request, unsent, now mail.Time) {
 
 	// An operator may have purged mail that the scan of old had passed, because that mail was not pinned any more.
 	passed := tables.Request{Database: old.Database, Start: unsent, End: old.Position()}
-	for _, g := range purgedGaps(t, passed, HeldSince(t, now)) {
+	for _, g := range purgedGaps(t, passed, HeldSince(t, old.Database, now)) {
 		addGap(g)
 	}
 }

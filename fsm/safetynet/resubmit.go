@@ -53,7 +53,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 	}
 
 	d, refusal := newDecider(t.Tables, r.Request, t.Now())
-	if refusal != nil { // the mailbox of ResubmitTo was removed after the request was made
+	if refusal != nil { // the mailbox of ResubmitTo, or the request Unrestored, has since been removed
 		endRequest(t, r, tables.RequestFailed, refusal.String(), "")
 		return command.Answer{}
 	}

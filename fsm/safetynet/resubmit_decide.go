@@ -31,6 +31,7 @@ type decider struct {
 	healthy    tables.NameSet     // mailboxes that need no older mail; see resubmit_spare.go
 	compared   tables.Compared    // mailboxes that a switchover has found complete
 	silent     []mail.MemberID    // members that do not answer the leader; a dry run knows none
+	unrestored *activation        // the activation of request.Unrestored, or nil
 
 	// resolveAgain is true if the parameter shadow-resubmit-recipients is
 	// "original". Then a Shadow Safety Net does not send a message to its previous
@@ -49,7 +50,8 @@ type decider struct {
 // newDecider returns a decider for a request. It refuses if the mailbox that the
 // request sends everything to cannot be resolved.
 func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, refusal *mail.Reply) {
-	keepsRecipients := r.OwnMail || r.Returned // the envelope may also lead to mailboxes that these requests must not reach
+	// The envelope may also lead to mailboxes that these requests must not reach.
+	keepsRecipients := r.OwnMail || r.Returned || r.Unrestored != 0
 	d = &decider{
 		Tables:       t,
 		request:      r,
@@ -60,6 +62,13 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 	}
 	if r.Spared != nil && r.Spared.ComparedBefore != 0 {
 		d.compared = t.Compared(r.Database, r.Spared.Copy)
+	}
+	if r.Unrestored != 0 {
+		root, ok := t.Request(r.Unrestored)
+		if !ok {
+			return d, mail.Replyf(550, "5.1.0", "request %d has expired; select its mail with --recipient", r.Unrestored)
+		}
+		d.unrestored = loadActivation(t, root, now)
 	}
 	if r.ResubmitTo != "" {
 		d.resubmitTo, refusal = resolveResubmitTo(t, r.ResubmitTo)
@@ -125,7 +134,10 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 	}
 
 	for _, i := range recipients {
-		if matches(d.Tables, d.request, m, i) && !d.isSpared(&m.Recipients[i]) {
+		if !matches(d.Tables, d.request, m, i) || d.isSpared(&m.Recipients[i]) {
+			continue
+		}
+		if d.unrestored == nil || d.unrestored.isMissing(m, i) {
 			c.matched = append(c.matched, i)
 		}
 	}
@@ -311,7 +323,7 @@ func (d *decider) findContentBringer(m *tables.Message) mail.MemberID {
 // mailboxes that were removed, and addresses that have become aliases. It also skips those that are in another database now,
 // unless the request restores named mailboxes, wherever they are.
 func (d *decider) selectSameRecipients(c *choice) {
-	followsMailbox := len(d.request.Recipients) > 0 && d.request.Database == ""
+	followsMailbox := (len(d.request.Recipients) > 0 || d.unrestored != nil) && d.request.Database == ""
 
 	for _, i := range c.matched {
 		rc := &c.message.Recipients[i]

@@ -65,7 +65,7 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
 		// The Children of a request are its parts, and count as the request itself.
-		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request)
+		own := d.request.Owns(m)
 		if own && m.Recategorized { // the recipients of m come from looking up the envelope again
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}

@@ -59,6 +59,9 @@ type Database struct {
 
 	// Failback is set while a reboot has taken the users away from the designated copy.
 	Failback *Failback `cbor:"24,keyasint,omitempty"`
+
+	// Outage keeps delivered mail from expiring while the database is being repaired.
+	Outage Outage `cbor:"40,keyasint,omitzero"`
 }
 
 // Failback is the pending return of a database to its designated copy.

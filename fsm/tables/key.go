@@ -54,6 +54,8 @@ const (
 	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
 	TabReturned     = 'N' // index: like TabSafetyNet, for mail that was returned to its sender
 	tabUnrestored   = 'I' // index: request, id: resubmissions with an Unrestored recipient that is still held
+	TabRetained     = 'O' // index: request or 0, database, delivery time, id: deliveries retained past their hold time
+	tabIncomplete   = 'L' // index: root request, request: activations that have left mail unrestored
 	tabRemoved      = 'D' // name in lower case: last activation number of a removed database
 	tabHealth       = 'H' // name in lower case: health of a database's copies
 	tabServer       = 'W' // name in lower case: last reports of a database's servers

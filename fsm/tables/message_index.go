@@ -37,7 +37,7 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow != 0 && m.Status == StatusFinished { // the standby must confirm that the message is finished
 			ks = append(ks, Tab(tabDiscard).Mem(m.Shadow).Id(m.ID))
 		}
-		if m.KeptForRequest == 0 {
+		if m.KeptForRequest == 0 && !m.IsRetained() {
 			ks = append(ks, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).Id(m.ID))
 		}
 	}
@@ -71,7 +71,11 @@ func (m *Message) Indexes() []Key {
 		if r.Held() { // the delivery can still be repeated
 			ks = append(ks, m.DeliveryKey(i))
 			// A delivery expires by itself, unless the whole message is kept for longer.
-			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 && r.Done != expiring {
+			switch {
+			case m.KeptForRequest != 0:
+			case r.Retained:
+				ks = append(ks, Retainer{Request: r.RetainedFor, Database: r.Database}.Prefix().Time(r.Done).Id(m.ID))
+			case m.Status != StatusShadowOnly && r.Done != expiring:
 				ks = append(ks, Tab(TabExpiry).Time(r.Done).Id(m.ID))
 				expiring = r.Done
 			}
@@ -114,5 +118,5 @@ func MessageIDPrefix(s string) Key { return Tab(TabMessageID).U64(xxhash.Sum64St
 // IndexTables are the tables whose keys Message.Indexes computes.
 var IndexTables = []byte{
 	tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue,
-	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabReturned, tabUnrestored,
+	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabReturned, tabUnrestored, TabRetained,
 }

@@ -111,11 +111,6 @@ func (t Tables) Unrestored(request uint64) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(tabUnrestored).U64(request))
 }
 
-// HasUnrestored reports whether Unrestored has a message for any request.
-func (t Tables) HasUnrestored() bool {
-	return t.FirstKey(Tab(tabUnrestored), Tab(tabUnrestored).End()) != nil
-}
-
 // Lost iterates over the messages whose content was marked as lost, because no member had it. Lost begins at the ID from.
 func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
 	return LoadEach(t.idsBetween(Tab(tabLost).Id(from), Tab(tabLost).End()), t.Message)

@@ -76,6 +76,11 @@ type Recipient struct {
 	IsCopied bool `cbor:"30,keyasint,omitempty"`
 	// Unrestored is set if such a resubmission is Undelivered and not IsCopied, until a later one succeeds.
 	Unrestored bool `cbor:"31,keyasint,omitempty"`
+
+	// Retained is set while the delivery is kept past its hold time. RetainedFor is
+	// the request that failed to restore it, or zero for an outage of its database.
+	Retained    bool   `cbor:"32,keyasint,omitempty"`
+	RetainedFor uint64 `cbor:"33,keyasint,omitempty"`
 }
 
 // isLike reports whether both recipients were found in the same way, and were last tried at the same server. It returns

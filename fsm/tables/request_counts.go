@@ -17,7 +17,7 @@ type outcomes struct {
 	bytes               int64
 	server              mail.MemberID // its primary server
 
-	sent, delivered, duplicates, missing, failed, deferred, unrestored int // these count recipients
+	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int // these count recipients
 }
 
 // outcomes returns the zero value for a message that is no resubmission.
@@ -41,6 +41,9 @@ func (m *Message) outcomes() (o outcomes) {
 		case Pending:
 			if rc.Attempts > 0 {
 				o.deferred++
+			}
+			if !rc.IsCopied {
+				o.awaited++
 			}
 		case Delivered:
 			o.delivered++
@@ -81,6 +84,7 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Missing += now.missing - before.missing
 	c.Failed += now.failed - before.failed
 	c.Unrestored += now.unrestored - before.unrestored
+	c.Awaited += now.awaited - before.awaited
 	c.Deferred += now.deferred - before.deferred
 
 	// After a takeover, the new primary server sends to the recipients that were pending.

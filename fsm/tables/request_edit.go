@@ -58,6 +58,7 @@ func (t *Tx) DropRequest(id uint64) {
 	}
 	t.Delete(r.storedIndex)
 	t.Delete(Tab(tabRequest).U64(id))
+	t.markIncomplete(r.Request, false)
 	delete(t.Edited, id)
 }
 
@@ -87,6 +88,9 @@ func (t *Tx) SaveRequest(r *RequestEdit) {
 			t.Delete(r.storedIndex)
 		}
 		t.Set(k, nil)
+	}
+	if r.Activation != 0 {
+		t.markIncomplete(r.Request, r.Counts.Unrestored > 0 || r.UnsentFrom != 0 || len(r.Aliases) > 0)
 	}
 	t.Set(Tab(tabRequest).U64(r.ID), b)
 }

@@ -261,7 +261,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		}
 		w.addOnce(id, at) // also if other recipients are pending, so that it is found by this result
 	}
-	if v.Any(tables.Tab(tables.TabPinned)) {
+	if v.Any(tables.Tab(tables.TabPinned)) || v.Any(tables.Tab(tables.TabRetained)) {
 		w.addPinned(at, now)
 		w.addAged(at, now.Add(-p.SafetyNetHoldTime))
 	} else {
