@@ -95,16 +95,21 @@ func (l *link) setSession(s *session) {
 	l.changed = make(chan struct{})
 }
 
+// warnInterval is how often a link repeats its warning about an unreachable peer.
+const warnInterval = 10 * time.Minute
+
 // run keeps the connection for uploads open until the link is stopped.
 func (l *link) run() {
 	defer l.closeIdleConns()
 	pause := l.r.BackoffLeast
+	var warnedAt time.Time
 	for l.ctx.Err() == nil {
 		conn, dec, err := l.dial(l.ctx, roleUpload)
 		if err == nil {
 			s := newSession(l, conn, dec)
 			l.setSession(s)
 			l.r.log.Info("content connection opened", "peer", l.id)
+			warnedAt = time.Time{}
 			begun := time.Now()
 			err = s.run(l.ctx)
 			l.setSession(nil)
@@ -118,8 +123,11 @@ func (l *link) run() {
 
 		l.r.count.redials.Add(1)
 		level := hclog.Info // a peer that starts or restarts is missing for a moment
-		if l.away() > l.r.Silence {
-			level = hclog.Warn
+		switch {
+		case time.Since(warnedAt) < warnInterval:
+			level = hclog.Debug
+		case l.away() > l.r.Silence:
+			level, warnedAt = hclog.Warn, time.Now()
 		}
 		l.r.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", pause)
 
