@@ -225,3 +225,37 @@ func TestMailRetainedByAnOutageIsShownAndCanBePurged(t *testing.T) {
 	post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeOrder{Consent: "test", Retained: "db1"})
 	s.expectMessages(1) // the newer one is within its hold time
 }
+
+func TestRestoreStartedBeforeACancellationDoesNotReleaseUnsentMail(t *testing.T) {
+	s := newFailoverSite(t)
+	s.Report(s.Accept(2, "shop@client.test", 1000, "cy@example.test"), deliveredToA)
+	s.failOver()
+	for range 2 { // retry the queued mail, then send only the first message
+		s.Must(command.KindAdvance, command.Advance{Request: 1, Rows: 1})
+	}
+	s.change(ops.Suspend)
+	s.Report(s.messages()[2].ID, mail.Outcome{Result: mail.Failed, Copy: "b", Activation: 2},
+		mail.Outcome{Recipient: 1, Result: mail.Delivered, Copy: "b", Activation: 2})
+
+	s.Must(command.KindRequestAdd, command.RequestAdd{Unrestored: 1})
+	s.run(2, mail.Deferred)
+	s.change(ops.Cancel)
+	s.Report(s.messages()[3].ID, mail.Outcome{Result: mail.Delivered, Copy: "b", Activation: 2})
+
+	s.age(62 * time.Hour)
+	s.expectWarning(true)
+	s.Must(command.KindRequestAdd, command.RequestAdd{Unrestored: 1})
+	if got := s.run(3, mail.Delivered); !slices.Equal(got, []string{"cy"}) {
+		t.Errorf("resubmitted to %v", got)
+	}
+}
+
+func TestRestoreWarnsThatAnOpenRequestKeepsItsUnsentMail(t *testing.T) {
+	s := newFailoverSite(t)
+	s.failOver()
+	s.change(ops.Suspend)
+	added := post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.AddRequestOrder{Unrestored: "1"})
+	if got := fmt.Sprint(added.Warnings); !strings.Contains(got, "request 1 is still suspended") {
+		t.Errorf("the warnings are %s", got)
+	}
+}

@@ -126,6 +126,10 @@ func settleUnsent(t *tables.Tx, r *tables.Request) {
 
 	for old := range tables.LoadEach(t.IncompleteIDs(), t.Request) {
 		selectsIt := cmp.Or(r.Unrestored, old.ID) == old.ID && tables.SameName(cmp.Or(r.Database, old.Database), old.Database)
+		// While old was open, --unrestored didn't select its unsent mail.
+		if r.Unrestored != 0 && r.Created <= old.Ended {
+			continue
+		}
 		if selectsIt && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
 			t.EditRequest(old.ID).UnsentFrom = 0
 		}
