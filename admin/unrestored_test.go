@@ -259,3 +259,26 @@ func TestRestoreWarnsThatAnOpenRequestKeepsItsUnsentMail(t *testing.T) {
 		t.Errorf("the warnings are %s", got)
 	}
 }
+
+func TestReplicationCountsAgainOnceCanceledMailIsRestored(t *testing.T) {
+	s := newFailoverSite(t)
+	s.failOver()
+	s.change(ops.Cancel)
+	s.Pass(time.Second)
+	expectStale := func(want bool) {
+		t.Helper()
+		s.age(62 * time.Hour)
+		s.ReportReplication(command.DatabaseChange{})
+		if reasons := fmt.Sprint(get[api.Status](t, s.c, "/v1/status").Reasons); strings.Contains(reasons, "is stale") != want {
+			t.Errorf("want a stale copy: %t, got %s", want, reasons)
+		}
+	}
+
+	s.Must(command.KindRequestAdd, command.RequestAdd{Unrestored: 1})
+	s.run(2, mail.Failed)
+	expectStale(true)
+
+	s.Must(command.KindRequestAdd, command.RequestAdd{Unrestored: 1})
+	s.run(3, mail.Delivered)
+	expectStale(false)
+}

@@ -116,7 +116,8 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 }
 
 // settleUnsent is called when r has completed. If r covered everything that an
-// activation left unsent, nobody needs to check those deliveries one by one anymore.
+// activation left unsent, nobody needs to check those deliveries one by one anymore,
+// and replicas of the active copy can count as complete again.
 func settleUnsent(t *tables.Tx, r *tables.Request) {
 	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.NamesMessages() || r.Returned || r.ResubmitTo != ""
 	hasSkipped := func(part tables.Request) bool { return part.Counts.Underway+part.Counts.Aliased > 0 }
@@ -132,6 +133,10 @@ func settleUnsent(t *tables.Tx, r *tables.Request) {
 		}
 		if selectsIt && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
 			t.EditRequest(old.ID).UnsentFrom = 0
+			if d, _ := t.Database(old.Database); d.Request == old.ID {
+				d.MissingFrom = 0
+				t.PutDatabase(d)
+			}
 		}
 	}
 }

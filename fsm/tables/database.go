@@ -26,6 +26,7 @@ type Database struct {
 	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
 	Request    uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
 	// MissingFrom is set if Request has ended without sending everything. It is the time of the first missing delivery.
+	// A later request that sends all of the rest clears it.
 	//
 	// Invariant: no copy that is filled from the active one counts as complete beyond this time.
 	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"`
