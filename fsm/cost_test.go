@@ -12,6 +12,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/store/state"
 
 	"github.com/cockroachdb/pebble/v2/batchrepr"
@@ -205,5 +206,47 @@ func TestRecipientOfEnvelopeNeedsFewBytes(t *testing.T) {
 	to := largeGroup().Groups[0].Members[:groupSize]
 	if got, limit := measureLife(t, to...).bytes/groupSize, 880; got > limit {
 		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
+	}
+}
+
+func TestRestoringAGroupNeedsFewAllocations(t *testing.T) {
+	m := &meter{machine: newMachine(t)}
+	m.boundary()
+	group := largeGroup()
+	group.Groups[0].Members = group.Groups[0].Members[:groupSize]
+	m.must(command.KindDirectory, group)
+	deliver := func(id mail.ID, activation uint64) {
+		result := mail.AttemptResult{ID: id}
+		for i := range groupSize {
+			result.Outcomes = append(result.Outcomes, mail.Outcome{Recipient: i, Result: mail.Delivered, Copy: "a", Activation: activation})
+		}
+		m.apply(command.KindReport, command.Report{Member: m1, Reports: []mail.AttemptResult{result}})
+	}
+
+	s := m.submission(1, m1, m1, m2)
+	s.Envelope.Recipients = []string{"big@example.test"}
+	id := m.apply(command.KindAccept, command.Accept{Submission: s}).ID
+	deliver(id, 1)
+	m.apply(command.KindActivate, command.Activate{Database: "DB1", Copy: "a", From: "a", Activation: 1, DataThrough: m.now})
+	m.apply(command.KindRequestChange, command.RequestChange{Op: ops.Cancel, Request: 1})
+	m.apply(command.KindRequestAdd, command.RequestAdd{Unrestored: 1})
+	m.apply(command.KindAdvance, command.Advance{Request: 2, Rows: groupSize})
+	v := m.f.View()
+	again := slices.Collect(v.Resubmissions(id))
+	v.Close()
+
+	m.cost = cost{}
+	m.now = m.now.Add(params.Standard.SafetyNetHoldTime + time.Minute)
+	m.f.applied.Time = m.now
+	m.apply(command.KindExpire, command.Limit{Rows: 100})
+	if !m.row(id).IsRetained() {
+		t.Fatal("the message isn't retained")
+	}
+	deliver(again[0].ID, 2)
+	if m.row(id).IsRetained() {
+		t.Error("the message is still retained")
+	}
+	if got, limit := m.allocations/groupSize, 400; got > limit {
+		t.Errorf("%d allocations per recipient, want at most %d", got, limit)
 	}
 }

@@ -76,13 +76,18 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		dsn, refusal = admitFailures(t, e.Message, r)
 	}
 
+	var restored []int
 	for _, o := range r.Outcomes {
 		if !hasRecipient(e.Message, o.Recipient) {
 			continue
 		}
 		switch {
 		case o.Result.IsSuccess():
+			was := e.Recipients[o.Recipient].State
 			applyDelivery(t, e.Message, o, by)
+			if e.Request != 0 && e.Recipients[o.Recipient].State != was {
+				restored = append(restored, o.Recipient)
+			}
 		case !owner: // any other outcome counts only from the owner
 		case o.Result == mail.Deferred:
 			applyDeferral(t, e.Message, o, by)
@@ -93,6 +98,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 			e.Recipients[o.Recipient].Next = t.Now().Add(refusedPause)
 		}
 	}
+	noteRestored(t, e.Message, restored)
 
 	failuresRecorded := hasFailures && refusal == nil
 	hasDSN := r.DSN != nil && !e.Silent()
@@ -226,7 +232,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 
 	if m.Request != 0 { // the message is a resubmission
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
-		noteRestored(t, m, r)
+		markRestored(r)
 
 		// Each delivery stays in the Safety Net for the hold time. If that held for a mailbox that only found a duplicate,
 		// repeated requests would keep the message for ever, and bring it back after its user has deleted it. So such a

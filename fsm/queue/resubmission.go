@@ -39,30 +39,40 @@ func noteUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	}
 }
 
-// noteRestored is called when a resubmission has reached a recipient. That makes up for all earlier ones that have failed.
-func noteRestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
-	rc.Unrestored, rc.Retained, rc.RetainedFor = false, false, 0
-	if !t.HasIncomplete() {
+// noteRestored is called when a resubmission has reached the given recipients. That makes up for all earlier ones that
+// have failed. It takes a whole report at once, because it reads and writes rows that may have a thousand recipients.
+func noteRestored(t *tables.Tx, m *tables.Message, recipients []int) {
+	if len(recipients) == 0 || !t.HasIncomplete() {
 		return
+	}
+
+	reached := map[string]bool{}
+	for _, i := range recipients {
+		reached[directory.AddressKey(m.Recipients[i].Address)] = true
+	}
+	isMadeUpFor := func(earlier tables.Recipient) bool {
+		return (earlier.Unrestored || earlier.RetainedFor != 0) && reached[directory.AddressKey(earlier.Address)]
 	}
 
 	related := slices.Collect(t.Resubmissions(m.Origin))
 	if original, ok := t.Message(m.Origin); ok {
 		related = append(related, original)
 	}
-
-	isMadeUpFor := func(earlier tables.Recipient) bool {
-		return (earlier.Unrestored || earlier.RetainedFor != 0) && isSameAddress(earlier.Address, rc.Address)
-	}
 	for _, earlier := range related {
-		if i := slices.IndexFunc(earlier.Recipients, isMadeUpFor); i >= 0 && earlier.ID != m.ID {
-			e := t.Open(earlier.ID)
-			restored := &e.Recipients[i]
-			restored.Unrestored, restored.Retained, restored.RetainedFor = false, false, 0
-			t.Save(e)
+		if earlier.ID == m.ID || !slices.ContainsFunc(earlier.Recipients, isMadeUpFor) {
+			continue
 		}
+		e := t.Open(earlier.ID)
+		for i := range e.Recipients {
+			if rc := &e.Recipients[i]; isMadeUpFor(*rc) {
+				markRestored(rc)
+			}
+		}
+		t.Save(e)
 	}
 }
+
+func markRestored(rc *tables.Recipient) { rc.Unrestored, rc.Retained, rc.RetainedFor = false, false, 0 }
 
 // stopWaiting is called when recipient i has got the message after all, so that no open request keeps waiting
 // for a server that could send it again. It must be called before the delivery time changes, because the

@@ -22,6 +22,10 @@ const maxUnrestoredRetention = 30 * params.Day
 type activation struct {
 	*decider
 	hasAliases bool // the request skipped addresses that have become aliases
+
+	// wasResubmitted caches its answers for one message, so a large row isn't decoded once per recipient.
+	origin   mail.ID
+	repeated map[string]bool // by lowercase address
 }
 
 func loadActivation(t tables.Tables, root tables.Request, now mail.Time) *activation {
@@ -58,15 +62,18 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 // activation. The activation's own attempts always count, because their
 // failures are tracked by Recipient.Unrestored.
 func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) bool {
-	for again := range a.Resubmissions(tables.OriginOf(m)) {
-		for _, other := range again.Recipients {
-			hasArrived := other.State == tables.Delivered && other.Activation >= a.request.Activation
-			if strings.EqualFold(other.Address, rc.Address) && (hasArrived || a.request.Owns(again)) {
-				return true
+	if origin := tables.OriginOf(m); origin != a.origin {
+		a.origin, a.repeated = origin, map[string]bool{}
+		for again := range a.Resubmissions(origin) {
+			for _, other := range again.Recipients {
+				hasArrived := other.State == tables.Delivered && other.Activation >= a.request.Activation
+				if hasArrived || a.request.Owns(again) {
+					a.repeated[strings.ToLower(other.Address)] = true
+				}
 			}
 		}
 	}
-	return false
+	return a.repeated[strings.ToLower(rc.Address)]
 }
 
 // retainingActivations returns the activations whose unrestored mail must not expire.
