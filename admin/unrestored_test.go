@@ -282,3 +282,17 @@ func TestReplicationCountsAgainOnceCanceledMailIsRestored(t *testing.T) {
 	s.run(3, mail.Delivered)
 	expectStale(false)
 }
+
+func TestRaisingTheHoldTimeExtendsRetentionAfterAnOutage(t *testing.T) {
+	const day = 24 * time.Hour
+	s := newFailoverSite(t)
+	s.SetHealth("DB1", "a", false)
+	s.age(3 * day)
+	s.SetHealth("DB1", "a", true)
+	s.age(day)
+	s.Must(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "4d"}})
+	s.age(3*day - time.Hour)
+	s.expectMessages(1)
+	s.age(2 * time.Hour)
+	s.expectMessages(0)
+}

@@ -117,6 +117,7 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 	}
 	if was.SafetyNetHoldTime < p.SafetyNetHoldTime {
 		b.HeldFrom = safetynet.HeldSince(t.Tables, safetynet.AllDatabases, t.Now())
+		safetynet.ExtendRetention(t, p.SafetyNetHoldTime-was.SafetyNetHoldTime)
 	}
 	t.PutBoundary(b)
 }

@@ -41,6 +41,17 @@ func TrackOutages(t *tables.Tx) {
 	}
 }
 
+// ExtendRetention applies an increase in the hold time to the databases that
+// are still retaining mail after an outage.
+func ExtendRetention(t *tables.Tx, increase time.Duration) {
+	for _, d := range slices.Collect(t.Databases()) {
+		if t.Now() < d.Outage.RetainUntil {
+			d.Outage.RetainUntil = d.Outage.RetainUntil.Add(increase)
+			t.PutDatabase(d)
+		}
+	}
+}
+
 // IsLongOutage reports whether the current outage has lasted an hour. The
 // threshold shrinks in proportion for hold times of less than a day.
 func IsLongOutage(o tables.Outage, p params.Params, now mail.Time) bool {
