@@ -296,3 +296,18 @@ func TestRaisingTheHoldTimeExtendsRetentionAfterAnOutage(t *testing.T) {
 	s.age(2 * time.Hour)
 	s.expectMessages(0)
 }
+
+func TestRemovedResubmissionCanBePurgedOnceDismissed(t *testing.T) {
+	s := newFailoverSite(t)
+	s.failOver()
+	mishaps["deleted"].cause(s)
+	purge := func() {
+		post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeOrder{Consent: "test"})
+	}
+
+	purge()
+	s.expectMessages(1)
+	s.change(ops.Cancel)
+	purge()
+	s.expectMessages(0)
+}

@@ -46,13 +46,22 @@ func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (rea
 		return "it is still in the queue", true
 	case m.NeedsNotice():
 		return "its sender must still get a notice", true
-	case slices.ContainsFunc(m.Recipients, isMissing):
+	case slices.ContainsFunc(m.Recipients, isMissing) && !isDismissed(t, m.Request):
 		return "a mailbox lacks it, because its resubmission has failed", true
 	}
 	if id := findPinning(t, m, requests); id != 0 {
 		return fmt.Sprintf("resubmit request %d needs it", id), true
 	}
 	return "", false
+}
+
+// isDismissed reports whether the warning about a request, or about its parent, was dismissed.
+func isDismissed(t tables.Tables, request uint64) bool {
+	r, _ := t.Request(request)
+	if r.Parent != 0 {
+		r, _ = t.Request(r.Parent)
+	}
+	return r.Dismissed
 }
 
 // purgedGaps returns the parts of a request's interval from which an operator has purged mail. It leaves out
