@@ -225,6 +225,9 @@ func (j *judgement) estimateRoom(id mail.MemberID) (hours float64, isKnown bool)
 
 	// That mail has arrived since HeldSince. But the first minutes of a new boundary say little, so assume a day at least.
 	period := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.SafetyNetHoldTime))
+	for _, kept := range j.SafetyNet.Retained {
+		period = max(period, j.now.Sub(kept.From))
+	}
 	return float64(usable) / float64(stored) * period.Hours(), space.Free != api.DiskUnknown
 }
 

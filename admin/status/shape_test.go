@@ -165,6 +165,25 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		do:    func(b *admintest.Boundary) { reportRoom(b, 48) },
 		lacks: "room",
 	}, {
+		name: "retained mail doesn't make the witness look small", shape: pair, health: "healthy", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.SetHealth("DB1", "a", false)
+			reportRoom(b, 48)
+			b.SetHealth("DB1", "a", true)
+			b.Pass(24 * time.Hour)
+			b.Member.ContentBytes += b.Member.ContentBytes / 2
+		},
+		lacks: "room",
+	}, {
+		name: "retained mail fills a disk", shape: pair, health: "degraded",
+		do: func(b *admintest.Boundary) {
+			b.SetHealth("DB1", "a", false)
+			b.Pass(time.Hour)
+			b.SetHealth("DB1", "a", true)
+			reportFull(b, 2)
+		},
+		has: []string{"mailraft safetynet purge --retained DB1"},
+	}, {
 		name: "the disk of the witness is full", shape: pair, health: "degraded",
 		do:       func(b *admintest.Boundary) { reportFull(b, pairWitness) },
 		headline: "The witness w1 cannot stand in for a member, because its disk is full.",

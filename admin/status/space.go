@@ -114,6 +114,16 @@ func (j *judgement) freeDisk(host string) []remedy {
 				withEffect("Shows how much it frees, and asks for consent. The largest senders are "+describeClients(j.largestClients)+"."))
 	}
 
+	var retained []api.OutageRetention
+	if j.Status != nil { // Members judges each member without a status
+		retained = j.SafetyNet.Retained
+	}
+	for _, kept := range retained {
+		remedies = append(remedies,
+			advise("Or purge the mail retained for an outage of "+kept.Database, "mailraft safetynet purge --retained", kept.Database).
+				withEffect("Asks for consent, because a restore may need this mail. A shorter hold time alone doesn't release it."))
+	}
+
 	return append(remedies, advise("Or keep all delivered mail for a shorter time",
 		"mailraft config set safety-net-hold-time=1d").
 		withEffect("Deletes older mail, usually within a minute. It cannot be sent again then."))
