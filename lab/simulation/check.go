@@ -418,7 +418,7 @@ func (p *process) leftovers() iter.Seq2[mail.Content, string] {
 		now := v.Tables.Applied().Time
 		for m := range v.Messages(mail.ID{}) {
 			late := m.Finished != 0 && max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime+time.Minute) < now
-			if late && !yield(m.Content, "message "+m.ID.String()+" is kept longer than the hold time") {
+			if late && !m.IsRetained() && !yield(m.Content, "message "+m.ID.String()+" is kept longer than the hold time") {
 				return
 			}
 		}
