@@ -187,7 +187,7 @@ func (e *endurance) rebootActive() {
 
 func (e *endurance) killDovecot() {
 	host := servers[e.active].host
-	e.failOver("Dovecot is killed on "+servers[e.active].name, func() {
+	e.failOver("Dovecot is stopped on "+servers[e.active].name, func() {
 		e.typeCommand(host, "systemctl kill --signal=KILL dovecot; systemctl stop dovecot")
 	})
 	e.typeCommand(host, "systemctl start dovecot")
