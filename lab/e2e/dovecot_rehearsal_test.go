@@ -51,6 +51,10 @@ func TestDovecotRehearsalRefusesAHookThatFailsInSilence(t *testing.T) {
 			settings: withoutRoot + "log_debug = category=sieve\n!include DIR/secret.conf\n",
 			want:     "secret.conf: Permission denied", remedy: "sed -i 's/^!include .*secret/!include_try secret/' dovecot.conf",
 		},
+		"an IMAP plugin is missing": {
+			settings: "protocol imap {\n mail_plugins = quota absent\n}\n",
+			want:     "Plugin 'absent' not found", remedy: "sed -i 's/ absent//' dovecot.conf",
+		},
 		"only root can look up users": {
 			settings: withoutRoot + "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n",
 			want:     "auth-userdb", remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
@@ -135,6 +139,8 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 		"hyphen as delimiter":       {settings: "recipient_delimiter = -\n" + detailAsFolder},
 		"own scripts":               {script: program, settings: ownScripts},
 		"plugins with databases":    {settings: databases},
+		"post-login script": {script: program, settings: "service imap {\n executable = imap theirs\n}\n" +
+			"service theirs {\n executable = script-login DIR/programs/pipe\n unix_listener theirs {\n }\n}\n"},
 		"shared and public folders": {settings: shared},
 		"user as its own master":    {settings: sharing, fields: "userdb_master_user=ann"},
 		"user named for the ACLs":   {settings: sharing, fields: "userdb_acl_user=ann"},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -34,8 +35,15 @@ type Stage struct {
 	ExtraGroups          []string
 	MailUID, MailGID     string // the settings mail_uid and mail_gid for LMTP
 
+	// These describe the service imap. The program is empty if the site doesn't serve IMAP.
+	IMAPProgram string
+	IMAPGroups  []string
+
 	all settings
 }
+
+// ErrIMAPBroken means that the rehearsal couldn't start an IMAP session with the site's configuration.
+var ErrIMAPBroken = errors.New("the rehearsal could not start IMAP")
 
 // RehearsalDir returns the directory of a rehearsal.
 func (l Layout) RehearsalDir() string { return l.StateDir + "-rehearsal" }
@@ -72,12 +80,20 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 		return expandSettings(text, func(name string) string { return values.get("", name) })
 	}
 	get := func(name string) string { return expand(values.get("", "service lmtp/"+name)) }
+	listGroups := func(service string) []string {
+		setting := "service " + service + "/extra_groups"
+		groups := strings.Fields(strings.ReplaceAll(expand(values.get("", setting)), ",", " "))
+		for _, group := range values.find(setting + "/*") {
+			groups = append(groups, expand(group.name))
+		}
+		return groups
+	}
 
 	s.Program = filepath.Join(values.get("", "libexec_dir"), "lmtp")
 	s.User, s.Group = get("user"), get("group")
-	s.ExtraGroups = strings.Fields(strings.ReplaceAll(get("extra_groups"), ",", " "))
-	for _, group := range values.find("service lmtp/extra_groups/*") {
-		s.ExtraGroups = append(s.ExtraGroups, expand(group.name))
+	s.ExtraGroups = listGroups("lmtp")
+	if all.serves("imap") {
+		s.IMAPProgram, s.IMAPGroups = filepath.Join(values.get("", "libexec_dir"), "imap"), listGroups("imap")
 	}
 
 	_, err = system.Stat(filepath.Join(values.get("", "base_dir"), "master.pid"))

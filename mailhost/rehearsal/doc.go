@@ -6,5 +6,7 @@
 // The running Dovecot never learns of that user, so there is no login and no address. Instead, the rehearsal
 // starts Dovecot's program lmtp with the site's settings and our installed hook, and answers its lookups by itself.
 //
+// It also starts IMAP, to verify that all of its plugins load.
+//
 // It does not try the ports, a login, the site's Sieve scripts, or plugins that may write to other places, such as quota.
 package rehearsal

@@ -103,6 +103,10 @@ func (r *rehearsal) perform(ctx context.Context) error {
 		return r.explain("could not open its mailbox", err.Error())
 	}
 
+	if err := r.tryIMAP(ctx); err != nil {
+		return err
+	}
+
 	log, err := r.deliverTwice(ctx)
 	log = r.readHookLog() + log
 	if err != nil {
@@ -132,15 +136,20 @@ func (r *rehearsal) perform(ctx context.Context) error {
 
 // runDoveadm runs a command for the made-up user. It returns an error only if doveadm fails, and not if it merely logs one.
 func (r *rehearsal) runDoveadm(ctx context.Context, args ...string) (string, error) {
+	return doveadm.RunProgram(ctx, "doveadm", append(r.listOptions("doveadm"), args...)...)
+}
+
+// listOptions returns the command-line options that let a Dovecot program find the test user.
+func (r *rehearsal) listOptions(protocol string) []string {
 	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.socket(), "-o", "stats_writer_socket_path="}
 
 	// A site may name the owner of the mail only for LMTP. Our hook takes that owner from its caller.
-	if r.user.fields["doveadm"]["uid"] == "" {
+	if r.user.fields[protocol]["uid"] == "" {
 		forLMTP := r.user.fields["lmtp"]
 		uid, gid := cmp.Or(forLMTP["uid"], r.MailUID, r.serviceUID), cmp.Or(forLMTP["gid"], r.MailGID, r.serviceGID)
 		options = append(options, "-o", "mail_uid="+uid, "-o", "mail_gid="+gid)
 	}
-	return doveadm.RunProgram(ctx, "doveadm", append(options, args...)...)
+	return options
 }
 
 // explain returns the error for a step, with the cause that the messages of Dovecot and of our hook show.

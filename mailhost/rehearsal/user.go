@@ -49,12 +49,16 @@ func (r *rehearsal) chooseUser(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	forIMAP, err := r.lookUp(ctx, model, "imap")
+	if err != nil { // this user may be allowed to receive mail but not to use IMAP
+		forIMAP = forLMTP
+	}
 
 	r.user = madeUpUser{
 		name:   "mailraft-rehearsal",
 		model:  model,
 		owner:  cmp.Or(forLMTP["uid"], r.MailUID, r.User, "root"),
-		fields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm},
+		fields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm, "imap": forIMAP},
 	}
 	if _, domain, hasDomain := strings.Cut(model, "@"); hasDomain { // settings can depend on it
 		r.user.name += "@" + domain
@@ -209,8 +213,10 @@ func answerLookups(c net.Conn, replies map[string]string) {
 		}
 
 		protocol := "doveadm"
-		if slices.Contains(words, "service=lmtp") || slices.Contains(words, "protocol=lmtp") {
-			protocol = "lmtp"
+		for name := range replies {
+			if slices.Contains(words, "service="+name) || slices.Contains(words, "protocol="+name) {
+				protocol = name
+			}
 		}
 		fmt.Fprintf(c, "USER\t%s\t%s\n", words[1], replies[protocol])
 	}
