@@ -204,6 +204,7 @@ func TestEachEventFollowsTheRating(t *testing.T) {
 		"a dead Postfix":         {find(api.FindingPostfixDown), impairedForAll},
 		"a dead HAProxy":         {find(api.FindingProxyDown), impairedForAll},
 		"a dead port of Dovecot": {find(api.FindingDovecotPort), impairedForAll},
+		"broken IMAP":            {find(api.FindingIMAPBroken), impairedForAll},
 		"lost settings":          {find(api.FindingDovecotSettings), impairedForAll},
 		"no list of users":       {find(api.FindingUserList), impairedForAll},
 		"an expired certificate": {find(api.FindingCertificateExpired), impairedForAll},

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"mailraft/fsm/command"
+	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
 )
 
@@ -12,6 +13,10 @@ import (
 // Several members report the same rollback. c.From is the time of the newest of the old disks. If that is before
 // the end of the recorded interval, the report is about the recorded rollback, and is ignored.
 func recordRollback(t *tables.Tx, c command.Rollback) command.Answer {
+	if c.Member != 0 {
+		return failover.RecordRevert(t, c)
+	}
+
 	b, _ := t.Boundary()
 	was := b.Rollback
 	isReport := c.From != 0 // otherwise the command is the confirmation

@@ -206,6 +206,7 @@ func (m *Member) openCluster() (err error) {
 		Isolate:        m.isolate,
 		Fatal:          m.fatal,
 		ReportRollback: m.reportRollback,
+		ReportRevert:   m.proposeRollback,
 		Logger:         m.log.Named("peering"),
 	})
 
@@ -339,9 +340,13 @@ func (m *Member) Stop() {
 // reportRollback records that mail may be missing that was accepted after a time, because a majority
 // of the members was restored from older disk images.
 func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
+	return m.proposeRollback(ctx, command.Rollback{From: from})
+}
+
+func (m *Member) proposeRollback(ctx context.Context, report command.Rollback) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
-	_, err := proposal.RefusalAsError(m.Propose(ctx, command.KindRollback, command.Rollback{From: from}))
+	_, err := proposal.RefusalAsError(m.Propose(ctx, command.KindRollback, report))
 	return err
 }
 

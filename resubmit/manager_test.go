@@ -55,6 +55,20 @@ var deadCopyTests = []failoverTest{
 		})
 		sleep(time.Minute)
 	}, "1m0s a>c", ""},
+	{"the active server is reverted", copies("b", "c"), func(b *testBoundary) {
+		sleep(time.Minute)
+		b.set(func(d *Database) {
+			d.copy("c").CanReplaceReverted = true
+			b.onActivate = func(d *Database) { d.copy("c").CanReplaceReverted = false }
+		})
+		sleep(time.Minute)
+	}, "1m0s a>c", ""},
+	{"a revert with a suspended standby", []Copy{{Name: "b", CanReplaceReverted: true, Suspended: true}}, func(*testBoundary) {
+		sleep(time.Hour)
+	}, "", ""},
+	{"a revert with a standby that has just started", []Copy{{Name: "b", CanReplaceReverted: true}}, func(*testBoundary) {
+		sleep(failoverAfter / 2)
+	}, "", ""},
 	{"only an unseeded copy serves users", []Copy{{Name: "b", IsUnusable: true, Fault: "b is not seeded"}}, func(b *testBoundary) {
 		b.set(func(d *Database) { d.Serving = "b" })
 		sleep(time.Hour)

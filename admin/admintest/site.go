@@ -1,6 +1,7 @@
 package admintest
 
 import (
+	"slices"
 	"testing"
 
 	"mailraft/admin/api"
@@ -32,6 +33,8 @@ func NewSite(t *testing.T) *Boundary {
 // HealthyServer returns the report of a server that has found nothing, or only the given faults.
 func HealthyServer(faults ...api.FindingKind) api.ServerReport {
 	r := api.ServerReport{Users: api.UsersServed, DiskFree: 80 << 30, DiskTotal: 200 << 30, Queued: 3, HasPostfix: true}
+	r.HasPassedSelfTest = !slices.Contains(faults, api.FindingRehearsal) && !slices.Contains(faults, api.FindingIMAPBroken)
+	r.MatchesPeer = true
 	for _, kind := range faults {
 		r.Findings = append(r.Findings, api.Finding{Kind: kind, Detail: "a detail"})
 	}

@@ -100,6 +100,7 @@ const (
 	FindingLookupSlow          = tables.FindingLookupSlow
 	FindingUserReplication     = tables.FindingUserReplication
 	FindingRehearsal           = tables.FindingRehearsal
+	FindingIMAPBroken          = tables.FindingIMAPBroken
 	FindingCertificateExpiring = tables.FindingCertificateExpiring
 	FindingCertificateExpired  = tables.FindingCertificateExpired
 	FindingFirewallRestored    = tables.FindingFirewallRestored

@@ -33,6 +33,26 @@ func (j *judgement) judgeRebootWait(s *site) {
 	j.add(p)
 }
 
+// judgeRevert reports that users are still on a server that was reverted to a snapshot.
+func (j *judgement) judgeRevert(s *site) {
+	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
+	if active == nil || !active.revert.IsPending {
+		return
+	}
+
+	key := active.Name + " was reverted to a snapshot and is still active"
+	snapshot := active.revert.SnapshotAt.String()
+	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: j.answerReadable(s)}
+	if passive != nil && !passive.revert.IsPending && s.ratings[passive.Copy].Grade() != failover.Unusable {
+		label := "Once " + passive.Name + " works, move the users there"
+		p.remedies = append(p.remedies, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))
+	}
+
+	stay := advise("To stay on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy, "--data-through", snapshot)
+	p.remedies = append(p.remedies, stay.withEffect("Received mail is resubmitted from the Safety Net."))
+	j.add(p)
+}
+
 // judgeFailback reports that the users have not returned to the designated copy after a reboot, and why.
 func (j *judgement) judgeFailback(s *site) {
 	active := s.find((*server).isActive)

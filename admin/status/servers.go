@@ -142,6 +142,11 @@ var faults = map[api.FindingKind]fault{
 			advise("Or write our files anew, which also rehearses", "mailraft dovecot setup"),
 		},
 	},
+	api.FindingIMAPBroken: {
+		text: "IMAP fails the self-test", part: dovecotPart, condition: failing("cannot start IMAP"),
+		remedies: []remedy{advise("Fix the configuration or install the missing plugin, then test again",
+			"systemctl reload dovecot mailraft-host")},
+	},
 	api.FindingCertificateExpired:  {text: "a certificate is not valid", remedies: []remedy{renewCertificate}},
 	api.FindingCertificateExpiring: {text: "a certificate expires soon", remedies: []remedy{renewCertificate}},
 	api.FindingFirewallRestored: {
@@ -192,6 +197,7 @@ func faultOfKind(kind api.FindingKind) fault {
 func (j *judgement) judgeSites() {
 	for _, s := range j.sites {
 		j.judgeRebootWait(s)
+		j.judgeRevert(s)
 		for _, srv := range s.servers {
 			j.judgeSilence(s, srv)
 			for _, f := range srv.causes {
@@ -273,7 +279,7 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 		// A renewal needs working settings. The command that adds them, as after an upgrade of Dovecot, also renews all files.
 		return lacksSettings
 
-	case api.FindingRehearsal:
+	case api.FindingRehearsal, api.FindingIMAPBroken:
 		// The rehearsal tries Dovecot's settings with a temporary mailbox, so it needs a working Dovecot, as the replication does.
 		return srv.stopsReplication()
 
@@ -370,7 +376,7 @@ func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 		p.mailAccess = j.answerReadable(s)
 		p.critical = p.mailAccess.Value == api.ValueNo
 
-	case api.FindingDovecotPort, api.FindingUserList, api.FindingLookupSlow, api.FindingCertificateExpired:
+	case api.FindingDovecotPort, api.FindingUserList, api.FindingLookupSlow, api.FindingCertificateExpired, api.FindingIMAPBroken:
 		if srv.Active {
 			p.critical = true
 			p.mailAccess = j.answerReadable(s)

@@ -39,7 +39,8 @@ type server struct {
 
 	copy         api.DatabaseCopy // its Dovecot, as the members see it
 	host         string           // on which its remedies are run
-	isMemberAway bool             // the member on this host does not answer, so the server cannot report
+	revert       tables.Revert
+	isMemberAway bool // the member on this host does not answer, so the server cannot report
 
 	// causes are the findings that no other finding explains. They replace the reported ones in the status.
 	causes []api.Finding
@@ -120,7 +121,7 @@ func (j *judgement) describeSites() (sites []*site) {
 
 // describeServer returns the server of a copy. r has its last report, and is empty if the server has never reported.
 func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
-	srv := &server{copy: c, host: serverOf(c)}
+	srv := &server{copy: c, host: serverOf(c), revert: r.Revert}
 	srv.Server = &api.Server{Name: serverOf(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.Reported}
 	if i := slices.IndexFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
 		m := &j.Members[i]
@@ -221,6 +222,10 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 		return answerNo(active.copy.Health.Since, "Dovecot "+on+" does not answer.")
 	case active.Users == api.UsersFailed:
 		return answerNo(unknownSince, "Dovecot "+on+" can serve no user.")
+	case active.Has(api.FindingIMAPBroken):
+		return answerNo(unknownSince, "IMAP sessions cannot start with the current configuration "+on+".")
+	case active.revert.IsPending:
+		return answerPartly("not recent mail", active.revert.ReportedAt, "Users are "+on+", which was reverted to a snapshot.")
 	case active.Has(api.FindingDiskMissing):
 		return answerPartly("not all", unknownSince, "A disk "+on+" is missing, so some users see empty mailboxes.")
 	case active.Has(api.FindingDovecotPort):

@@ -77,10 +77,15 @@ type UseFormat struct {
 
 // Rollback reports that a majority of the members continued with older disks, so that mail may be
 // missing. Without From, an operator confirms the report.
+//
+// With Member, it reports only that this member's disk was reverted to the time From.
 type Rollback struct {
 	From   mail.Time `cbor:"1,keyasint,omitempty"` // the newest of the old disks is from this time
 	By     string    `cbor:"2,keyasint,omitempty"`
 	Reason string    `cbor:"3,keyasint,omitempty"`
+
+	Member   mail.MemberID `cbor:"4,keyasint,omitempty"`
+	RevertID uint64        `cbor:"5,keyasint,omitempty"` // the same in every report of one revert
 }
 
 // MailCounts records how much mail a member has handled in some minutes.

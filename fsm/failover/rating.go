@@ -67,6 +67,7 @@ type Standby struct {
 	IsDead     bool // the members have not found it healthy
 	IsUnseeded bool
 	MayBeEmpty bool
+	IsReverted bool // its server came back with an older disk and hasn't been resynchronized
 
 	IsSilent bool                // its server has stopped reporting, so Report is empty
 	Report   tables.ServerReport // the last report of its server
@@ -99,6 +100,7 @@ func Rate(s Standby) (r Rating) {
 	add(has(tables.FindingDiskUnusable), "The disk with the mailboxes on SERVER stores nothing.")
 	add(has(tables.FindingDovecotSettings), "Dovecot on SERVER lacks the settings of mailraft.")
 	add(s.Report.Users == tables.UsersFailed, "Dovecot on SERVER can serve no user.")
+	add(has(tables.FindingIMAPBroken), "IMAP sessions cannot start on SERVER.")
 	add(has(tables.FindingUserList, tables.FindingLookupSlow), "Dovecot on SERVER cannot list its users.")
 	add(has(tables.FindingDovecotPort), "Dovecot on SERVER does not answer on all its ports.")
 	add(has(tables.FindingCertificateExpired), "A certificate on SERVER is not valid.")
@@ -106,6 +108,7 @@ func Rate(s Standby) (r Rating) {
 	add(has(tables.FindingPostfixDown, tables.FindingPostfixDefers), "Postfix on SERVER would accept no mail.")
 
 	level = Fault{Grade: Impaired}
+	add(s.IsReverted, "SERVER was reverted to a snapshot, and its mailboxes have not caught up yet.")
 	add(s.IsSilent, "SERVER does not report.")
 	add(s.HasFailedMailboxes, "Some or all mailboxes on SERVER are not being copied, so users would lack mail or their latest changes.")
 	add(s.IsBehind, "Some or all mailboxes on SERVER are behind, so users would lack their latest changes.")
@@ -136,6 +139,7 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 		IsDead:     !t.HealthOf(d, c.Name).Healthy,
 		IsUnseeded: r.Unseeded,
 		MayBeEmpty: MayBeEmpty(t, d, c),
+		IsReverted: server.Revert.IsPending,
 	}
 
 	// The exception of a disabled account needs no repair. Only a pair promises regular reports, and none about its active copy.

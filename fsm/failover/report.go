@@ -83,6 +83,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		}
 		recordReport(t, &e.Database, n, source.Name, c)
 		recordQuarantine(&e.Database, n, c)
+		recordResync(t, e.Database, n, c)
 	}
 
 	for _, u := range c.Unreplicated {

@@ -12,7 +12,7 @@ import (
 
 // A Dovecot whose user database is dead still greets, so the members find its copy healthy while no user gets mail. Each
 // server therefore tries some users every few seconds, and reports the result. This file records these reports, and decides
-// whether they justify a failover. No other finding of a server ever causes one.
+// whether they justify a failover. The only other finding that causes one is broken IMAP right after a reboot.
 
 const (
 	// reportGapMax is the longest time between two reports that still proves what the server did in between.
@@ -39,6 +39,7 @@ func Server(t *tables.Tx, c command.ServerReport) command.Answer {
 		r.UsersSince = t.Now()
 	}
 	r.Member, r.Reported, r.Report = c.Member, t.Now(), c.Report.Shorten()
+	trackReturn(t, d, last, r)
 
 	r.DiskMissingSince = 0
 	if r.Copy == d.Active {
@@ -108,10 +109,20 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 
 	records := slices.DeleteFunc(t.Servers(d.Name), func(r tables.ServerRecord) bool { return now.Sub(r.Reported) > reportGapMax })
 	i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Copy == d.Active })
-	if i < 0 || records[i].Report.Users != tables.UsersFailed {
+	if i < 0 {
 		return "", ""
 	}
+
 	active := records[i]
+	switch {
+	case active.Report.Users == tables.UsersFailed:
+		failure = active.Report.UsersError
+	case hasBootedWithoutIMAP(active):
+		failure = "IMAP sessions cannot start"
+		records = slices.DeleteFunc(records, func(r tables.ServerRecord) bool { return !r.Report.HasPassedSelfTest })
+	default:
+		return "", ""
+	}
 
 	// Both servers may use the same user database. When it fails or returns, one of them reports that some seconds before the
 	// other, and then looks worse or better. So only the time that the reports of both servers cover counts.
@@ -119,7 +130,7 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 		began := max(active.UsersSince, passive.UsersSince, d.Since)
 		ended := min(active.Reported, passive.Reported)
 		if passive.Report.Users == tables.UsersServed && ended.Sub(began) >= t.Params().FailoverAfter {
-			return passive.Copy, active.Report.UsersError
+			return passive.Copy, failure
 		}
 	}
 	return "", ""

@@ -71,6 +71,7 @@ type Failback struct {
 	TriedAt  mail.Time `cbor:"2,keyasint,omitempty"` // when a phase of a switchover has last begun or failed; zero: never
 	Closings int       `cbor:"3,keyasint,omitempty"` // number of switchovers that have ended the users' sessions
 	Error    string    `cbor:"4,keyasint,omitempty"` // why the last switchover has failed, if that is known; it names no user
+	IsManual bool      `cbor:"5,keyasint,omitempty"` // the server was down for too long to get the users back automatically
 }
 
 // Designated returns the name of the copy to which the users return after a reboot. That is the active copy, unless a reboot has

@@ -23,6 +23,16 @@ type ServerRecord struct {
 	DiskMissingSince mail.Time `cbor:"7,keyasint,omitempty"`
 
 	Reboot Reboot `cbor:"8,keyasint,omitempty"`
+	Revert Revert `cbor:"9,keyasint,omitempty"`
+}
+
+// Revert is the last time a server came back with an older disk, such as a
+// snapshot of its virtual machine. The zero value means that it never has.
+type Revert struct {
+	ID         uint64    `cbor:"1,keyasint,omitempty"` // chosen by the member, to recognize a repeated report
+	ReportedAt mail.Time `cbor:"2,keyasint,omitempty"`
+	SnapshotAt mail.Time `cbor:"3,keyasint,omitempty"` // log time of the old disk; later mail may be missing
+	IsPending  bool      `cbor:"4,keyasint,omitempty"` // the copy has been neither resynchronized nor activated since
 }
 
 // Reboot is the last shutdown that a server has announced. It is empty if there was none.
@@ -31,6 +41,12 @@ type Reboot struct {
 	BootedAt   mail.Time `cbor:"2,keyasint,omitempty"` // zero until the server is back
 	// IsAwaited is set if the server was active, and the other copy impaired. The automatic failover then waits for the boot.
 	IsAwaited bool `cbor:"3,keyasint,omitempty"`
+	// WaitingSince is the start of that wait. For back-to-back reboots, it is the first shutdown.
+	WaitingSince mail.Time `cbor:"4,keyasint,omitempty"`
+	// WasBroken is set if the server was already unable to serve users when it shut down.
+	WasBroken bool `cbor:"5,keyasint,omitempty"`
+	// IsVerified is set once the server has passed its self-test after the boot.
+	IsVerified bool `cbor:"6,keyasint,omitempty"`
 }
 
 // IsDown reports whether the server has announced a shutdown, and has not booted since.
@@ -55,6 +71,10 @@ type ServerReport struct {
 	BootID string `cbor:"11,keyasint,omitempty" json:"boot_id,omitempty"`
 	// with the finding disk-missing: when the vanished mailboxes were last complete; missing if that was at the last report
 	LostSince mail.Time `cbor:"12,keyasint,omitempty" json:"lost_since,omitzero"`
+	// the latest self-test since the service started has passed or was skipped
+	HasPassedSelfTest bool `cbor:"13,keyasint,omitempty" json:"self_test_passed,omitempty"`
+	// the latest comparison since the service started found no unaccepted difference, not even a new one
+	MatchesPeer bool `cbor:"14,keyasint,omitempty" json:"matches_peer,omitempty"`
 }
 
 // Has reports whether the server has found a fault of one of these kinds.
@@ -97,6 +117,7 @@ const (
 	FindingLookupSlow          FindingKind = "lookup-slow"          // Dovecot does not look up a user in time, but reaches its database
 	FindingUserReplication     FindingKind = "user-replication"     // this MariaDB no longer fetches the changes of the other one
 	FindingRehearsal           FindingKind = "rehearsal"            // the rehearsal after a change of Dovecot's settings has failed
+	FindingIMAPBroken          FindingKind = "imap-broken"          // the self-test cannot start an IMAP session
 	FindingCertificateExpiring FindingKind = "certificate-expiring" // the certificate of a port is about to expire
 	FindingCertificateExpired  FindingKind = "certificate-expired"  // it has expired, or is not valid yet
 	FindingFirewallRestored    FindingKind = "firewall-restored"    // our table of nftables was missing, and the service has loaded it

@@ -166,11 +166,14 @@ func TestRehearsalRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 		if found := c.run(t.Context(), why); runs != want || (len(found) > 0) != (failure != nil) {
 			t.Errorf("%s: %d rehearsals with the findings %v; want %d", situation, runs, found, want)
 		}
+		if s.measured.HasPassedSelfTest != (failure == nil) {
+			t.Errorf("%s: the report says passed = %t", situation, s.measured.HasPassedSelfTest)
+		}
 	}
 
 	expectRuns("the first start", turn{}, 1)
 	c = start()
-	expectRuns("a restart", turn{}, 0)
+	expectRuns("a restart", turn{}, 1)
 
 	failure = errNoAnswer
 	must(t, os.Chmod(s.Dovecot.Config, 0o600))
@@ -182,4 +185,7 @@ func TestRehearsalRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 
 	failure = nil
 	expectRuns("a reload", turn{number: 1, isConfirmed: true, isForced: true}, 1)
+
+	failure = dovecot.ErrIMAPBroken
+	expect(t, "a missing plugin", c.run(t.Context(), turn{isForced: true}), api.FindingIMAPBroken, "IMAP")
 }

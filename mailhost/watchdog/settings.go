@@ -2,6 +2,7 @@ package watchdog
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
 	"time"
@@ -14,8 +15,7 @@ import (
 // changes. Its checks are expensive, so they run only after a change, or rarely.
 
 const (
-	settingsFile  = "settings.json"
-	rehearsalFile = "rehearsal.json"
+	settingsFile = "settings.json"
 
 	// These are multiples of Watchdog.Every.
 	rehearsalIntervals  = 24 * 60
@@ -117,24 +117,17 @@ func (w *Watchdog) findOutdated(ctx context.Context, t turn) []api.Finding {
 	return newFinding(api.FindingOutdated, "%s", strings.Join(old, ", "))
 }
 
-// rehearsalCheck repeats the rehearsal of the setup after a change, and daily.
+// rehearsalCheck repeats the rehearsal of the setup after each start, after a change, and daily.
 type rehearsalCheck struct {
 	*Watchdog
 	settings *settingsCheck
 
-	last    rehearsal
-	failure error
-}
-
-type rehearsal struct {
-	Digest string    `json:"digest"` // of Dovecot's configuration
-	At     time.Time `json:"at"`
+	digest   string // of the Dovecot configuration that was last tested
+	testedAt time.Time
+	failure  error
 }
 
 func (c *rehearsalCheck) run(ctx context.Context, t turn) []api.Finding {
-	if t.number == 0 {
-		c.load(rehearsalFile, &c.last)
-	}
 	if !c.servesUsers() || c.settings.findLoss(ctx) != nil {
 		return nil // the rehearsal would fail for a cause that is reported already
 	}
@@ -145,18 +138,15 @@ func (c *rehearsalCheck) run(ctx context.Context, t turn) []api.Finding {
 		intervals = retryIntervals
 	}
 
-	if digest != c.last.Digest || c.isDue(t, c.last.At, intervals, c.failure) {
+	if digest != c.digest || c.isDue(t, c.testedAt, intervals, c.failure) {
 		c.failure = c.Rehearse(ctx)
-		c.last = rehearsal{Digest: digest, At: time.Now()}
-
-		// A failed rehearsal must run again after a restart.
-		passed := c.last
-		if c.failure != nil {
-			passed = rehearsal{}
-		}
-		c.save(ctx, rehearsalFile, passed)
+		c.digest, c.testedAt = digest, time.Now()
+		c.measure(func(r *api.ServerReport) { r.HasPassedSelfTest = c.failure == nil })
 	}
 
+	if errors.Is(c.failure, dovecot.ErrIMAPBroken) {
+		return newFinding(api.FindingIMAPBroken, "%s", firstLine(c.failure))
+	}
 	if c.failure != nil {
 		return newFinding(api.FindingRehearsal, "%s", firstLine(c.failure))
 	}
@@ -189,6 +179,7 @@ func (c *comparisonCheck) run(ctx context.Context, t turn) []api.Finding {
 		var comparison api.Comparison
 		comparison, c.isEqual, c.failure = c.Compare(ctx)
 		c.compared = time.Now()
+		c.measure(func(r *api.ServerReport) { r.MatchesPeer = c.isEqual })
 		if c.failure == nil {
 			c.measure(func(r *api.ServerReport) { r.Comparison = &comparison })
 		}

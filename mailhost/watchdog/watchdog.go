@@ -217,6 +217,7 @@ var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
 	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
 	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
+	api.FindingIMAPBroken:     {api.FindingDovecotSettings},
 	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisleads, api.FindingFirewallMissing},
 }
 

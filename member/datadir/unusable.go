@@ -37,6 +37,8 @@ const (
 	MarkWaiting    = "waiting"     // the boundary was recovered without the member, so it connects to no other member
 	// MarkMissingFrom has the time from which a restored disk may lack mail. It is removed when that time is in the log.
 	MarkMissingFrom = "missing-from"
+	// MarkReverted describes a rollback of the disk that isn't in the log yet. Unlike MarkRolledBack, healing doesn't set it.
+	MarkReverted = "reverted"
 )
 
 // SetMark sets a mark, with its reason.

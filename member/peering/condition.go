@@ -195,7 +195,7 @@ func (g *Greeter) enter(next condition) {
 	case rolledBack:
 		g.wasRolledBack = true
 		g.Logger.Warn("this member does not vote until it has caught up", "reason", next.reason)
-		err = g.Identity.SetMark(datadir.MarkRolledBack, next.reason)
+		err = errors.Join(g.markRevert(), g.Identity.SetMark(datadir.MarkRolledBack, next.reason))
 	}
 
 	if err != nil {
@@ -265,6 +265,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 		g.greetRivals(ctx)
 
 		if leader != 0 {
+			g.reportRevert(ctx)
 			g.reportRollback(ctx) // returns soon, because other members may need answers for their votes
 		}
 

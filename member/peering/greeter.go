@@ -37,7 +37,9 @@ type Config struct {
 	Fatal     func(error) // ends the process
 	// ReportRollback records in the boundary that mail may be missing that was accepted after a time.
 	ReportRollback func(ctx context.Context, from mail.Time) error
-	Logger         hclog.Logger
+	// ReportRevert records in the boundary that this member's disk was reverted. It may be nil.
+	ReportRevert func(context.Context, command.Rollback) error
+	Logger       hclog.Logger
 }
 
 // RaftLog is the Raft log of this member.

@@ -1,0 +1,264 @@
+package admin
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/failover"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// revert reports that the server of a copy is back with a disk from the given time.
+func (s *testSite) revert(copy string, snapshotAt mail.Time) {
+	member := map[string]mail.MemberID{"a": admintest.M1, "b": admintest.M2}[copy]
+	s.Must(command.KindRollback, command.Rollback{Member: member, RevertID: uint64(snapshotAt), From: snapshotAt})
+}
+
+// offerFailover proposes an automatic activation of the standby, and leaves the decision to the state machine.
+func (s *testSite) offerFailover() {
+	d := s.database()
+	other := map[string]string{"a": "b", "b": "a"}[d.Active]
+	activate := command.Activate{Database: "DB1", Copy: other, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
+	_, _ = s.Propose(s.t.Context(), command.KindActivate, activate)
+}
+
+func (s *testSite) expectCommand(want string) {
+	s.t.Helper()
+	if actions := s.status().Actions; !slices.ContainsFunc(actions, func(a api.Action) bool { return a.Command == want }) {
+		s.t.Errorf("the status suggests %+v, want %q", actions, want)
+	}
+}
+
+// hold keeps both servers in the named conditions for a minute.
+func (s *testSite) hold(a, b string) {
+	findings := map[string][]api.FindingKind{"impaired": {api.FindingUserReplication}, "broken": {api.FindingIMAPBroken}}
+	for range 3 {
+		s.Pass(20 * time.Second)
+		s.reportRun(command.DatabaseChange{})
+		s.ReportServer("a", admintest.HealthyServer(findings[a]...))
+		s.ReportServer("b", admintest.HealthyServer(findings[b]...))
+	}
+
+	if a == "reverted" {
+		s.revert("a", s.Now)
+	}
+	if b == "reverted" {
+		s.revert("b", s.Now)
+	}
+}
+
+func TestWhereUsersEndUp(t *testing.T) {
+	conditions := []string{"healthy", "impaired", "broken", "reverted"}
+
+	// Users start on a. want has a word for each condition of a, and each word has a letter for each condition of b.
+	for _, tt := range []struct {
+		event, want string
+		play        func(s *testSite, a, b string)
+	}{
+		{"no event", "aaaa aaaa aaaa bbaa", func(s *testSite, a, b string) {
+			s.hold(a, b)
+			s.offerFailover()
+		}},
+		{"crash", "bbbb bbbb bbbb bbbb", func(s *testSite, a, b string) {
+			s.hold(a, b)
+			s.failOver()
+		}},
+		{"reboot", "baaa baaa bbbb bbaa", func(s *testSite, a, b string) {
+			s.hold(a, b)
+			if s.shutDown("a"); s.database().Active == "a" {
+				s.failOver()
+			}
+		}},
+		{"boot while users wait", "aaaa aaaa bbab bbaa", func(s *testSite, a, b string) {
+			s.hold("healthy", "impaired")
+			s.shutDown("a")
+			s.ask("a", ops.Boot)
+			s.SetHealth("DB1", "a", true)
+			s.hold(a, b)
+			s.offerFailover()
+		}},
+		{"failback", "aaaa bbbb bbbb bbbb", func(s *testSite, a, b string) {
+			s.shutDown("a")
+			s.boot("a")
+			s.hold(a, b)
+			s.ask("a", ops.Failback)
+		}},
+	} {
+		for i, a := range conditions {
+			for k, b := range conditions {
+				t.Run(fmt.Sprintf("%s/a %s/b %s", tt.event, a, b), func(t *testing.T) {
+					runOnSite(t, func(s *testSite) {
+						tt.play(s, a, b)
+						s.expectActive(string(strings.Fields(tt.want)[i][k]))
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestWaitEndsIfDovecotDoesNotStartAfterTheBoot(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.hold("healthy", "impaired")
+		s.shutDown("a")
+		s.ask("a", ops.Boot)
+		s.Pass(40 * time.Second)
+		s.failOver()
+		s.expectActive("a")
+
+		s.Pass(5 * time.Second)
+		s.failOver()
+		s.expectActive("b")
+	})
+}
+
+func TestUsersDoNotWaitForABrokenServer(t *testing.T) {
+	for name, breakServer := range map[string]func(*testSite){
+		"stopped Dovecot":    func(s *testSite) { s.SetHealth("DB1", "a", false) },
+		"config typo":        func(s *testSite) { s.ReportServer("a", admintest.HealthyServer(api.FindingDovecotSettings)) },
+		"dead user database": func(s *testSite) { s.ReportServer("a", api.ServerReport{Users: api.UsersFailed}) },
+	} {
+		runOnSite(t, func(s *testSite) {
+			s.hold("healthy", "impaired")
+			breakServer(s)
+			if s.shutDown("a"); !s.failOver() {
+				t.Errorf("%s: users wait", name)
+			}
+		})
+	}
+}
+
+func TestRepeatedRebootsDoNotExtendTheWait(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.hold("healthy", "impaired")
+		for range 3 {
+			s.ask("a", ops.Boot)
+			s.SetHealth("DB1", "a", true)
+			s.expectActive("a")
+			s.shutDown("a")
+			s.Pass(4 * time.Minute)
+			s.failOver()
+		}
+		s.expectActive("b")
+	})
+}
+
+func TestConfigEditAfterASuccessfulBootCausesNoFailover(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.ask("a", ops.Shutdown)
+		s.boot("a")
+		s.hold("broken", "healthy")
+		s.offerFailover()
+		s.expectActive("a")
+	})
+}
+
+func TestStatusIsCriticalIfIMAPIsBrokenOnBothServers(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.hold("broken", "broken")
+		if st := s.status(); st.Health != "critical" || st.Answers.Readable.Value != api.ValueNo {
+			t.Errorf("health is %s, readable is %+v", st.Health, st.Answers.Readable)
+		}
+	})
+}
+
+func TestFailbackRequiresASelfTestAndAComparison(t *testing.T) {
+	for want, report := range map[string]api.ServerReport{"self-test": {MatchesPeer: true}, "host compare": {HasPassedSelfTest: true}} {
+		runOnSite(t, func(s *testSite) {
+			s.shutDown("a")
+			s.boot("a")
+			s.ReportServer("a", report)
+			s.ask("a", ops.Failback)
+			s.expectActive("b")
+			s.expectProblem(want)
+		})
+	}
+}
+
+func TestFailbackIsManualAfterAnHourOfDowntime(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		for _, downtime := range []time.Duration{61 * time.Minute, time.Minute} { // a second reboot must not reset it
+			s.shutDown("a")
+			s.Pass(downtime)
+			s.boot("a")
+			s.ask("a", ops.Failback)
+
+			s.expectActive("b")
+			s.expectProblem("down for more than an hour")
+			s.expectCommand("mailraft database activate DB1 --copy a")
+		}
+	})
+}
+
+func TestRevertFailsOverOnceAndFailsBackAfterTheMerge(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		snapshotAt := s.Now
+		s.work(time.Minute)
+		s.revert("a", snapshotAt)
+		s.offerFailover()
+
+		// The servers are healthy, but replication has not finished a run yet.
+		s.Pass(3 * time.Minute)
+		s.ReportServer("a", admintest.HealthyServer())
+		s.Must(command.KindDatabase, command.DatabaseChange{
+			Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "a", DataThrough: snapshotAt}}, Run: tables.RunState{Prepares: true},
+		})
+		s.ask("a", ops.Failback)
+		s.expectActive("b")
+		s.expectProblem("m1 was reverted")
+
+		s.work(time.Second)
+		s.ask("a", ops.Failback)
+		s.revert("a", snapshotAt) // the same report again
+		s.offerFailover()
+		s.expectActive("a")
+	})
+}
+
+func TestFailoverResubmitsEverythingSinceTheSnapshot(t *testing.T) {
+	for _, reverted := range []string{"a", "b"} {
+		runOnSite(t, func(s *testSite) {
+			snapshotAt := s.Now
+			s.work(time.Hour)
+			if s.revert(reverted, snapshotAt); reverted == "a" {
+				s.work(time.Minute) // a run from the reverted server proves nothing
+			}
+
+			v := s.View()
+			defer v.Close()
+			if got := failover.MissingSince(v.Tables, s.database(), "b", 0, s.Now).Through; got != snapshotAt {
+				t.Errorf("%s reverted: b counts as complete through %s, want %s", reverted, got, snapshotAt)
+			}
+		})
+	}
+}
+
+func TestRevertedServerStaysActiveWhileActivationIsSuspended(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		snapshotAt := s.Now
+		s.work(time.Minute)
+		s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.SuspendActivation, Name: "DB1"})
+		s.revert("a", snapshotAt)
+		s.offerFailover()
+
+		s.expectActive("a")
+		s.expectCommand("mailraft database activate DB1 --copy a --data-through " + snapshotAt.String())
+		if health := s.status().Health; health != "critical" {
+			t.Errorf("health is %s", health)
+		}
+
+		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "a", DataThrough: api.MomentAt(snapshotAt)})
+		if st := s.status(); st.Health == "critical" {
+			t.Errorf("the suggested command has left %q", st.Reasons)
+		}
+	})
+}

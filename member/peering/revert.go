@@ -1,0 +1,48 @@
+package peering
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+
+	"mailraft/fsm/command"
+	"mailraft/member/datadir"
+)
+
+// When a member's disk is reverted to a snapshot, the mailboxes on the same host
+// usually are too, so the boundary needs to know. The member finds out before it
+// has a leader, and keeps the report in a file until it can be committed.
+//
+// A member that heals a damaged log doesn't get here. It starts out in the
+// rolledBack condition instead of entering it on a peer's word.
+
+// markRevert saves the report. It must run before the member applies new
+// entries, while the state still has the time of the snapshot.
+func (g *Greeter) markRevert() error {
+	v := g.State.View()
+	defer v.Close()
+	return g.Identity.SetMark(datadir.MarkReverted, fmt.Sprint(rand.Uint64(), int64(v.Applied().Time)))
+}
+
+// reportRevert commits the saved report, if any. Run retries after a failure.
+func (g *Greeter) reportRevert(ctx context.Context) {
+	text, isSet := g.Identity.Mark(datadir.MarkReverted)
+	if !isSet || g.ReportRevert == nil {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	defer cancel()
+
+	report := command.Rollback{Member: g.Identity.ID}
+	_, err := fmt.Sscan(text, &report.RevertID, &report.From)
+	if err == nil {
+		err = g.ReportRevert(ctx, report)
+	}
+	if err == nil {
+		err = g.Identity.ClearMark(datadir.MarkReverted)
+	}
+	if err != nil {
+		g.Logger.Debug("cannot report that the disk was reverted, will retry", "error", err)
+	}
+}
