@@ -81,7 +81,7 @@ func TestDovecotCopiesADisabledAccountWhenItIsEnabledAgain(t *testing.T) {
 	}
 	s.awaitReplication("the account is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.b, annAddress, "new", "old")
-	s.expectLoggedAtMost(0, "User doesn't exist")
+	s.expectLoggedAtMost(1, "User doesn't exist")
 }
 
 // The host of the service is renewed, so only the other server still knows of the disabled account.

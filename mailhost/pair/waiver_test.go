@@ -127,3 +127,15 @@ func TestPlannedSwitchDoesNotExposeMailThatDoveadmHasStoredOnThePassiveServer(t 
 		}
 	})
 }
+
+func TestLogoutsDuringASwitchCauseNoComparison(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.switchCleanly()
+		s.servers[peer].(*modelServer).logouts++
+		s.switchCleanly()
+
+		if s.servers[local].logIn(); s.runs != 0 || s.world.waivedClaims != 1 {
+			t.Errorf("got %d syncs and %d waived logins, want 0 and 1", s.runs, s.world.waivedClaims)
+		}
+	})
+}
