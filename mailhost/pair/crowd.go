@@ -10,6 +10,10 @@ const (
 	crowdTime = 40 * time.Second
 	// crowdMin is the number of mailboxes from which their jobs would delay logins.
 	crowdMin = 7
+
+	// After a planned switch, jobs that can wait do so for holdPerUser per mailbox, up to maxHold.
+	holdPerUser = 150 * time.Millisecond
+	maxHold     = 15 * time.Second
 )
 
 // crowd follows the first logins of an activation.
@@ -33,6 +37,13 @@ func (c *crowd) isArriving(size int, current round) bool {
 	isGrowing := current.began.Sub(c.grownAt) < 2*current.length
 	isEarly := current.began.Sub(c.beganAt) < crowdTime
 	return size >= crowdMin && isGrowing && isEarly && !current.isSwitching
+}
+
+// areUsersReconnecting reports whether a planned switch has only just ended. It
+// goes by the clock because waived logins raise nothing that we could count.
+func (p *Pair) areUsersReconnecting(mailboxes int, current round) bool {
+	hold := min(time.Duration(mailboxes)*holdPerUser, maxHold)
+	return mailboxes >= crowdMin && !current.isSwitching && current.began.Sub(p.switchedAt) < hold
 }
 
 // followsRaise reports whether a first login explains why a mailbox needs a job. Its last job was in an earlier activation, and since

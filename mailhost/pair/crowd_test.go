@@ -99,3 +99,16 @@ func TestBusyMailboxesDoNotStarveAFirstComparison(t *testing.T) {
 		}
 	})
 }
+
+func TestJobsWaitWhileUsersReconnectAfterAPlannedSwitch(t *testing.T) {
+	testCrowdSite(t, func(s *crowdSite) {
+		s.switchedAt = time.Now()
+		got := []int{s.play(s.all[:2], round{isSwitching: true}), s.play(s.all[2:5], round{})}
+		time.Sleep(maxHold)
+		got = append(got, s.play(nil, round{}))
+
+		if want := []int{2, 0, 3}; !slices.Equal(got, want) {
+			t.Errorf("the rounds have %v jobs, want %v", got, want)
+		}
+	})
+}
