@@ -89,6 +89,7 @@ func servePeer(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	server.UsesRunningConfig = localDovecot(c).Config == ""
 
 	type stdio struct {
 		io.Reader
