@@ -35,6 +35,17 @@ func (a *account) preferConnections() {
 // avoidConnections starts a program for each further command. After a failure, that may still work.
 func (a *account) avoidConnections() { a.dovecot = a.server }
 
+// disableACLs runs all further commands as separate processes that ignore ACLs.
+// Raising UIDs needs the "a" right, which a site may withhold from the owner.
+func (a *account) disableACLs() {
+	override := "acl_driver="
+	if a.Version == "2.3" {
+		override = "plugin/acl="
+	}
+	a.server.Overrides = append(a.server.Overrides, override)
+	a.avoidConnections()
+}
+
 func (a *account) client() mailbox.Client {
 	return mailbox.Client{Server: a.dovecot.Execute, User: a.user}
 }

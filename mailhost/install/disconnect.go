@@ -70,7 +70,7 @@ This host no longer uses mailraft. These data are left:
   %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
   %s: checkpoints of the synchronization
   in each mailbox: the folder %s with deleted mail, which users now see, which counts for the quota, and which never expires
-  in and beside each home: mailraft-used, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
+  in and beside each home: mailraft-used*, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To delete that folder: cd / && doveadm mailbox delete -A -s %[3]s
 That command prints a harmless error for each user who lacks the folder.
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
