@@ -108,6 +108,8 @@ const (
 	FindingDiskLow             = tables.FindingDiskLow
 	FindingDiskUnusable        = tables.FindingDiskUnusable
 	FindingDiskMissing         = tables.FindingDiskMissing
+	FindingStateDisk           = tables.FindingStateDisk
+	FindingPermissions         = tables.FindingPermissions
 	FindingOutdated            = tables.FindingOutdated
 	FindingUncompared          = tables.FindingUncompared
 )

@@ -174,6 +174,11 @@ var faults = map[api.FindingKind]fault{
 			advise("Only if you have given up the disk, let mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
 		},
 	},
+	api.FindingStateDisk: {text: "the replication state cannot be saved", remedies: []remedy{inspectDisk}},
+	api.FindingPermissions: {
+		text:     "Dovecot's files have unsafe permissions",
+		remedies: []remedy{advise("Show the command that fixes them", "mailraft dovecot setup --dry-run")},
+	},
 	api.FindingOutdated: {
 		text:     "files or running programs are out of date",
 		remedies: []remedy{advise("Renew them", "mailraft host renew").withEffect("Mail programs may lose their connections once.")},

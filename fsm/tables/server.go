@@ -125,6 +125,8 @@ const (
 	FindingDiskLow             FindingKind = "disk-low"             // the disk with the mailboxes will soon be full
 	FindingDiskUnusable        FindingKind = "disk-unusable"        // that disk is full or read-only, or does not answer
 	FindingDiskMissing         FindingKind = "disk-missing"         // that disk is not mounted, or has lost most mailboxes
+	FindingStateDisk           FindingKind = "state-disk"           // the disk with Dovecot's state_dir is full or read-only
+	FindingPermissions         FindingKind = "permissions"          // another account can modify files that root relies on
 	FindingOutdated            FindingKind = "outdated"             // an installed file or a running program is not that of its package
 	FindingUncompared          FindingKind = "uncompared"           // the other server does not answer, so the two cannot be compared
 )

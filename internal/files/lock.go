@@ -20,7 +20,7 @@ func LockDir(dir string) (unlock func(), err error) {
 	if err := MakeDir(dir); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(lockFile(dir), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := os.OpenFile(lockFile(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	if errors.Is(err, fs.ErrPermission) {
 		if owner := ownerOf(lockFile(dir)); owner != noOwner { // root has used the directory before
 			return nil, newForeignError(dir, owner)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // TemporaryPrefix begins the names of the temporary files of WriteOwned.
@@ -13,7 +14,7 @@ const TemporaryPrefix = ".mailraft"
 
 // WriteFile atomically replaces a small private file. The temporary file has a fixed name, so that crashes leave at most one.
 func WriteFile(path string, b []byte) error {
-	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY|syscall.O_NOFOLLOW, 0o600)
 	if err == nil {
 		_, err = f.Write(b)
 		err = Commit(f, path, err)
@@ -45,6 +46,20 @@ func Commit(f *os.File, path string, err error) error {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return SyncDir(filepath.Dir(path))
+}
+
+// MakePublicDir creates a directory if necessary and sets its mode to 0755. It
+// refuses a symlink, which could trick root into exposing the target.
+func MakePublicDir(path string) error {
+	if err := os.MkdirAll(path, 0o755); err != nil {
+		return err
+	}
+
+	dir, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return fmt.Errorf("%w; if this is a symlink, replace it with a directory or a bind mount", err)
+	}
+	return errors.Join(dir.Chmod(0o755), dir.Close())
 }
 
 // SyncDir makes the names in a directory durable. Without it, a power failure can undo the creation or

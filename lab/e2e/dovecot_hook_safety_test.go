@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"strings"
 	"testing"
 )
 
@@ -36,4 +37,55 @@ func TestDovecotRaisesAFolderWithoutTheAdminRight(t *testing.T) {
 	d.run(d.hook(), "announce", "4", "0")
 	d.imap()
 	d.expectBlock("Kept", 4)
+}
+
+func TestDovecotSetupPrintsTheFixForUnsafePermissions(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "mkdir state extra; : >extra/a.conf", "state_dir = DIR/state\n!include extra/*.conf\n", "")
+	d.mustSetUp()
+
+	for _, mistake := range []string{
+		"chown nobody .", "chown -R nobody mailraft", "chmod g+w state", "chown nobody extra/a.conf",
+		"ln -s ../extra state/mailraft; chown -h nobody state/mailraft",
+	} {
+		d.runScript(mistake)
+		out, err := d.setUp()
+		_, fix, hasFix := strings.Cut(out, " run: ")
+		if err == nil || !hasFix {
+			t.Fatalf("after %q, want a refusal with a command, got %v:\n%s", mistake, err, out)
+		}
+		d.runScript(fix)
+		d.mustSetUp()
+	}
+}
+
+func TestDovecotHookFollowsNoPlantedSymlink(t *testing.T) {
+	t.Parallel()
+	d := startRaiseSite(t, "maildir", 1)
+	d.runScript("mkdir -m 700 private; install -m 700 /dev/null private/key")
+
+	for _, target := range []string{"private", "private/key"} {
+		d.runScript("rm -r run/mailraft; ln -s ../" + target + " run/mailraft")
+		_ = d.command(d.hook(), "announce", "6", "0").Run()
+		_ = d.command(d.hook(), "note-removal", "ann", "1").Run()
+		if got := d.runScript("find private -printf '%p %m,'"); got != "private 700,private/key 700," {
+			t.Errorf("a link to %s has left %s", target, got)
+		}
+	}
+}
+
+func TestDovecotSetupRepairsTheModesOfItsFiles(t *testing.T) {
+	t.Parallel()
+	d := startForRehearsal(t, "", "", "")
+	d.mustSetUp()
+	const listModes = "stat -c '%n %a' mailraft mailraft/*"
+	want := d.runScript(listModes)
+
+	for _, mistake := range []string{"chmod a-x mailraft/mailraft-hook", "chmod -R o-rwx mailraft"} {
+		d.runScript(mistake)
+		d.mustSetUp()
+		if got := d.runScript(listModes); got != want {
+			t.Errorf("after %q, the setup has left:\n%s", mistake, got)
+		}
+	}
 }

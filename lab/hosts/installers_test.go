@@ -56,7 +56,8 @@ func listInstallers(guide *page.Page) []installer {
 		{
 			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw", "dovecot-antispam"},
 			hasFilter: true, trainsFilter: true, tryFeature: (*installedSite).takeFilterPort,
-			changes: []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done"},
+			changes:  []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done", guide.Block("chown -R root")},
+			failures: []string{"another account can modify /etc/dovecot"},
 		},
 		{
 			name: "Debian", hasSystemUsers: true, failures: []string{"mbox", "auth_username_format", "first_valid_uid", "mailbox_command"},

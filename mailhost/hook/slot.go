@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"syscall"
 	"time"
 
 	"mailraft/internal/files"
@@ -30,7 +31,7 @@ type slot struct{ file *os.File }
 func (s slot) release() { s.file.Close() } // a second call, or one for nil, only returns an error
 
 func (r *request) openSlot(number int) slot {
-	file, _ := os.OpenFile(filepath.Join(r.roleDir, fmt.Sprint("slot-", number)), os.O_RDONLY|os.O_CREATE, 0o600)
+	file, _ := os.OpenFile(filepath.Join(r.roleDir, fmt.Sprint("slot-", number)), os.O_RDONLY|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	return slot{file: file}
 }
 

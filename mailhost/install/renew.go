@@ -73,6 +73,9 @@ func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) e
 	if err != nil || len(plan.Files) == 0 {
 		return err
 	}
+	if err := setup.CheckPermissions(); err != nil {
+		return err
+	}
 	if err := plan.Apply(ctx); err != nil {
 		return fmt.Errorf("renew the files for Dovecot: %w", err)
 	}

@@ -158,6 +158,7 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 	}
 
 	plan, err := setup.Plan(ctx)
+	err = errors.Join(err, setup.CheckPermissions())
 	if err := errors.Join(err, o.checkSecret(setup), o.checkSendmail(ctx, setup), o.checkFolders(ctx, setup, plan)); err != nil {
 		return nil, ConfigError{err}
 	}

@@ -16,6 +16,8 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/mailbox"
+
+	"golang.org/x/sys/unix"
 )
 
 // This file has the steps of a rehearsal, and turns a failure into one line for the administrator.
@@ -33,7 +35,7 @@ const (
 )
 
 // Run rehearses on a Dovecot that was set up. An error names the step, the cause and the remedy in one line. It wraps ErrSkipped
-// if Dovecot is not running, if the caller is not root, or if a single server lists no user.
+// if Dovecot is not running, if the caller is not root, if state_dir is unsafe, or if a single server lists no user.
 func Run(ctx context.Context, s doveadm.Server) error {
 	for attempt := 1; ; attempt++ {
 		err := runOnce(ctx, s)
@@ -70,6 +72,11 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 		return fmt.Errorf("%w, because Dovecot is not running", ErrSkipped)
 	case os.Geteuid() != 0:
 		return fmt.Errorf("%w, because that needs root", ErrSkipped)
+	case dovecot.CheckPaths(filepath.Dir(stage.Dir)) != nil: // our files could be swapped for symlinks
+		return fmt.Errorf("%w, because another account can modify %s", ErrSkipped, filepath.Dir(stage.Dir))
+	case unix.Access(stage.Hook(), unix.X_OK) != nil:
+		return fmt.Errorf(`the rehearsal cannot execute %s; mount its file system without noexec, and run "mailraft dovecot setup"`,
+			stage.Hook())
 	}
 
 	r := &rehearsal{Stage: stage}

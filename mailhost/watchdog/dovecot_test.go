@@ -189,3 +189,14 @@ func TestRehearsalRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 	failure = dovecot.ErrIMAPBroken
 	expect(t, "a missing plugin", c.run(t.Context(), turn{isForced: true}), api.FindingIMAPBroken, "IMAP")
 }
+
+func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	if found := s.checkDirectories(t.Context(), turn{}); len(found) > 0 {
+		t.Fatalf("a fresh setup has the findings %v", found)
+	}
+
+	must(t, os.Chmod(s.Dovecot.OwnDir(), 0o777))
+	expect(t, "a writable directory", s.checkDirectories(t.Context(), turn{}), api.FindingPermissions, s.Dovecot.OwnDir())
+	must(t, dovecot.CheckSetup(t.Context(), s.Dovecot)) // an error here would impair the standby
+}

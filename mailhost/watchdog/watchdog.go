@@ -112,6 +112,7 @@ func (w *Watchdog) listChecks() []*check {
 		newCheck(api.FindingUserList, w.checkUserList),
 		newCheck(api.FindingUserReplication, (&replicationCheck{Watchdog: w}).run),
 		newCheck(api.FindingDiskUnusable, w.checkDisks),
+		newCheck(api.FindingStateDisk, w.checkDirectories),
 	}
 	if len(w.Postfix) > 0 {
 		p := &postfixCheck{Watchdog: w}
@@ -217,6 +218,7 @@ var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
 	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
 	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
+	api.FindingStateDisk:      {api.FindingDiskUnusable},
 	api.FindingIMAPBroken:     {api.FindingDovecotSettings},
 	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisleads, api.FindingFirewallMissing},
 }

@@ -1,0 +1,101 @@
+package dovecot
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+
+	"mailraft/internal/mail"
+	"mailraft/internal/system"
+)
+
+// Root runs the hook at every login, writes to the state directory, and runs
+// doveadm with Dovecot's configuration. An account that can modify any of these,
+// or a directory above them, can become root.
+
+// CheckPermissions returns an error if another account can modify the hook, our
+// state or Dovecot's configuration. The error ends with a command that fixes it.
+func (l Layout) CheckPermissions() error {
+	patterns := []string{l.Server().OwnDir() + "/*", l.StateDir + "/*"}
+	text, _ := system.ReadFile(l.Config) // doveconf has just read it
+	for _, match := range includedFiles.FindAllStringSubmatch(string(text), -1) {
+		if !filepath.IsAbs(match[1]) {
+			match[1] = filepath.Join(filepath.Dir(l.Config), match[1])
+		}
+		patterns = append(patterns, match[1])
+	}
+
+	paths := []string{l.Config}
+	for _, pattern := range patterns {
+		paths = append(paths, filepath.Dir(pattern))
+		matches, _ := filepath.Glob(system.Path(pattern))
+		for _, match := range matches {
+			paths = append(paths, strings.TrimPrefix(match, system.Root))
+		}
+	}
+
+	// Slots are empty lock files, which the hook gives to the account that runs logins.
+	isSlot := func(path string) bool { return strings.HasPrefix(path, l.StateDir+"/slot-") }
+	return CheckPaths(slices.DeleteFunc(paths, isSlot)...)
+}
+
+var includedFiles = regexp.MustCompile(`(?m)^[ \t]*!include(?:_try)?[ \t]+(\S+)`)
+
+// CheckPaths returns an error if an account other than root or the caller can
+// modify one of the paths or its parents. The paths need not exist.
+func CheckPaths(paths ...string) error {
+	audit := pathAudit{seen: map[string]bool{}}
+	for _, path := range paths {
+		audit.visit(path)
+	}
+
+	// Report links on their own, so that we never suggest a chown through one.
+	switch {
+	case len(audit.links) > 0:
+		return fmt.Errorf("the symlink %s belongs to another account, which could use it to become root; to remove it, run: %s",
+			audit.links[0], mail.ShellCommand("rm", audit.links[0]))
+	case len(audit.writable) > 0:
+		return fmt.Errorf("another account can modify %s and use that to become root; make sure that Dovecot's accounts keep "+
+			`read access, and run: %s; do chown root "$f"; chmod go-w "$f"; done`,
+			audit.writable[0], mail.ShellCommand("for f in", audit.writable...))
+	}
+	return nil
+}
+
+// pathAudit collects unsafe paths, parents first.
+type pathAudit struct {
+	seen            map[string]bool
+	writable, links []string
+}
+
+func (a *pathAudit) visit(path string) {
+	if a.seen[path] {
+		return
+	}
+	a.seen[path] = true
+	a.visit(filepath.Dir(path))
+
+	info, err := os.Lstat(system.Path(path))
+	if err != nil {
+		return // the parent decides who can create it
+	}
+	uid := int(info.Sys().(*syscall.Stat_t).Uid)
+	isForeign := uid != 0 && uid != os.Geteuid()
+	isShared := info.Mode()&0o022 != 0 && info.Mode()&(fs.ModeSticky|fs.ModeDevice) == 0 // allow /tmp and /dev/null
+
+	switch isLink := info.Mode()&fs.ModeSymlink != 0; {
+	case isLink && isForeign:
+		a.links = append(a.links, path)
+	case isLink:
+		if target, err := filepath.EvalSymlinks(system.Path(path)); err == nil {
+			a.visit(strings.TrimPrefix(target, system.Root))
+		}
+	case isForeign || isShared:
+		a.writable = append(a.writable, path)
+	}
+}

@@ -1,0 +1,28 @@
+package watchdog
+
+import (
+	"context"
+	"path/filepath"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/dovecot"
+)
+
+// checkDirectories warns about unsafe permissions on the hook and state
+// directories, and about a full state disk. Neither affects users yet.
+func (w *Watchdog) checkDirectories(ctx context.Context, _ turn) (found []api.Finding) {
+	layout, err := dovecot.ReadLayout(ctx, w.Dovecot)
+	if err != nil {
+		return nil // the settings check reports this
+	}
+
+	if err := layout.CheckPermissions(); err != nil {
+		found = newFinding(api.FindingPermissions, "%v", err)
+	}
+	if d, err := w.readDisk(ctx, "state", filepath.Dir(layout.StateDir)); err == nil {
+		if faults := d.judge(); hasKind(faults, api.FindingDiskUnusable) {
+			found = append(found, api.Finding{Kind: api.FindingStateDisk, Detail: faults[0].Detail})
+		}
+	}
+	return found
+}
