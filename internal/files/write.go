@@ -48,6 +48,11 @@ func Commit(f *os.File, path string, err error) error {
 	return SyncDir(filepath.Dir(path))
 }
 
+// IsDiskFull reports whether err is due to a lack of space, inodes or quota.
+func IsDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
 // MakePublicDir creates a directory if necessary and sets its mode to 0755. It
 // refuses a symlink, which could trick root into exposing the target.
 func MakePublicDir(path string) error {

@@ -38,7 +38,7 @@ type removalSite struct {
 func newRemovalSite(t *testing.T) *removalSite {
 	s := &removalSite{t: t, activation: 1, users: []string{"ann", "bob", "kim"}, lookupCode: doveadm.ExitUnknownUser}
 	s.denied, s.missing = [2][]string{{"kim"}, {"kim"}}, []string{"kim"}
-	s.Pair = &Pair{files: statedir.Dir(t.TempDir())}
+	s.Pair = &Pair{files: &statedir.Buffer{Disk: statedir.Dir(t.TempDir())}}
 
 	s.mustStore(usersFile, s.users)
 	s.mustStore(seededFile, seededServers{true, true})

@@ -27,8 +27,8 @@ import (
 
 const (
 	removedKeepTime = 30 * 24 * time.Hour
-	// removedFile lists the mailboxes that were archived.
-	removedFile = "removed"
+	// RemovedFile lists the mailboxes that were archived.
+	RemovedFile = "removed"
 )
 
 // RemovedMailbox is the passive mailbox of a removed user.
@@ -196,16 +196,16 @@ func (j remover) finishRemoval(ctx context.Context) error {
 
 func (r removal) isSame(o removal) bool { return r.User == o.User && r.Stamp == o.Stamp }
 
-// changeRemoved rewrites removedFile.
+// changeRemoved rewrites RemovedFile.
 func (s *Site) changeRemoved(change func([]removal) []removal) error {
 	s.removedMu.Lock()
 	defer s.removedMu.Unlock()
-	return statedir.Store(s.Files, removedFile, change(statedir.Load[[]removal](s.Files, removedFile)))
+	return statedir.Store(s.Files, RemovedFile, change(statedir.Load[[]removal](s.Files, RemovedFile)))
 }
 
 // DeleteRemoved deletes the mailboxes of removed users whose time is over. If that fails for one, it stays in the list.
 func (s *Site) DeleteRemoved(ctx context.Context) {
-	for _, r := range statedir.Load[[]removal](s.Files, removedFile) {
+	for _, r := range statedir.Load[[]removal](s.Files, RemovedFile) {
 		if time.Now().Before(r.DeleteAt) {
 			continue
 		}
@@ -222,7 +222,7 @@ func (s *Site) DeleteRemoved(ctx context.Context) {
 
 // ListRemoved returns the archived mailboxes of removed users, the oldest first.
 func ListRemoved(dir statedir.Files) (list []RemovedMailbox) {
-	for _, r := range statedir.Load[[]removal](dir, removedFile) {
+	for _, r := range statedir.Load[[]removal](dir, RemovedFile) {
 		list = append(list, r.RemovedMailbox)
 	}
 	return list

@@ -1,0 +1,66 @@
+package statedir
+
+import (
+	"slices"
+	"sync"
+
+	"mailraft/internal/files"
+)
+
+// Buffer wraps Files and keeps writes in memory while the disk is full. It
+// deletes the outdated file, so that a restart finds the cautious zero value
+// rather than stale state. It is safe for concurrent use.
+type Buffer struct {
+	Disk    Files
+	Durable []string // files that must not be lost; writing them fails on a full disk
+
+	flushing sync.RWMutex // keeps Flush from overwriting a newer version
+	unsaved  sync.Map     // contents by file name
+}
+
+// Read implements Files.
+func (b *Buffer) Read(name string) ([]byte, error) {
+	if text, ok := b.unsaved.Load(name); ok {
+		return text.([]byte), nil
+	}
+	return b.Disk.Read(name)
+}
+
+// Write implements Files.
+func (b *Buffer) Write(name string, text []byte) error {
+	b.flushing.RLock()
+	defer b.flushing.RUnlock()
+
+	err := b.Disk.Write(name, text)
+	if files.IsDiskFull(err) && !slices.Contains(b.Durable, name) {
+		b.unsaved.Store(name, text)
+		return b.Disk.Remove(name)
+	}
+	if err == nil {
+		b.unsaved.Delete(name)
+	}
+	return err
+}
+
+// Remove implements Files.
+func (b *Buffer) Remove(name string) error {
+	b.flushing.RLock()
+	defer b.flushing.RUnlock()
+
+	b.unsaved.Delete(name)
+	return b.Disk.Remove(name)
+}
+
+// Flush writes the buffered files to disk, stopping at the first error.
+func (b *Buffer) Flush() error {
+	b.flushing.Lock()
+	defer b.flushing.Unlock()
+
+	for name, text := range b.unsaved.Range {
+		if err := b.Disk.Write(name.(string), text.([]byte)); err != nil {
+			return err
+		}
+		b.unsaved.Delete(name)
+	}
+	return nil
+}
