@@ -71,6 +71,7 @@ func syncDovecot(c *cli.Context) error {
 	}
 
 	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
+	service.PeerCopy = pair.CopyID{Database: c.String("database"), Copy: c.String("peer-copy")}
 	if c.Bool("once") {
 		r, err := service.SynchronizeOnce(c.Context)
 		if err != nil && r.Mailboxes == 0 {

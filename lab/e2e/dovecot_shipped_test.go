@@ -34,6 +34,8 @@ const (
 
 // shippedDovecot is a private Dovecot that "mailraft dovecot setup" has prepared for a failover.
 type shippedDovecot struct {
+	hostEnv []string // extra environment for "host serve"
+
 	t       *testing.T
 	ctx     context.Context
 	dir     string
@@ -246,6 +248,7 @@ func (d *shippedDovecot) launch() {
 func (d *shippedDovecot) serveHost() {
 	d.t.Helper()
 	d.host = d.command(exe, "host", "serve", "--dovecot-config", d.config())
+	d.host.Env = append(os.Environ(), d.hostEnv...)
 	d.host.SysProcAttr.Pgid = d.cmd.Process.Pid
 	if err := d.host.Start(); err != nil {
 		d.t.Fatal(err)

@@ -32,3 +32,19 @@ func TestDovecotReplicatesAndSwitchesWithFullStateDisks(t *testing.T) {
 	s.switchTo("a")
 	s.expectSubjects(s.a, bobAddress, "draft", "new", "old")
 }
+
+func TestDovecotReturningServerLearnsItsUIDRangeWithoutTheDriver(t *testing.T) {
+	t.Parallel()
+	s := startSwitchSite(t, dovecotSite{})
+	s.switchTo("b")
+	s.b.kill()
+	s.cli("database", "activate", "DB2", "--copy", "a", "--force")
+	s.service.kill()
+	s.a.kill()
+
+	s.b.hostEnv = []string{"MAILRAFT_SOCKET=" + s.Members[0].Socket}
+	s.b.startAnew()
+	s.eventually("b has the block of activation 4", func() error {
+		return errorUnless(s.b.runScript("cat run/mailraft/role") == "9 0\n")
+	})
+}

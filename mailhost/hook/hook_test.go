@@ -73,6 +73,14 @@ func TestAnnouncedRoleIsRead(t *testing.T) {
 	}
 }
 
+func TestAdvancingARoleNeitherLowersNorOpensIt(t *testing.T) {
+	r := newTestRequest(t)
+	err := errors.Join(r.writeRole(role{block: 5, closedUntil: 99}), r.advanceRole(t.Context(), 9), r.advanceRole(t.Context(), 7))
+	if got, _ := r.readRole(); got != (role{block: 9, closedUntil: 99}) || err != nil {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
 func TestRootOwnsNoMail(t *testing.T) {
 	for _, uid := range []string{"0", "root", "", "-1", "no-such-user", "4294967296", "4294967295"} {
 		if o, err := parseOwner(uid, "5000"); err == nil {

@@ -20,6 +20,7 @@ type Operation string
 // The operations of the hook for the service, with their further arguments.
 const (
 	OpAnnounce    Operation = "announce"     // BLOCK SECONDS
+	OpAdvance     Operation = "advance"      // BLOCK
 	OpEndSessions Operation = "end-sessions" // no arguments
 	OpWaive       Operation = "waive"        // BLOCK WAIVER...
 	OpNoteRemoval Operation = "note-removal" // USER TIME
@@ -53,6 +54,11 @@ func (s Server) runHook(ctx context.Context, op Operation, args ...string) error
 // AnnounceRole tells the hook the next block of UIDs of its server, and for how long it must keep users out.
 func (s Server) AnnounceRole(ctx context.Context, block uint64, closedFor time.Duration) error {
 	return s.runHook(ctx, OpAnnounce, fmt.Sprint(block), fmt.Sprint(int(max(closedFor.Seconds(), 0))))
+}
+
+// AdvanceRole raises the server's next block of UIDs, without opening or closing the server.
+func (s Server) AdvanceRole(ctx context.Context, block uint64) error {
+	return s.runHook(ctx, OpAdvance, fmt.Sprint(block))
 }
 
 // NoSessions is the output of OpEndSessions if its last look has found none.

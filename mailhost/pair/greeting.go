@@ -25,6 +25,7 @@ const peerFile, cleanedFile = "peer", "cleaned"
 type knownPeer struct {
 	Addr     string // HOST:PORT of its doveadm port
 	IsDriver bool
+	Follower CopyID
 }
 
 // Declaration names the folders whose files a job of the site deletes, such as old spam. It applies to all users.
@@ -38,6 +39,7 @@ type Greeting struct {
 	IsDriver bool
 	Port     int // of the sender's doveadm
 	Cleaned  Declaration
+	Follower CopyID
 }
 
 // CleanedFolders returns the folders in which a message that vanishes counts as deleted.
@@ -68,6 +70,7 @@ func (c Control) greet(ctx context.Context, other knownPeer) error {
 
 	var theirs Declaration
 	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: statedir.Load[Declaration](c.files, cleanedFile)}
+	own.Follower = other.Follower
 	if err := c.callPeer(ctx, other, "Greet", own, &theirs); err != nil {
 		return err
 	}
@@ -115,7 +118,8 @@ func (p peerCalls) Greet(g Greeting, own *Declaration) error {
 	dir := p.control.files
 	err := files.MakeDir(string(dir))
 	if err == nil && g.IsDriver {
-		err = statedir.Store(dir, peerFile, knownPeer{Addr: net.JoinHostPort(p.from, strconv.Itoa(g.Port)), IsDriver: true})
+		driver := knownPeer{Addr: net.JoinHostPort(p.from, strconv.Itoa(g.Port)), IsDriver: true, Follower: g.Follower}
+		err = statedir.Store(dir, peerFile, driver)
 	}
 
 	*own = statedir.Load[Declaration](dir, cleanedFile)

@@ -67,6 +67,8 @@ func Serve(ctx context.Context, o Options) error {
 	var running sync.WaitGroup
 	if driven != nil {
 		running.Go(func() { o.superviseSync(ctx, *driven) })
+	} else {
+		running.Go(func() { pair.FollowActivations(ctx, o.Dovecot, o.Member, o.Logger) })
 	}
 	if o.Dovecot.Config == "" && site.IsConnected() {
 		w := o.startConnectedParts(ctx, saved, server.Methods)
