@@ -45,7 +45,7 @@ func TestDovecotSetupPrintsTheFixForUnsafePermissions(t *testing.T) {
 	d.mustSetUp()
 
 	for _, mistake := range []string{
-		"chown nobody .", "chown -R nobody mailraft", "chmod g+w state", "chown nobody extra/a.conf",
+		"chown nobody .", "chown -R nobody mailraft", "chgrp nogroup state; chmod g+w state", "chown nobody extra/a.conf",
 		"ln -s ../extra state/mailraft; chown -h nobody state/mailraft",
 	} {
 		d.runScript(mistake)

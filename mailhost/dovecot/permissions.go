@@ -12,6 +12,8 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
+
+	"golang.org/x/sys/unix"
 )
 
 // Root runs the hook at every login, writes to the state directory, and runs
@@ -21,22 +23,9 @@ import (
 // CheckPermissions returns an error if another account can modify the hook, our
 // state or Dovecot's configuration. The error ends with a command that fixes it.
 func (l Layout) CheckPermissions() error {
-	patterns := []string{l.Server().OwnDir() + "/*", l.StateDir + "/*"}
-	text, _ := system.ReadFile(l.Config) // doveconf has just read it
-	for _, match := range includedFiles.FindAllStringSubmatch(string(text), -1) {
-		if !filepath.IsAbs(match[1]) {
-			match[1] = filepath.Join(filepath.Dir(l.Config), match[1])
-		}
-		patterns = append(patterns, match[1])
-	}
-
-	paths := []string{l.Config}
-	for _, pattern := range patterns {
-		paths = append(paths, filepath.Dir(pattern))
-		matches, _ := filepath.Glob(system.Path(pattern))
-		for _, match := range matches {
-			paths = append(paths, strings.TrimPrefix(match, system.Root))
-		}
+	paths := addConfig(nil, l.Config)
+	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
+		paths = append(append(paths, dir), listMatches(dir+"/*")...)
 	}
 
 	// Slots are empty lock files, which the hook gives to the account that runs logins.
@@ -45,6 +34,36 @@ func (l Layout) CheckPermissions() error {
 }
 
 var includedFiles = regexp.MustCompile(`(?m)^[ \t]*!include(?:_try)?[ \t]+(\S+)`)
+
+// addConfig appends a config file to paths, followed by everything it includes,
+// directly or not, and the directories in which those files are looked up.
+func addConfig(paths []string, file string) []string {
+	if slices.Contains(paths, file) {
+		return paths
+	}
+	paths = append(paths, file)
+
+	text, _ := system.ReadFile(file) // doveconf reports unreadable files
+	for _, match := range includedFiles.FindAllStringSubmatch(string(text), -1) {
+		pattern := match[1]
+		if !filepath.IsAbs(pattern) {
+			pattern = filepath.Join(filepath.Dir(file), pattern)
+		}
+		paths = append(paths, filepath.Dir(pattern))
+		for _, included := range listMatches(pattern) {
+			paths = addConfig(paths, included)
+		}
+	}
+	return paths
+}
+
+func listMatches(pattern string) []string {
+	matches, _ := filepath.Glob(system.Path(pattern)) // a malformed pattern matches nothing
+	for i, match := range matches {
+		matches[i] = strings.TrimPrefix(match, system.Root)
+	}
+	return matches
+}
 
 // CheckPaths returns an error if an account other than root or the caller can
 // modify one of the paths or its parents. The paths need not exist.
@@ -86,7 +105,7 @@ func (a *pathAudit) visit(path string) {
 	}
 	uid := int(info.Sys().(*syscall.Stat_t).Uid)
 	isForeign := uid != 0 && uid != os.Geteuid()
-	isShared := info.Mode()&0o022 != 0 && info.Mode()&(fs.ModeSticky|fs.ModeDevice) == 0 // allow /tmp and /dev/null
+	isShared := isWritableByOthers(path, info) && info.Mode()&(fs.ModeSticky|fs.ModeDevice) == 0 // allow /tmp and /dev/null
 
 	switch isLink := info.Mode()&fs.ModeSymlink != 0; {
 	case isLink && isForeign:
@@ -98,4 +117,15 @@ func (a *pathAudit) visit(path string) {
 	case isForeign || isShared:
 		a.writable = append(a.writable, path)
 	}
+}
+
+// isWritableByOthers reports whether anyone but the owner and the root group has
+// write access. iRedMail, for one, installs dovecot.conf as root:root 0664.
+func isWritableByOthers(path string, info fs.FileInfo) bool {
+	// With an ACL, the group bits also cover the accounts that it names.
+	_, err := unix.Getxattr(system.Path(path), "system.posix_acl_access", nil)
+	if hasACL := err == nil; hasACL || info.Sys().(*syscall.Stat_t).Gid != 0 {
+		return info.Mode()&0o022 != 0
+	}
+	return info.Mode()&0o002 != 0
 }

@@ -1,0 +1,57 @@
+package dovecot
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func writeWithMode(t *testing.T, path, text string, mode os.FileMode) {
+	t.Helper()
+	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), mode), os.Chmod(path, mode)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestPermissionsCoverNestedIncludes(t *testing.T) {
+	dir := t.TempDir()
+	var l Layout
+	l.Config, l.StateDir = dir+"/dovecot.conf", dir+"/state"
+	writeWithMode(t, l.Config, "!include conf.d/*.conf\n", 0o644)
+	writeWithMode(t, dir+"/conf.d/10-auth.conf", "!include auth-sql.conf.ext\n!include_try ../dovecot.conf\n", 0o644)
+	writeWithMode(t, dir+"/conf.d/auth-sql.conf.ext", "", 0o666)
+
+	if err := l.CheckPermissions(); err == nil || !strings.Contains(err.Error(), "auth-sql.conf.ext") {
+		t.Errorf("got %v, want an error about auth-sql.conf.ext", err)
+	}
+}
+
+func TestPermissionsAllowTheRootGroup(t *testing.T) {
+	path := t.TempDir() + "/dovecot.conf"
+	writeWithMode(t, path, "", 0o664)
+	for _, gid := range []int{8, 0} {
+		if err := os.Chown(path, 0, gid); err != nil {
+			t.Skip("requires root:", err)
+		}
+		if err := CheckPaths(path); (err == nil) != (gid == 0) {
+			t.Errorf("group %d: got %v", gid, err)
+		}
+	}
+
+	const acl = "\x02\x00\x00\x00" + // version
+		"\x01\x00\x06\x00\xff\xff\xff\xff" + // user::rw
+		"\x02\x00\x06\x00\x08\x00\x00\x00" + // user:8:rw
+		"\x04\x00\x04\x00\xff\xff\xff\xff" + // group::r
+		"\x10\x00\x06\x00\xff\xff\xff\xff" + // mask::rw
+		"\x20\x00\x04\x00\xff\xff\xff\xff" // other::r
+	if err := unix.Setxattr(path, "system.posix_acl_access", []byte(acl), 0); err != nil {
+		t.Skip("requires ACLs:", err)
+	}
+	if CheckPaths(path) == nil {
+		t.Error("write access through an ACL was accepted")
+	}
+}
