@@ -72,7 +72,7 @@ func TestWhereUsersEndUp(t *testing.T) {
 			s.hold(a, b)
 			s.failOver()
 		}},
-		{"reboot", "baaa baaa bbbb bbaa", func(s *testSite, a, b string) {
+		{"reboot", "baaa baaa bbab bbaa", func(s *testSite, a, b string) {
 			s.hold(a, b)
 			if s.shutDown("a"); s.database().Active == "a" {
 				s.failOver()
@@ -261,4 +261,24 @@ func TestRevertedServerStaysActiveWhileActivationIsSuspended(t *testing.T) {
 			t.Errorf("the suggested command has left %q", st.Reasons)
 		}
 	})
+}
+
+func TestFailbackIsManualAfterRevertingToAnOldSnapshot(t *testing.T) {
+	for _, hasHandedOver := range []bool{false, true} {
+		runOnSite(t, func(s *testSite) {
+			snapshotAt := s.Now
+			s.work(2 * time.Hour)
+			if hasHandedOver {
+				s.shutDown("a")
+				s.boot("a")
+			}
+			s.revert("a", snapshotAt)
+			s.offerFailover()
+			s.work(3 * time.Minute)
+			s.ask("a", ops.Failback)
+
+			s.expectActive("b")
+			s.expectCommand("mailraft database activate DB1 --copy a")
+		})
+	}
 }

@@ -35,6 +35,9 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (answer command.Answer) {
 		}
 		r.Revert = tables.Revert{ID: c.RevertID, ReportedAt: t.Now(), SnapshotAt: snapshotAt, IsPending: true}
 		t.PutServers(d.Name, records)
+		if f := d.Failback; f != nil && f.Copy == r.Copy && isLongRevert(r.Revert) {
+			f.IsManual = true
+		}
 
 		// Replication may already have run from a reverted active copy, so the
 		// progress reported for its standbys can't be trusted either.
@@ -49,6 +52,12 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (answer command.Answer) {
 		answer.Count++
 	}
 	return answer
+}
+
+// isLongRevert reports whether a pending revert has undone more than maxDowntime.
+// Replication restores the mail, but not changed passwords or disabled accounts.
+func isLongRevert(r tables.Revert) bool {
+	return r.IsPending && r.ReportedAt.Sub(r.SnapshotAt) > maxDowntime
 }
 
 // IsReverted reports whether the server of a copy has a pending revert.
