@@ -81,7 +81,10 @@ func TestDovecotCopiesADisabledAccountWhenItIsEnabledAgain(t *testing.T) {
 	}
 	s.awaitReplication("the account is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.b, annAddress, "new", "old")
-	s.expectLoggedAtMost(1, "User doesn't exist")
+
+	// Each start of the service may log the error once per unknown name.
+	s.expectLoggedAtMost(1, annAddress+"): Error: User doesn't exist")
+	s.expectLoggedAtMost(3, "User doesn't exist")
 }
 
 // The host of the service is renewed, so only the other server still knows of the disabled account.

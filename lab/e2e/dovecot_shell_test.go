@@ -85,9 +85,11 @@ func (d syncPeer) robDuring(use func(), uid int) (loot []string) {
 	var running sync.WaitGroup
 	defer running.Wait()
 
-	home := lockFile(d.t, d.home("ann"))
-	defer home.Close()
-	info, _ := home.Stat()
+	path := d.home("ann") + "/mailraft-used.lock"
+	runCommand(d.t, "install", "-m", "600", "-o", strconv.Itoa(uid), "/dev/null", path)
+	lock := lockFile(d.t, path)
+	defer lock.Close()
+	info, _ := lock.Stat()
 	waiter := regexp.MustCompile(fmt.Sprintf(`-> FLOCK .*:%d `, info.Sys().(*syscall.Stat_t).Ino))
 
 	running.Go(use)

@@ -520,6 +520,9 @@ func (s *installedSite) expectNoErrors() {
 	s.t.Helper()
 	for _, host := range s.mailboxHosts() {
 		log := s.typeCommand(host, "sed /mailraft-skips-expunged/d "+errorLog) // documented in docs/plugins.md
+
+		// The disabled account is logged once per start of the service, and the installation can start it twice.
+		log = strings.Replace(log, "doveadm(absent@example.org): Error: User doesn't exist", "", 2)
 		if found := loggedError.FindAllString(log, -1); found != nil {
 			s.t.Errorf("Dovecot on %s has logged:\n%s", host, strings.Join(found, "\n"))
 		}
