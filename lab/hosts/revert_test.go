@@ -18,7 +18,9 @@ func TestRevertOnDebian13(t *testing.T) {
 
 // saveMessage stores a message that the Safety Net doesn't have, and waits until it is replicated.
 func (s *site) saveMessage(active, subject string) {
-	retry(s.t, func() error { return appendToInbox(active, writingUser, []byte("Subject: "+subject+"\r\n\r\nHello\r\n")) })
+	retry(s.t, func() error {
+		return appendToInbox(active, writingUser, []byte("Subject: "+subject+"\r\n\r\nHello\r\n"))
+	})
 	s.awaitComplete(copyOn(otherServer(active)))
 }
 
