@@ -29,6 +29,7 @@ const (
 	tunnelRecipe      = "Encrypt the network between the hosts"
 	addressRecipe     = "One address for mail programs"
 	databaseRecipe    = "Users and passwords in MariaDB"
+	redisRecipe       = "Share Rspamd's training data"
 	certificateRecipe = "Certificates from certbot"
 
 	commonName     = "mail.example.org" // has the address that keepalived moves
@@ -62,6 +63,8 @@ func followRecipes(t *testing.T, release string) {
 	r.step("the replication breaks", r.breakReplication)
 	r.step("the first server is replaced", r.replaceKeyAndDatabase)
 	r.endReplication()
+
+	r.guide.Section(redisRecipe) // covered by TestRspamdRecipe
 	r.guide.CheckComplete("")
 }
 
