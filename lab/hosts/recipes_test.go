@@ -41,7 +41,7 @@ const (
 
 func followRecipes(t *testing.T, release string) {
 	t.Setenv("DEBIAN_RELEASE", release)
-	packages := runOnHosts(t, 3, "this")
+	packages := runOnHosts(t, 4, "this")
 	if packages == "" {
 		return
 	}
@@ -57,6 +57,8 @@ func followRecipes(t *testing.T, release string) {
 
 	r.step("keepalived and certbot are set up", func() { r.shareAddress(); r.obtainCertificates() })
 	r.step("the network shows no secret", r.listenToNetwork)
+	r.step("a clone boots", r.bootClone)
+	r.step("the active server reboots with a late address", r.rebootWithLateAddress)
 	r.step("programs stop", r.stopPrograms)
 	r.step("the servers lose each other", r.separateServers)
 	r.step("the active server dies", r.loseActiveServer)
