@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/mailhost/install"
+	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -71,7 +72,7 @@ func exitCode(err error) int {
 		return 0
 	case errors.As(err, &coder):
 		return coder.ExitCode()
-	case errors.As(err, new(install.ConfigError)):
+	case errors.As(err, new(install.ConfigError)), errors.Is(err, site.ErrNotConnected):
 		return exitConfig
 	case errors.As(err, new(install.UsageError)):
 		return exitUsage
@@ -81,8 +82,10 @@ func exitCode(err error) int {
 		return cmp.Or(exitCodeForHTTP[problem.Status], exitFailed)
 	case errors.Is(err, fs.ErrPermission):
 		return exitNotAllowed
-	case errors.Is(err, api.ErrUnreachable):
+	case errors.Is(err, api.ErrUnreachable), errors.Is(err, site.ErrMemberDown):
 		return exitUnreachable
+	case errors.Is(err, site.ErrNoQuorum):
+		return exitNoQuorum
 	default:
 		return exitFailed
 	}

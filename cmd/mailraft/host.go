@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/mailhost/install"
 	"mailraft/mailhost/service"
+	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -64,6 +65,13 @@ func hostCommand() *cli.Command {
 			expect(noArguments, func(s *session) error { return install.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
 			dovecotConfigFlag),
 		hostCompareCommand(),
+		newCommand("is-active",
+			"exit with 0 only if this is the active server\n"+
+				"Put it in front of a cron job so that both servers can share a crontab. Any local user can run it. "+
+				"It exits silently with 1 on the passive server and during a switchover. If it can't tell, it prints the reason and "+
+				"exits with 69 (member down), 75 (no quorum) or 78 (host not connected).\n\n"+
+				example("mailraft host is-active"),
+			noArguments.guard(checkActive)),
 		newCommand("take-over",
 			"send the mail that has waited in the Postfix of the other server\n"+
 				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
@@ -123,6 +131,14 @@ func hostCompareCommand() *cli.Command {
 		listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
 		boolFlag("accept-all", "accept all differences that the servers have now"),
 		stringFlag("try", "`USER` whose real account is tried on both servers, instead of comparing the settings"))
+}
+
+func checkActive(c *cli.Context) error {
+	isActive, err := site.IsActive(c.Context)
+	if err == nil && !isActive {
+		return exit{code: exitFailed}
+	}
+	return err
 }
 
 func setMirror(c *cli.Context) error {

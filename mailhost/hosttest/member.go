@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 
 	"mailraft/admin/api"
@@ -37,6 +38,7 @@ type Member struct {
 // InstallPackage gives the host the package of mailraft. Its member answers after Start.
 func (h *Host) InstallPackage() *Member {
 	h.WriteFile(config.DefaultPath, packagedConfig)
+	h.Must(os.MkdirAll(system.Path("/var/lib/mailraft"), 0o755))
 	h.Answers[askMemberPID] = "0\n"
 	h.Answers["systemctl show --property=User --value "+config.ServiceName] = "mailraft\n"
 	h.Answers["getent passwd"] += "mailraft:x:900:900::/var/lib/mailraft:\n"

@@ -63,7 +63,15 @@ func (h *host) changeServer(steps ...func() error) error {
 		steps = append(steps, h.findTransports, h.save, h.connectMember, h.connectUsers)
 	}
 
-	return h.pauseService(append(steps, h.connectPostfix, h.endPairing)...)
+	return h.pauseService(append(steps, h.writeActiveURL, h.connectPostfix, h.endPairing)...)
+}
+
+// writeActiveURL tells "host is-active" which database copy this server has.
+func (h *host) writeActiveURL() error {
+	if h.IsDryRun || !site.IsConnected() {
+		return nil
+	}
+	return h.saved.WriteActiveURL(h.HTTPPort)
 }
 
 // endPairing records that no work is left. Only Dovecot's settings keep the secret.

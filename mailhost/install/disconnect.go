@@ -73,11 +73,13 @@ This host no longer uses mailraft. These data are left:
   in and beside each home: mailraft-used*, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
 To delete that folder: cd / && doveadm mailbox delete -A -s %[3]s
 That command prints a harmless error for each user who lacks the folder.
+Remove "mailraft host is-active" from your cron jobs, or they will no longer run.
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
 	h.warnOfReplication()
 
 	return errors.Join(system.RemoveAll(site.HostFile), system.RemoveAll(site.AcceptedFile), system.RemoveAll(site.FirewallFile),
-		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir), site.WriteSync(doveadm.Server{}, nil))
+		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir), system.RemoveAll(site.ActiveURLFile),
+		site.WriteSync(doveadm.Server{}, nil))
 }
 
 // warnOfReplication names a MariaDB that would follow when the administrator clears out the other server.

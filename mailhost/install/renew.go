@@ -49,7 +49,7 @@ func Renew(ctx context.Context, server doveadm.Server, screen io.Writer) error {
 	}
 
 	h.Screen = screen
-	return errors.Join(failure, h.renewFirewall(), h.renewProxy(), h.restartOldPrograms())
+	return errors.Join(failure, h.renewFirewall(), h.renewProxy(), h.writeActiveURL(), h.restartOldPrograms())
 }
 
 // loadHost returns this host with the values for the templates, as the last command has saved them.
