@@ -39,7 +39,11 @@ func useMailClients(t *testing.T, release string) {
 
 	r.useThunderbird()
 	r.shareDualStackAddress()
-	r.rebootWithIdlePhones("host1") // the passive server
+
+	restore := r.moveAddressTo("host1") // the passive server
+	r.rebootWithIdlePhones("host1")
+	restore()
+
 	r.rebootWithIdlePhones("host2")
 	r.restartProxyWithoutCapabilities()
 }
@@ -109,7 +113,7 @@ func (r *recipes) shareDualStackAddress() {
 // phone only reconnects if that closes its connection.
 func (r *recipes) rebootWithIdlePhones(host string) {
 	r.awaitHealthy()
-	r.moveAddressTo(host)
+	r.awaitHolder(host)
 	phones := map[string]net.Conn{}
 	for _, addr := range []string{floatingIPv4, floatingIPv6} {
 		retry(r.t, func() (err error) {

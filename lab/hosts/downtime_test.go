@@ -105,7 +105,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 	s.makeLeader(active)
 	entrance := survivor
 	if set.usesSharedAddress {
-		(&recipes{site: s}).moveAddressTo(active)
+		(&recipes{site: s}).awaitHolder(active)
 		entrance = sharedAddress
 	}
 
@@ -119,6 +119,10 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 	switch event {
 	case plannedSwitch:
 		s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor))
+		if set.usesSharedAddress {
+			(&recipes{site: s}).awaitHolder(survivor)
+			brokenAt = time.Now()
+		}
 	case ordinaryReboot:
 		if set.usesSharedAddress {
 			_, _ = tryDebianHosts("", "run", active, "--", "poweroff") // the shutdown may end this command

@@ -47,10 +47,12 @@ func (r *recipes) obtainCertificates() {
 	}
 
 	// Each server renews while the common name leads to the other one.
-	for _, host := range r.mailboxHosts() {
-		r.moveAddressTo(otherServer(host))
-		r.renewCertificate(host)
-	}
+	restore := r.moveAddressTo("host2")
+	r.renewCertificate("host1")
+	restore()
+	r.awaitHolder("host1")
+	r.renewCertificate("host2")
+
 	r.awaitCertificate("host1", readIMAPCertificate)
 	r.typeCommand("host1", "mailraft host compare")
 }

@@ -8,6 +8,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"os/exec"
 	"regexp"
@@ -57,6 +59,8 @@ func followRecipes(t *testing.T, release string) {
 
 	r.step("keepalived and certbot are set up", func() { r.shareAddress(); r.obtainCertificates() })
 	r.step("the network shows no secret", r.listenToNetwork)
+	r.step("the address moves under an idle client", r.moveAddressUnderIdleClient)
+	r.step("the address follows switchovers", r.followSwitchovers)
 	r.step("a clone boots", r.bootClone)
 	r.step("the active server reboots with a late address", r.rebootWithLateAddress)
 	r.step("programs stop", r.stopPrograms)
@@ -248,19 +252,50 @@ func (r *recipes) awaitReadingAndSending() {
 		"--mail-from anna@example.org --mail-rcpt anna@example.org smtp://mail.example.org:587")
 }
 
-// moveAddressTo leaves the address on a server, while both are healthy.
-func (r *recipes) moveAddressTo(host string) {
-	other := otherServer(host)
-	retry(r.t, func() error {
-		if r.checkHolder(host) != nil {
-			r.typeCommand(other, "systemctl stop keepalived")
-			r.awaitHolder(host)
-			r.typeCommand(other, "systemctl start keepalived")
-		}
+// moveAddressTo raises a server's priority until restore is called, so that it
+// holds the address even while it's passive. A failed check still outweighs that.
+func (r *recipes) moveAddressTo(host string) (restore func()) {
+	edit := func(script string) {
+		r.typeCommand(host, "sed -i '"+script+"' /etc/keepalived/keepalived.conf && systemctl restart keepalived")
+	}
 
-		time.Sleep(tryInterval) // the address leaves again if the last try of this server has failed
-		return r.checkHolder(host)
+	edit("/virtual_router_id/a priority 130")
+	r.awaitHolder(host)
+	return func() { edit("/^priority/d") }
+}
+
+// followSwitchovers checks that the address follows the active server, and that
+// outgoing connections don't use it.
+func (r *recipes) followSwitchovers() {
+	for i, host := range []string{"host2", "host1"} {
+		r.awaitStandby()
+		r.play("host1", r.Section("Test a failover")[i])
+		r.awaitHolder(host)
+		r.awaitReadingAndSending()
+		r.typeCommand(host, "ip route get 192.0.2.1 | grep -w 'src "+addressOf(host)+"'")
+	}
+}
+
+// moveAddressUnderIdleClient moves the address from the passive server to the
+// active one, as happens just after a switchover. A client that was idling on
+// the passive server must be disconnected by the next message, and not hang.
+func (r *recipes) moveAddressUnderIdleClient() {
+	restore := r.moveAddressTo("host2")
+	var conn net.Conn
+	retry(r.t, func() (err error) {
+		conn, err = startIdling(floatingIPv4)
+		return err
 	})
+	defer conn.Close()
+
+	restore()
+	r.awaitHolder("host1")
+	r.awaitReadingAndSending()
+
+	_ = conn.SetDeadline(time.Now().Add(time.Minute))
+	if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
+		r.t.Error("the idle client is still connected to the server that gave up the address")
+	}
 }
 
 func otherServer(host string) string {
@@ -269,18 +304,24 @@ func otherServer(host string) string {
 
 // stopPrograms stops each program of the passive server while that server has the address.
 func (r *recipes) stopPrograms() {
+	restore := r.moveAddressTo("host2")
 	for _, unit := range []string{"mailraft-haproxy", "postfix", "mariadb"} {
-		r.moveAddressTo("host2")
 		r.typeCommand("host2", "systemctl stop "+unit)
 		r.awaitHolder("host1")
 		r.awaitReadingAndSending()
 		r.typeCommand("host2", "systemctl start "+unit+" && doveadm reload")
+		r.awaitHolder("host2")
 	}
+	restore()
+	r.awaitHolder("host1")
+
+	// Being able to send outweighs being active.
+	r.typeCommand("host1", "systemctl stop postfix")
+	r.awaitHolder("host2")
+	r.awaitReadingAndSending()
 
 	// Users can still read if neither server can send.
-	for _, host := range r.mailboxHosts() {
-		r.typeCommand(host, "systemctl stop postfix")
-	}
+	r.typeCommand("host2", "systemctl stop postfix")
 	time.Sleep(4 * tryInterval)
 	r.awaitLogin(commonName)
 	for _, host := range r.mailboxHosts() {
@@ -293,7 +334,7 @@ func (r *recipes) stopPrograms() {
 func (r *recipes) separateServers() {
 	r.typeCommand("host1", "systemctl restart mailraft") // it hands the leadership over
 	r.awaitHealthy()
-	r.moveAddressTo("host1")
+	r.awaitHolder("host1")
 
 	heal := r.cutLink("host2", "host1")
 	r.awaitActive("b")
@@ -307,7 +348,7 @@ func (r *recipes) separateServers() {
 
 // loseActiveServer cuts the power of the server that has the users and the address, and later that of the survivor too.
 func (r *recipes) loseActiveServer() {
-	r.moveAddressTo("host1")
+	r.awaitHolder("host1")
 	r.awaitReplication()
 	r.runSQL("host2", "stop slave") // the last writes of the dying server do not arrive in time
 	r.writeAsPrograms("host1")
