@@ -55,7 +55,7 @@ var rspamdTestSettings = map[string]string{
 	"suffixes":              "org\nnet",
 	"rbl.conf":              "enabled = false;",
 	"redis.conf":            `servers = "127.0.0.1";`,
-	"classifier-bayes.conf": "min_learns = 1;",
+	"classifier-bayes.conf": "min_learns = 1; min_token_hits = 1;",
 	"actions.conf":          "greylist = -50; add_header = 100; reject = 200;",
 	"greylist.conf":         "timeout = 1s;",
 }
@@ -142,14 +142,15 @@ func (r *recipes) checkUntrained(host, topic string) {
 // the greylisting delay.
 func (r *recipes) checkGreylisting(host, sender, wantAction string) {
 	r.t.Helper()
-	scan := rspamc(sender, "--ip 198.51.100.7 --rcpt anna@example.org --from "+sender+"@example.net")
+	// Rspamd never greylists for the default user agent.
+	scan := rspamc(sender, "--user-agent mta --ip 198.51.100.7 --rcpt anna@example.org --from "+sender+"@example.net")
 	if out := r.typeCommand(host, scan+" && sleep 3"); !strings.Contains(out, "Action: "+wantAction) {
 		r.t.Errorf("%s should answer %s with %q", host, sender, wantAction)
 	}
 }
 
 // The actions that rspamc reports for a sender who has to wait, and who has waited.
-const greylistDeferred, greylistPassed = "soft reject", "greylist"
+const greylistDeferred, greylistPassed = "soft reject", "no action"
 
 func (r *recipes) shareGreylisting() {
 	r.checkGreylisting("host1", "first", greylistDeferred)
