@@ -21,7 +21,7 @@ func (r *recipes) bootClone() {
 
 	// The clone must stay out even if an admin lets its services start.
 	r.typeCommand(clone, "systemctl stop wg-quick@wg0")
-	r.awaitCommand(clone, "systemctl is-active keepalived && systemctl is-active mailraft-haproxy")
+	r.awaitCommand(clone, "systemctl is-active keepalived && pgrep -x master")
 	r.checkIsolated(clone)
 	r.awaitReadingAndSending()
 }
