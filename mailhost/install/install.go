@@ -91,7 +91,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err := h.createMember(MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Parameters: parameters}); err != nil {
 		return err
 	}
-	return runSteps(h.readStatus, h.revokeTokens, h.inviteHosts)
+	return runSteps(h.readMember, h.readStatus, h.revokeTokens, h.inviteHosts)
 }
 
 // chooseParameters returns the parameters of a new boundary. No later command sets them again, because
@@ -187,8 +187,10 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	if err := h.awaitRestart(); err != nil {
-		return err
+	if !h.hasCopiedMember(invited, own) { // a copied member may never finish starting
+		if err := h.awaitRestart(); err != nil {
+			return err
+		}
 	}
 	failures := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
 
@@ -236,7 +238,17 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
 	}
 
-	if err := reportPreflight(failures, h.checkServer(), h.checkMemberPorts()); err != nil {
+	// Once this server has its own member, its mail is its own too. The queue
+	// is listed before checkServer, which may advise starting Postfix.
+	hasCopiedMember := h.hasCopiedMember(invited, own)
+	if hasCopiedMember || h.member.Values.Name == "" {
+		failures = errors.Join(failures, h.checkQueue(), h.checkCopiedMailboxes(invited, own))
+	}
+	failures = errors.Join(failures, h.checkServer())
+	if !hasCopiedMember { // retiring that member frees its ports
+		failures = errors.Join(failures, h.checkMemberPorts())
+	}
+	if err := reportPreflight(failures); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -258,14 +270,22 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 }
 
 func (h *host) createMember(o MemberOptions) error {
-	// If the system knows no full name, Postfix does.
-	if name, _ := program.Run(h.ctx, "", "hostname", "--fqdn"); !strings.Contains(name, ".") {
-		name, _ = program.Run(h.ctx, "", "postconf", "-xh", "myhostname") // a witness needs none
-		o.Hostname = strings.TrimSpace(name)
+	if name, isFromPostfix := h.findFQDN(); isFromPostfix {
+		o.Hostname = name
 	}
 
 	fmt.Fprintln(h.Out, "create the member of this host, and start it")
 	return h.CreateMember(o)
+}
+
+// findFQDN returns this host's fully qualified name, falling back on Postfix's
+// myhostname. It may be empty on a witness, which doesn't need one.
+func (h *host) findFQDN() (name string, isFromPostfix bool) {
+	if name, _ = program.Run(h.ctx, "", "hostname", "--fqdn"); strings.Contains(name, ".") {
+		return strings.TrimSpace(name), false
+	}
+	name, _ = program.Run(h.ctx, "", "postconf", "-xh", "myhostname")
+	return strings.TrimSpace(name), true
 }
 
 // pairDovecot gives Dovecot our settings and the secret, and saves whether this server is the driver.

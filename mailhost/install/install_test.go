@@ -48,13 +48,14 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 		Servers:  site.Servers{first, second},
 		Pairing:  &site.Pairing{Secret: "secret", IsDriver: true, AddsDatabase: true},
 	}}
+	h.member = &config.Draft{Values: config.Config{Hostname: "mbx1.example.org"}}
 	if forWitness := h.invite("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
 		t.Error("the witness gets the secret")
 	}
 
 	got, err := parseInvitation(h.inviteServer("token", "10.0.0.1:8025").String())
 	want := invitation{
-		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1",
+		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1", Hostname: "mbx1.example.org",
 		Servers: site.Servers{second, first}, Pairing: site.Pairing{Secret: "secret"},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {

@@ -30,6 +30,7 @@ type invitation struct {
 	// These let the invited host notice a mistake before it changes anything.
 	Boundary      string   `json:"boundary,omitempty"` // its ID
 	Names         []string `json:"names,omitempty"`    // of the members that stay
+	Hostname      string   `json:"hostname,omitempty"` // the inviting server's fully qualified name
 	Messages      int      `json:"messages,omitempty"` // in the inboxes of the first server
 	IsReplacement bool     `json:"is_replacement,omitempty"`
 
@@ -61,6 +62,7 @@ func (h *host) inviteServer(token, member string) invitation {
 	i := h.invite(token, member)
 	i.SMTPPort, i.Database, i.Postfix = h.SMTPPort, h.saved.Database, h.saved.Postfix
 	i.AddsOriginalTo = h.saved.AddsOriginalTo
+	i.Hostname = h.member.Values.Hostname
 
 	i.Pairing = *h.saved.Pairing
 	i.IsReplacement = !i.Pairing.AddsDatabase

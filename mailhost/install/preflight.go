@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +24,7 @@ import (
 const (
 	consentNetwork  = "plain-text" // between hosts with public addresses
 	consentMoreMail = "more-mail"  // the second server has more mail than the first one
+	consentOwnQueue = "own-queue"  // the mail in a new server's Postfix queue wasn't cloned
 )
 
 const beginAgain = `see "Give up or begin again" in docs/behind-postfix.md`
@@ -93,10 +93,10 @@ func (h *host) checkDovecot() error {
 
 // checkMember returns an error unless this host is a member of the inviting boundary, or can become one at its address.
 func (h *host) checkMember(invited invitation, own string) error {
-	hostname, _ := os.Hostname() // "boundary join" reports a failure
-	name, _, _ := strings.Cut(hostname, ".")
-	isTaken := func(other string) bool { return strings.EqualFold(other, name) }
-	isMember, addr := h.readStatus() == nil, hostOf(h.member.Values.Cluster.Listen)
+	if h.hasCopiedMember(invited, own) {
+		return errors.Join(h.checkHostname(invited), h.copiedMemberError())
+	}
+	isMember := h.readStatus() == nil
 
 	// A member that an interrupted command has just started learns its boundary only from the leader. Until then, it must not
 	// pass for one of another installation, because the remedy for that deletes its data.
@@ -112,11 +112,8 @@ func (h *host) checkMember(invited invitation, own string) error {
 		return errors.New("this host belongs to another installation than the token; check both, or " + beginAgain)
 	case isMember:
 		return nil
-	case addr != "" && addr != own:
-		return fmt.Errorf("/etc/mailraft is for the host %s; if you have copied it, run: "+
-			"rm -r /etc/mailraft && apt purge mailraft, and install the package again", addr)
-	case slices.ContainsFunc(invited.Names, isTaken) && h.member.Values.Name == "":
-		return fmt.Errorf("another host is also named %s; give this one its own name: hostnamectl set-hostname NAME", name)
+	case h.member.Values.Name == "":
+		return h.checkHostname(invited)
 	}
 	return nil
 }
