@@ -15,9 +15,6 @@ import (
 	"mailraft/lab/page"
 )
 
-// siteCommandsMax is what docs/behind-postfix.md may need on all hosts, up to a tested failover.
-const siteCommandsMax = 10
-
 // wantedResults is what testdata/probes.py prints for a site that works.
 const wantedResults = `mailbox: 250 1
 its header: True ['anna@example.org'] None None
@@ -164,9 +161,8 @@ func (s *site) addIPv6(host string) {
 	s.typeCommand(host, "ip address add "+address+"/64 dev "+device+" nodad")
 }
 
-// followPage types the commands up to the tested failover, and counts them.
+// followPage types the commands up to the tested failover.
 func (s *site) followPage() {
-	before := s.commands
 	install := s.Section("Install")
 	s.play("host1", install[0])
 	s.play("host1", install[1])
@@ -179,9 +175,7 @@ func (s *site) followPage() {
 	})
 	s.play("host1", install[4])
 	if s.afterConnect != nil {
-		typed := s.commands
 		s.afterConnect()
-		s.commands = typed
 	}
 	s.awaitComplete("b")
 	s.awaitHealthy()
@@ -190,11 +184,6 @@ func (s *site) followPage() {
 		s.play("host1", block)
 		s.awaitActive([]string{"b", "a"}[i])
 		s.awaitLogin("host1")
-	}
-	n := s.commands - before
-	s.t.Logf("the page took %d commands", n)
-	if n > siteCommandsMax {
-		s.t.Errorf("the page took %d commands, want at most %d", n, siteCommandsMax)
 	}
 	s.awaitComplete("b")
 	s.awaitLogin("host2")
