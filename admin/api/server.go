@@ -92,6 +92,7 @@ const (
 	FindingPostfixBacklog      = tables.FindingPostfixBacklog
 	FindingSpoolUncopied       = tables.FindingSpoolUncopied
 	FindingSpoolStranded       = tables.FindingSpoolStranded
+	FindingSpoolCloned         = tables.FindingSpoolCloned
 	FindingProxyDown           = tables.FindingProxyDown
 	FindingProxyMisleads       = tables.FindingProxyMisleads
 	FindingDovecotPort         = tables.FindingDovecotPort

@@ -96,6 +96,11 @@ var faults = map[api.FindingKind]fault{
 		remedies: []remedy{advise("If that server will not return soon, send this mail", "mailraft host take-over").
 			withEffect("That server does not send it again.")},
 	},
+	api.FindingSpoolCloned: {
+		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
+		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail", "mailraft host take-over --consent send-stale").
+			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/repair.md.`)},
+	},
 	api.FindingProxyDown: {
 		text: "HAProxy does not answer", part: proxyPart, condition: failing("does not answer"),
 		remedies: []remedy{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
@@ -373,7 +378,7 @@ func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 	case api.FindingSpoolUncopied:
 		p.protection = answerPartly("not in Postfix", unknownSince, "Mail that waits in Postfix on "+srv.Name+" can be lost with its disk.")
 
-	case api.FindingSpoolStranded:
+	case api.FindingSpoolStranded, api.FindingSpoolCloned:
 		p.delivery = answerDegraded(unknownSince,
 			"The mail that has waited in the other Postfix is kept on "+srv.Name+", and is not sent yet.")
 

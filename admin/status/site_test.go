@@ -95,6 +95,10 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "m2: it has copies of mail", remedy: "mx2.test mailraft host take-over",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
+			name: "a repeated takeover was blocked", faults: []siteFault{find("b", api.FindingSpoolCloned)},
+			health: "degraded", reason: "m2: a clone of the other server", remedy: "mx2.test mailraft host take-over --consent send-stale",
+			readable: "Yes, on m1", failover: "Yes, to m2",
+		}, {
 			name:   "Postfix passes mailraft by",
 			faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
 			health: "critical", reason: "m2: Postfix no longer passes", remedy: "mx2.test mailraft host connect",

@@ -109,6 +109,7 @@ const (
 	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mail for mailboxes piles up in the queue of Postfix
 	FindingSpoolUncopied       FindingKind = "spool-uncopied"       // the mail in Postfix gets no copy on the other server
 	FindingSpoolStranded       FindingKind = "spool-stranded"       // this server has copies of mail that a lost Postfix has not sent
+	FindingSpoolCloned         FindingKind = "spool-cloned"         // a repeated takeover was blocked; the other server may have a clone
 	FindingProxyDown           FindingKind = "proxy-down"           // our HAProxy does not answer on a port for mail programs
 	FindingProxyMisleads       FindingKind = "proxy-misleads"       // HAProxy answers, but does not lead to the active Dovecot
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the Dovecot of this host does not greet on one of its ports

@@ -106,6 +106,10 @@ func addMirrorStatus(r *api.ServerReport, s spool.Status) {
 		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolUncopied, Detail: s.Trouble.Error()})
 	}
 	if s.Stranded > 0 {
-		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolStranded, Detail: english.Plural(s.Stranded, "message", "")})
+		kind := api.FindingSpoolStranded
+		if s.SuspectsClone {
+			kind = api.FindingSpoolCloned
+		}
+		r.Findings = append(r.Findings, api.Finding{Kind: kind, Detail: english.Plural(s.Stranded, "message", "")})
 	}
 }

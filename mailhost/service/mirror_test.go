@@ -3,6 +3,9 @@ package service
 import (
 	"testing"
 	"testing/synctest"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/spool"
 )
 
 func TestFenceWaitsForARouteButNotForEver(t *testing.T) {
@@ -14,4 +17,14 @@ func TestFenceWaitsForARouteButNotForEver(t *testing.T) {
 			t.Error("an address without a route gets no error")
 		}
 	})
+}
+
+func TestSuspectedCloneReplacesTheStrandedFinding(t *testing.T) {
+	for suspectsClone, want := range map[bool]api.FindingKind{false: api.FindingSpoolStranded, true: api.FindingSpoolCloned} {
+		var r api.ServerReport
+		addMirrorStatus(&r, spool.Status{Stranded: 3, SuspectsClone: suspectsClone})
+		if len(r.Findings) != 1 || r.Findings[0].Kind != want {
+			t.Errorf("got %v, want %s", r.Findings, want)
+		}
+	}
 }

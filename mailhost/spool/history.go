@@ -46,12 +46,19 @@ func (h History) includes(mark Mark) bool {
 	return slices.ContainsFunc(h, func(last Mark) bool { return last.Session == mark.Session && last.Serial >= mark.Serial })
 }
 
-// cutAfter returns the sessions up to that of a set's mark, with room for one more. It omits the later sessions, which have
-// stored nothing, so that a long series of failed calls cannot push the mark out.
-func (h History) cutAfter(mark Mark) History {
+// trimAround returns the sessions worth keeping, given a set's mark, with room for one more.
+//
+// Sessions after the mark have usually stored nothing, and a long series of them
+// must not push the mark out. We keep the last few anyway, because they may have
+// reached a clone of the other server. If we forgot them, the clone would consider
+// this spool rolled back and take over our mail.
+func (h History) trimAround(mark Mark) History {
+	const maxLater = 5
+
 	// end is 0 if no session has the mark. Clip makes the caller's append copy the list.
 	end := 1 + slices.IndexFunc(h, func(last Mark) bool { return last.Session == mark.Session })
-	return slices.Clip(h[max(0, end-sessionsMax+1):end])
+	kept := slices.Concat(h[:end], h[max(end, len(h)-maxLater):])
+	return slices.Clip(kept[max(0, len(kept)-sessionsMax+1):])
 }
 
 // readOrigin returns the id and the history of the spool. A damaged history counts as empty.

@@ -95,6 +95,8 @@ type Status struct {
 	Waiting   int  // messages in this Postfix
 	Uncopied  int  // those of them that have waited for five seconds, and have no copy
 	Stranded  int  // copies of a server or spool that seems to be lost
+	// SuspectsClone means that some of them are waiting because the same spool was lost repeatedly.
+	SuspectsClone bool
 	// Trouble is the reason why mail has lacked a copy for some time. It is nil otherwise, and its text names no file.
 	Trouble error
 }
@@ -171,7 +173,7 @@ func (m *Mirror) publish(s Status) {
 	if s.Trouble == nil {
 		m.lastHealthy = time.Now()
 	}
-	s.Stranded = m.status.Stranded
+	s.Stranded, s.SuspectsClone = m.status.Stranded, m.status.SuspectsClone
 	m.status = s
 }
 

@@ -321,7 +321,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 		}
 		if len(welcome.Takeovers) == 0 {
 			// Continue the spool's history of calls from the last call that the other server has stored (history.go).
-			s.mark, s.earlier = welcome.Mark, greeting.History.cutAfter(welcome.Mark)
+			s.mark, s.earlier = welcome.Mark, greeting.History.trimAround(welcome.Mark)
 			s.adopt(welcome)
 			if welcome.IsOff && welcome.Origin.Spool != "" {
 				return s.forgetPeer(welcome.Origin)

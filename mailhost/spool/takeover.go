@@ -61,7 +61,13 @@ func (s set) dir() string        { return path.Join(copiesDir, s.name) }
 func (s set) age() time.Duration { return time.Since(s.current).Abs() }
 
 // isCurrent reports whether the set is as its server has left the spool.
-func (s set) isCurrent() bool { return s.messages == 0 || s.hasFailed || s.age() < staleAfter }
+// A blocked set never is, because its server is probably still running.
+func (s set) isCurrent() bool {
+	return s.messages == 0 || !s.isBlocked() && (s.hasFailed || s.age() < staleAfter)
+}
+
+// isDetached reports whether the set was renamed so that no sender can change it.
+func (s set) isDetached() bool { return strings.Contains(s.name, ".") }
 
 // listSets returns the sets that have not been taken over.
 func (st store) listSets() (sets []set, err error) {
@@ -114,6 +120,7 @@ func (m *Mirror) tend(ctx context.Context) error {
 		left, failure := st.restoreAll(ctx)
 		m.mu.Lock()
 		m.status.Stranded = stranded + left
+		m.status.SuspectsClone = slices.ContainsFunc(sets, func(s set) bool { return s.isBlocked() && s.messages > 0 })
 		m.mu.Unlock()
 		return errors.Join(err, failure, st.expireOld(ctx))
 	})
@@ -121,6 +128,9 @@ func (m *Mirror) tend(ctx context.Context) error {
 
 // watch takes over the set of a lost server. It reports whether the set waits for that, or for an administrator.
 func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
+	if s.isBlocked() {
+		return true, nil
+	}
 	if s.messages == 0 || s.age() < quietAfter {
 		st.memberUpSince = time.Time{}
 		return false, nil
@@ -128,9 +138,8 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 
 	// The server has greeted with another spool, or with an older state of this one, for which detachIfRolledBack has added a dot and a
 	// suffix to the name of the set. takeReplaced has left this set, because it may be stale.
-	wasRolledBack := strings.Contains(s.name, ".")
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
-	if wasRolledBack || isReplaced {
+	if s.isDetached() || isReplaced {
 		return true, nil
 	}
 
@@ -182,10 +191,13 @@ func (st store) takeReplaced(g Greeting) error {
 	sets, err := st.listSets()
 	for _, s := range sets {
 		if s.name != g.Spool && s.isCurrent() {
-			err = errors.Join(err, st.takeSet(s, "the other server has lost its spool"))
+			err = errors.Join(err, st.takeOrBlock(s))
 		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return st.deduplicateDetached()
 }
 
 // takeSet makes this server responsible for all messages of a set at once. The sender can no longer change the set.
