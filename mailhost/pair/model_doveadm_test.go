@@ -93,8 +93,12 @@ func (s *modelServer) runHook(args []string) []byte {
 		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return !isHidden(name) })
 		clear(s.home.deleted)
 	case "reset-inbox":
+		files := s.openFolder("INBOX").messages // only the indexes are deleted
 		delete(s.home.folders, "INBOX")
 		s.openFolder("INBOX")
+		for _, m := range files {
+			s.store("INBOX", m)
+		}
 	case "waive":
 		s.waivers = args[1:]
 	case "end-sessions": // a session of the model ends with its action

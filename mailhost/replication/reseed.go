@@ -43,7 +43,7 @@ func (j *job) reseedWithinLimit(d Damage) error {
 
 	j.last.markDamage(j.passive, d)
 	j.last.noteOverLimit()
-	return j.suspend(overLimit)
+	return j.suspendWithCronHint(overLimit)
 }
 
 // scheduleReseed records that the mailbox needs a reseed. It returns errReseedPending, which ends the job.

@@ -17,6 +17,9 @@ import (
 // a new UID. The passive folder has then overtaken its source, which will give that UID to another message. No push can undo that.
 // So the service reseeds the folder: it deletes the passive folder, and the next push copies the source anew.
 //
+// The same repair works for a folder that was changed on the passive server,
+// usually by a cron job. A push can't restore an expunged UID there either.
+//
 // Invariant: a spare folder on the passive server has all mail of the deleted one until that push was verified. So the last report
 // stays true for a failover, and the rules for damage still see each message that only the passive server has.
 
@@ -32,17 +35,15 @@ func (j pusher) reseedOvertaking(ctx context.Context, f folders) error {
 		copied := f[j.passive][name]
 		source, exists := sources[copied.GUID]
 		hasOvertaken := exists && copied.UIDNext > source.UIDNext
-		if hasOvertaken && j.canReseedFolder(copied) {
+		if hasOvertaken && !copied.IsExpunged {
 			overtaking = append(overtaking, copied)
 		}
 	}
 
-	// A passive mailbox that was used has given out these UIDs itself, and needs a merge. A login or a delivery leaves a marker
-	// file, and NeedsMerge remembers such a use after the service has removed the marker.
-	if len(overtaking) == 0 || j.last.NeedsMerge {
+	if len(overtaking) == 0 {
 		return nil
 	}
-	if m, err := j.readMarker(ctx, j.passive); err != nil || m.exists {
+	if isUsed, err := j.isPassiveUsed(ctx); err != nil || isUsed {
 		return err
 	}
 
@@ -53,14 +54,39 @@ func (j pusher) reseedOvertaking(ctx context.Context, f folders) error {
 	return err
 }
 
-// canReseedFolder reports whether a passive folder can be reseeded. A spare folder would show deleted mail, and the inbox of a Maildir
-// cannot be deleted.
-func (j pusher) canReseedFolder(f folder) bool {
-	isRoot := f.Name == "INBOX" && j.Format == "maildir"
-	return !f.IsExpunged && !isRoot
+// reseedDiverged reseeds the passive folders whose messages still differ after a
+// push. It waits for a retry, which has just checked every message for damage and
+// pushed everything. If Expunged differs too, the whole mailbox must be reseeded.
+func (j pusher) reseedDiverged(ctx context.Context, diverged status) error {
+	if !j.isRetry || len(diverged) == 0 || diverged.findExpunged().GUID != "" {
+		return nil
+	}
+	if isUsed, err := j.isPassiveUsed(ctx); err != nil || isUsed {
+		return err
+	}
+
+	names := diverged.listNames()
+	j.Logger.Info("folders have diverged on the passive server; "+cronHint, "mailbox", j.user, "folders", names)
+	for _, name := range names {
+		if err := j.reseedFolder(ctx, diverged[name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isPassiveUsed reports whether the passive mailbox may have a user's changes, which need a merge rather than a reseed. A login or a
+// delivery leaves a marker file, and NeedsMerge remembers such a use after the service has removed the marker.
+func (j pusher) isPassiveUsed(ctx context.Context) (bool, error) {
+	if j.last.NeedsMerge {
+		return true, nil
+	}
+	m, err := j.readMarker(ctx, j.passive)
+	return m.exists, err
 }
 
 // reseedFolder copies the mail of a passive folder to a spare one, and deletes the folder.
+// f must not be Expunged, because the spare folder would show deleted mail.
 func (j pusher) reseedFolder(ctx context.Context, f folder) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
@@ -77,7 +103,16 @@ func (j pusher) reseedFolder(ctx context.Context, f folder) error {
 	if err := errors.Join(j.save(), j.confirmRoles(ctx)); err != nil {
 		return err
 	}
-	return j.forgetFolder(ctx, f.Name)
+	if err := j.forgetFolder(ctx, f.Name); err != nil || f.Name != "INBOX" {
+		return err
+	}
+
+	// Dovecot recreates the inbox at once. If it had a different GUID after a
+	// failover, the merge would replace the original's, which looks like damage.
+	if err := j.confirmRoles(ctx); err != nil {
+		return err
+	}
+	return j.on(j.passive).Update(ctx, f.Name, mailbox.Change{GUID: f.GUID, UIDValidity: f.UIDValidity})
 }
 
 // forgetFolder deletes a passive folder, so that the next push copies its source anew.
@@ -86,7 +121,17 @@ func (a *account) forgetFolder(ctx context.Context, name string) error {
 	if err := a.on(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
 		return err
 	}
-	return a.on(a.passive).Delete(ctx, name)
+	if name != "INBOX" || strings.HasSuffix(a.Format, "dbox") {
+		return a.on(a.passive).Delete(ctx, name)
+	}
+
+	// A Maildir's inbox can't be deleted, so empty it and discard its UIDs. Check
+	// the roles in between, because emptying a large inbox takes a while.
+	err := a.on(a.passive).Expunge(ctx, mailbox.InFolders(name).All())
+	if err := errors.Join(err, a.confirmRoles(ctx)); err != nil {
+		return err
+	}
+	return a.on(a.passive).ResetInbox(ctx)
 }
 
 func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+spareName) }

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 
@@ -92,15 +93,18 @@ func (j pusher) compareMessages(ctx context.Context, before status, after folder
 		}
 	}
 
-	if difference := findDifference(before, now, after[j.passive], all, j.active); difference != "" {
-		return fmt.Errorf("%w: %s", errDiffers, difference)
+	difference, diverged := findDifference(before, now, after[j.passive], all, j.active)
+	if difference == "" {
+		return nil
 	}
-	return nil
+	return errors.Join(fmt.Errorf("%w: %s", errDiffers, difference), j.reseedDiverged(ctx, diverged))
 }
 
 // findDifference describes something that a push should have copied, or returns "". before and now are the status of the
 // active server before the push and after the listing. Changes between these two times need not have arrived.
-func findDifference(before, now, passive status, all copies, active Side) string {
+//
+// If only messages differ, diverged has the affected passive folders.
+func findDifference(before, now, passive status, all copies, active Side) (difference string, diverged status) {
 	was, is, copied := before.byGUID(), now.byGUID(), passive.byGUID()
 
 	// Compare the folders.
@@ -112,7 +116,7 @@ func findDifference(before, now, passive status, all copies, active Side) string
 		isEqual := isSameFolder && isUpToDate
 		if hasKeptName && !isEqual {
 			return fmt.Sprintf("%s has UIDVALIDITY %d and UIDNEXT %d instead of %d and %d",
-				f.Name, c.UIDValidity, c.UIDNext, f.UIDValidity, f.UIDNext)
+				f.Name, c.UIDValidity, c.UIDNext, f.UIDValidity, f.UIDNext), nil
 		}
 	}
 
@@ -122,6 +126,7 @@ func findDifference(before, now, passive status, all copies, active Side) string
 		stored[m.side][m.place()] = &all[i]
 	}
 
+	diverged = status{}
 	for _, m := range all {
 		other, isOnBoth := stored[m.side.Other()][m.place()]
 		old, isKnown := was[m.FolderGUID]
@@ -136,8 +141,11 @@ func findDifference(before, now, passive status, all copies, active Side) string
 		isStale := isUnchanged && !isEqual
 
 		if isMissing || isStale {
-			return fmt.Sprintf("UID %d of the folder %s differs", m.UID, m.Folder)
+			difference = fmt.Sprintf("UID %d of the folder %s differs", m.UID, m.Folder)
+			if f, exists := copied[m.FolderGUID]; exists {
+				diverged[f.Name] = f
+			}
 		}
 	}
-	return ""
+	return difference, diverged
 }

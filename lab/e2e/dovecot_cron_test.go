@@ -1,0 +1,143 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// forEachFormat runs a test on a pair whose Dovecots create Trash automatically, as most sites do.
+func forEachFormat(t *testing.T, test func(t *testing.T, a, b syncPeer)) {
+	t.Parallel()
+	const settings = "namespace inbox {\n separator = /\n mailbox Trash {\n auto = subscribe\n }\n}\n"
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{format: format, settings: settings})
+			test(t, a, b)
+		})
+	}
+}
+
+// expectFolderReseed checks that a sync undoes a change on the passive server without archiving its mailbox.
+func (d syncPeer) expectFolderReseed(passive syncPeer) {
+	d.t.Helper()
+	want := d.listState("ann")
+	out, err := d.sync(passive, "")
+	archived, _ := filepath.Glob(passive.home("ann") + "/*.mailraft-*")
+	if err != nil || len(archived) > 0 || !strings.Contains(out, "host is-active") {
+		d.t.Fatalf("want a hint and no archive, got %q and %v:\n%s", archived, err, out)
+	}
+	for _, server := range []syncPeer{d, passive} {
+		if got := server.listState("ann"); !slices.Equal(got, want) {
+			d.t.Fatalf("got\n%q\nwant\n%q\n%s", got, want, out)
+		}
+	}
+}
+
+func TestDovecotSyncUndoesCronJobsOnThePassiveServer(t *testing.T) {
+	forEachFormat(t, func(t *testing.T, a, b syncPeer) {
+		for n, folder := range []string{"INBOX", "INBOX", "Trash", "Trash", "Trash/Old"} {
+			a.save(folder, n+1, firstDelivery, "\ntext\n")
+		}
+		a.mustSync(b)
+
+		for _, job := range []string{
+			"expunge -u ann mailbox Trash subject 3",
+			"expunge -u ann mailbox Trash all",
+			"expunge -u ann mailbox INBOX subject 2",
+			"expunge -u ann mailbox * all",
+			"move -u ann Trash mailbox INBOX subject 1",
+			`flags add -u ann \Seen mailbox Trash`,
+		} {
+			t.Log(job)
+			b.doveadm("", strings.Fields(job)...)
+			a.expectFolderReseed(b)
+		}
+
+		// A merge must not mistake the reseeds for deletions.
+		b.imap("SELECT INBOX", `STORE 1 +FLAGS \Seen`)
+		a.mustSync(b)
+		a.expectVisible(`1 INBOX \Seen`, "2 INBOX", "3 Trash", "4 Trash", "5 Trash/Old")
+
+		// Mail that only the passive server has still suspends the mailbox.
+		b.doveadm("", "expunge", "-u", "ann", "mailbox", "Trash", "subject", "3")
+		b.save("Trash", 6, "", "\ntext\n")
+		if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, `"accept" instead; guard cron jobs`) {
+			t.Errorf("want a suspension with a hint, got %v:\n%s", err, out)
+		}
+		b.expectVisible(`1 INBOX \Seen`, "2 INBOX", "4 Trash", "5 Trash/Old", "6 Trash")
+	})
+}
+
+// Nothing expires during this test, so any copy that a reseed left behind would add up.
+func TestDovecotSyncUsesBoundedDiskOverThirtyNights(t *testing.T) {
+	forEachFormat(t, func(t *testing.T, a, b syncPeer) {
+		const nights = 30
+		folders := []string{"INBOX", "Trash"}
+		for n, folder := range folders {
+			a.save(folder, n+1, firstDelivery, "\n"+strings.Repeat("2 MB of text in all\n", 100_000))
+		}
+		for night := range nights {
+			a.save(folders[night%2], 100+night, firstDelivery, "\ntext\n")
+		}
+		a.mustSync(b)
+
+		for night := range nights {
+			job := []string{"expunge", "-u", "ann", "mailbox", folders[night%2], "subject", fmt.Sprint(100 + night)}
+			b.doveadm("", job...)
+			a.expectFolderReseed(b)
+			a.doveadm("", job...)
+
+			if onA, onB := a.measureHome(), b.measureHome(); onB*10 > onA*12 {
+				t.Fatalf("night %d: the passive server uses %d kB, and the active one %d kB", night, onB, onA)
+			}
+		}
+		a.mustSync(b)
+		b.expectVisible("1 INBOX", "2 Trash")
+		t.Logf("active: %d kB, passive: %d kB", a.measureHome(), b.measureHome())
+	})
+}
+
+func TestDovecotSyncSurvivesAFailoverDuringAnInboxReseed(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			p := startRandomPair(t, format, rand.New(rand.NewPCG(1, 1)))
+			a, b, user := syncPeer{p.servers[0]}, syncPeer{p.servers[1]}, p.users[0]
+			upload := func() int { // bypasses the Safety Net
+				n := len(p.letters)
+				p.letters[n] = &randomLetter{user: user}
+				a.runIMAP(user, fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(formatLetter(n)), formatLetter(n)))
+				return n
+			}
+			old, kept := upload(), upload()
+			p.settle()
+			p.service.kill()
+
+			// Fail the push that would refill the inbox.
+			b.doveadm("", "expunge", "-u", user, "mailbox", "INBOX", "subject", fmt.Sprintf("letter #%d", old))
+			p.letters[old].isOptional = true
+			p.runRoundWith(fmt.Sprintf("/usr/bin/doveadm -c %s mailbox list -u %s | grep -q spare && exit 75", b.config(), user))
+			isShown := func(n int, folder string) bool {
+				return slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == n && strings.HasPrefix(m.folder, folder) })
+			}
+			if isShown(kept, "INBOX") || !isShown(kept, "Mailraft-spare-") {
+				t.Fatalf("the reseed wasn't interrupted: %v", p.list(1))
+			}
+
+			unreplicated := upload()
+			p.failOver(func(int) {})
+			if recovered := p.settle(); recovered > 0 || !isShown(kept, "INBOX") || !isShown(unreplicated, "INBOX") {
+				t.Errorf("after %d recoveries, users have %v", recovered, p.list(1))
+			}
+			p.checkUIDs()
+		})
+	}
+}
