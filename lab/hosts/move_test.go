@@ -47,6 +47,7 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 	m.addMailraft()
 	m.copyOtherMail()
 	m.compareBehaviour()
+	m.runCronJob("host1", "host2")
 	m.follow("host compare --try")
 	m.awaitHealthy()
 	for range 3 { // to the new server, back, and there again
