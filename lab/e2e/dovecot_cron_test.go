@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
@@ -18,8 +19,14 @@ func forEachFormat(t *testing.T, test func(t *testing.T, a, b syncPeer)) {
 	for _, format := range []string{"maildir", "mdbox"} {
 		t.Run(format, func(t *testing.T) {
 			t.Parallel()
-			a, b := startSyncPair(t, dovecotSite{format: format, settings: settings})
-			test(t, a, b)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*scenarioTime) // dozens of reseeds are slow on a busy machine
+			t.Cleanup(cancel)
+			start := func() syncPeer {
+				d := startShippedDovecot(ctx, t, dovecotSite{format: format, settings: settings})
+				d.addUsers(map[string]string{"ann": ""})
+				return syncPeer{d}
+			}
+			test(t, start(), start())
 		})
 	}
 }
