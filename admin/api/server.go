@@ -89,6 +89,7 @@ const (
 	FindingPostfixDown         = tables.FindingPostfixDown
 	FindingPostfixDefers       = tables.FindingPostfixDefers
 	FindingPostfixBypass       = tables.FindingPostfixBypass
+	FindingPostfixFallback     = tables.FindingPostfixFallback
 	FindingPostfixBacklog      = tables.FindingPostfixBacklog
 	FindingSpoolUncopied       = tables.FindingSpoolUncopied
 	FindingSpoolStranded       = tables.FindingSpoolStranded

@@ -83,6 +83,10 @@ var faults = map[api.FindingKind]fault{
 		text: "Postfix no longer passes the mail for mailboxes to mailraft", part: postfixPart, condition: failing("passes mailraft by"),
 		remedies: []remedy{advise("Connect Postfix again", connectHost).withEffect("Mail programs lose their connections once.")},
 	},
+	api.FindingPostfixFallback: {
+		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: doubtful("has no fallback"),
+		remedies: []remedy{advise("Check myhostname, then fix the transport", connectHost).withEffect("Mail clients are disconnected once.")},
+	},
 	api.FindingPostfixBacklog: {
 		text: "mail for mailboxes piles up in Postfix", part: postfixPart, condition: doubtful("has a backlog"),
 		remedies: []remedy{advise("Let Postfix try again", "postqueue -f"), advise("See why the mail waits", "postqueue -p")},

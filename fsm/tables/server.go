@@ -106,6 +106,7 @@ const (
 	FindingPostfixDown         FindingKind = "postfix-down"         // Postfix does not greet on one of its ports
 	FindingPostfixDefers       FindingKind = "postfix-defers"       // Postfix greets, but tells each sender to try again later
 	FindingPostfixBypass       FindingKind = "postfix-bypass"       // Postfix no longer passes the mail for mailboxes to the members
+	FindingPostfixFallback     FindingKind = "postfix-fallback"     // Postfix falls back to this server instead of the other one
 	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mail for mailboxes piles up in the queue of Postfix
 	FindingSpoolUncopied       FindingKind = "spool-uncopied"       // the mail in Postfix gets no copy on the other server
 	FindingSpoolStranded       FindingKind = "spool-stranded"       // this server has copies of mail that a lost Postfix has not sent

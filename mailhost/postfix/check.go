@@ -140,6 +140,20 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	return cmp.Or(err, ways.findBypass())
 }
 
+// CheckFallback returns an error if Postfix falls back to the member at ownAddr,
+// this server's IP address. That happens when main.cf is copied from the other
+// server. Unreadable settings are left for other checks to report.
+func CheckFallback(ctx context.Context, ownAddr string) error {
+	all, _ := readSettings(ctx, "-x")
+	for _, name := range append(slices.Clone(transports), transportParameter) {
+		first, fallback, _ := strings.Cut(all[name], ",")
+		if strings.HasPrefix(first, Transport(nil)) && strings.Contains(fallback, "["+ownAddr+"]") {
+			return fmt.Errorf("%s falls back to %s, probably because main.cf was copied from the other server", name, ownAddr)
+		}
+	}
+	return nil
+}
+
 // findBypass returns an error if a way leads to Dovecot without passing the members.
 func (w Ways) findBypass() error {
 	for _, name := range transports {

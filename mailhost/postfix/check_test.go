@@ -45,6 +45,24 @@ func TestOnlyPublicListenersAreListed(t *testing.T) {
 	}
 }
 
+func TestCopiedMainCFIsDetected(t *testing.T) {
+	for text, wantErr := range map[string]bool{
+		"virtual_transport = mailraft:[127.0.0.1]:2525, [192.0.2.1]:2525":  true,
+		"mailbox_transport = mailraft:[127.0.0.1]:2525, [192.0.2.1]:2525":  true,
+		"virtual_transport = mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525": false,
+		"virtual_transport = mailraft:[192.0.2.1]:2525, [192.0.2.12]:2525": false,
+		"virtual_transport = mailraft:[127.0.0.1]:10025":                   false,
+		"relay_transport = smtp:[192.0.2.9], [192.0.2.1]":                  false,
+
+		"transport_maps = inline:{{a=$mailraft_transport}}\nmailraft_transport = mailraft:[127.0.0.1]:2525, [192.0.2.1]:2525": true,
+	} {
+		useConfig(t, text+"\n")
+		if err := CheckFallback(t.Context(), "192.0.2.1"); (err != nil) != wantErr {
+			t.Errorf("%s: got %v, want an error: %t", text, err, wantErr)
+		}
+	}
+}
+
 func TestEachBypassIsFound(t *testing.T) {
 	const connected = "virtual_transport = mailraft:[127.0.0.1]:2525\n"
 	check := func() string {

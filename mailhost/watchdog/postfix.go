@@ -116,6 +116,19 @@ func (c *postfixCheck) findBypass(ctx context.Context, t turn) []api.Finding {
 	return nil
 }
 
+// checkFallback reports a Postfix that would not use the other server's member
+// while the local one is down.
+func (c *postfixCheck) checkFallback(ctx context.Context, _ turn) []api.Finding {
+	site, err := c.locate(ctx)
+	if err != nil {
+		return nil // there is no member to report to
+	}
+	if err := postfix.CheckFallback(ctx, site.OwnAddr); err != nil {
+		return newFinding(api.FindingPostfixFallback, "%v", err)
+	}
+	return nil
+}
+
 // findBacklog counts the messages in the queue, and those for mailboxes that have waited too long.
 func (c *postfixCheck) findBacklog(ctx context.Context, t turn) []api.Finding {
 	age := backlogIntervals * c.Every

@@ -119,6 +119,7 @@ func (w *Watchdog) listChecks() []*check {
 		checks = append(checks,
 			newCheck(api.FindingPostfixDown, p.tryListeners),
 			newCheck(api.FindingPostfixBypass, p.findBypass),
+			newCheck(api.FindingPostfixFallback, p.checkFallback),
 			newCheck(api.FindingPostfixBacklog, p.findBacklog))
 	}
 	if w.ListOldFiles != nil {
