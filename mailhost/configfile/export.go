@@ -1,0 +1,63 @@
+package configfile
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os/user"
+	"path"
+	"strconv"
+
+	"mailraft/internal/system"
+)
+
+// Export reads a file for the other server. It refuses files that aren't
+// compared, and files that no longer have the digest that the admin confirmed.
+func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) {
+	if state := in.Entry(name).State; state != Custom && state != Default {
+		return File{}, fmt.Errorf("%s is not a compared file", name)
+	}
+	f, err := read(name)
+	if err != nil {
+		return File{}, fmt.Errorf("read %s: %w", name, err)
+	}
+	if sha256.Sum256(f.Data) != digest {
+		return File{}, fmt.Errorf("%s has just changed; run the command again", name)
+	}
+
+	f.Access.resolveNames()
+	f.Usage, f.Parents = in.Included[name], map[string]*Access{}
+	for dir := path.Dir(name); dir != "/"; dir = path.Dir(dir) {
+		info, err := system.Stat(dir)
+		if err != nil {
+			return File{}, err
+		}
+		f.Parents[dir] = accessOf(info)
+		f.Parents[dir].resolveNames()
+	}
+	return f, nil
+}
+
+// resolveNames sets User and Group. An ID without a name stays a number, which
+// resolveIDs will reject.
+func (a *Access) resolveNames() {
+	a.User, a.Group = strconv.Itoa(a.uid), strconv.Itoa(a.gid)
+	if u, err := system.LookupUserID(a.User); err == nil {
+		a.User = u.Username
+	}
+	if g, err := user.LookupGroupId(a.Group); err == nil {
+		a.Group = g.Name
+	}
+}
+
+// resolveIDs looks up User and Group on this host.
+func (a *Access) resolveIDs() error {
+	u, userErr := system.LookupUser(a.User)
+	g, groupErr := system.LookupGroup(a.Group)
+	if userErr != nil || groupErr != nil {
+		return fmt.Errorf("owner %s:%s is unknown on this server; install its package or create the account", a.User, a.Group)
+	}
+
+	a.uid, _ = strconv.Atoi(u.Uid) // always numeric on Unix
+	a.gid, _ = strconv.Atoi(g.Gid)
+	return nil
+}

@@ -1,0 +1,157 @@
+package configfile
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"syscall"
+	"time"
+
+	"mailraft/internal/files"
+	"mailraft/internal/system"
+)
+
+// We run as root in directories that accounts such as _rspamd own, and they can
+// swap any path component for a symlink at any time. os.Root alone isn't enough,
+// because it follows symlinks that stay inside the root. So we open one
+// component at a time, and verify that we got the inode that Lstat saw.
+
+// maxFileSize is in bytes. Files are held in memory.
+const maxFileSize = 128 << 20
+
+var errSpecial = errors.New("the path contains a symlink or special file")
+
+// File is a regular file with its contents.
+type File struct {
+	Path    string // absolute
+	Data    []byte
+	Access  *Access
+	Parents map[string]*Access // by path; used to create missing directories
+	Usage   Usage              // on the server that exported the file
+
+	modTime time.Time // zero means the time of writing
+}
+
+// Access is the ownership and mode of a file. Only the names cross the link,
+// because numeric IDs depend on the order in which packages were installed.
+type Access struct {
+	User, Group string
+	Mode        fs.FileMode
+
+	uid, gid int
+}
+
+func accessOf(info fs.FileInfo) *Access {
+	stat := info.Sys().(*syscall.Stat_t)
+	return &Access{Mode: info.Mode().Perm(), uid: int(stat.Uid), gid: int(stat.Gid)}
+}
+
+// openDir opens a directory without following symlinks. It creates the missing
+// components that are listed in create.
+func openDir(name string, create map[string]*Access) (*os.Root, error) {
+	if name == "/" {
+		return os.OpenRoot(system.Path("/"))
+	}
+	parent, err := openDir(path.Dir(name), create)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Close()
+
+	base, access := path.Base(name), create[name]
+	seen, err := parent.Lstat(base)
+	isNew := errors.Is(err, fs.ErrNotExist) && access != nil
+	if isNew {
+		if err := access.resolveIDs(); err != nil {
+			return nil, err
+		}
+		if err := parent.Mkdir(base, 0o700); err != nil {
+			return nil, err
+		}
+		seen, err = parent.Lstat(base)
+	}
+	if err != nil || !seen.IsDir() {
+		return nil, cmp.Or(err, errSpecial)
+	}
+
+	dir, err := parent.OpenRoot(base)
+	if err != nil {
+		return nil, err
+	}
+	if opened, _ := dir.Stat("."); !os.SameFile(seen, opened) {
+		err = errSpecial
+	} else if isNew {
+		err = errors.Join(dir.Chown(".", access.uid, access.gid), dir.Chmod(".", access.Mode))
+	}
+	if err != nil {
+		dir.Close()
+		return nil, err
+	}
+	return dir, nil
+}
+
+// read reads a regular file. It returns errSpecial rather than follow a symlink.
+func read(name string) (File, error) {
+	dir, err := openDir(path.Dir(name), nil)
+	if err != nil {
+		return File{}, err
+	}
+	defer dir.Close()
+
+	seen, err := dir.Lstat(path.Base(name))
+	if err != nil || !seen.Mode().IsRegular() {
+		return File{}, cmp.Or(err, errSpecial)
+	}
+	if seen.Size() > maxFileSize {
+		return File{}, fmt.Errorf("the file is larger than %d MiB", maxFileSize>>20)
+	}
+
+	f, err := dir.OpenFile(path.Base(name), os.O_RDONLY|syscall.O_NONBLOCK, 0) // it could be a FIFO by now
+	if err != nil {
+		return File{}, err
+	}
+	defer f.Close()
+	if opened, _ := f.Stat(); !os.SameFile(seen, opened) {
+		return File{}, errSpecial
+	}
+
+	data, err := io.ReadAll(io.LimitReader(f, maxFileSize))
+	return File{Path: name, Data: data, Access: accessOf(seen), modTime: seen.ModTime()}, err
+}
+
+// write atomically creates or replaces the file.
+func (f File) write() error {
+	dir, err := openDir(path.Dir(f.Path), f.Parents)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
+	temp := files.TemporaryPrefix + rand.Text()
+	out, err := dir.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer dir.Remove(temp)
+
+	_, err = out.Write(f.Data)
+	err = errors.Join(err, out.Chown(f.Access.uid, f.Access.gid), out.Chmod(f.Access.Mode), dir.Chtimes(temp, f.modTime, f.modTime))
+	if err := errors.Join(err, out.Sync(), out.Close()); err != nil {
+		return err
+	}
+	return dir.Rename(temp, path.Base(f.Path))
+}
+
+func remove(name string) error {
+	dir, err := openDir(path.Dir(name), nil)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Remove(path.Base(name))
+}

@@ -1,0 +1,242 @@
+package configfile
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/internal/files"
+	"mailraft/internal/program"
+)
+
+// maxBackups is the number of runs whose replaced files are kept.
+const maxBackups = 10
+
+// validators has the syntax check for each service that needs a reload. Dovecot
+// isn't listed: it notices new password files and Sieve scripts by itself, and a
+// reload would disconnect its users.
+var validators = map[string][]string{
+	"postfix":  {"postfix", "check"},
+	"rspamd":   {"rspamadm", "configtest"},
+	"opendkim": {"opendkim", "-n"},
+}
+
+// compiledSuffixes has the file name suffix of each indexed Postfix table type.
+var compiledSuffixes = map[string]string{"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb"}
+
+// Install writes files exported by the other server, rebuilds their compiled
+// forms, and validates and reloads the affected services. If a step fails or ctx
+// is canceled, it restores the previous files.
+//
+// It returns the new subdirectory of backupDir that holds the replaced files.
+func (s Scope) Install(ctx context.Context, incoming []File, backupDir string) (backup string, err error) {
+	unlock, err := files.LockDir(backupDir)
+	if err != nil {
+		return "", err
+	}
+	defer unlock()
+
+	tx := &transaction{
+		backup:  filepath.Join(backupDir, time.Now().UTC().Format("2006-01-02T15.04.05.000000Z")),
+		scratch: filepath.Join(backupDir, "scratch"),
+		log:     filepath.Join(backupDir, "failure.log"),
+	}
+	defer os.RemoveAll(tx.scratch)
+	if err := errors.Join(os.Mkdir(tx.backup, 0o700), os.MkdirAll(tx.scratch, 0o700)); err != nil {
+		return "", err
+	}
+
+	if err := tx.apply(ctx, s, incoming); err != nil {
+		return "", tx.rollBack(context.WithoutCancel(ctx), err)
+	}
+
+	// Leave out the new backup, which may not sort last if the clock was wrong.
+	older, _ := filepath.Glob(filepath.Join(backupDir, "*Z")) // the pattern is valid
+	older = slices.DeleteFunc(older, func(dir string) bool { return dir == tx.backup })
+	for ; len(older) >= maxBackups; older = older[1:] {
+		_ = os.RemoveAll(older[0]) // the next run will try again
+	}
+	return tx.backup, nil
+}
+
+// transaction is one run of Install. Only root can access its three paths.
+type transaction struct {
+	backup  string // directory for the replaced files
+	scratch string // directory for compiler output, since compilers follow symlinks
+	log     string // file for a failed command's output, which may quote secrets
+
+	undo     []func() error
+	reloaded []string // services that may have loaded the new files
+}
+
+func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) error {
+	affected := map[string]bool{}
+	for _, f := range incoming {
+		if !scope.Covers(f.Path) {
+			return fmt.Errorf("%s is not a compared path on this server", f.Path)
+		}
+		if err := tx.install(ctx, f, cmp.Or(scope.Included[f.Path], f.Usage)); err != nil {
+			return fmt.Errorf("install %s: %w", f.Path, err)
+		}
+		for _, usage := range scope.usages(f.Path) {
+			affected[usage.Service] = true
+		}
+	}
+
+	// Scripts can include each other, so they must all be in place first.
+	for _, f := range incoming {
+		if err := tx.compileSieve(ctx, f); err != nil {
+			return fmt.Errorf("compile %s: %w", f.Path, err)
+		}
+	}
+
+	// Validate every service before reloading any. A file whose service is
+	// unknown could belong to any of them.
+	var services []string
+	for service, validator := range validators {
+		if isAffected := affected[service] || affected[""]; isAffected && isInstalled(validator[0]) {
+			if err := tx.run(ctx, validator...); err != nil {
+				return err
+			}
+			services = append(services, service)
+		}
+	}
+
+	slices.Sort(services)
+	tx.reloaded = services
+	return reload(ctx, services)
+}
+
+// install writes a file, and its index if it's a Postfix map.
+func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
+	if err := f.Access.resolveIDs(); err != nil {
+		return err
+	}
+
+	// Write the index first, so that a crash in between leaves a difference that
+	// the next run will fix. Postfix warns unless the source looks older.
+	if suffix, isIndexed := compiledSuffixes[usage.MapType]; isIndexed {
+		f.modTime = time.Now().Add(-time.Second)
+		compiler, source := "postmap", filepath.Join(tx.scratch, "map")
+		if usage.IsAliases {
+			compiler = "postalias"
+		}
+
+		if err := os.WriteFile(source, f.Data, 0o600); err != nil {
+			return err
+		}
+		if err := tx.run(ctx, compiler, usage.MapType+":"+source); err != nil {
+			return err
+		}
+		if err := tx.installCompiled(f, source+suffix, f.Path+suffix); err != nil {
+			return err
+		}
+	}
+	return tx.replace(f)
+}
+
+// compileSieve validates and compiles f if it's a Sieve script. Mail users
+// usually can't save the compiled form of a global script themselves.
+func (tx *transaction) compileSieve(ctx context.Context, f File) error {
+	stem, isScript := strings.CutSuffix(f.Path, ".sieve")
+	if !isScript {
+		return nil
+	}
+
+	// Spam training scripts use plugins that a site may enable only for IMAP.
+	// Mail plugins are disabled so that last_login doesn't record root.
+	output := filepath.Join(tx.scratch, "script.svbin")
+	err := tx.run(ctx, "sievec", "-o", "mail_plugins=", "-P", "sieve_imapsieve", "-P", "sieve_extprograms",
+		"-x", "+vnd.dovecot.pipe +vnd.dovecot.execute +vnd.dovecot.environment", f.Path, output)
+	if err != nil {
+		return err
+	}
+	return tx.installCompiled(f, output, stem+".svbin")
+}
+
+// installCompiled moves a compiler's output to target. As with postmap, an
+// existing target keeps its permissions, and a new one inherits the source's.
+func (tx *transaction) installCompiled(source File, output, target string) error {
+	defer os.Remove(output)
+	data, err := os.ReadFile(output)
+	if err != nil {
+		return err
+	}
+
+	old, _ := read(target) // replace reports any error
+	return tx.replace(File{Path: target, Data: data, Access: cmp.Or(old.Access, source.Access), Parents: source.Parents})
+}
+
+// replace backs up the file at f.Path, if there is one, and writes f.
+func (tx *transaction) replace(f File) error {
+	old, err := read(f.Path)
+	undo := old.write
+
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		undo = func() error { return remove(f.Path) }
+	case err != nil:
+		return err
+	default:
+		if err := old.saveAs(filepath.Join(tx.backup, f.Path)); err != nil {
+			return fmt.Errorf("back up the old file: %w", err)
+		}
+	}
+
+	if err := f.write(); err != nil {
+		return err
+	}
+	tx.undo = append(tx.undo, undo)
+	return nil
+}
+
+// saveAs writes a backup copy. It keeps the modification time, which Postfix and
+// Dovecot use to decide whether a compiled file is stale.
+func (f File) saveAs(name string) error {
+	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+		return err
+	}
+	if err := files.WriteOwned(name, f.Data, f.Access.uid, f.Access.gid, f.Access.Mode); err != nil {
+		return err
+	}
+	return os.Chtimes(name, f.modTime, f.modTime)
+}
+
+// rollBack restores the previous files, and returns cause along with the outcome.
+func (tx *transaction) rollBack(ctx context.Context, cause error) error {
+	var err error
+	for _, undo := range slices.Backward(tx.undo) {
+		err = errors.Join(err, undo())
+	}
+	if err != nil {
+		return fmt.Errorf("%w; the rollback also failed, so restore the files from %s: %w", cause, tx.backup, err)
+	}
+
+	_ = os.RemoveAll(tx.backup) // failed attempts shouldn't push out useful backups
+	return errors.Join(fmt.Errorf("%w; the previous files were restored", cause), reload(ctx, tx.reloaded))
+}
+
+func (tx *transaction) run(ctx context.Context, words ...string) error {
+	out, messages, err := program.Capture(ctx, nil, words[0], words[1:]...)
+	if err != nil {
+		logErr := files.WriteFile(tx.log, []byte(out+messages+"\n"))
+		return errors.Join(fmt.Errorf("%s failed: %w (see %s)", words[0], err, tx.log), logErr)
+	}
+	return nil
+}
+
+// reload reloads those of the services that are running.
+func reload(ctx context.Context, services []string) error {
+	if len(services) == 0 {
+		return nil
+	}
+	_, err := program.Run(ctx, "", append([]string{"systemctl", "try-reload-or-restart"}, services...)...)
+	return err
+}

@@ -1,0 +1,145 @@
+package configfile
+
+import (
+	"context"
+	"crypto/md5"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"mailraft/internal/system"
+)
+
+// Inventory describes the files in a server's scope. Its digests would allow
+// offline password guessing, so it must only be sent to the other server.
+type Inventory struct {
+	Scope
+	Entries map[string]Entry // by absolute path
+}
+
+// Entry describes one file. The zero value is a missing file.
+type Entry struct {
+	State    State
+	Digest   [sha256.Size]byte
+	IsSecret bool // holds passwords or a private key
+}
+
+// State says what a server has at a path.
+type State int
+
+// A path is only worth comparing if it's Custom on at least one server.
+const (
+	Missing     State = iota
+	Custom            // created or edited by the site
+	Default           // unchanged since its package installed it
+	Certificate       // TLS certificate, key or parameters
+	Special           // not a regular file, or behind a symlink
+	Uncovered         // outside the server's scope
+)
+
+// String describes the state without revealing anything about the contents.
+func (s State) String() string {
+	return map[State]string{
+		Missing: "(none)", Custom: "present", Default: "package default",
+		Certificate: "certificate", Special: "symlink or special file", Uncovered: "not a compared path",
+	}[s]
+}
+
+// Entry returns the entry for any path.
+func (in Inventory) Entry(name string) Entry {
+	if !in.Covers(name) {
+		return Entry{State: Uncovered}
+	}
+	return in.Entries[name]
+}
+
+// Scan takes an inventory of this host. It fails if any file is unreadable,
+// since that file would otherwise appear to be missing.
+func Scan(ctx context.Context) (Inventory, error) {
+	scope, err := readScope(ctx)
+	if err != nil {
+		return Inventory{}, err
+	}
+	in := Inventory{Scope: scope, Entries: map[string]Entry{}}
+	defaults := readPackageDefaults()
+
+	visit := func(name string, entry fs.DirEntry, err error) error {
+		name = strings.TrimPrefix(name, system.Root)
+		if _, isDone := in.Entries[name]; isDone || scope.Excludes(name) {
+			return nil
+		}
+		if err != nil || entry.IsDir() {
+			return err
+		}
+
+		switch f, err := read(name); {
+		case err == nil:
+			in.Entries[name] = scope.classify(f, defaults[name])
+		case errors.Is(err, errSpecial):
+			in.Entries[name] = Entry{State: Special}
+		case !errors.Is(err, fs.ErrNotExist):
+			return fmt.Errorf("read %s: %w", name, err)
+		}
+		return ctx.Err()
+	}
+
+	for pattern := range scope.Included {
+		roots, _ := filepath.Glob(system.Path(pattern)) // a malformed pattern matches nothing
+		for _, root := range roots {
+			if err := filepath.WalkDir(root, visit); err != nil {
+				return Inventory{}, fmt.Errorf("%w; fix it, or exclude it in %s", err, PathsFile)
+			}
+		}
+	}
+	return in, nil
+}
+
+var (
+	certificate = regexp.MustCompile(`-----BEGIN [A-Z0-9 ]*(CERTIFICATE|PARAMETERS|CRL)`)
+	privateKey  = regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY`)
+	tlsKeyPath  = regexp.MustCompile(`^/etc/(postfix|dovecot)/|\b(ssl|tls)\b`)
+
+	// Rspamd stores Ed25519 keys as bare base64, so only the path gives them away.
+	secretPath = regexp.MustCompile(`passw|\.(key|private)$|^/var/lib/.*dkim/`)
+	// passwordLine matches a database password or a passwd-file entry.
+	passwordLine = regexp.MustCompile(`(?m)^\s*((password|bind_pw)\s*=|[^\s:#]+:[{$])`)
+)
+
+// classify describes a regular file. defaultMD5 is the checksum of the packaged
+// version, if there is one.
+func (s Scope) classify(f File, defaultMD5 string) Entry {
+	entry := Entry{State: Custom, Digest: sha256.Sum256(f.Data)}
+	isKey := privateKey.Match(f.Data)
+	_, isListed := s.Included[f.Path]
+	isTLSKey := isKey && !isListed && tlsKeyPath.MatchString(f.Path) && !strings.Contains(f.Path, "dkim")
+
+	switch {
+	case isTLSKey || certificate.Match(f.Data):
+		entry.State = Certificate
+	case fmt.Sprintf("%x", md5.Sum(f.Data)) == defaultMD5:
+		entry.State = Default
+	default:
+		// Searching all of a large blocklist line by line would take seconds.
+		head := f.Data[:min(len(f.Data), 16<<10)]
+		isPasswordFile := slices.ContainsFunc(s.usages(f.Path), func(u Usage) bool { return u.HasPasswords })
+		entry.IsSecret = isKey || isPasswordFile || secretPath.MatchString(f.Path) || passwordLine.Match(head)
+	}
+	return entry
+}
+
+var conffile = regexp.MustCompile(`\n (/\S+) ([0-9a-f]{32})`)
+
+// readPackageDefaults returns the MD5 checksums of dpkg's conffiles, by path.
+func readPackageDefaults() map[string]string {
+	status, _ := system.ReadFile("/var/lib/dpkg/status") // without dpkg, every file counts as custom
+	checksums := map[string]string{}
+	for _, match := range conffile.FindAllStringSubmatch(string(status), -1) {
+		checksums[match[1]] = match[2]
+	}
+	return checksums
+}
