@@ -183,6 +183,8 @@ func TestEachEventFollowsTheRating(t *testing.T) {
 		"no fault":             {func(*testSite, string) {}, ready},
 		"an outdated file":     {find(api.FindingOutdated), ready},
 		"a copied main.cf":     {find(api.FindingPostfixFallback), ready},
+		"differing files":      {find(api.FindingFilesDiffer), ready},
+		"uncompared files":     {find(api.FindingFilesUncompared), ready},
 		"unsafe permissions":   {find(api.FindingPermissions), ready},
 		"a full state disk":    {find(api.FindingStateDisk), ready},
 		"a disabled account":   {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1, Disabled: 1}}), ready},

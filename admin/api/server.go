@@ -114,4 +114,6 @@ const (
 	FindingPermissions         = tables.FindingPermissions
 	FindingOutdated            = tables.FindingOutdated
 	FindingUncompared          = tables.FindingUncompared
+	FindingFilesDiffer         = tables.FindingFilesDiffer
+	FindingFilesUncompared     = tables.FindingFilesUncompared
 )

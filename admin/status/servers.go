@@ -85,7 +85,7 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingPostfixFallback: {
 		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: doubtful("has no fallback"),
-		remedies: []remedy{advise("Check myhostname, then fix the transport", connectHost).withEffect("Mail clients are disconnected once.")},
+		remedies: []remedy{advise("Check myhostname, then fix the transport", connectHost).withEffect("Mail clients reconnect once.")},
 	},
 	api.FindingPostfixBacklog: {
 		text: "mail for mailboxes piles up in Postfix", part: postfixPart, condition: doubtful("has a backlog"),
@@ -191,6 +191,15 @@ var faults = map[api.FindingKind]fault{
 	api.FindingOutdated: {
 		text:     "files or running programs are out of date",
 		remedies: []remedy{advise("Renew them", "mailraft host renew").withEffect("Mail programs may lose their connections once.")},
+	},
+	api.FindingFilesDiffer: {
+		text: "configuration files differ from the other server's",
+		remedies: []remedy{advise("List the files", "mailraft host compare").
+			withEffect(`Then run "mailraft host pull-config" on whichever server is out of date.`)},
+	},
+	api.FindingFilesUncompared: {
+		text:     "configuration files cannot be compared with the other server's",
+		remedies: []remedy{advise("See why", "mailraft host compare")},
 	},
 	api.FindingUncompared: {
 		text:     "its settings and users cannot be compared with the other server",
@@ -314,6 +323,11 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 	case api.FindingSpoolUncopied:
 		// The copies of Postfix's queue go to the other server, which may be down.
 		return s.find(func(other *server) bool { return other.Silent }) != nil
+
+	case api.FindingFilesDiffer, api.FindingFilesUncompared:
+		// Both servers report the same thing, and it can't be fixed until they can reach each other.
+		isUnreachable := func(other *server) bool { return other.Silent || other.Has(api.FindingUncompared) }
+		return s.find(isUnreachable) != nil || s.find(func(other *server) bool { return other.Has(kind) }) != srv
 
 	case api.FindingUncompared:
 		// A comparison needs both servers. If both report that it fails, only the finding of the first server is shown.

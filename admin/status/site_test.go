@@ -151,6 +151,10 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "m1: its settings and users cannot be compared", remedy: "mx1.test mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
+			name: "files differ", faults: []siteFault{find("a", api.FindingFilesDiffer), find("b", api.FindingFilesDiffer)},
+			health: "degraded", reason: "m1: configuration files differ", remedy: "mx1.test mailraft host compare",
+			readable: "Yes, on m1", failover: "Yes, to m2",
+		}, {
 			name: "the servers differ", faults: []siteFault{differ("a", 0), differ("b", 3, "user carl@example.org")},
 			health: "degraded", reason: "the servers m1 and m2 differ: user carl@example.org, and 2 more", remedy: " mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
@@ -72,6 +73,7 @@ func hostCommand() *cli.Command {
 				"exits with 69 (member down), 75 (no quorum) or 78 (host not connected).\n\n"+
 				example("mailraft host is-active"),
 			noArguments.guard(checkActive)),
+		hostPullConfigCommand(),
 		newCommand("take-over",
 			"send the mail that has waited in the Postfix of the other server\n"+
 				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
@@ -121,7 +123,8 @@ func hostCompareCommand() *cli.Command {
 		"show the differences between the two servers\n"+
 			"It compares the settings of Postfix and Dovecot, the users with the quotas that Dovecot enforces, "+
 			"and the names in the certificates. "+
-			"It does not compare passwords, aliases, other contents of tables, DKIM keys or filters. "+
+			"It also compares Postfix maps, Dovecot password files, global Sieve scripts, Rspamd and OpenDKIM configuration, "+
+			"and DKIM keys, but not data in SQL or LDAP. Add or exclude paths in /etc/mailraft/compare-paths. "+
 			"The exit code is 0 only if each difference is accepted.\n\n"+
 			"With --try, it asks for a password, or reads it from standard input. It then shows for both servers the logins at "+
 			"Dovecot and at submission, whether LMTP accepts the address, the quota, and the active Sieve script. "+
@@ -139,6 +142,27 @@ func checkActive(c *cli.Context) error {
 		return exit{code: exitFailed}
 	}
 	return err
+}
+
+func hostPullConfigCommand() *cli.Command {
+	pull := func(s *session) error { return install.PullConfig(s.ctx, s.readHostOptions(), s.Args().Slice()) }
+
+	return newCommand("pull-config [PATH...]",
+		"copy differing configuration files from the other server\n"+
+			"Run it on the server that is out of date. It lists the files and asks for confirmation, then backs up the old versions, "+
+			"rebuilds maps, and validates and reloads the affected services. If that fails, it restores the backup. "+
+			"Password files and DKIM keys are only overwritten if you name them. "+
+			"It never deletes files, and never copies main.cf, master.cf or Dovecot settings.\n\n"+
+			example("mailraft host pull-config /etc/postfix/virtual"),
+		surviveHangup(askMember(anyArguments, pull)),
+		clearableFlag("consent", "`ADDRESS` of the other server, to copy from it without a prompt"),
+		boolFlag("dry-run", "list the files without copying them"))
+}
+
+// confirm asks a yes-or-no question. Anything but yes, including end of input, means no.
+func (s *session) confirm(question string) bool {
+	answer, _ := readLine(s.Context, question+" [y/N] ")
+	return strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes")
 }
 
 func setMirror(c *cli.Context) error {
@@ -211,6 +235,7 @@ func (s *session) readHostOptions() install.Options {
 		Member:       s.client,
 		ReadToken:    s.readToken,
 		ReadPassword: func() (string, error) { return readSecret(s.Context, "Password: ") },
+		Confirm:      s.confirm,
 		CreateMember: s.createHostMember,
 	}
 }

@@ -131,6 +131,8 @@ const (
 	FindingPermissions         FindingKind = "permissions"          // another account can modify files that root relies on
 	FindingOutdated            FindingKind = "outdated"             // an installed file or a running program is not that of its package
 	FindingUncompared          FindingKind = "uncompared"           // the other server does not answer, so the two cannot be compared
+	FindingFilesDiffer         FindingKind = "files-differ"         // configuration files have differed between the servers for an hour
+	FindingFilesUncompared     FindingKind = "files-uncompared"     // comparing those files has failed for an hour
 )
 
 // Comparison has the lasting differences between the two servers that no administrator has accepted.

@@ -62,16 +62,21 @@ func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Di
 			continue
 		}
 
-		values := []string{a.Value, b.Value}
-		if isOtherFirst {
-			slices.Reverse(values)
-		}
-		d := Difference{Name: name, id: fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q", name, values)))}
+		d := Difference{Name: name, id: differenceID(name, a.Value, b.Value, isOtherFirst)}
 		d.Own, d.Other = dropCommonWords(cmp.Or(a.Shown, "(empty)"), cmp.Or(b.Shown, "(empty)"))
 		d.IsAccepted, d.countsOnPeer = accepted[d.id], lasting[d.id]
 		differences = append(differences, d)
 	}
 	return differences
+}
+
+// differenceID returns an ID that is the same on both servers, and changes with either value.
+func differenceID(name, own, other string, isOtherFirst bool) string {
+	values := []string{own, other}
+	if isOtherFirst {
+		slices.Reverse(values)
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q", name, values)))
 }
 
 // isPresent reports whether a server has an item that others belong to.

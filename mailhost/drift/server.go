@@ -16,6 +16,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/configfile"
 	"mailraft/mailhost/link"
 )
 
@@ -31,6 +32,7 @@ type Server struct {
 	readLink     func(context.Context) (link.Config, error)
 	readPrograms func(context.Context) (*Inventory, error)
 	readLimits   func(ctx context.Context, users []string) (map[string]Item, error)
+	scanFiles    func(context.Context) (configfile.Inventory, error)
 
 	mu      sync.Mutex
 	seen    []string // IDs of the unaccepted differences in the last comparison
@@ -46,7 +48,13 @@ type Peer struct {
 
 // NewServer returns this host. The file has the differences that were accepted on either server.
 func NewServer(readLink func(context.Context) (link.Config, error), acceptedFile string) *Server {
-	return &Server{acceptedFile: acceptedFile, readLink: readLink, readPrograms: readPrograms, readLimits: readLimits}
+	return &Server{
+		acceptedFile: acceptedFile,
+		readLink:     readLink,
+		readPrograms: readPrograms,
+		readLimits:   readLimits,
+		scanFiles:    configfile.Scan,
+	}
 }
 
 // Register offers the inventory to the other server, until ctx ends.

@@ -29,6 +29,8 @@ type testServer struct {
 	limit   string
 	quota   string // that Dovecot enforces; empty if it tells none
 	failure error
+	aliases string
+	scanErr error
 }
 
 // startPair starts two servers on two addresses of loopback, and returns them with their link.
@@ -49,6 +51,7 @@ func startPair(t *testing.T) (a, b *testServer, end link.Config) {
 			readLink:     func(context.Context) (link.Config, error) { return own, nil },
 			readPrograms: s.readLimit,
 			readLimits:   s.readQuota,
+			scanFiles:    s.scanAliases,
 		}
 		methods := rpc.NewServer()
 		s.Register(t.Context(), methods)

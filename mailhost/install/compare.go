@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/link"
+	"mailraft/mailhost/postfix"
 	"mailraft/mailhost/site"
 
 	"github.com/dustin/go-humanize/english"
@@ -20,8 +21,8 @@ import (
 // This file has the command that shows them all to root, and accepts those that are wanted.
 
 const notCompared = `
-Not compared: passwords, aliases and all other contents of SQL, LDAP and map files, the files with their queries,
-DKIM keys, and filters. Keep these equal yourself. To try one account: mailraft host compare --try USER
+Not compared: passwords, aliases and other data in SQL or LDAP, and Dovecot's query files.
+Keep these equal yourself. To try one account: mailraft host compare --try USER
 `
 
 const notComparable = `
@@ -101,18 +102,34 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
 	return faulty
 }
 
-func (h *host) compare() error {
+// newDriftServer locates the other server and prepares to compare with it.
+func (h *host) newDriftServer() (*drift.Server, error) {
 	if h.findDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
-		return errors.New("no database has one copy on this host and one on that of another member")
+		return nil, errors.New("no database has one copy on this host and one on that of another member")
 	}
+	return drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile)), nil
+}
 
-	server := drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile))
+func (h *host) compare() error {
+	server, err := h.newDriftServer()
+	if err != nil {
+		return err
+	}
 	differences, isMixed, err := server.ListDifferences(h.ctx, h.DescribePeer())
 	if err != nil {
 		return fmt.Errorf("cannot compare the servers: %w", err)
 	}
+
+	// An unreadable file must not keep the admin from seeing or accepting other differences.
+	files, filesErr := server.CompareFiles(h.ctx, h.DescribePeer())
+	if filesErr != nil {
+		filesErr = fmt.Errorf("cannot compare files: %w", filesErr)
+	}
+	for _, d := range files {
+		differences = append(differences, d.Difference)
+	}
 	if err := h.acceptDifferences(server, differences); err != nil {
-		return err
+		return errors.Join(err, filesErr)
 	}
 
 	// The service compares at once, so that "mailraft status" follows. If it is stopped, that is a finding of its own.
@@ -126,6 +143,11 @@ func (h *host) compare() error {
 	default:
 		h.println("The servers have the same settings of Postfix and Dovecot, users, quotas, and names in their certificates.")
 	}
+	if len(files) > 0 {
+		h.println("\nTo copy files, run this on the server that is out of date: mailraft host pull-config")
+	} else if filesErr == nil {
+		h.println("Maps, password files, global Sieve scripts, filter configuration and DKIM keys match.")
+	}
 	if isMixed {
 		h.printf(notComparable)
 	}
@@ -133,10 +155,13 @@ func (h *host) compare() error {
 
 	open := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
 	if len(open) > 0 {
-		return fmt.Errorf("the servers have %s; make them equal, or run: mailraft host compare --accept NAME",
+		err = fmt.Errorf("the servers have %s; make them equal, or run: mailraft host compare --accept NAME",
 			english.Plural(len(open), "unaccepted difference", ""))
 	}
-	return nil
+	if fallbackErr := postfix.CheckFallback(h.ctx, h.Servers.Self().Addr); fallbackErr != nil {
+		err = errors.Join(err, fmt.Errorf("%w; run: mailraft host connect", fallbackErr))
+	}
+	return errors.Join(err, filesErr)
 }
 
 // acceptDifferences accepts the differences that the options name, and marks them in the list.

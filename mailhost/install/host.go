@@ -58,6 +58,8 @@ type Options struct {
 	ReadToken func() (string, error)
 	// ReadPassword asks the administrator for the password of TriedUser.
 	ReadPassword func() (string, error)
+	// Confirm asks the administrator a yes-or-no question. No answer means no.
+	Confirm func(question string) bool
 	// CreateMember creates the member of this host, and starts it. It is idempotent.
 	CreateMember func(MemberOptions) error
 }

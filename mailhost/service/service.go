@@ -113,6 +113,7 @@ func (o Options) startConnectedParts(ctx context.Context, saved site.Host, metho
 		Send:         send,
 		Rehearse:     rehearseUnlessSkipped,
 		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
+		CompareFiles: func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, server) },
 
 		ListOldFiles:    install.ListOldFiles,
 		ListOldPrograms: install.ListOldPrograms,
@@ -149,6 +150,22 @@ func (o Options) compareServers(ctx context.Context, server *drift.Server) (c ap
 		return api.Comparison{At: mail.At(time.Now())}, true, nil
 	}
 	return server.Compare(ctx, place.DescribePeer())
+}
+
+// compareFiles returns the paths of configuration files with unaccepted differences.
+func (o Options) compareFiles(ctx context.Context, server *drift.Server) (paths []string, err error) {
+	place, _, err := o.findPlace(ctx)
+	if err != nil || len(place.Servers) != 2 {
+		return nil, err
+	}
+
+	differences, err := server.CompareFiles(ctx, place.DescribePeer())
+	for _, d := range differences {
+		if !d.IsAccepted {
+			paths = append(paths, d.Name)
+		}
+	}
+	return paths, err
 }
 
 // locate asks the member of this host for the place of this server in the boundary.

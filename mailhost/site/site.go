@@ -24,6 +24,7 @@ const (
 	HAProxyFile  = "/etc/mailraft/haproxy.cfg"
 	AcceptedFile = "/etc/mailraft/accepted.json" // the differences between the servers that are wanted
 	StateDir     = "/var/lib/mailraft-host"
+	BackupDir    = StateDir + "/config-backups"       // files replaced by "host pull-config"
 	ProxySocket  = "/run/mailraft-haproxy/stats.sock" // HAProxyFile opens it
 )
 

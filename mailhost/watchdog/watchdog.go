@@ -47,6 +47,8 @@ type Watchdog struct {
 	Rehearse func(context.Context) error
 	// Compare compares this server with the other one. It may be nil.
 	Compare func(context.Context) (c api.Comparison, isEqual bool, err error)
+	// CompareFiles returns the paths of configuration files with unaccepted differences. It may be nil.
+	CompareFiles func(context.Context) ([]string, error)
 	// ListOldFiles and ListOldPrograms return the names of what an update has not reached. Both may be nil.
 	ListOldFiles    func(context.Context) ([]string, error)
 	ListOldPrograms func(context.Context) []string
@@ -130,6 +132,9 @@ func (w *Watchdog) listChecks() []*check {
 	}
 	if w.Compare != nil {
 		checks = append(checks, newSlowCheck(api.FindingUncompared, (&comparisonCheck{Watchdog: w}).run))
+	}
+	if w.CompareFiles != nil {
+		checks = append(checks, newSlowCheck(api.FindingFilesUncompared, (&fileCheck{Watchdog: w}).run))
 	}
 	return checks
 }

@@ -1,0 +1,126 @@
+package drift
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"mailraft/mailhost/configfile"
+)
+
+// Files are compared separately from settings, with their own calls. The result
+// of Compare decides about handover and failback, and neither an updated
+// blocklist nor an unreadable file may turn a reboot into an outage.
+
+// FileDifference is a file that differs between the servers. Name is its path.
+type FileDifference struct {
+	Difference
+	OwnState, OtherState configfile.State
+	IsSecret             bool // either version holds passwords or a private key
+
+	ownDigest, otherDigest [sha256.Size]byte
+}
+
+// FileInventory is the reply to ScanFiles.
+type FileInventory struct {
+	Files    configfile.Inventory
+	Accepted []string // IDs of accepted differences
+}
+
+// ScanFiles takes an inventory of this host's configuration files.
+func (o *offer) ScanFiles(_ struct{}, reply *FileInventory) (err error) {
+	*reply, err = o.server.takeFileInventory(o.ctx)
+	return err
+}
+
+// ExportFiles returns the files with the given paths and digests.
+func (o *offer) ExportFiles(digests map[string][sha256.Size]byte, reply *[]configfile.File) error {
+	in, err := o.server.takeFileInventory(o.ctx)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(digests)) {
+		f, err := in.Files.Export(name, digests[name])
+		if err != nil {
+			return err
+		}
+		*reply = append(*reply, f)
+	}
+	return nil
+}
+
+func (s *Server) takeFileInventory(ctx context.Context) (FileInventory, error) {
+	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
+	defer cancel()
+
+	in, scanErr := s.scanFiles(ctx)
+	accepted, err := s.readAccepted()
+	return FileInventory{Files: in, Accepted: accepted}, errors.Join(scanErr, err)
+}
+
+// CompareFiles returns the files that differ, including accepted ones, sorted by path.
+func (s *Server) CompareFiles(ctx context.Context, peer Peer) ([]FileDifference, error) {
+	var other FileInventory
+	if err := s.callPeer(ctx, peer, "Drift.ScanFiles", struct{}{}, &other); err != nil {
+		return nil, err
+	}
+	own, err := s.takeFileInventory(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return findFileDifferences(own, other, peer.IsFirst), nil
+}
+
+func findFileDifferences(own, other FileInventory, isOtherFirst bool) (differences []FileDifference) {
+	accepted := makeSet(slices.Concat(own.Accepted, other.Accepted))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(own.Files.Entries)), maps.Keys(other.Files.Entries))
+	slices.Sort(names)
+
+	for _, name := range slices.Compact(names) {
+		a, b := own.Files.Entry(name), other.Files.Entry(name)
+		isCustom := a.State == configfile.Custom || b.State == configfile.Custom
+		if a.Digest == b.Digest || !isCustom || own.Files.Excludes(name) || other.Files.Excludes(name) {
+			continue
+		}
+
+		d := Difference{Name: name, Own: a.State.String(), Other: b.State.String()}
+		if a.State == b.State {
+			d.Other = "different contents"
+		}
+		d.id = differenceID(name, string(a.Digest[:]), string(b.Digest[:]), isOtherFirst)
+		d.IsAccepted = accepted[d.id]
+
+		differences = append(differences, FileDifference{
+			Difference: d, OwnState: a.State, OtherState: b.State, IsSecret: a.IsSecret || b.IsSecret,
+			ownDigest: a.Digest, otherDigest: b.Digest,
+		})
+	}
+	return differences
+}
+
+// PullFiles installs the peer's version of some files; see configfile.Scope.Install.
+// It changes nothing if one of them was edited on either server since CompareFiles.
+func (s *Server) PullFiles(ctx context.Context, peer Peer, chosen []FileDifference, backupDir string) (backup string, err error) {
+	own, err := s.scanFiles(ctx)
+	if err != nil {
+		return "", err
+	}
+
+	digests := map[string][sha256.Size]byte{}
+	for _, d := range chosen {
+		if own.Entry(d.Name).Digest != d.ownDigest {
+			return "", fmt.Errorf("%s has just changed; run the command again", d.Name)
+		}
+		digests[d.Name] = d.otherDigest
+	}
+
+	var incoming []configfile.File
+	if err := s.callPeer(ctx, peer, "Drift.ExportFiles", digests, &incoming); err != nil {
+		return "", err
+	}
+	return own.Install(ctx, incoming, backupDir)
+}

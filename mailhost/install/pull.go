@@ -1,0 +1,135 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"mailraft/internal/system"
+	"mailraft/mailhost/configfile"
+	"mailraft/mailhost/drift"
+	"mailraft/mailhost/site"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// PullConfig copies differing configuration files from the other server, once
+// the admin has confirmed the list. If paths are given, it only considers those
+// files and directories.
+func PullConfig(ctx context.Context, o Options, paths []string) error {
+	return runOnHost(ctx, o, func(h *host) error { return h.pullConfig(paths) })
+}
+
+func (h *host) pullConfig(paths []string) error {
+	server, err := h.newDriftServer()
+	if err != nil {
+		return err
+	}
+	peer := h.DescribePeer()
+	differences, err := server.CompareFiles(h.ctx, peer)
+	if err != nil {
+		return fmt.Errorf("cannot compare files: %w", err)
+	}
+
+	h.printSettingsToEdit(server)
+	h.printf("Source: %s\nTarget: %s (this server)\n\n", peer.Addr, h.Servers.Self().Addr)
+	chosen, err := h.chooseFiles(differences, paths)
+	switch {
+	case err != nil:
+		return err
+	case len(chosen) == 0:
+		h.println("No files to copy.")
+		return nil
+	case h.IsDryRun:
+		return h.endDryRun()
+	}
+
+	summary := english.Plural(len(chosen), "file", "") + " from " + peer.Addr
+	if !slices.Contains(h.Consents, peer.Addr) && !h.Confirm("Copy "+summary+"?") {
+		return errors.New("nothing was copied; to confirm, answer yes or add --consent " + peer.Addr)
+	}
+	backup, err := server.PullFiles(h.ctx, peer, chosen, system.Path(site.BackupDir))
+	if err != nil {
+		return err
+	}
+
+	h.printf("Copied %s. Any replaced files are in %s.\n", summary, backup)
+	_ = h.runProgram("systemctl", "reload", site.Service) // only clears the warning sooner
+	return nil
+}
+
+// printSettingsToEdit lists the differences other than files. A failure isn't
+// fatal, because its cause may be the very file that we're about to copy.
+func (h *host) printSettingsToEdit(server *drift.Server) {
+	differences, isMixed, err := server.ListDifferences(h.ctx, h.DescribePeer())
+	if err != nil {
+		h.printf("WARNING: cannot compare settings: %v\n\n", err)
+	}
+	if isMixed {
+		h.printf("Dovecot settings are not compared, because the servers run different versions.\n\n")
+	}
+
+	differences = slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
+	if len(differences) > 0 {
+		h.println("main.cf, master.cf, Dovecot settings and databases are never copied. Review these differences by hand:")
+		h.printDifferences(differences)
+		h.println()
+	}
+}
+
+// chooseFiles prints what will happen to each file, and returns those to copy.
+func (h *host) chooseFiles(differences []drift.FileDifference, args []string) (chosen []drift.FileDifference, err error) {
+	var paths []string
+	for _, arg := range args {
+		name, err := filepath.Abs(arg)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(differences, func(d drift.FileDifference) bool { return configfile.Matches(name, d.Name) }) {
+			return nil, UsageError{fmt.Errorf(`%s is identical or is not a compared file; see "mailraft host compare"`, name)}
+		}
+		paths = append(paths, name)
+	}
+
+	for _, d := range differences {
+		if len(paths) > 0 && !slices.ContainsFunc(paths, func(name string) bool { return configfile.Matches(name, d.Name) }) {
+			continue
+		}
+		if reason := skipReason(d, slices.Contains(paths, d.Name)); reason != "" {
+			h.printf("skip     %s (%s)\n", d.Name, reason)
+			continue
+		}
+
+		chosen = append(chosen, d)
+		switch {
+		case d.OwnState == configfile.Missing:
+			h.printf("create   %s\n", d.Name)
+		case d.OtherState == configfile.Default:
+			h.printf("replace  %s (WARNING: reverts your changes to the package default)\n", d.Name)
+		default:
+			h.printf("replace  %s\n", d.Name)
+		}
+	}
+	return chosen, nil
+}
+
+// skipReason explains why a file must not be copied, or returns "" if it may be.
+// isNamed means that the admin gave its exact path.
+func skipReason(d drift.FileDifference, isNamed bool) string {
+	either := func(state configfile.State) bool { return d.OwnState == state || d.OtherState == state }
+	switch {
+	case d.IsAccepted:
+		return "accepted difference"
+	case either(configfile.Uncovered):
+		return "compared on only one server; add it to " + configfile.PathsFile + " on both"
+	case either(configfile.Special), either(configfile.Certificate):
+		return "symlink, special file or certificate"
+	case d.OtherState == configfile.Missing:
+		return "only exists here; files are never deleted"
+	case d.IsSecret && d.OwnState != configfile.Missing && !isNamed:
+		return "holds passwords or a key; name it to overwrite it"
+	}
+	return ""
+}

@@ -1,0 +1,36 @@
+package install
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	"mailraft/mailhost/configfile"
+	"mailraft/mailhost/drift"
+)
+
+func TestChooseFiles(t *testing.T) {
+	const custom = configfile.Custom
+	for name, tt := range map[string]struct {
+		d    drift.FileDifference
+		args string
+		want int
+	}{
+		"edited":               {d: drift.FileDifference{OwnState: custom, OtherState: custom}, want: 1},
+		"in a named directory": {d: drift.FileDifference{OtherState: custom}, args: "/etc/", want: 1},
+		"new key":              {d: drift.FileDifference{OtherState: custom, IsSecret: true}, want: 1},
+		"existing key":         {d: drift.FileDifference{OwnState: custom, OtherState: custom, IsSecret: true}},
+		"key's directory":      {d: drift.FileDifference{OwnState: custom, OtherState: custom, IsSecret: true}, args: "/etc /etc/*"},
+		"named key":            {d: drift.FileDifference{OwnState: custom, OtherState: custom, IsSecret: true}, args: "/etc/a", want: 1},
+		"only here":            {d: drift.FileDifference{OwnState: custom}, args: "/etc/a"},
+		"symlink":              {d: drift.FileDifference{OwnState: configfile.Special, OtherState: custom}, args: "/etc/a"},
+		"not covered":          {d: drift.FileDifference{OwnState: configfile.Uncovered, OtherState: custom}, args: "/etc/a"},
+		"accepted":             {d: drift.FileDifference{Difference: drift.Difference{IsAccepted: true}, OtherState: custom}, args: "/etc/a"},
+	} {
+		h := &host{Options: Options{Screen: io.Discard}}
+		tt.d.Name = "/etc/a"
+		if got, err := h.chooseFiles([]drift.FileDifference{tt.d}, strings.Fields(tt.args)); err != nil || len(got) != tt.want {
+			t.Errorf("%s: got %d files, %v; want %d", name, len(got), err, tt.want)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package watchdog
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+)
+
+const (
+	differingFilesFile = "differing-files.json"
+
+	// fileGraceIntervals gives the admin or a cron job time to update the second
+	// server. It's a multiple of Watchdog.Every.
+	fileGraceIntervals = 60
+)
+
+// fileCheck reports configuration files that have differed between the servers
+// for an hour. Unlike comparisonCheck, it must not touch MatchesPeer or
+// Comparison, which decide about handover and failback.
+type fileCheck struct {
+	*Watchdog
+
+	compared    time.Time
+	paths       []string             // from the last successful comparison
+	since       map[string]time.Time // by path, so that further edits don't restart the grace period
+	failure     error
+	failedSince time.Time
+}
+
+func (c *fileCheck) run(ctx context.Context, t turn) []api.Finding {
+	if t.number == 0 {
+		c.load(differingFilesFile, &c.since)
+	}
+	if t.isSuspect || c.isDue(t, c.compared, retryIntervals, c.failure) {
+		c.compare(ctx)
+	}
+
+	grace := fileGraceIntervals * c.Every
+	if c.failure != nil && time.Since(c.failedSince) >= grace {
+		return newFinding(api.FindingFilesUncompared, "%s", firstLine(c.failure))
+	}
+
+	var overdue []string
+	for _, path := range c.paths {
+		if time.Since(c.since[path]) >= grace {
+			overdue = append(overdue, path)
+		}
+	}
+	if len(overdue) == 0 {
+		return nil
+	}
+	if more := len(overdue) - api.DifferencesMax; more > 0 {
+		overdue = append(overdue[:api.DifferencesMax], fmt.Sprintf("and %d more", more))
+	}
+	return newFinding(api.FindingFilesDiffer, "%s", strings.Join(overdue, ", "))
+}
+
+func (c *fileCheck) compare(ctx context.Context) {
+	paths, err := c.CompareFiles(ctx)
+	c.compared = time.Now()
+	if c.failure == nil {
+		c.failedSince = c.compared
+	}
+	if c.failure = err; err != nil {
+		return
+	}
+
+	since := map[string]time.Time{}
+	for _, path := range paths {
+		since[path] = cmp.Or(c.since[path], c.compared)
+	}
+	if !maps.Equal(since, c.since) {
+		c.save(ctx, differingFilesFile, since)
+	}
+	c.paths, c.since = paths, since
+}
