@@ -89,7 +89,9 @@ func TestInstallers(t *testing.T) {
 			s.buildFromSavedServers()
 			s.passPreflight()
 			s.install()
+			s.expectMatchingFiles()
 			s.loseFirstServer()
+			s.expectMatchingFiles()
 			s.leave()
 		})
 	}

@@ -45,6 +45,7 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 
 	m.findTraps()
 	m.addMailraft()
+	m.expectMatchingFiles()
 	m.copyOtherMail()
 	m.compareBehaviour()
 	m.runCronJob("host1", "host2")
@@ -308,6 +309,7 @@ func (m *movingSite) upgradeOldServer() {
 
 	m.moveUsers()
 	m.follow("host compare")
+	m.expectMatchingFiles()
 	m.typeCommand(oldHost, "! find /var/vmail -name '*.mailraft-*' | grep .") // no mailbox was seeded again
 	m.moveUsers()
 }

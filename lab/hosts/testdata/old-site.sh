@@ -33,11 +33,12 @@ namespace public {
 }
 END
 
+echo 'require "imapsieve";' >/etc/dovecot/learn.sieve
+
 # Debian 13 gets its default for LMTP back, a learning script that runs at delivery, and SQL settings as ISPmail protects them.
 if ! dovecot --version | grep -q '^2\.3'; then
 	cd /etc/dovecot
 	cp /usr/share/dovecot/conf.d/20-lmtp.conf conf.d/
-	echo 'require "imapsieve";' >learn.sieve
 	printf 'sieve_script learn {\n  type = before\n  path = /etc/dovecot/learn.sieve\n}\n' >conf.d/99-learn.conf
 	echo 'log_debug = category=sieve' >conf.d/99-debug.conf
 	(umask 077 && sed -n '/^sql_driver/,/iterate_query/p' local.conf >conf.d/99-ispmail-sql.conf && echo '}' >>conf.d/99-ispmail-sql.conf)
