@@ -157,7 +157,12 @@ func (s *configSite) awaitFileWarning() {
 	}
 	s.typeCommand(newHost, "! mailraft check && "+pullConfig)
 	s.awaitHealthy()
+
 	s.quickenChecks()
+	retry(s.t, func() error { // the restarted service takes a moment to open the link
+		_, err := tryDebianHosts("", "run", newHost, "--", "mailraft", "host", "compare")
+		return err
+	})
 }
 
 func (s *configSite) copyMainCF() {
