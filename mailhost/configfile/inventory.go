@@ -101,8 +101,11 @@ func Scan(ctx context.Context) (Inventory, error) {
 
 var (
 	certificate = regexp.MustCompile(`-----BEGIN [A-Z0-9 ]*(CERTIFICATE|PARAMETERS|CRL)`)
-	privateKey  = regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY`)
 	tlsKeyPath  = regexp.MustCompile(`^/etc/(postfix|dovecot)/|\b(ssl|tls)\b`)
+
+	// Both halves of a key pair must be treated alike. If we only replaced
+	// mail_crypt's public key, Dovecot would store mail that it can't decrypt.
+	pemKey = regexp.MustCompile(`-----BEGIN [A-Z ]*(PRIVATE|PUBLIC) KEY`)
 
 	// Rspamd stores Ed25519 keys as bare base64, so only the path gives them away.
 	secretPath = regexp.MustCompile(`passw|\.(key|private)$|^/var/lib/.*dkim/`)
@@ -114,7 +117,7 @@ var (
 // version, if there is one.
 func (s Scope) classify(f File, defaultMD5 string) Entry {
 	entry := Entry{State: Custom, Digest: sha256.Sum256(f.Data)}
-	isKey := privateKey.Match(f.Data)
+	isKey := pemKey.Match(f.Data)
 	_, isListed := s.Included[f.Path]
 	isTLSKey := isKey && !isListed && tlsKeyPath.MatchString(f.Path) && !strings.Contains(f.Path, "dkim")
 

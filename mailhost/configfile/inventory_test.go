@@ -124,6 +124,8 @@ func TestScan(t *testing.T) {
 		"/etc/rspamd/rspamd.conf":       {text: "stock", state: Default},
 		"/etc/postfix/smtpd.key":        {text: key, state: Certificate},
 		"/etc/postfix/smtpd.cert":       {text: "-----BEGIN CERTIFICATE-----", state: Certificate},
+		"/etc/dovecot/ecpubkey.pem":     {text: "-----BEGIN PUBLIC KEY-----", state: Certificate},
+		"/opt/added/ecpubkey.pem":       {text: "-----BEGIN PUBLIC KEY-----", state: Custom, isSecret: true},
 		"/etc/dovecot/dh.pem":           {text: "-----BEGIN DH PARAMETERS-----", state: Certificate},
 	}
 	ignored := strings.Fields(`/etc/postfix/main.cf /etc/postfix/master.cf.proto /etc/postfix/dynamicmaps.cf /etc/postfix/sni
