@@ -27,31 +27,41 @@ type Scope struct {
 
 // Usage describes how the mail software uses a file.
 type Usage struct {
-	Service      string // systemd unit that reads the file; empty if unknown
-	MapType      string // Postfix table type, such as "hash"
-	IsAliases    bool   // the table is in aliases(5) format
-	HasPasswords bool
+	Service   string // systemd unit that reads the file; empty if unknown, or if several do
+	MapType   string // Postfix table type, such as "hash"
+	IsAliases bool   // the table is in aliases(5) format
+	IsSecret  bool   // holds passwords or a DKIM key
 }
 
-// ignoredPath matches paths that are never compared, even if the admin adds them.
+// ignoredPath matches paths that aren't compared, even if the admin adds them,
+// unless the mail software names them as a table, password file or key.
 var ignoredPath = regexp.MustCompile(strings.Join([]string{
 	// Compiled files and live databases.
 	`\.(db|lmdb|cdb|svbin|sqlite3?)(-\w+)?$`,
 	// Backups, including iRedMail's dated ones, and hidden or temporary files.
 	`(~|#|\.(bak|backup|old|orig|save|swp|tmp)[\d._-]*|\.(dpkg|ucf)-\w+|\.20\d\d([._-]?\d\d){2,})(/|$)`, `/\.`,
-	// Settings that package drift compares one by one.
-	`/(main|master)\.cf[^/]*$`, `^/etc/dovecot/.*\.(conf|ext)(\.[^/]*)?$`,
+	// Dovecot settings, which package drift compares one by one.
+	`^/etc/dovecot/.*\.(conf|ext)(\.[^/]*)?$`,
+}, "|"))
+
+// forbiddenPath matches paths that are never compared.
+var forbiddenPath = regexp.MustCompile(strings.Join([]string{
+	// Postfix settings, which package drift compares one by one.
+	`/(main|master)\.cf[^/]*$`,
 	// Files that Postfix's package scripts generate.
 	`^/etc/postfix/(dynamicmaps\.cf|makedefs\.out|post-install|postfix-(files|script))`,
 	// Files that belong to one host, including our own state and backups.
-	`^/(etc|etc/dovecot|var/lib)/mailraft`, `^/etc/(passwd|shadow)$`,
+	`^/(etc|etc/dovecot|var/lib)/mailraft`, `^/etc/(passwd|shadow|mailname|hostname)$`,
 	// Names that could forge lines in the confirmation prompt.
 	`[[:cntrl:]]`,
 }, "|"))
 
 // Excludes reports whether a path is ignored by default or by the admin.
 func (s Scope) Excludes(name string) bool {
-	return ignoredPath.MatchString(name) || slices.ContainsFunc(s.Excluded, func(pattern string) bool { return Matches(pattern, name) })
+	if usage := s.Included[name]; usage.MapType == "" && !usage.IsSecret && ignoredPath.MatchString(name) {
+		return true
+	}
+	return forbiddenPath.MatchString(name) || slices.ContainsFunc(s.Excluded, func(pattern string) bool { return Matches(pattern, name) })
 }
 
 // Covers reports whether a path is compared. It's safe to call with untrusted input.
@@ -79,8 +89,8 @@ func Matches(pattern, name string) bool {
 	return false
 }
 
-// readScope combines the standard locations, the files that Postfix, Dovecot and
-// OpenDKIM refer to, and PathsFile.
+// readScope combines the standard locations, the files that the mail software
+// refers to, and PathsFile.
 func readScope(ctx context.Context) (Scope, error) {
 	s := Scope{Included: map[string]Usage{
 		"/etc/postfix":         {Service: "postfix"},
@@ -112,8 +122,25 @@ func readScope(ctx context.Context) (Scope, error) {
 	}
 
 	s.addOpenDKIM()
+	s.addRspamd()
 	err := s.addPathsFile()
 	return s, err
+}
+
+// add includes a pattern, and merges its usage with any that is already known.
+func (s *Scope) add(pattern string, usage Usage) {
+	pattern = path.Clean(pattern)
+	old, isKnown := s.Included[pattern]
+	if isKnown && old.Service != usage.Service {
+		usage.Service = ""
+	}
+	if _, isIndexed := compiledSuffixes[usage.MapType]; !isIndexed && old.MapType != "" {
+		usage.MapType = old.MapType
+	}
+
+	usage.IsAliases = usage.IsAliases || old.IsAliases
+	usage.IsSecret = usage.IsSecret || old.IsSecret
+	s.Included[pattern] = usage
 }
 
 func isInstalled(name string) bool {
@@ -123,26 +150,34 @@ func isInstalled(name string) bool {
 
 var postfixTable = regexp.MustCompile(`\b(hash|btree|lmdb|cdb|texthash|regexp|pcre|cidr|mysql|pgsql|sqlite|ldap):(/[^/\s,{}][^\s,{}]*)`)
 
-// addPostfix adds the tables named in postconf's output.
+// postfixList matches a bare file name in a list of domains or networks.
+var postfixList = regexp.MustCompile(`[\s,!](/[^/\s,][^\s,]*)`)
+
+// addPostfix adds the tables and lists named in postconf's output.
 func (s *Scope) addPostfix(settings string) {
 	for line := range strings.Lines(settings) {
 		parameter, value, _ := strings.Cut(line, " =")
 		parameter = path.Base(parameter) // master.cf overrides are SERVICE/TYPE/PARAMETER
 
+		if strings.HasSuffix(parameter, "_domains") || parameter == "mydestination" || parameter == "mynetworks" {
+			for _, match := range postfixList.FindAllStringSubmatch(value, -1) {
+				s.add(match[1], Usage{Service: "postfix"})
+			}
+		}
+
 		for _, match := range postfixTable.FindAllStringSubmatch(value, -1) {
 			name := path.Clean(match[2])
-			usage := s.Included[name]
-			usage.Service, usage.MapType = "postfix", match[1]
+			usage := Usage{Service: "postfix", MapType: match[1]}
 
 			switch parameter {
 			case "alias_maps", "alias_database":
 				usage.IsAliases = true
 			case "smtp_sasl_password_maps", "lmtp_sasl_password_maps":
-				usage.HasPasswords = true
+				usage.IsSecret = true
 			case "tls_server_sni_maps": // lists this host's certificates
 				s.Excluded = append(s.Excluded, name)
 			}
-			s.Included[name] = usage
+			s.add(name, usage)
 		}
 	}
 }
@@ -160,7 +195,7 @@ var (
 func (s *Scope) addDovecot(settings string) {
 	settings = dovecotVariable.ReplaceAllString(settings, "*")
 	for _, match := range passwordFile.FindAllStringSubmatch(settings, -1) {
-		s.Included[path.Clean(match[1]+match[2])] = Usage{Service: "dovecot", HasPasswords: true}
+		s.add(match[1]+match[2], Usage{Service: "dovecot", IsSecret: true})
 	}
 
 	for _, match := range sieveScript.FindAllStringSubmatch(settings, -1) {
@@ -175,16 +210,47 @@ func (s *Scope) addDovecot(settings string) {
 		if isFile := path.Ext(name) == ".sieve" || err == nil && !info.IsDir(); !isFile {
 			name += "/*.sieve"
 		}
-		s.Included[name] = Usage{Service: "dovecot"}
+		s.add(name, Usage{Service: "dovecot"})
 	}
 }
 
-var openDKIMFile = regexp.MustCompile(`(?mi)^\s*(?:KeyFile|Domain|\w+(?:Table|Hosts|List))\s+(?:file:|refile:)?(/\S+)`)
+var (
+	openDKIMFile = regexp.MustCompile(`(?mi)^\s*(KeyFile|Domain|\w+(?:Table|Hosts|List))\s+(?:file:|refile:)?(/\S+)`)
+	keyTableRow  = regexp.MustCompile(`(?m)^[^#\n]*:(/[^/\s]\S*)`)
+)
 
+// addOpenDKIM adds the files named in opendkim.conf, and the keys in its KeyTable.
 func (s *Scope) addOpenDKIM() {
-	settings, _ := system.ReadFile("/etc/opendkim.conf") // Scan reports an unreadable file
+	settings, _ := system.ReadFile("/etc/opendkim.conf") // Scan reports unreadable files
 	for _, match := range openDKIMFile.FindAllStringSubmatch(string(settings), -1) {
-		s.Included[path.Clean(match[1])] = Usage{Service: "opendkim"}
+		setting, name := strings.ToLower(match[1]), path.Clean(match[2])
+		s.add(name, Usage{Service: "opendkim", IsSecret: setting == "keyfile"})
+		if setting != "keytable" {
+			continue
+		}
+
+		table, _ := read(name)
+		for _, row := range keyTableRow.FindAllStringSubmatch(string(table.Data), -1) {
+			s.add(strings.ReplaceAll(row[1], "%", "*"), Usage{Service: "opendkim", IsSecret: true}) // % is the sender's domain
+		}
+	}
+}
+
+var (
+	rspamdComment   = regexp.MustCompile(`#.*`)
+	rspamdFile      = regexp.MustCompile(`\b(path|\w+_map|\w+_table)\s*[=:]\s*["']?(/[^/\s"';,][^\s"';,]*)`)
+	rspamdVariables = strings.NewReplacer("${DBDIR}", "/var/lib/rspamd", "$DBDIR", "/var/lib/rspamd",
+		"${domain}", "*", "$domain", "*", "${selector}", "*", "$selector", "*")
+)
+
+// addRspamd adds the keys and maps named in Rspamd's DKIM and ARC settings.
+func (s *Scope) addRspamd() {
+	for _, name := range []string{"local.d/dkim_signing.conf", "local.d/arc.conf", "override.d/dkim_signing.conf", "override.d/arc.conf"} {
+		f, _ := read("/etc/rspamd/" + name) // Scan reports unreadable files
+		settings := rspamdVariables.Replace(rspamdComment.ReplaceAllString(string(f.Data), ""))
+		for _, match := range rspamdFile.FindAllStringSubmatch(settings, -1) {
+			s.add(match[2], Usage{Service: "rspamd", IsSecret: match[1] == "path"})
+		}
 	}
 }
 
