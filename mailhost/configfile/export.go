@@ -37,6 +37,31 @@ func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) 
 	return f, nil
 }
 
+// checkExposure returns an error if every user of this host could read f, while
+// a private directory protects it on the server that exported it.
+func (f File) checkExposure() error {
+	const worldRead, worldSearch = 0o004, 0o001
+
+	privateDir := ""
+	for dir, source := range f.Parents {
+		mode := source.Mode // a missing directory is created with this mode
+		if info, err := system.Stat(dir); err == nil {
+			mode = info.Mode()
+		}
+		if mode&worldSearch == 0 {
+			return nil
+		}
+		if source.Mode&worldSearch == 0 {
+			privateDir = max(privateDir, dir)
+		}
+	}
+
+	if privateDir == "" || f.Access.Mode&worldRead == 0 {
+		return nil
+	}
+	return fmt.Errorf("the file would be world-readable here; give %s the same owner and mode as on the other server", privateDir)
+}
+
 // resolveNames sets User and Group. An ID without a name stays a number, which
 // resolveIDs will reject.
 func (a *Access) resolveNames() {

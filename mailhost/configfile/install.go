@@ -116,7 +116,7 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 
 // install writes a file, and its index if it's a Postfix map.
 func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
-	if err := f.Access.resolveIDs(); err != nil {
+	if err := cmp.Or(f.Access.resolveIDs(), f.checkExposure()); err != nil {
 		return err
 	}
 

@@ -136,3 +136,29 @@ func TestInstallNeverFollowsSymlinks(t *testing.T) {
 		}
 	}
 }
+
+func TestInstallKeepsPrivateFilesPrivate(t *testing.T) {
+	for name, tt := range map[string]struct {
+		file, sourceDirs, targetDirs fs.FileMode
+		wantErr                      bool
+	}{
+		"would become public": {file: 0o644, sourceDirs: 0o750, targetDirs: 0o755, wantErr: true},
+		"private file":        {file: 0o640, sourceDirs: 0o750, targetDirs: 0o755},
+		"private on both":     {file: 0o644, sourceDirs: 0o750, targetDirs: 0o700},
+		"public on both":      {file: 0o644, sourceDirs: 0o755, targetDirs: 0o755},
+	} {
+		h, incoming := preparePull(t)
+		f := incoming[1]
+		f.Access.Mode = tt.file
+		for dir, access := range f.Parents {
+			access.Mode = tt.sourceDirs
+			h.must(os.Chmod(system.Path(dir), tt.targetDirs))
+		}
+		before := h.snapshot()
+
+		_, err := h.scan().Install(t.Context(), []File{f}, t.TempDir())
+		if isUnchanged := h.snapshot() == before; (err != nil) != tt.wantErr || isUnchanged != tt.wantErr {
+			t.Errorf("%s: got error %v, files unchanged %t", name, err, isUnchanged)
+		}
+	}
+}
