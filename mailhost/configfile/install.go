@@ -82,7 +82,12 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 		if !scope.Covers(f.Path) {
 			return fmt.Errorf("%s is not a compared path on this server", f.Path)
 		}
-		if err := tx.install(ctx, f, cmp.Or(scope.Included[f.Path], f.Usage)); err != nil {
+
+		usage := scope.Included[f.Path]
+		if _, isIndexed := compiledSuffixes[usage.MapType]; !isIndexed {
+			usage = f.Usage // this server's main.cf may not have been updated yet
+		}
+		if err := tx.install(ctx, f, usage); err != nil {
 			return fmt.Errorf("install %s: %w", f.Path, err)
 		}
 		for _, usage := range scope.usages(f.Path) {

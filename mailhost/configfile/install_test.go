@@ -31,7 +31,7 @@ func preparePull(t *testing.T) (target *testHost, incoming []File) {
 	}
 
 	target = newTestHost(t)
-	target.output["postconf -x"] = "alias_maps = hash:/etc/aliases\n"
+	target.output["postconf -x"] = "alias_maps = hash:/etc/aliases\nvirtual_alias_domains = /etc/postfix/virtual\n"
 	target.write("/etc/postfix/virtual", "old")
 	target.write("/etc/postfix/virtual.db", "old index")
 	return target, incoming
