@@ -1,12 +1,14 @@
 package install
 
 import (
+	"errors"
 	"os"
 	"strings"
 	"testing"
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/hosttest"
+	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -75,4 +77,18 @@ func TestOwnQueueNeedsConsentOnlyOnce(t *testing.T) {
 	s.Must(Join(t.Context(), s.options))
 	s.options.Consents = nil
 	s.Must(Join(t.Context(), s.options))
+}
+
+func TestCloneIsNotActiveAfterAnInterruptedJoin(t *testing.T) {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.WriteFile(site.ActiveURLFile, "http://127.0.0.1:0/active/DB1/a\n")
+	errInterrupted := errors.New("interrupted")
+	s.options.CreateMember = func(MemberOptions) error { return errInterrupted }
+
+	if err := Join(t.Context(), s.options); !errors.Is(err, errInterrupted) {
+		t.Fatalf("got %v, want an interrupted join", err)
+	}
+	if _, err := site.IsActive(t.Context()); !errors.Is(err, site.ErrNotConnected) {
+		t.Errorf("the clone still asks about the original's copy: %v", err)
+	}
 }

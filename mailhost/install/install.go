@@ -274,6 +274,13 @@ func (h *host) createMember(o MemberOptions) error {
 		o.Hostname = name
 	}
 
+	// A clone inherits this file, which would make "host is-active" answer for the original.
+	if h.member.Values.Name == "" {
+		if err := system.RemoveAll(site.ActiveURLFile); err != nil {
+			return err
+		}
+	}
+
 	fmt.Fprintln(h.Out, "create the member of this host, and start it")
 	return h.CreateMember(o)
 }
