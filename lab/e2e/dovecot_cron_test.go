@@ -148,3 +148,64 @@ func TestDovecotSyncSurvivesAFailoverDuringAnInboxReseed(t *testing.T) {
 		})
 	}
 }
+
+func TestDovecotSyncKeepsFolderSettingsInAReseed(t *testing.T) {
+	t.Parallel()
+	settings := "mail_plugins = acl quota\nnamespace inbox {\n separator = /\n}\n" + attributeSettings() + byVersion(
+		"plugin {\n acl = vfile\n quota = count\n quota_vsizes = yes\n quota_rule = *:messages=7\n}\n"+lockedShared23,
+		"acl_driver = vfile\nquota_message_count = 7\nquota user {\n}\n"+lockedShared24)
+
+	for _, format := range []string{"maildir", "sdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{format: format, hasOwnIndex: true, settings: strings.ReplaceAll(settings, "FORMAT", format)})
+			folders := []string{"INBOX", "Team", "Team/Gelöscht"}
+			a.doveadm("keep;\n", "sieve", "put", "-u", "ann", "-a", "rules")
+			for n, folder := range folders {
+				a.save(folder, 2*n+1, firstDelivery, "\nold\n")
+				a.save(folder, 2*n+2, firstDelivery, "\nnew\n")
+				a.doveadm("", "flags", "add", "-u", "ann", "Important", "mailbox", folder)
+				a.doveadm("", "mailbox", "subscribe", "-u", "ann", folder)
+				a.doveadm("", "mailbox", "metadata", "set", "-u", "ann", folder, "/private/comment", "note")
+			}
+
+			// The subfolder is private, but would inherit its parent's ACL if it were created now.
+			a.doveadm("", "acl", "set", "-u", "ann", "INBOX", "user=bob", "lookup", "read")
+			a.doveadm("", "acl", "set", "-u", "ann", "Team", "user=bob", "lookup", "read")
+			a.mustSync(b)
+
+			describe := func(d syncPeer) []string {
+				lines := []string{d.doveadm("", "sieve", "list", "-u", "ann"), fmt.Sprint(d.readTable("quota", "get", "-u", "ann"))}
+				for _, folder := range folders {
+					note := d.doveadm("", "mailbox", "metadata", "get", "-u", "ann", folder, "/private/comment")
+					lines = append(lines, fmt.Sprint(folder, d.readTable("acl", "get", "-u", "ann", folder), note))
+				}
+				return lines
+			}
+			want := describe(a)
+			expectSettings := func(step string) {
+				for _, d := range []syncPeer{a, b} {
+					if got := describe(d); !slices.Equal(got, want) {
+						t.Errorf("after %s, got\n%q\nwant\n%q", step, got, want)
+					}
+				}
+			}
+			expectSettings("the first copy")
+
+			for _, folder := range folders[:2] {
+				b.doveadm("", "expunge", "-u", "ann", "mailbox", folder, "body", "old")
+			}
+			a.expectFolderReseed(b)
+			expectSettings("reseeding the shared folders")
+
+			b.doveadm("", "expunge", "-u", "ann", "mailbox", folders[2], "body", "old")
+			_, _ = a.sync(b, "") // this round may only schedule the reseed
+			a.mustSync(b)
+			expectSettings("reseeding the private folder")
+
+			b.imap("SELECT INBOX", `STORE 1 +FLAGS \Seen`)
+			a.mustSync(b)
+			expectSettings("a merge")
+		})
+	}
+}

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -175,9 +174,25 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 
 // IsShared reports whether a folder has an ACL of its own, besides the rules of the global file.
 func (c Client) IsShared(ctx context.Context, name string) (bool, error) {
-	type right struct{ Global string }
-	rights, err := readTable[right](ctx, c, doveadm.Command{Name: "acl get", Args: []string{"--", name}, Columns: "id global rights"})
-	return err == nil && slices.Contains(rights, right{Global: ""}), err
+	acl, err := c.ReadACL(ctx, name)
+	return err == nil && len(acl) > 0, err
+}
+
+// ReadACL returns a folder's own ACL entries as "IDENTIFIER RIGHTS", omitting
+// global rules. It returns none if doveadm doesn't load the acl plugin.
+func (c Client) ReadACL(ctx context.Context, name string) (entries []string, err error) {
+	type row struct{ ID, Global, Rights string }
+	rows, err := readTable[row](ctx, c, doveadm.Command{Name: "acl get", Args: []string{"--", name}, Columns: "id global rights"})
+	if doveadm.HasExitCode(err, doveadm.ExitUsage) {
+		return nil, nil
+	}
+
+	for _, r := range rows {
+		if r.Global == "" {
+			entries = append(entries, r.ID+" "+r.Rights)
+		}
+	}
+	return entries, err
 }
 
 // Unlimited is the quota of a user without a limit.

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"mailraft/mailhost/mailbox"
@@ -91,6 +92,9 @@ func (j pusher) reseedFolder(ctx context.Context, f folder) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
 	}
+	if err := j.checkInheritedACL(ctx, f.Name); err != nil {
+		return err
+	}
 	j.Logger.Info("reseeding a folder of the passive server", "mailbox", j.user, "folder", f.Name)
 
 	spare := j.Prefix + spareName + rand.Text()[:8]
@@ -113,6 +117,36 @@ func (j pusher) reseedFolder(ctx context.Context, f folder) error {
 		return err
 	}
 	return j.on(j.passive).Update(ctx, f.Name, mailbox.Change{GUID: f.GUID, UIDValidity: f.UIDValidity})
+}
+
+// checkInheritedACL returns an error if recreating a passive folder could give
+// other users access to it. Dovecot copies the parent's ACL to a new folder (or
+// the inbox's, with acl_defaults_from_inbox), and a push never removes those
+// entries. Reseeding the whole mailbox is safe, because dsync creates all folders
+// before it copies any ACL.
+func (a *account) checkInheritedACL(ctx context.Context, name string) error {
+	if !a.HasShared {
+		return nil
+	}
+	own, aclErr := a.on(a.passive).ReadACL(ctx, name)
+	all, err := a.readStatus(ctx, a.passive, a.Patterns...)
+	if err := errors.Join(aclErr, err); err != nil {
+		return err
+	}
+
+	for _, parent := range all.listNames() {
+		if parent != "INBOX" && !strings.HasPrefix(name, parent) {
+			continue
+		}
+		inherited, err := a.on(a.passive).ReadACL(ctx, parent)
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(inherited, func(entry string) bool { return !slices.Contains(own, entry) }) {
+			return fmt.Errorf("cannot reseed %s alone, because it could inherit the ACL of %s", name, parent)
+		}
+	}
+	return nil
 }
 
 // forgetFolder deletes a passive folder, so that the next push copies its source anew.
