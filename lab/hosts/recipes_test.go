@@ -267,8 +267,8 @@ func (r *recipes) moveAddressTo(host string) (restore func()) {
 // followSwitchovers checks that the address follows the active server, and that
 // outgoing connections don't use it.
 func (r *recipes) followSwitchovers() {
+	r.awaitStandby()
 	for i, host := range []string{"host2", "host1"} {
-		r.awaitStandby()
 		r.play("host1", r.Section("Test a failover")[i])
 		r.awaitHolder(host)
 		r.awaitReadingAndSending()
