@@ -93,7 +93,9 @@ func newScrub(r *Repairer) *scrub {
 	}
 
 	if b, ok := r.Rows.Own(keyScrub); ok {
-		_ = json.Unmarshal(b, &s.at) // if this fails, the first pass begins
+		if err := json.Unmarshal(b, &s.at); err != nil {
+			r.Logger.Warn("cannot read the saved scrub position, starting over", "error", err)
+		}
 	}
 	if s.at.FoundDamage {
 		s.requestUrgentPass()

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 
+	"mailraft/internal/files"
 	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
 
@@ -42,6 +43,7 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 	logbuffer.Stderr.Use(func(lines int) {
 		log.Error("log lines were dropped, because the reader of the log had stalled", "lines", lines)
 	})
+	files.SetStateLogger(log.Warn)
 	return log
 }
 

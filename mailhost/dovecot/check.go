@@ -3,7 +3,6 @@ package dovecot
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -204,10 +203,7 @@ func FindInstance(ctx context.Context, s doveadm.Server) (i Instance, err error)
 
 // ListMovedPorts returns the ports that HAProxy has taken over.
 func (i Instance) ListMovedPorts() []UserPort {
-	var o Options
-	text, _ := system.ReadFile(filepath.Join(i.ownDir, optionsFile)) // CheckSetup reports a missing file
-	_ = json.Unmarshal(text, &o)
-	return o.Moved
+	return files.ReadState[Options](system.ReadFile, filepath.Join(i.ownDir, optionsFile)).Moved // CheckSetup reports a missing file
 }
 
 // IsRunning reports whether the master process of Dovecot exists.

@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/fxamacker/cbor/v2"
+
+	"mailraft/internal/files"
 )
 
 // This file distinguishes a spool from its snapshots, backups and clones.
@@ -25,8 +27,8 @@ const sessionsMax = 50
 
 // Mark names one call that stores copies. The zero value is the mark of a set that has never confirmed a copy.
 type Mark struct {
-	Session string
-	Serial  uint64 // counts the calls of the session
+	Session string `cbor:"Session"`
+	Serial  uint64 `cbor:"Serial"` // counts the calls of the session
 }
 
 // History has the last mark of each session of a spool, with the oldest session first.
@@ -65,7 +67,11 @@ func (h History) trimAround(mark Mark) History {
 func (sp *spool) readOrigin() (Origin, error) {
 	encoded, err := sp.ReadFile(historyFile)
 	origin := Origin{Spool: sp.id}
-	if cbor.Unmarshal(encoded, &origin.History) != nil {
+	decodeErr := cbor.Unmarshal(encoded, &origin.History)
+	if err == nil {
+		files.ReportState(historyFile, decodeErr)
+	}
+	if decodeErr != nil {
 		origin.History = nil
 	}
 	return origin, ignoreMissing(err)

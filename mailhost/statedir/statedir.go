@@ -35,14 +35,8 @@ func (d Dir) Write(name string, text []byte) error { return files.WriteFile(d.Jo
 // Remove implements Files.
 func (d Dir) Remove(name string) error { return os.RemoveAll(d.Join(name)) }
 
-// Load reads a file. It returns the zero value if the file is missing or damaged.
-func Load[T any](dir Files, name string) (value T) {
-	text, _ := dir.Read(name)
-	if json.Unmarshal(text, &value) != nil {
-		return *new(T)
-	}
-	return value
-}
+// Load reads a file. It returns the zero value if the file is missing or damaged, and logs the damage.
+func Load[T any](dir Files, name string) T { return files.ReadState[T](dir.Read, name) }
 
 // Store replaces a file by a value, which may have only numbers, strings and times.
 func Store(dir Files, name string, value any) error {

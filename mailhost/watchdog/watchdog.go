@@ -5,6 +5,7 @@
 package watchdog
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -283,8 +284,9 @@ func (w *Watchdog) servesUsers() bool {
 
 // load reads what save has written. A missing or damaged file only means that some work is repeated.
 func (w *Watchdog) load(name string, value any) {
-	text, _ := os.ReadFile(filepath.Join(w.StateDir, name))
-	_ = json.Unmarshal(text, value)
+	path := filepath.Join(w.StateDir, name)
+	text, err := os.ReadFile(path)
+	files.ReportState(path, cmp.Or(err, json.Unmarshal(text, value)))
 }
 
 // save keeps a value for the next start. It does not wait long, because the disk may be the one that hangs.

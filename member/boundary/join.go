@@ -66,12 +66,10 @@ func IsWitnessToken(text string) bool {
 func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 	dir := datadir.IdentityDir(c.Dir)
 	path := filepath.Join(dir, datadir.FilePending)
-	var saved datadir.Identity
-	b, err := os.ReadFile(path)
-	isSaved := err == nil && json.Unmarshal(b, &saved) == nil
-	if isSaved && saved.Name == c.Name {
+	saved := files.ReadState[*datadir.Identity](os.ReadFile, path)
+	if saved != nil && saved.Name == c.Name {
 		saved.Addr = c.Cluster.Advertise
-		return &saved, nil
+		return saved, nil
 	}
 
 	id, err := newIdentity(c, "")
@@ -79,7 +77,7 @@ func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 		return nil, err
 	}
 
-	b, err = json.Marshal(id)
+	b, err := json.Marshal(id)
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 )
 
@@ -29,10 +30,7 @@ const (
 // reports whether the member is in a loop. In a loop the file stays as it is, because nothing is delivered.
 // If the loop begins now, suspects are the messages that were in flight each time.
 func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool, suspects []mail.AttemptResult, err error) {
-	var before map[mail.ID]int
-	if b, err := os.ReadFile(path); err == nil {
-		_ = json.Unmarshal(b, &before) // the file is not synced; if it is damaged, the count begins again
-	}
+	before := files.ReadState[map[mail.ID]int](os.ReadFile, path) // the file is not synced; if it is damaged, the count begins again
 
 	for _, n := range before {
 		if n >= interruptedMax {
