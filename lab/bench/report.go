@@ -111,7 +111,7 @@ func (r report) save(root string) error {
 	var chart bytes.Buffer
 	drawChart(&chart, r.bars())
 	return errors.Join(
-		os.WriteFile(filepath.Join(root, "docs", "benchmarks.md"), r.page(), 0o644),
+		os.WriteFile(filepath.Join(root, "docs/benchmarks.md"), r.page(), 0o644),
 		os.WriteFile(filepath.Join(root, "docs", "pictures", "benchmarks.svg"), chart.Bytes(), 0o644),
 		os.WriteFile(readmeFile, readme, 0o644))
 }

@@ -231,7 +231,7 @@ func (w *walkthrough) joinWithoutCleaningUp() {
 	w.followAdvice("host1", "2 preflight checks failed", "cannot reach", "must start without mail")
 }
 
-// reconfigureClone follows the numbered list under "Join the pair".
+// reconfigureClone follows the numbered list under "Join the pair" in docs/walkthrough.md.
 func (w *walkthrough) reconfigureClone() {
 	w.typeCommand("host1", "umask 077 && wg genkey >key")
 	keys := strings.NewReplacer(
