@@ -45,3 +45,10 @@ func TestStampSaysWhetherTheMailboxMayHaveTheMessage(t *testing.T) {
 		}
 	}
 }
+
+// Members parse this text from the LMTP replies of other releases.
+func TestDuplicateTextIsFrozen(t *testing.T) {
+	if DuplicateText != "the mailbox already has this message" {
+		t.Errorf("DuplicateText is part of the protocol and can't be reworded: %q", DuplicateText)
+	}
+}

@@ -25,9 +25,9 @@ type StateHash struct {
 
 // MarkHash is the hash of the state at a Mark.
 type MarkHash struct {
-	Index uint64            // the Mark has this log index
-	At    mail.Time         // the leader has written this time into the Mark
-	Sum   [sha256.Size]byte // SHA-256 of all replicated rows
+	Index uint64            `cbor:"Index"` // the Mark has this log index
+	At    mail.Time         `cbor:"At"`    // the leader has written this time into the Mark
+	Sum   [sha256.Size]byte `cbor:"Sum"`   // SHA-256 of all replicated rows
 }
 
 // hashes has the computations for the latest Mark commands.

@@ -234,7 +234,9 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 
 	// The member describes a failure as a Problem in the body.
 	defer answer.Body.Close()
-	var e struct{ Error *Problem }
+	var e struct {
+		Error *Problem `json:"error"`
+	}
 	if err := json.NewDecoder(answer.Body).Decode(&e); err != nil || e.Error == nil {
 		return nil, Problemf(answer.StatusCode, "%s %s: %s", method, path, answer.Status)
 	}

@@ -65,30 +65,37 @@ var listFilters = []string{"id", "queue", "state"}
 // Filter selects messages that match all fields. An empty field matches every message. FilterHelp describes the
 // fields, and view.Selection compares them with messages.
 type Filter struct {
-	IDs                              []mail.ID
-	Address, Sender, Recipient, User string // patterns for CompileAddress; many user names are addresses
-	Client                           string // IP address, or the name of a mail.Client
-	MessageID                        string // with angle brackets
-	Subject                          string
+	IDs       []mail.ID `json:"IDs"`
+	Address   string    `json:"Address"` // pattern for CompileAddress, as are Sender, Recipient and User
+	Sender    string    `json:"Sender"`
+	Recipient string    `json:"Recipient"`
+	User      string    `json:"User"`      // many user names are addresses
+	Client    string    `json:"Client"`    // IP address, or the name of a mail.Client
+	MessageID string    `json:"MessageID"` // with angle brackets
+	Subject   string    `json:"Subject"`
 	// Words are separated by spaces. Each must occur in the sender, a recipient or the subject, also as a part of a
 	// longer word. A word for which IsAddress is true must be the sender, a recipient or the Message-ID.
-	Words            string
-	Database, Member string
-	Queues           []mail.QueueKey // see QueueOrder
-	States           []State
-	Newer, Older     Moment // limit the time when the message was accepted
-	SizeMin, SizeMax int64  // bytes; if SizeMax is 0, there is no upper limit
-	Reason           string // for CompilePattern
-	Start, End       Moment // limit the time of a delivery in the Safety Net
-	Request          uint64 // ID of the resubmit request that created the message
-	Limit            int    // 0 if none was given
-	Given            bool   // a parameter other than the limit was given
+	Words    string          `json:"Words"`
+	Database string          `json:"Database"`
+	Member   string          `json:"Member"`
+	Queues   []mail.QueueKey `json:"Queues"` // see QueueOrder
+	States   []State         `json:"States"`
+	Newer    Moment          `json:"Newer"` // with Older, limits the time when the message was accepted
+	Older    Moment          `json:"Older"`
+	SizeMin  int64           `json:"SizeMin"` // bytes
+	SizeMax  int64           `json:"SizeMax"` // bytes; 0 means no upper limit
+	Reason   string          `json:"Reason"`  // for CompilePattern
+	Start    Moment          `json:"Start"`   // with End, limits the time of a delivery in the Safety Net
+	End      Moment          `json:"End"`
+	Request  uint64          `json:"Request"` // ID of the resubmit request that created the message
+	Limit    int             `json:"Limit"`   // 0 if none was given
+	Given    bool            `json:"Given"`   // a parameter other than the limit was given
 
 	// Before continues a search in the tracking records at Tracked.Next, because many messages can have the same time.
-	Before mail.ID
+	Before mail.ID `json:"Before"`
 	// Records selects the tracking records as they are stored. Otherwise a resubmission is left out if its original is
 	// selected too, unless IDs is set, and messages are added that the boundary keeps for longer than their records.
-	Records bool
+	Records bool `json:"Records"`
 }
 
 // wordsMax limits the words of a search, because each address needs memory for each day of the tracking index.

@@ -15,8 +15,8 @@ import (
 // Such an entry has four parts: the usual header with the version versionRecorded, the length of the record, the
 // record, and the body of the command. A plain entry has only the header and the body.
 type Recorded struct {
-	Command any // the struct of the kind
-	Record  Record
+	Command any    `cbor:"-"` // the struct of the kind
+	Record  Record `cbor:"-"` // encode writes the two fields separately
 }
 
 // Record describes the changes of one command, with the administrator and the reason.

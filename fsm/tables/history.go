@@ -26,7 +26,7 @@ type Position struct {
 	Applied uint64 `cbor:"2,keyasint" json:"applied"`
 	// Term is that of the last applied entry. It is later than Last while the first entries of a
 	// term are applied.
-	Term uint64 `cbor:"3,keyasint"`
+	Term uint64 `cbor:"3,keyasint" json:"Term"`
 }
 
 // termsMax is for how many terms the rows are kept. Ten thousand last for decades, unless

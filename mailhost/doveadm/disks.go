@@ -21,15 +21,15 @@ const DisksFile = "disks.json"
 
 // Disks is what a server remembers about the disks of its mailboxes. A Surveyor writes it.
 type Disks struct {
-	Mailboxes int            // the number of mailboxes whose location is known
-	Mounts    map[string]int // the number of these mailboxes below each mount point
-	Loss      MassLoss
+	Mailboxes int            `json:"Mailboxes"` // the number of mailboxes whose location is known
+	Mounts    map[string]int `json:"Mounts"`    // the number of these mailboxes below each mount point
+	Loss      MassLoss       `json:"Loss"`
 }
 
 // MassLoss says that the active server lacks most of its mailboxes, although no known disk is missing. It is usually zero.
 type MassLoss struct {
-	Dir   string    // the mailboxes were below this directory
-	Since time.Time // they were still complete at this time
+	Dir   string    `json:"Dir"`   // the mailboxes were below this directory
+	Since time.Time `json:"Since"` // they were still complete at this time
 }
 
 // ReadDisks returns the zero value if the file is missing or corrupt.

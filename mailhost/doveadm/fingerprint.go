@@ -27,10 +27,10 @@ const usualDelivery, longestDelivery = 10 * time.Second, 10 * time.Minute
 
 // Location says where a server keeps a mailbox.
 type Location struct {
-	User  string // only in a survey
-	Index string // the directory with the index of INBOX; empty if it is unknown
-	Mail  string // the directory with the messages of INBOX, which may be on another disk
-	Home  string // the directory with the marker
+	User  string `json:"User"`  // only in a survey
+	Index string `json:"Index"` // the directory with the index of INBOX; empty if it is unknown
+	Mail  string `json:"Mail"`  // the directory with the messages of INBOX, which may be on another disk
+	Home  string `json:"Home"`  // the directory with the marker
 }
 
 // IsDbox reports whether the mailbox is an sdbox or an mdbox, to which each delivery writes the index. The path decides, because the

@@ -21,11 +21,11 @@ const (
 
 // UserPort is a listener for mail programs, as the administrator has set it.
 type UserPort struct {
-	Service   string // such as "imap-login"
-	Name      string // such as "imaps"
-	Port      int
-	Addresses []string // "*" and "::" stand for all addresses of IPv4 and IPv6
-	HasTLS    bool     // TLS begins at once (RFC 8314)
+	Service   string   `json:"Service"` // such as "imap-login"
+	Name      string   `json:"Name"`    // such as "imaps"
+	Port      int      `json:"Port"`
+	Addresses []string `json:"Addresses"` // "*" and "::" stand for all addresses of IPv4 and IPv6
+	HasTLS    bool     `json:"HasTLS"`    // TLS begins at once (RFC 8314)
 }
 
 // Moved returns the port to which HAProxy connects.

@@ -93,7 +93,10 @@ func readLimit(ctx context.Context, l dovecot.Layout, user string) (string, erro
 
 // describeLimits returns the limits in the output of "doveadm quota get". It leaves out the names of the quotas, and the usage.
 func describeLimits(out []byte) (string, error) {
-	var rows []struct{ Type, Limit string }
+	var rows []struct {
+		Type  string `json:"type"`
+		Limit string `json:"limit"`
+	}
 	if err := json.Unmarshal(out, &rows); err != nil {
 		return "", fmt.Errorf("read the output of doveadm: %w", err)
 	}

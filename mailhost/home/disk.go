@@ -10,9 +10,11 @@ import (
 
 // Disk is the room on a file system.
 type Disk struct {
-	Host, MountPoint   string
-	FreeBytes          uint64 // for users other than root
-	Inodes, FreeInodes uint64 // both are zero for Btrfs
+	Host       string `json:"Host"`
+	MountPoint string `json:"MountPoint"`
+	FreeBytes  uint64 `json:"FreeBytes"` // for users other than root
+	Inodes     uint64 `json:"Inodes"`    // zero for Btrfs, as is FreeInodes
+	FreeInodes uint64 `json:"FreeInodes"`
 }
 
 // MeasureDisks returns the disk on which each path is, or would be created. It leaves out the disks that it cannot measure.

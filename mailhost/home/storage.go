@@ -28,9 +28,9 @@ const removedDir = "mailraft-removed"
 
 // Storage is the place where one server keeps the files of a user.
 type Storage struct {
-	Owner string   // UID:GID; empty if the storage is unknown
-	Home  string   // has the Sieve scripts, and the mail that doveadm has removed
-	Paths []string // of the mail, the indexes and the control files of INBOX, with the mail first
+	Owner string   `json:"Owner"` // UID:GID; empty if the storage is unknown
+	Home  string   `json:"Home"`  // has the Sieve scripts, and the mail that doveadm has removed
+	Paths []string `json:"Paths"` // of the mail, the indexes and the control files of INBOX, with the mail first
 }
 
 // inboxSuffix matches the part of the path of INBOX that follows the directory of the folder list, in each format.

@@ -58,11 +58,11 @@ func (n *Number) UnmarshalJSON(text []byte) error {
 // Folder has the counters of a folder.
 type Folder struct {
 	Name          string `json:"mailbox"`
-	GUID          string
-	UIDValidity   Number
-	UIDNext       Number
-	Messages      Number
-	HighestModSeq Number // rises with each change of the folder (RFC 7162)
+	GUID          string `json:"GUID"`
+	UIDValidity   Number `json:"UIDValidity"`
+	UIDNext       Number `json:"UIDNext"`
+	Messages      Number `json:"Messages"`
+	HighestModSeq Number `json:"HighestModSeq"` // rises with each change of the folder (RFC 7162)
 }
 
 // Status returns the folders that match some patterns. It skips a listed name that is no folder, such as a deleted parent.
@@ -76,7 +76,10 @@ func (c Client) Status(ctx context.Context, patterns ...string) ([]Folder, error
 
 // MeasureSize returns the size of the mail in the folders that match some patterns, in bytes.
 func (c Client) MeasureSize(ctx context.Context, patterns ...string) (size int64, err error) {
-	rows, err := readTable[struct{ VSize Number }](ctx, c, buildStatus("vsize", patterns))
+	type row struct {
+		VSize Number `json:"vsize"`
+	}
+	rows, err := readTable[row](ctx, c, buildStatus("vsize", patterns))
 	for _, r := range rows {
 		size += int64(r.VSize)
 	}
@@ -181,7 +184,11 @@ func (c Client) IsShared(ctx context.Context, name string) (bool, error) {
 // ReadACL returns a folder's own ACL entries as "IDENTIFIER RIGHTS", omitting
 // global rules. It returns none if doveadm doesn't load the acl plugin.
 func (c Client) ReadACL(ctx context.Context, name string) (entries []string, err error) {
-	type row struct{ ID, Global, Rights string }
+	type row struct {
+		ID     string `json:"id"`
+		Global string `json:"global"`
+		Rights string `json:"rights"`
+	}
 	rows, err := readTable[row](ctx, c, doveadm.Command{Name: "acl get", Args: []string{"--", name}, Columns: "id global rights"})
 	if doveadm.HasExitCode(err, doveadm.ExitUsage) {
 		return nil, nil
@@ -200,7 +207,10 @@ const Unlimited = math.MaxInt64
 
 // ReadQuota returns the lowest limit for the size of the user's mail in bytes, or Unlimited. It needs Dovecot's plugin quota.
 func (c Client) ReadQuota(ctx context.Context) (limit Number, err error) {
-	type row struct{ Type, Limit string }
+	type row struct {
+		Type  string `json:"type"`
+		Limit string `json:"limit"`
+	}
 	rows, err := readTable[row](ctx, c, doveadm.Command{Name: "quota get", Columns: "root type value limit percent"})
 
 	limit = Unlimited

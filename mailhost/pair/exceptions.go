@@ -65,8 +65,8 @@ const damageFile = "damage"
 
 // knownDamage makes the earlier times of all mailboxes unknown. A file keeps it, because their checkpoints still have those times.
 type knownDamage struct {
-	FoundAt   time.Time // when a mailbox last became damaged
-	Mailboxes []string  // those that were damaged in the last result, sorted
+	FoundAt   time.Time `json:"FoundAt"`   // when a mailbox last became damaged
+	Mailboxes []string  `json:"Mailboxes"` // those that were damaged in the last result, sorted
 }
 
 func (d knownDamage) has(user string) bool {

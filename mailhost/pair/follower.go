@@ -22,7 +22,10 @@ import (
 // asks its own member. The driver's greeting has told it which copy it is.
 
 // CopyID identifies a database copy in the boundary.
-type CopyID struct{ Database, Copy string }
+type CopyID struct {
+	Database string `json:"Database"`
+	Copy     string `json:"Copy"`
+}
 
 // FollowActivations keeps this server's block of UIDs current until ctx ends. It
 // has no effect on the driver, or on a host without a member.

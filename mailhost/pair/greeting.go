@@ -23,15 +23,15 @@ const peerFile, cleanedFile = "peer", "cleaned"
 
 // knownPeer is the content of peerFile.
 type knownPeer struct {
-	Addr     string // HOST:PORT of its doveadm port
-	IsDriver bool
-	Follower CopyID
+	Addr     string `json:"Addr"` // HOST:PORT of its doveadm port
+	IsDriver bool   `json:"IsDriver"`
+	Follower CopyID `json:"Follower"`
 }
 
 // Declaration names the folders whose files a job of the site deletes, such as old spam. It applies to all users.
 type Declaration struct {
-	Folders []string
-	Version int64 // the Unix time of the change in nanoseconds, or more if the clocks differ
+	Folders []string `json:"Folders"`
+	Version int64    `json:"Version"` // the Unix time of the change in nanoseconds, or more if the clocks differ
 }
 
 // Greeting is what a server tells its peer.

@@ -42,8 +42,8 @@ const waiversFile = "waivers"
 
 // grant has the waivers that a server has got for an activation.
 type grant struct {
-	Activation uint64
-	Waivers    []mailbox.Waiver // sorted
+	Activation uint64           `json:"Activation"`
+	Waivers    []mailbox.Waiver `json:"Waivers"` // sorted
 }
 
 func (g grant) has(activation uint64, w mailbox.Waiver) bool {

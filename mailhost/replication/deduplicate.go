@@ -95,11 +95,11 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 	type content struct {
 		From    string `json:"hdr.from"`
 		Subject string `json:"hdr.subject"`
-		Body    string
+		Body    string `json:"Body"`
 	}
 	type row struct {
 		FolderGUID string `json:"mailbox-guid"`
-		UID        number
+		UID        number `json:"UID"`
 		content
 	}
 

@@ -28,12 +28,12 @@ type status map[string]folder
 
 type folder struct {
 	Name          string `json:"mailbox"`
-	GUID          string
-	UIDValidity   number
-	UIDNext       number
-	Messages      number
-	HighestModSeq number // rises with each change of the folder (RFC 7162)
-	IsExpunged    bool   // it is the folder for deleted mail, mail.ExpungedFolder
+	GUID          string `json:"GUID"`
+	UIDValidity   number `json:"UIDValidity"`
+	UIDNext       number `json:"UIDNext"`
+	Messages      number `json:"Messages"`
+	HighestModSeq number `json:"HighestModSeq"` // rises with each change of the folder (RFC 7162)
+	IsExpunged    bool   `json:"IsExpunged"`    // it is the folder for deleted mail, mail.ExpungedFolder
 }
 
 // number is a counter, or a time in seconds.

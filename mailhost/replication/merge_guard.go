@@ -48,9 +48,9 @@ const multiplyingReason = "failed merge attempts keep duplicating messages"
 
 // mergeAttempts summarizes the merge attempts since the last verified push.
 type mergeAttempts struct {
-	Count       int
-	ExtraCopies int // result of countExtraCopies before the latest attempt
-	Increases   int // number of attempts after which ExtraCopies was higher
+	Count       int `json:"Count"`
+	ExtraCopies int `json:"ExtraCopies"` // result of countExtraCopies before the latest attempt
+	Increases   int `json:"Increases"`   // number of attempts after which ExtraCopies was higher
 }
 
 // isMultiplying reports whether the attempts keep adding copies. A single

@@ -15,9 +15,9 @@ import (
 type message struct {
 	Folder     string `json:"mailbox"`
 	FolderGUID string `json:"mailbox-guid"`
-	UID        number
-	GUID       string
-	Flags      string
+	UID        number `json:"UID"`
+	GUID       string `json:"GUID"`
+	Flags      string `json:"Flags"`
 	Received   number `json:"date.received.unixtime"` // when it was delivered
 	Saved      number `json:"date.saved.unixtime"`    // when it came into this folder, or later
 	Stamps     string `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line

@@ -33,19 +33,20 @@ const (
 
 // RemovedMailbox is the passive mailbox of a removed user.
 type RemovedMailbox struct {
-	User     string
-	Server   string // the name of its host
-	Path     string // the directory that has its mail now
-	DeleteAt time.Time
+	User     string    `json:"User"`
+	Server   string    `json:"Server"` // the name of its host
+	Path     string    `json:"Path"`   // the directory that has its mail now
+	DeleteAt time.Time `json:"DeleteAt"`
 }
 
 // removal has the facts that the service needs to archive a mailbox, and to delete it.
 type removal struct {
 	RemovedMailbox
-	Storage    home.Storage
-	Side       Side
-	Activation uint64 // in which that side was passive
-	Stamp      int64  // the start of the job that has seen the removal, in seconds; it ends the new name of each file
+	Storage    home.Storage `json:"Storage"`
+	Side       Side         `json:"Side"`
+	Activation uint64       `json:"Activation"` // in which that side was passive
+	// Stamp is the start of the job that has seen the removal, in seconds; it ends the new name of each file.
+	Stamp int64 `json:"Stamp"`
 }
 
 // checkRemoval follows each job, and gets its error. It archives the passive mailbox if the user was removed.

@@ -16,15 +16,15 @@ const (
 // mailboxState is the phase of a mailbox, with the facts that outlast a change of phase. For example, a merge is still due after a
 // suspension that ends by itself, and the passive mailbox lacks old mail until its reseed is verified.
 type mailboxState struct {
-	Phase      phase
-	NeedsMerge bool // the passive mailbox has been used, and its marker may be gone already
+	Phase      phase `json:"Phase"`
+	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox has been used, and its marker may be gone already
 
-	Passive     Side // the server that Damage and a scheduled reseed concern
-	Damage      Damage
-	IsOverLimit bool // it is suspended because of reseedsMax
+	Passive     Side   `json:"Passive"` // the server that Damage and a scheduled reseed concern
+	Damage      Damage `json:"Damage"`
+	IsOverLimit bool   `json:"IsOverLimit"` // it is suspended because of reseedsMax
 
-	IsEmptied [2]bool // by server: it was active, and had lost all mail, at the last comparison
-	IsOnlyOn  [2]bool // by server: the other one has never got the mail, or has lost it all
+	IsEmptied [2]bool `json:"IsEmptied"` // by server: it was active, and had lost all mail, at the last comparison
+	IsOnlyOn  [2]bool `json:"IsOnlyOn"`  // by server: the other one has never got the mail, or has lost it all
 }
 
 // Damage says how much of its old mail a mailbox or a server lacks.

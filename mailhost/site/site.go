@@ -52,7 +52,10 @@ type Host struct {
 }
 
 // Server is a host with a member, and with a copy of the database.
-type Server struct{ Copy, Addr string }
+type Server struct {
+	Copy string `json:"Copy"`
+	Addr string `json:"Addr"`
+}
 
 // Servers are the servers of a database. This host comes first, if it is one of them.
 type Servers []Server

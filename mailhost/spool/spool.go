@@ -82,20 +82,21 @@ func RemoveOwnFiles(dir string) (left string) {
 
 // message is a queue file with all that belongs to it.
 type message struct {
-	Identity   Identity
-	IsHeld     bool
-	IsExpiring bool
-	Content    []byte
-	Logs       [2][]byte // in the order of logs
+	Identity   Identity  `cbor:"Identity"`
+	IsHeld     bool      `cbor:"IsHeld"`
+	IsExpiring bool      `cbor:"IsExpiring"`
+	Content    []byte    `cbor:"Content"`
+	Logs       [2][]byte `cbor:"Logs"` // in the order of logs
 
 	// A takeover replaces the content by the place of the message in the spool of this server.
-	NewSpool, NewID string
+	NewSpool string `cbor:"NewSpool"`
+	NewID    string `cbor:"NewID"`
 }
 
 // Identity distinguishes a file from a later one with the same name, because Postfix uses its short queue ids again.
 type Identity struct {
-	Size int64 // Postfix changes a complete file only in place
-	Born int64 // in nanoseconds; zero if the file system does not record it
+	Size int64 `cbor:"Size"` // Postfix changes a complete file only in place
+	Born int64 `cbor:"Born"` // in nanoseconds; zero if the file system does not record it
 }
 
 // fileState has the fields of a queue file's inode.

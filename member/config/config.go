@@ -155,7 +155,9 @@ func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 // more than one.
 func FindDir(text string) (dir string) {
 	for line := range strings.Lines(text) {
-		var top struct{ Dir string }
+		var top struct {
+			Dir string `toml:"dir"`
+		}
 		if strings.HasPrefix(strings.TrimSpace(line), "[") {
 			break
 		}
