@@ -7,10 +7,13 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"mailraft/lab/build"
+	"mailraft/lab/simulation"
+	"mailraft/lab/testname"
 )
 
 var runControls = flag.Bool("controls", false, "run the tests that must fail without their guard, which takes minutes")
@@ -215,13 +218,16 @@ func TestControls(t *testing.T)       { removeChecks(t, controls) }
 func TestOutageControls(t *testing.T) { removeChecks(t, outageControls) }
 
 // removeChecks removes each check in turn, and expects its tests to fail. Without -controls it checks only
-// that each edit still matches the source.
+// that each edit still matches the source, and that its tests exist.
 func removeChecks(t *testing.T, list []control) {
 	for _, c := range list {
 		t.Run(c.edit.File, func(t *testing.T) {
 			overlay, err := build.Overlay(t.TempDir(), c.edit)
 			if err != nil {
 				t.Fatal(err)
+			}
+			for _, test := range c.tests {
+				checkExists(t, packageOfTest(c.edit.File, test), test)
 			}
 			if !*runControls {
 				return
@@ -240,6 +246,25 @@ func removeChecks(t *testing.T, list []control) {
 			}
 		})
 	}
+}
+
+// checkExists fails if pkg doesn't have the test or subtest.
+func checkExists(t *testing.T, pkg, test string) {
+	name, subtest, _ := strings.Cut(test, "/")
+	if err := testname.Check("../..", "^"+name+"$", pkg); err != nil {
+		t.Error(err)
+	}
+	if subtest != "" && !hasSubtest(pkg, subtest) {
+		t.Errorf("%s is neither a script nor an episode in %s", test, pkg)
+	}
+}
+
+func hasSubtest(pkg, name string) bool {
+	if pkg == "./lab/simulation" {
+		return slices.ContainsFunc(simulation.Episodes(), func(e simulation.Episode) bool { return e.String() == name })
+	}
+	scripts, _ := filepath.Glob(filepath.Join("../../testdata", pkg, name+".*")) // a bad pattern matches nothing
+	return len(scripts) > 0
 }
 
 // unusualPackages has the packages of tests for which the rules of packageOfTest do not hold.
