@@ -8,7 +8,7 @@ E2E = ./e2e/...
 .PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls controls-ci sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
-.PHONY: check-release
+.PHONY: check-release contracts
 
 ##@ Every day
 
@@ -32,8 +32,12 @@ generate:
 	go test $(dir $(shell find ./mailhost -name golden_test.go)) -run TestGolden -rewrite
 
 ## Runs lint and test, as needed before each commit. Needs only Go.
-check: lint test
-	go -C lab test ./controls ./build
+check: lint test contracts
+	go -C lab test ./build
+
+## Checks what a rename can break silently: formats, RPCs, templates, the lab's use of the docs, and test patterns.
+contracts:
+	go -C lab test -vet=off -count=1 ./contracts ./controls
 
 ## Runs gofmt, go vet and staticcheck.
 lint:
@@ -133,7 +137,7 @@ SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefuses
 
 ## Runs the part of e2e that guards mail best.
 scenarios:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(GUARDS)|$(SITE_SETTINGS)' ./e2e
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(GUARDS)|$(SITE_SETTINGS)|TestGuideIsComplete' ./e2e
 
 ## Sends the same messages through five mail programs, and compares them in four kinds of mailbox.
 matrix:

@@ -9,12 +9,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/page"
 	"mailraft/store/backup"
 )
 
@@ -143,18 +143,11 @@ func TestEncryptedBackup(t *testing.T) {
 	b.cli("queue", "suspend", "db/DB1")
 	s := b.newSender(3, 1, 0)
 	s.Run(b.ctx)
-	guide, err := os.ReadFile("../../docs/repair.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	guide := page.Read(t, "repair")
 	dir, m := t.TempDir(), b.Members[0]
 	runDocumented := func(start string) {
 		t.Helper()
-		line := regexp.MustCompile(`(?m)^ +(` + start + `[^#\n]*)`).FindSubmatch(guide)
-		if line == nil {
-			t.Fatalf("the document has no command %q", start)
-		}
-		command := strings.Replace(string(line[1]), "restore -", "restore --config "+m.Config+" -", 1)
+		command := strings.Replace(guide.Line(start), "restore -", "restore --config "+m.Config+" -", 1)
 		cmd := exec.CommandContext(b.ctx, "bash", "-o", "pipefail", "-c", command)
 		cmd.Dir = dir
 		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(exe)+":"+os.Getenv("PATH"), "MAILRAFT_SOCKET="+m.Socket)

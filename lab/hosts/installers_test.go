@@ -170,7 +170,7 @@ func (s *installedSite) passPreflight() {
 	if s.hasFilter {
 		count++
 	}
-	if text, _ := os.ReadFile("../../docs/installers.md"); !regexp.MustCompile(fmt.Sprintf(`\| %s[^|]*\| %d \|`, s.name, count)).Match(text) {
+	if row := s.guide.Line("| " + s.name); strings.Split(row, "|")[2] != fmt.Sprintf(" %d ", count) {
 		s.t.Errorf("the site needs %d changes by hand, but the guide has another number", count)
 	}
 }

@@ -57,6 +57,19 @@ func (p *Page) Block(with string) string {
 	return ""
 }
 
+// Line returns the first line that starts with prefix, ignoring indentation. It
+// finds text outside fenced blocks, such as indented commands and table rows.
+func (p *Page) Line(prefix string) string {
+	p.t.Helper()
+	for line := range strings.Lines(p.text) {
+		if line = strings.TrimSpace(line); strings.HasPrefix(line, prefix) {
+			return line
+		}
+	}
+	p.t.Fatalf("the documents have no line that starts with %q", prefix)
+	return ""
+}
+
 // Section returns the code blocks with commands below a heading. It omits blocks in a named
 // language, such as toml.
 func (p *Page) Section(heading string) (blocks []string) {
@@ -81,7 +94,11 @@ func (p *Page) CheckComplete(heading string) {
 	p.t.Helper()
 	text := p.text
 	if heading != "" {
-		text, _, _ = strings.Cut(text, "\n## "+heading+"\n")
+		var ok bool
+		if text, _, ok = strings.Cut(text, "\n## "+heading+"\n"); !ok {
+			p.t.Errorf("the documents have no section %q", heading)
+			return
+		}
 	}
 	for _, m := range codeBlock.FindAllStringSubmatch(text, -1) {
 		if !slices.Contains(p.selected, m[2]) {
