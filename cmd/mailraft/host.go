@@ -155,7 +155,7 @@ func hostPullConfigCommand() *cli.Command {
 			"It never deletes files, and never copies main.cf, master.cf or Dovecot settings.\n\n"+
 			example("mailraft host pull-config /etc/postfix/virtual"),
 		surviveHangup(askMember(anyArguments, pull)),
-		clearableFlag("consent", "`ADDRESS` of the other server, to copy from it without a prompt"),
+		consentFlag("source server (its address)", "local files are overwritten without a prompt"),
 		boolFlag("dry-run", "list the files without copying them"))
 }
 
