@@ -67,7 +67,13 @@ var importTable = []struct {
 	{pkg: "mailhost/dovecot", not: []string{"net/http"}, only: []string{"mailhost/link", "mailhost/doveadm", "mailhost/hook", "internal"}, why: "changes settings, but no mail"},
 	{pkg: "mailhost/watchdog", only: []string{"mailhost/doveadm", "mailhost/dovecot", "mailhost/mariadb", "mailhost/postfix", "admin/api", "internal"}, why: "tries the programs of its host, and leaves the judgement to the members"},
 	{pkg: "mailhost/configfile", only: []string{"internal"}, why: "handles the files of one host, and knows nothing about the link"},
-	{pkg: "mailhost/drift", only: []string{"mailhost/configfile", "mailhost/link", "mailhost/doveadm", "mailhost/dovecot", "mailhost/postfix", "admin/api", "internal"}, why: "reads the programs of a server, and shows their settings to no member"},
+	{
+		pkg: "mailhost/drift",
+		only: []string{
+			"mailhost/configfile", "mailhost/link", "mailhost/doveadm", "mailhost/dovecot", "mailhost/postfix", "admin/api", "internal",
+		},
+		why: "reads the programs of a server, and shows their settings to no member",
+	},
 	{pkg: "mailhost/spool", only: []string{"internal"}, why: "shows a queue file to no member, and accepts none from a member"},
 	{pkg: "mailhost/rehearsal", only: []string{"mailhost/hook", "mailhost/home", "mailhost/mailbox", "mailhost/doveadm", "mailhost/dovecot", "internal"}, why: "needs only the programs of Dovecot"},
 	{pkg: "mailhost/pair", only: []string{"mailhost/link", "mailhost/replication", "mailhost/statedir", "mailhost/mailbox", "mailhost/remote", "mailhost/doveadm", "mailhost/dovecot", "admin/api", "internal"}, why: "runs on a mailbox server, and needs only the programs of Dovecot and the API"},
