@@ -107,7 +107,7 @@ func (p *plan) checkUnreplicated(d tables.Database, copy, consent string) error 
 	loss := api.DescribeUnreplicated(u)
 	if !p.hasConsent(consent, d.Name) {
 		return api.Forbiddenf("%s; activate that copy, and enable these accounts until they are copied; to give them up, add %s",
-			loss, mail.ShellCommand("--consent", d.Name))
+			loss, mail.ShellCommand("--confirm", d.Name))
 	}
 	p.warn(loss)
 	return nil

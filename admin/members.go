@@ -85,7 +85,7 @@ func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound err
 		if order.Stolen {
 			warning = theftWarning
 		} else if !p.hasConsent(order.Consent, f.Name) {
-			return api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
+			return api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--confirm", f.Name))
 		}
 		p.warn(warning)
 
@@ -220,7 +220,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
 	if !p.hasConsent(order.Consent, dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To give them up, use %s",
-			text, mail.ShellCommand("--consent", dead.Name))
+			text, mail.ShellCommand("--confirm", dead.Name))
 	}
 	p.warn(text)
 	return nil

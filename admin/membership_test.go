@@ -52,7 +52,7 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 		t.Errorf("member that is down, without dead: %v", err)
 	}
 	for _, consent := range []string{"", "m2"} {
-		if _, err := remove(api.MemberOrder{Consent: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--consent m3") {
+		if _, err := remove(api.MemberOrder{Consent: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--confirm m3") {
 			t.Errorf("consent %q: %v", consent, err)
 		}
 	}

@@ -69,7 +69,7 @@ func (p *plan) requireConsent(consent, loss string) error {
 		return nil
 	}
 	return api.Forbiddenf("%s. Nothing was changed. Check the values; if you mean them, add %s",
-		loss, mail.ShellCommand("--consent", name))
+		loss, mail.ShellCommand("--confirm", name))
 }
 
 // countFinishedBefore counts the messages in the Safety Net of which a hold time began before end.

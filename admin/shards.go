@@ -37,7 +37,7 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 			"%s. First start the members that are down, or add one to the shard, and wait until they have fetched the mail. "+
 				"If %s has failed, replace it instead. "+
 				"To remove a whole shard, drain its members, and wait until its mail has expired. To accept the risk, use %s",
-			text, removed.Name, mail.ShellCommand("--consent", removed.Name))
+			text, removed.Name, mail.ShellCommand("--confirm", removed.Name))
 	}
 	p.warn(text)
 	return nil
@@ -84,7 +84,7 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 		return nil
 	}
 	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To get the token nevertheless, use %s",
-		t.Warning, mail.ShellCommand("--consent", m.Name))
+		t.Warning, mail.ShellCommand("--confirm", m.Name))
 }
 
 const enoughDisks = 2

@@ -20,7 +20,7 @@ var (
 
 func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 	const (
-		refusal  = "To accept the risk, use --consent"
+		refusal  = "To accept the risk, use --confirm"
 		warning  = "warning: without m2, some mail is no longer on two disks"
 		tracking = "warning: the tracking records of shard 2 are lost"
 	)

@@ -319,7 +319,7 @@ func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 	}
 }
 
-// giveUpSecond does what "mailraft boundary remove m2 --consent m2" does.
+// giveUpSecond does what "mailraft boundary remove m2 --confirm m2" does.
 func (h *testBoundary) giveUpSecond() {
 	remove := func(consent string) error {
 		order := api.MemberOrder{Consent: consent}

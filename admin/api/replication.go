@@ -98,7 +98,7 @@ func DescribeQuarantine(q *Quarantine) string {
 		fmt.Fprintf(&b, "; %s: %s", m.Mailbox, english.Plural(m.Messages, "message", ""))
 	}
 	b.WriteString(`; on either server, "mailraft dovecot quarantine" lists it, "mailraft dovecot recover USER" restores it, ` +
-		`and "mailraft dovecot accept USER" says that the active server is right`)
+		`and "mailraft dovecot accept-loss USER" says that the active server is right`)
 	return b.String()
 }
 

@@ -232,7 +232,7 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	})
 	order.Again = r.FormValue("again") == "true"
 	if order.Again {
-		a.Command += " --again"
+		a.Command += " --allow-duplicates"
 	}
 
 	a.commit = func(o api.Order) (string, error) {

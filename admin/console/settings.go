@@ -118,7 +118,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 
 	if planned.NeedsConsent {
 		a.Consent = r.Status.Boundary.Name
-		a.Command = mail.ShellCommand(a.Command, "--consent", a.Consent)
+		a.Command = mail.ShellCommand(a.Command, "--confirm", a.Consent)
 	}
 
 	a.commit = func(o api.Order) (string, error) {

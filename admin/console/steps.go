@@ -40,7 +40,7 @@ func findSteps(st *api.Status, seenMail bool) []step {
 		Text: "Print a token on this host, then join on each of the other hosts, and paste the token when you are asked for it. " +
 			"It works twice, for one hour.",
 		Commands: []api.Action{
-			{Host: st.Member.Name, Command: "mailraft boundary token --uses 2"},
+			{Host: st.Member.Name, Command: "mailraft boundary token --max-uses 2"},
 			{Host: "each other host", Command: mail.ShellCommand("mailraft boundary join", cmp.Or(self.Address, "HOST:PORT"))},
 		},
 	}, {

@@ -167,7 +167,7 @@ func (j *judgement) judgeQuarantinedMail(d *api.Database) {
 		remedies: []remedy{
 			advise("List this mail, on either mailbox server", "mailraft dovecot quarantine"),
 			advise("If it was lost, restore it there", "mailraft dovecot recover", user),
-			advise("If it was deleted on purpose, say there that the active server is right", "mailraft dovecot accept", user),
+			advise("If it was deleted on purpose, say there that the active server is right", "mailraft dovecot accept-loss", user),
 		},
 	})
 }

@@ -97,12 +97,12 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingSpoolStranded: {
 		text: "it has copies of mail that has waited in the Postfix of the other server",
-		remedies: []remedy{advise("If that server will not return soon, send this mail", "mailraft host take-over").
+		remedies: []remedy{advise("If that server will not return soon, send this mail", "mailraft host takeover-queue").
 			withEffect("That server does not send it again.")},
 	},
 	api.FindingSpoolCloned: {
 		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
-		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail", "mailraft host take-over --consent send-stale").
+		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail", "mailraft host takeover-queue --confirm send-stale").
 			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/repair.md.`)},
 	},
 	api.FindingProxyDown: {
@@ -165,7 +165,7 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingFirewallMissing: {
 		text:     "the firewall table of mailraft is missing in nftables, so strangers can reach the inner ports",
-		remedies: []remedy{advise("Write the table again, and load it", "mailraft host protect")},
+		remedies: []remedy{advise("Write the table again, and load it", "mailraft host firewall")},
 	},
 	api.FindingDiskLow: {
 		text: "the disk with Dovecot's mailboxes is nearly full", part: diskPart, condition: doubtful("nearly full"),
@@ -190,7 +190,7 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingOutdated: {
 		text:     "files or running programs are out of date",
-		remedies: []remedy{advise("Renew them", "mailraft host renew").withEffect("Mail programs may lose their connections once.")},
+		remedies: []remedy{advise("Renew them", "mailraft host reconfigure").withEffect("Mail programs may lose their connections once.")},
 	},
 	api.FindingFilesDiffer: {
 		text: "configuration files differ from the other server's",

@@ -92,11 +92,11 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "copies of a lost spool are left", faults: []siteFault{find("b", api.FindingSpoolStranded)},
-			health: "degraded", reason: "m2: it has copies of mail", remedy: "mx2.test mailraft host take-over",
+			health: "degraded", reason: "m2: it has copies of mail", remedy: "mx2.test mailraft host takeover-queue",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "a repeated takeover was blocked", faults: []siteFault{find("b", api.FindingSpoolCloned)},
-			health: "degraded", reason: "m2: a clone of the other server", remedy: "mx2.test mailraft host take-over --consent send-stale",
+			health: "degraded", reason: "m2: a clone of the other server", remedy: "mx2.test mailraft host takeover-queue --confirm send-stale",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name:   "Postfix passes mailraft by",

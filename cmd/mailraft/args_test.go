@@ -13,11 +13,11 @@ import (
 
 // clearableFlags are the only flags that may be empty, by the beginning of their commands.
 var clearableFlags = map[string][]string{
-	"":                   {"reason", "consent"},
+	"":                   {"reason", "confirm"},
 	"database":           {"imap", "site", "test-mailbox"},
 	"directory domain":   {"database", "delimiters"},
 	"directory mailbox":  {"database"},
-	"directory next-hop": {"ca", "tls-name", "credential", "hello"},
+	"directory next-hop": {"ca", "tls-name", "credential", "helo-name"},
 	"dovecot setup":      {"listen"},
 	"resubmit add":       {"correlation-id"},
 }

@@ -31,9 +31,9 @@ func boundaryCommand() *cli.Command {
 		memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
 		memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
 			nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
-			boolFlag("stolen", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
+			boolFlag("compromised", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
 			boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
-			consentFlag("member", "content is lost that only this member has, or mail stays on a single disk")),
+			confirmFlag("member", "content is lost that only this member has, or mail stays on a single disk")),
 		memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
 			requiredFlag("address", "cluster address `HOST:PORT` at which the other member answers")),
 		hide(newQuery("former", "list members that were removed or replaced", noArguments, listFormerMembers)),
@@ -60,29 +60,29 @@ func boundaryTokenCommand() *cli.Command {
 		noArguments, createToken,
 		stringFlag("replace",
 			"`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
-		consentFlag("replaced member", "mail is lost that only its disk has"),
+		confirmFlag("replaced member", "mail is lost that only its disk has"),
 		presetFlag("role", "member", "`ROLE` of the new host: member, client (command line), "+
 			"reader (command line without changes), helpdesk (search, retry, send a user's mail again), "+
 			"monitor (only status, check and metrics) or mailbox (only database report)"),
 		&cli.IntFlag{Name: "shard", DefaultText: "1",
 			Usage: "shard `N` of the new member; required if there are several, which is experimental"},
 		boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),
-		&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
-		presetFlag("life", "1h", "`TIME` until the token expires"))
+		&cli.IntFlag{Name: "max-uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
+		presetFlag("ttl", "1h", "`TIME` until the token expires"))
 }
 
 func createToken(s *session) error {
-	life, err := mail.ParseDuration(s.String("life"))
+	life, err := mail.ParseDuration(s.String("ttl"))
 	if err != nil {
-		return usageError("--life: %w", err)
+		return usageError("--ttl: %w", err)
 	}
 	token, err := post[api.Token](s, "/v1/tokens", nil, &api.TokenOrder{
 		Role:     api.TokenRole(s.String("role")),
 		Replace:  s.String("replace"),
-		Consent:  s.String("consent"),
+		Consent:  s.String("confirm"),
 		Shard:    s.Int("shard"),
 		Witness:  s.Bool("witness"),
-		Uses:     s.Int("uses"),
+		Uses:     s.Int("max-uses"),
 		Lifetime: mail.DurationOf(life),
 	})
 	if err != nil {

@@ -128,10 +128,10 @@ func boundaryClientCommand() *cli.Command {
 		newQuery("list", "list command line clients that have access", noArguments, listClients),
 		newChange("remove NAME", "end the access of a command line client immediately; it needs a new token to return",
 			oneArgument, func(s *session) error {
-				order := api.PeerOrder{Stolen: s.Bool("stolen")}
+				order := api.PeerOrder{Stolen: s.Bool("compromised")}
 				return s.sendChange(apiPath("clients", s.argument, "remove"), nil, &order)
 			},
-			boolFlag("stolen", "if it has the role client, also remove all tokens and all other clients of this role")),
+			boolFlag("compromised", "if it has the role client, also remove all tokens and all other clients of this role")),
 	)
 }
 

@@ -56,7 +56,7 @@ func (s *setup) found(name string) (st api.Status, err error) {
 			return err
 		}
 
-		tokenCommand := mail.ShellCommand("mailraft boundary token --uses 2 --socket", s.cfg.Socket)
+		tokenCommand := mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket)
 		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\n"+
 			"then create a token for the other members; for a witness, add --witness:\n\n  %s\n",
 			name, id.Boundary, id.Name, id.ID, s.startCommand(), tokenCommand)

@@ -24,9 +24,9 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 		oneArgument, func(s *session) error {
 			order := api.MemberOrder{
 				Now:     s.Bool("now"),
-				Stolen:  s.Bool("stolen"),
+				Stolen:  s.Bool("compromised"),
 				Dead:    s.Bool("dead"),
-				Consent: s.String("consent"),
+				Consent: s.String("confirm"),
 				Address: s.String("address"),
 			}
 

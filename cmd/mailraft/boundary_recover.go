@@ -15,25 +15,25 @@ import (
 
 // boundaryRecoverCommand is the last resort when a majority of the members is gone for good, so that Raft can commit
 // nothing. It makes this stopped member the only member. That can lose mail which only the lost members had, so the
-// command shows what is at risk, and acts only with --consent. Package recovery does the work.
+// command shows what is at risk, and acts only with --confirm. Package recovery does the work.
 func boundaryRecoverCommand() *cli.Command {
 	return newCommand("recover",
 		"continue with this member alone, after a majority of the voters was lost permanently\n"+
-			`Stop the member first. The command shows what may be lost, and changes nothing without --consent.
+			`Stop the member first. The command shows what may be lost, and changes nothing without --confirm.
 If several members have survived, run it on each with --dry-run. `+
 			`Continue with the member whose log ends at the highest term, then at the highest entry.
 All other members must join again, including those that have survived. docs/repair.md describes all steps.`,
 		withMemberConfig(recoverBoundary),
 		append(changeFlags(), configFlag(),
-			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
-			forceFlag("a program answers at the address of a lost member; you also need --consent"),
+			confirmFlag("boundary", "the mail and the changes are lost that this member lacks"),
+			forceFlag("a program answers at the address of a lost member; you also need --confirm"),
 			outputFlag(outputTable, outputJSON))...)
 }
 
 func recoverBoundary(s *session, cfg config.Config) error {
 	r, err := recovery.Recover(cfg, recovery.RecoverOrder{
 		DryRun:  s.isDryRun,
-		Consent: s.String("consent"),
+		Consent: s.String("confirm"),
 		Alive:   s.Bool("force"),
 		By:      currentUser(),
 		Reason:  s.String("reason"),

@@ -17,7 +17,7 @@ import (
 // configCommand manages both kinds of settings: the parameters, which Raft replicates to all members, and the
 // configuration file of this host. The subcommands for the file need no running member.
 func configCommand() *cli.Command {
-	consent := consentFlag("boundary", "a shorter time deletes or returns mail at once")
+	consent := confirmFlag("boundary", "a shorter time deletes or returns mail at once")
 	return newGroup("config",
 		"manage the shared parameters, and check the file of this host\n"+
 			"Parameters are the same on all members, and take effect at once: see show and set.\n"+
@@ -130,7 +130,7 @@ func setConfig(s *session) error {
 }
 
 func (s *session) sendParameters(order api.ParameterOrder) error {
-	order.Consent = s.String("consent")
+	order.Consent = s.String("confirm")
 	return s.sendChange("/v1/parameters", nil, &order)
 }
 

@@ -48,7 +48,7 @@ func databaseCommand() *cli.Command {
 				arity{least: 2, most: 2}, setCopy, copyFlags(address)...),
 			newChange("remove DATABASE COPY…", "remove copies that are not active",
 				arity{least: 2, most: math.MaxInt}, removeCopies,
-				consentFlag("database", "mailboxes are given up that only these copies have")),
+				confirmFlag("database", "mailboxes are given up that only these copies have")),
 		),
 	}
 	return newGroup("database", "manage mailbox databases, their copies and failover", append(commands, activationCommands()...)...)
@@ -124,7 +124,7 @@ func readCopy(s *session, text string) (api.Copy, error) {
 }
 
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
-	order := api.DatabaseOrder{Op: op, Name: s.argument, Copies: copies, Consent: s.String("consent")}
+	order := api.DatabaseOrder{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
 	if s.IsSet("verify") {
 		order.Verify = new(s.Bool("verify"))
 	}

@@ -33,7 +33,7 @@ func devCommand() *cli.Command {
 		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
 		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided (experimental)"},
 		boolFlag("witness", "run a witness too"),
-		boolFlag("front-end", "run a front end too, on the port after those of the members"),
+		boolFlag("frontend", "run a front end too, on the port after those of the members"),
 		&cli.IntFlag{
 			Name:  "smtp-port",
 			Value: 2525,
@@ -61,7 +61,7 @@ func runDev(s *session) error {
 		Witness:  s.Bool("witness"),
 		SMTPPort: s.Int("smtp-port"),
 		Domain:   s.String("domain"),
-		FrontEnd: s.Bool("front-end"),
+		FrontEnd: s.Bool("frontend"),
 		Standby:  true,
 		Params:   devParams,
 		Wait:     2 * time.Minute,
@@ -146,7 +146,7 @@ func describeDev(w io.Writer, dir string, d loopback.Description) error {
 In another terminal:  %s && . ./env
 Send a message:       echo 'Subject: Hello' | curl -sS -T - smtp://%s --mail-rcpt alice@%s
 See its life:         mailraft message show --state all
-Send it again:        mailraft resubmit add --database DB1 --again --watch
+Send it again:        mailraft resubmit add --database DB1 --allow-duplicates --watch
 Fail over to copy b:  mailraft database activate DB1 --copy b
 See the mail arrive:  grep -r Subject mail
 

@@ -23,7 +23,7 @@ func directoryCommand() *cli.Command {
 		objectCommand(groupKind()),
 		objectCommand(nextHopKind()),
 		newQuery("resolve ADDRESS…|-", "show where mail for addresses would be delivered", someArguments, resolveAddresses),
-		newChange("forget ADDRESS…|-",
+		newChange("flush-cache ADDRESS…|-",
 			"discard the remembered answers of mailbox servers about recipients\n"+
 				"If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
 			someArguments, forgetRecipients),

@@ -36,7 +36,7 @@ func directoryImportCommand() *cli.Command {
 		stringFlag("source",
 			"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
 		boolFlag("prune", "remove what the output of \"directory export\" lacks"),
-		consentFlag("boundary", "a shorter time deletes or returns mail at once"),
+		confirmFlag("boundary", "a shorter time deletes or returns mail at once"),
 		forceFlag("many addresses would be removed or moved, a copy would get another address, or settings of others would be replaced"))
 }
 
@@ -57,7 +57,7 @@ func importFile(s *session) error {
 		Database: s.String("database"),
 		Force:    s.Bool("force"),
 		Prune:    s.Bool("prune"),
-		Consent:  s.String("consent"),
+		Consent:  s.String("confirm"),
 	}
 
 	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never

@@ -31,7 +31,7 @@ func nextHopKind() objectKind[api.NextHop] {
 			intFlag("ip-version", "`VERSION` of IP that connections must use: 4, 6, or 0 for both"),
 			intFlag("recipients-max", "`NUMBER` of recipients in one transaction; 0 for no limit"),
 			intFlag("messages-max", "`NUMBER` of messages on one connection; 0 for the limit in each member's configuration"),
-			clearableFlag("hello", "`NAME` in EHLO; empty for the name in each member's configuration"),
+			clearableFlag("helo-name", "`NAME` in EHLO; empty for the name in each member's configuration"),
 			boolFlag("no-dsn", "never use the DSN extension of the server"),
 		},
 		put: putNextHop,
@@ -74,7 +74,7 @@ func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
 	setFromFlag(s, "ip-version", &h.IPVersion)
 	setFromFlag(s, "recipients-max", &h.RecipientsMax)
 	setFromFlag(s, "messages-max", &h.MessagesMax)
-	setFromFlag(s, "hello", &h.Hello)
+	setFromFlag(s, "helo-name", &h.Hello)
 	setFromFlag(s, "no-dsn", &h.NoDSN)
 
 	o.NextHops = []api.NextHop{h}

@@ -41,24 +41,24 @@ func dovecotRecoverCommand() *cli.Command {
 		"The messages return to their folders, and a suspended mailbox is copied again. It deletes no mail.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
 	return newCommand("recover USER...", help, controlService(someArguments, recoverMail),
-		boolFlag("accepted", `recover the mail whose loss "mailraft dovecot accept" has accepted`), dovecotConfigFlag)
+		boolFlag("accepted", `recover the mail whose loss "mailraft dovecot accept-loss" has accepted`), dovecotConfigFlag)
 }
 
 func dovecotAcceptCommand() *cli.Command {
 	help := "declare that the active server is right about a mailbox\n" +
 		"Run it on either server. It ends the warning or the suspension. " +
-		"The mail that the user does not have is kept for 30 days. Without --consent, it only counts that mail.\n\n" +
-		example("mailraft dovecot accept --consent anna@example.org anna@example.org")
-	return newCommand("accept USER", help, controlService(oneArgument, acceptLoss),
-		consentFlag("user", "the mail is deleted after 30 days"), dovecotConfigFlag)
+		"The mail that the user does not have is kept for 30 days. Without --confirm, it only counts that mail.\n\n" +
+		example("mailraft dovecot accept-loss --confirm anna@example.org anna@example.org")
+	return newCommand("accept-loss USER", help, controlService(oneArgument, acceptLoss),
+		confirmFlag("user", "the mail is deleted after 30 days"), dovecotConfigFlag)
 }
 
 func dovecotCleanedCommand() *cli.Command {
 	help := "declare the folders whose files a job of yours deletes, or list them\n" +
 		"A message that vanishes from such a folder of any user counts as deleted, and causes no warning. " +
 		"Run it on either server.\n\n" +
-		example("mailraft dovecot cleaned Junk")
-	return newCommand("cleaned [FOLDER...]", help, controlService(anyArguments, declareCleaned),
+		example("mailraft dovecot purged-folders Junk")
+	return newCommand("purged-folders [FOLDER...]", help, controlService(anyArguments, declareCleaned),
 		boolFlag("remove", "take the declaration of these folders back"), dovecotConfigFlag)
 }
 
@@ -149,7 +149,7 @@ func acceptLoss(c *cli.Context, service pair.Control) error {
 	user := c.Args().First()
 	printWaiting(c)
 
-	if c.String("consent") != user {
+	if c.String("confirm") != user {
 		messages, err := service.ListMessages(c.Context, user)
 		if err != nil {
 			return err
@@ -157,7 +157,7 @@ func acceptLoss(c *cli.Context, service pair.Control) error {
 		missing := slices.DeleteFunc(messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
 		return fmt.Errorf("the mailbox %s on the active server lacks %d messages, which would be deleted after 30 days; to see them, run: %s; "+
 			"to accept their loss, run: %s", user, len(missing), mail.ShellCommand("mailraft dovecot quarantine", user),
-			mail.ShellCommand("mailraft dovecot accept --consent", user, user))
+			mail.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
 	}
 
 	count, err := service.Accept(c.Context, user)

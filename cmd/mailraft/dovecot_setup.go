@@ -39,7 +39,7 @@ func dovecotSetupCommand() *cli.Command {
 			DefaultText: "7",
 			Usage:       "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time",
 		},
-		consentFlag("folders (Expunged, public, or both with a comma)",
+		confirmFlag("folders (Expunged, public, or both with a comma)",
 			"Dovecot deletes old mail in a folder Expunged that users have already, or that a pair does not copy public folders"),
 		stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; lets this server synchronize the pair"),
 		stringFlag("database", "`NAME` of the database about which the service reports"),
@@ -77,9 +77,9 @@ func setUpDovecot(c *cli.Context) error {
 	return install.SetUpDovecot(s.ctx, options)
 }
 
-// listConsents returns the values of --consent, which commas separate.
+// listConsents returns the values of --confirm, which commas separate.
 func listConsents(c *cli.Context) []string {
-	return strings.FieldsFunc(c.String("consent"), func(r rune) bool { return r == ',' })
+	return strings.FieldsFunc(c.String("confirm"), func(r rune) bool { return r == ',' })
 }
 
 // readSyncFlags returns nil unless the flags make this server the driver of a pair.

@@ -31,7 +31,7 @@ func dovecotSyncCommand() *cli.Command {
 		stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-		&cli.DurationFlag{Name: "every", Value: 4 * time.Second, Usage: "`TIME` from the start of one round to the next"},
+		&cli.DurationFlag{Name: "interval", Value: 4 * time.Second, Usage: "`TIME` from the start of one round to the next"},
 		boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
 		dovecotConfigFlag,
 	}, connectionFlags()...)...))
@@ -66,8 +66,8 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--peer: %w; want HOST:PORT", invalid)
 	case c.String("database") != "" && !namesCopies:
 		return usageError("--database requires --copy and --peer-copy")
-	case c.Duration("every") <= 0:
-		return usageError("--every must be more than 0")
+	case c.Duration("interval") <= 0:
+		return usageError("--interval must be more than 0")
 	}
 
 	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
@@ -81,7 +81,7 @@ func syncDovecot(c *cli.Context) error {
 	}
 
 	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
-	return service.Run(c.Context, c.Duration("every"))
+	return service.Run(c.Context, c.Duration("interval"))
 }
 
 // servePeer is the far end of the synchronization.

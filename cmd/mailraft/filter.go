@@ -11,7 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// A filter, such as --sender or --older, selects messages or events. Package api defines the filters and their help. This
+// A filter, such as --sender or --older-than, selects messages or events. Package api defines the filters and their help. This
 // file turns them into flags, and the flags back into a query, so that a filter means the same in every command.
 
 // filterFlags returns the own flags of a command, followed by those that select messages.
@@ -44,7 +44,16 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 	return flags
 }
 
-func flagName(filter string) string { return strings.ReplaceAll(filter, "_", "-") }
+// flagName returns the name of the command-line flag for an API filter.
+func flagName(filter string) string {
+	switch filter {
+	case "words":
+		return "search"
+	case "older", "newer":
+		return filter + "-than"
+	}
+	return strings.ReplaceAll(filter, "_", "-")
+}
 
 func limitFlag(category string) cli.Flag {
 	return &cli.IntFlag{Name: "limit", Category: category, Usage: api.FilterHelp["limit"]}

@@ -21,7 +21,7 @@ import (
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "check, and show the changes without making them")
 	verbose := boolFlag("verbose", "show each step, and each changed line")
-	consent := consentFlag("dangers, separated by commas", "they remain; a refusal names the value")
+	consent := confirmFlag("dangers, separated by commas", "they remain; a refusal names the value")
 
 	return newGroup("host", "join the Postfix, the Dovecot and the member of this host",
 		newCommand("init ADDRESS",
@@ -43,12 +43,12 @@ func hostCommand() *cli.Command {
 				"Mail programs lose their connections once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
 			onHostWithAddress(install.Replace), consent, dryRun, verbose),
-		newCommand("protect",
+		newCommand("firewall",
 			"close the ports that only members may use\n"+
 				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports, "+
 				"which also keeps local users away from them. "+
 				"Your own rules stay. Run it again after a member has got another address.\n\n"+
-				example("mailraft host protect --allow 192.0.2.50"),
+				example("mailraft host firewall --allow 192.0.2.50"),
 			onHost(install.Protect),
 			listFlag("allow", "`ADDRESS` or network of your monitoring, which may use the HTTP port"), consent, dryRun, verbose),
 		newCommand("connect",
@@ -58,11 +58,11 @@ func hostCommand() *cli.Command {
 				"It finishes what \"host init\" has begun, and restores settings that were lost.\n\n"+
 				example("mailraft host connect --dry-run"),
 			onHost(install.Connect), consent, dryRun, verbose),
-		newCommand("renew",
+		newCommand("reconfigure",
 			"bring mailraft's files for Dovecot, HAProxy and nftables up to date\n"+
 				"The package runs it in each update, also on a host that only \"dovecot setup\" has prepared. It uses the saved settings, "+
 				"and keeps the old files of a program that rejects the new ones. Mail programs may lose their connections once.\n\n"+
-				example("mailraft host renew"),
+				example("mailraft host reconfigure"),
 			expect(noArguments, func(s *session) error { return install.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
 			dovecotConfigFlag),
 		hostCompareCommand(),
@@ -74,17 +74,17 @@ func hostCommand() *cli.Command {
 				example("mailraft host is-active"),
 			noArguments.guard(checkActive)),
 		hostPullConfigCommand(),
-		newCommand("take-over",
+		newCommand("takeover-queue",
 			"send the mail that has waited in the Postfix of the other server\n"+
 				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
 				"Copies that may be stale need consent, and the command then says how old they are.\n\n"+
-				example("mailraft host take-over"),
+				example("mailraft host takeover-queue"),
 			onHost(install.TakeOver),
-			consentFlag("choice, send-stale or discard-copies", "copies that may be stale are sent or deleted")),
-		newCommand("mirror on|off",
+			confirmFlag("choice, send-stale or discard-copies", "copies that may be stale are sent or deleted")),
+		newCommand("queue-mirror on|off",
 			"turn the copying of the mail that waits in Postfix on or off\n"+
 				"It is on after the installation. If it is off on either server, neither sends copies to the other.\n\n"+
-				example("mailraft host mirror off"),
+				example("mailraft host queue-mirror off"),
 			surviveHangup(oneArgument.guard(setMirror))),
 		newCommand("disconnect",
 			"go back to one server without mailraft\n"+
@@ -92,11 +92,11 @@ func hostCommand() *cli.Command {
 				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n"+
 				example("mailraft host disconnect"),
 			onHost(install.Disconnect),
-			consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere"), verbose),
-		hide(newCommand("fence",
+			confirmFlag("member", "this host goes on alone at once, without mail that waits elsewhere"), verbose),
+		hide(newCommand("reconcile-queue",
 			"move the mail aside that the other server has taken over\n"+
 				"It runs at boot as mailraft-fence.service, before Postfix, and waits at most 30 seconds for the other server.\n\n"+
-				example("mailraft host fence"),
+				example("mailraft host reconcile-queue"),
 			expect(noArguments, func(s *session) error { return service.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("hand-over",
 			"move the users to the other server, if that is ready and this host is shutting down\n"+
@@ -113,7 +113,7 @@ func hostCommand() *cli.Command {
 				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
 				example("mailraft host serve"),
 			noArguments.guard(serveHost), dovecotConfigFlag,
-			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
+			&cli.DurationFlag{Name: "interval", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
 			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which a dead server's Postfix counts as lost"})),
 	)
 }
@@ -155,7 +155,7 @@ func hostPullConfigCommand() *cli.Command {
 			"It never deletes files, and never copies main.cf, master.cf or Dovecot settings.\n\n"+
 			example("mailraft host pull-config /etc/postfix/virtual"),
 		surviveHangup(askMember(anyArguments, pull)),
-		consentFlag("source server (its address)", "local files are overwritten without a prompt"),
+		confirmFlag("source server (its address)", "local files are overwritten without a prompt"),
 		boolFlag("dry-run", "list the files without copying them"))
 }
 
@@ -174,8 +174,8 @@ func setMirror(c *cli.Context) error {
 }
 
 func serveHost(c *cli.Context) error {
-	if c.Duration("every") < time.Second {
-		return usageError("--every must be at least 1s")
+	if c.Duration("interval") < time.Second {
+		return usageError("--interval must be at least 1s")
 	}
 	if c.Duration("lost-after") < time.Minute {
 		return usageError("--lost-after must be at least 1m")
@@ -191,7 +191,7 @@ func serveHost(c *cli.Context) error {
 
 	return service.Serve(c.Context, service.Options{
 		Dovecot:   localDovecot(c),
-		Every:     c.Duration("every"),
+		Every:     c.Duration("interval"),
 		LostAfter: c.Duration("lost-after"),
 		Member:    member,
 		Reload:    hangup,

@@ -15,8 +15,8 @@ func nowFlag(steps string) cli.Flag {
 	return boolFlag("now", "do not wait for "+steps)
 }
 
-// consentFlag accepts that mail may be lost or delivered twice. Its value is the name of an object, so that
+// confirmFlag accepts that mail may be lost or delivered twice. Its value is the name of an object, so that
 // a command line that was copied from elsewhere does not work.
-func consentFlag(object, risk string) cli.Flag {
-	return clearableFlag("consent", "`NAME` of the "+object+", to accept that "+risk)
+func confirmFlag(object, risk string) cli.Flag {
+	return clearableFlag("confirm", "`NAME` of the "+object+", to accept that "+risk)
 }

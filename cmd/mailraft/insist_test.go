@@ -19,7 +19,7 @@ func TestOnlyThreeFlagsInsist(t *testing.T) {
 	meanings := map[string]*regexp.Regexp{
 		"force":   regexp.MustCompile("^continue even if "),
 		"now":     regexp.MustCompile("^do not wait for "),
-		"consent": regexp.MustCompile("^`NAME` of the .*, to accept that "),
+		"confirm": regexp.MustCompile("^`NAME` of the .*, to accept that "),
 	}
 	insists := regexp.MustCompile(`\b(force|yes|confirm|although|anyway|regardless|override|unsafe|even if|without checking)\b`)
 	visitCommands(listCommands(), "", func(command string, c *cli.Command) {
@@ -30,7 +30,7 @@ func TestOnlyThreeFlagsInsist(t *testing.T) {
 			case mayInsist && !meaning.MatchString(usage):
 				t.Errorf("%s --%s has another meaning than %q: %s", command, name, meaning, usage)
 			case !mayInsist && insists.MatchString(name+" "+usage):
-				t.Errorf("%s --%s: use forceFlag, nowFlag or consentFlag instead: %s", command, name, usage)
+				t.Errorf("%s --%s: use forceFlag, nowFlag or confirmFlag instead: %s", command, name, usage)
 			}
 		}
 	})

@@ -28,7 +28,7 @@ func messageCommand() *cli.Command {
 		newQuery("list [ID…|-]",
 			"list messages\n"+
 				"Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n"+
-				example("mailraft message list --state deferred --older 1h"),
+				example("mailraft message list --state deferred --older-than 1h"),
 			anyArguments, listMessages, filterFlags()...),
 		newQuery("show [ID…|-]", "show the recipients, servers, history and expiry of stored messages",
 			anyArguments, showMessages, filterFlags()...),

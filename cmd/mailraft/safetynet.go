@@ -14,7 +14,7 @@ import (
 func safetynetCommand() *cli.Command {
 	disk := boolFlag("disk", "show the disk space on each member; this reads all messages")
 	hours := boolFlag("hours", "show the deliveries of each hour")
-	consent := consentFlag("boundary", "this mail cannot be sent again")
+	consent := confirmFlag("boundary", "this mail cannot be sent again")
 	retained := stringFlag("retained", "only mail kept past its hold time because of an outage of the database `NAME`")
 	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), retained, consent)
 	return newGroup("safetynet", "show or purge delivered mail that can be sent again",
@@ -26,7 +26,7 @@ func safetynetCommand() *cli.Command {
 			noArguments, summarizeSafetyNet, disk, hours),
 		newChange("purge",
 			"delete the delivered mail of a client or sender now, to free disk space\n"+
-				"Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --consent.\n"+
+				"Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --confirm.\n"+
 				example("mailraft safetynet purge --client 192.0.2.0/24 --dry-run"),
 			noArguments, purgeMail, purgeFlags...),
 	)
@@ -37,7 +37,7 @@ func purgeMail(s *session) error {
 	if err != nil {
 		return err
 	}
-	order := api.PurgeOrder{Consent: s.String("consent"), Retained: s.String("retained")}
+	order := api.PurgeOrder{Consent: s.String("confirm"), Retained: s.String("retained")}
 	return s.sendChange("/v1/safetynet/purge", q, &order)
 }
 

@@ -19,13 +19,13 @@ func salvageCommand() *cli.Command {
 	return newCommand("salvage DIR",
 		"send the undelivered mail of a data directory that is out of use\n"+
 			`The command shows the messages that the boundary has never received, or whose content it lacks.
-It sends them only with --consent.
+It sends them only with --confirm.
 The member of DIR must not be running. DIR is not changed, and can also be an image of a disk, even an old one.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
 		askMember(oneArgument, salvageMessages),
 		append(connectionFlags(), outputFlag(outputTable, outputJSON),
-			consentFlag("boundary", "messages are sent that may have been delivered before"),
+			confirmFlag("boundary", "messages are sent that may have been delivered before"),
 			forceFlag("the state in DIR is damaged; messages that it cannot list are given up"))...)
 }
 
@@ -62,11 +62,11 @@ func salvageMessages(s *session) error {
 		return errors.Join(s.printSalvage(report), err)
 	}
 
-	if s.String("consent") != report.Boundary || len(report.Messages) == 0 {
+	if s.String("confirm") != report.Boundary || len(report.Messages) == 0 {
 		err := s.printSalvage(report)
 		if err == nil && len(report.Messages) > 0 {
 			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. "+
-				"Read the list, then add %s, the name of the boundary", mail.ShellCommand("--consent", report.Boundary))}
+				"Read the list, then add %s, the name of the boundary", mail.ShellCommand("--confirm", report.Boundary))}
 		}
 		return err
 	}

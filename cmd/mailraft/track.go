@@ -81,9 +81,9 @@ func searchTracking(s *session, q url.Values) error {
 		w.printf("%d found", len(found.Items))
 		if found.TimedOut {
 			reached := formatTime(found.Next.Time().Add(time.Second)) // formatTime rounds down
-			w.printf(" so far; the search took too long, to continue it add --older %s", reached)
+			w.printf(" so far; the search took too long, to continue it add --older-than %s", reached)
 		} else if found.More {
-			w.printf("; there are more, use --limit N or --older TIME to show them")
+			w.printf("; there are more, use --limit N or --older-than TIME to show them")
 		}
 		if found.Since != 0 {
 			w.printf("; the records begin at %s", formatTime(found.Since))

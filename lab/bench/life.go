@@ -218,7 +218,7 @@ func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
 	}
 	time.Sleep(time.Second)
 	awaitCalm(ctx)
-	_, err := b.CLI(ctx, "config", "set", "safety-net-hold-time=1s", "message-expiration-timeout=1s", "--consent", "dev")
+	_, err := b.CLI(ctx, "config", "set", "safety-net-hold-time=1s", "message-expiration-timeout=1s", "--confirm", "dev")
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ func TestFullDisks(t *testing.T) {
 		b.awaitAdvice(m, "No member accepts mail.", "df -h --output=target,size,avail,iavail")
 	}
 
-	b.cli("config", "set", "safety-net-hold-time=1s", "--consent", "dev")
+	b.cli("config", "set", "safety-net-hold-time=1s", "--confirm", "dev")
 	begin := time.Now()
 	for _, m := range b.Members {
 		b.eventually(m.Name+" accepts mail again", func() error { return send(m) })
@@ -125,7 +125,7 @@ func TestStrangerFillsDisks(t *testing.T) {
 		}
 		return nil
 	})
-	b.cli(strings.Fields(remedy + " --consent dev")...)
+	b.cli(strings.Fields(remedy + " --confirm dev")...)
 	begin := time.Now()
 	for _, m := range b.Members {
 		b.eventually(m.Name+" has space again", func() error {

@@ -75,7 +75,7 @@ func TestDovecotSyncUndoesCronJobsOnThePassiveServer(t *testing.T) {
 		// Mail that only the passive server has still suspends the mailbox.
 		b.doveadm("", "expunge", "-u", "ann", "mailbox", "Trash", "subject", "3")
 		b.save("Trash", 6, "", "\ntext\n")
-		if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, `"accept" instead; guard cron jobs`) {
+		if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, `"accept-loss" instead; guard cron jobs`) {
 			t.Errorf("want a suspension with a hint, got %v:\n%s", err, out)
 		}
 		b.expectVisible(`1 INBOX \Seen`, "2 INBOX", "4 Trash", "5 Trash/Old", "6 Trash")

@@ -44,7 +44,7 @@ func TestDovecotFailoverSendsOlderMailOnlyToExceptions(t *testing.T) {
 
 func TestDovecotForcedSwitchCopiesTheOtherMailboxes(t *testing.T) {
 	t.Parallel()
-	s := startExceptionSite(t, "--every", "20s") // so that only the round of a switch copies the draft
+	s := startExceptionSite(t, "--interval", "20s") // so that only the round of a switch copies the draft
 	s.setOwner(annAddress, 0)
 	s.send("new", annAddress)
 	s.awaitHealthyCopy("DB2", "a")
@@ -112,7 +112,7 @@ func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
 	}
 
 	s.cli("database", "activate", "DB2", "--copy", "a")
-	if _, err := s.Ask(s.ctx, s.Members[0], "database", "copy", "remove", "DB2", "b"); !strings.Contains(fmt.Sprint(err), "--consent DB2") {
+	if _, err := s.Ask(s.ctx, s.Members[0], "database", "copy", "remove", "DB2", "b"); !strings.Contains(fmt.Sprint(err), "--confirm DB2") {
 		t.Fatalf("the removal of the last copy has ended with %v", err)
 	}
 

@@ -136,7 +136,7 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	if warns := strings.Contains(out, "name that section in lower case"); warns != (*dovecot24Tree != "") {
 		t.Errorf("the setup prints:\n%s", out)
 	}
-	if out := d.run(exe, "host", "renew", "--dovecot-config", d.config()); out != "" { // it does not ask the user database
+	if out := d.run(exe, "host", "reconfigure", "--dovecot-config", d.config()); out != "" { // it does not ask the user database
 		t.Errorf("a renewal decides otherwise than the setup:\n%s", out)
 	}
 	if reply := (lockedSite{}).try(d, "ann", "NAMESPACE")[0]; strings.Contains(reply, "Board.") {
@@ -151,7 +151,7 @@ func TestDovecotRunsARenewedHookWithoutAReload(t *testing.T) {
 	writeText(t, d.hook(), "#!/bin/sh\nexit 1\n", 0o755)
 	d.run("chmod", "a+r", d.hook())
 
-	if out := d.run(exe, "host", "renew", "--dovecot-config", d.config()); strings.Contains(out, "reloaded") {
+	if out := d.run(exe, "host", "reconfigure", "--dovecot-config", d.config()); strings.Contains(out, "reloaded") {
 		t.Errorf("the renewal has ended the sessions of users:\n%s", out)
 	}
 	d.imap("SELECT INBOX")

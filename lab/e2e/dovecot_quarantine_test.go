@@ -68,7 +68,7 @@ func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 // Each round loses only a few of 24 messages, but the third loss makes them more than half.
 func TestDovecotSyncSuspendsAtAMassLossOverManyRounds(t *testing.T) {
 	t.Parallel()
-	for _, decision := range []string{"recover", "accept"} {
+	for _, decision := range []string{"recover", "accept-loss"} {
 		t.Run(decision, func(t *testing.T) {
 			t.Parallel()
 			a, b := startSyncPair(t, dovecotSite{})
@@ -88,12 +88,12 @@ func TestDovecotSyncSuspendsAtAMassLossOverManyRounds(t *testing.T) {
 
 			service := a.startService(a.syncCommand(b))
 			want, wantQuarantine := all, []string(nil)
-			if decision == "accept" {
-				if out, err := a.decide("accept", "ann"); err == nil || !strings.Contains(out, "lacks 15 messages") {
+			if decision == "accept-loss" {
+				if out, err := a.decide("accept-loss", "ann"); err == nil || !strings.Contains(out, "lacks 15 messages") {
 					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
 				}
 				a.expectQuarantine("ann suspended 10 0")
-				a.followGuide("accept")
+				a.followGuide("accept-loss")
 				want, wantQuarantine = all[15:], []string{"ann goes on 0 15"}
 			} else {
 				a.mustDecide("recover", "ann")
@@ -167,7 +167,7 @@ func TestDovecotSyncRecoversAnAcceptedLossWhoseIndexesHaveSurvived(t *testing.T)
 	t.Parallel()
 	a, b := suspendWithSurvivingIndexes(t)
 
-	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 	b.expectVisible("2 INBOX")
 
 	a.decideWithService(b, "recover", "--accepted", "ann")
@@ -178,7 +178,7 @@ func TestDovecotSyncRecoversAnAcceptedLossWhoseIndexesHaveSurvived(t *testing.T)
 func TestDovecotSyncShowsNewMailInFoldersWhoseIndexesHaveSurvived(t *testing.T) {
 	t.Parallel()
 	a, b := suspendWithSurvivingIndexes(t)
-	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 
 	// File one message into each former folder as Sieve does: without creating it, and into the inbox if Dovecot refuses.
 	for i, folder := range []string{"Empty", "Deleted"} {
@@ -201,7 +201,7 @@ func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
 	os.RemoveAll(a.home("ann"))
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
 	a.expectSuspension(b)
-	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 
 	// The Safety Net sends the lost message again, and that file is lost too. Dovecot 2.3 cannot notice it beside an unreadable one.
 	a.save("INBOX", 1, secondDelivery, "\ntext\n")
@@ -236,7 +236,7 @@ func TestDovecotSyncKeepsQuarantinedMailUntilThirtyDaysAfterADecision(t *testing
 	a.syncAfterDays(b, 400)
 	a.expectQuarantine("ann goes on 6 0")
 
-	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 	a.syncAfterDays(b, 29)
 	a.expectQuarantine("ann goes on 0 6")
 
@@ -257,7 +257,7 @@ func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 	a.save("INBOX", 2, firstDelivery, "\ntext\n")
 	a.expectSuspension(b)
 
-	a.decideWithService(b, "accept", "--consent", "ann", "ann")
+	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 	b.expectVisible("2 INBOX")
 
 	a.decideWithService(b, "recover", "--accepted", "ann")
@@ -329,7 +329,7 @@ func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
 	a.appendMany(10, 20)
 	a.imap("CREATE Junk", "SELECT INBOX", "MOVE 3:* Junk")
 	a.mustSync(b)
-	b.followGuide("cleaned")
+	b.followGuide("purged-folders")
 
 	// The declaration survives the replacement of both servers, one after the other.
 	for _, replaced := range []syncPeer{b, a} {

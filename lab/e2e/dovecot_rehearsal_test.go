@@ -152,7 +152,7 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 			t.Parallel()
 			d := startForRehearsal(t, c.script, c.settings, c.fields)
 			command := []string{exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp)}
-			command = append(command, "--consent", "Expunged,public") // otherwise the setup opens the mailbox of ann
+			command = append(command, "--confirm", "Expunged,public") // otherwise the setup opens the mailbox of ann
 			if !c.isSingle {
 				command = append(command, "--doveadm-port", portOfAddress(d.shippedDovecot.doveadm))
 			}
@@ -252,7 +252,7 @@ func TestDovecotSetupAsksOnceForConsentToPublicFolders(t *testing.T) {
 	d := startForRehearsal(t, "", publicNamespace(), "")
 	d.setUpSingle()
 
-	if out, err := d.setUpWithConsent("Expunged"); err == nil || !strings.Contains(out, "add --consent Expunged,public") {
+	if out, err := d.setUpWithConsent("Expunged"); err == nil || !strings.Contains(out, "add --confirm Expunged,public") {
 		t.Fatalf("want a refusal that names the consent, got %v:\n%s", err, out)
 	}
 	for _, consent := range []string{"Expunged,public", ""} {

@@ -164,7 +164,7 @@ func TestDovecotAcceptKeepsOldMailFromAnOwnerWhoCameUnnoticed(t *testing.T) {
 
 	s.service = s.a.startService(s.command)
 	s.awaitReplication("the mailbox is suspended", 0, func(r *api.Replication) bool { return r.Failures == 1 })
-	s.runOnService("accept", "--consent", bobAddress, bobAddress)
+	s.runOnService("accept-loss", "--confirm", bobAddress, bobAddress)
 	s.awaitReplication("the new mailbox is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.a, bobAddress, "welcome")
 	s.expectSubjects(s.b, bobAddress, "welcome")

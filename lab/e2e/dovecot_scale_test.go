@@ -33,7 +33,7 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 			a, b := startSyncPair(t, site)
 			a.deliverByLMTP("ann", "first")
 			a.imap(`CREATE "Sale 50%"`, "CREATE Work")
-			command := append(a.syncCommand(b), "--every", "200ms")
+			command := append(a.syncCommand(b), "--interval", "200ms")
 			service := a.startService(command)
 			const rule = `require ["fileinto", "mailbox"]; if header :is "Subject" "new" { fileinto :create "New"; } else { fileinto "Work"; }`
 			for _, c := range []struct {
@@ -287,7 +287,7 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 func (s *largeSite) startSync() {
 	s.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.a.lmtp, "--copy", "b=lmtp://"+s.b.lmtp)
 	s.cli("database", "suspend-activation", "DB2")
-	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--every", "4s",
+	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--interval", "4s",
 		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", s.Members[0].Socket}
 	s.service = s.a.startService(s.command)
 }

@@ -196,7 +196,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	checkRefusal(pageUsers[1] + " has mail in a folder Expunged")
 
 	writeText(t, d.dir+"/etc/local.conf", "plugin {\n sieve_extensions = fileinto\n}\n", 0o644) // the script cannot be compiled
-	checkRefusal("files were restored", "--consent", "Expunged")
+	checkRefusal("files were restored", "--confirm", "Expunged")
 	if files := runCommand(t, "find", d.dir+"/mailraft", "-type", "f"); files != "" {
 		t.Errorf("files are left: %q", files)
 	}

@@ -122,7 +122,7 @@ func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shipp
 func (d *shippedDovecot) setUp() (string, error) { return d.setUpWithConsent("public") }
 
 func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
-	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--consent", consent,
+	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--confirm", consent,
 		"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.doveadm)).CombinedOutput()
 	if err == nil && d.host == nil {
 		d.serveHost()
@@ -341,8 +341,8 @@ func (d *shippedDovecot) startService(command []string) *syncService {
 		d.t.Fatal(err)
 	}
 	defer log.Close()
-	if !slices.Contains(command, "--every") {
-		command = slices.Concat(command, []string{"--every", "1s"})
+	if !slices.Contains(command, "--interval") {
+		command = slices.Concat(command, []string{"--interval", "1s"})
 	}
 	s.cmd = d.command(command...)
 	s.cmd.Stdout, s.cmd.Stderr = log, log

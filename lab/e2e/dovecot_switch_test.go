@@ -13,7 +13,7 @@ import (
 )
 
 func startSwitchSite(t *testing.T, site dovecotSite) *exceptionSite {
-	s := startExceptionSiteWith(t, site, "--every", "1s")
+	s := startExceptionSiteWith(t, site, "--interval", "1s")
 	for _, name := range []string{"a", "b"} {
 		s.cli("database", "copy", "set", "DB2", name, "--replication-slack", "10m")
 		s.awaitHealthyCopy("DB2", name)

@@ -187,7 +187,7 @@ func (h *guideHost) runLine(command, want string) (out string) {
 			h.startService() // with systemd, the command does this, and prints the token
 		case command == "mailraft boundary init":
 			h.startService()
-			out += h.sh("mailraft boundary token --uses 2")
+			out += h.sh("mailraft boundary token --max-uses 2")
 		}
 	}
 	if m := printedToken.FindStringSubmatch(out); m != nil {
@@ -230,7 +230,7 @@ func (h *guideHost) sh(commands string) string {
 }
 
 func (h *guideHost) try(commands string) (string, error) {
-	commands = strings.NewReplacer("HOST:PORT", h.at.clusterAddr(), "--consent NAME", "--consent mailraft").Replace(commands)
+	commands = strings.NewReplacer("HOST:PORT", h.at.clusterAddr(), "--confirm NAME", "--confirm mailraft").Replace(commands)
 	cmd := h.command("bash", "-c", played+h.replacePaths(commands))
 	cmd.Env = append(os.Environ(), "EXE="+exe, "MAILRAFT_SOCKET="+h.dir+"/lib/mailraft.sock", "MAILRAFT_CONFIG="+h.configFile())
 	cmd.Stdin = strings.NewReader(h.token + "\n") // read by "boundary join"

@@ -70,7 +70,7 @@ func TestFullMailbox(t *testing.T) {
 	}
 	awaitListed("--recipient anna@example.org --state failed")
 	restart("1M", "")
-	run(guide.Block("--returned"))
+	run(guide.Block("--bounced"))
 	awaitStored("returned")
 
 	restart("1k", guide.Block("quota_full_tempfail"))

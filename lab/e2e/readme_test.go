@@ -62,7 +62,7 @@ func TestDevRefusesAPortThatIsInUse(t *testing.T) {
 
 	taken := l.Addr().(*net.TCPAddr).Port
 	for server, first := range map[string]int{"member": taken, "front end": taken - 1} {
-		dev := exec.Command("timeout", "1m", exe, "dev", "--dir", t.TempDir(), "--members=1", "--front-end", "--smtp-port", fmt.Sprint(first))
+		dev := exec.Command("timeout", "1m", exe, "dev", "--dir", t.TempDir(), "--members=1", "--frontend", "--smtp-port", fmt.Sprint(first))
 		out, _ := dev.CombinedOutput()
 		if !strings.Contains(string(out), "choose other ports with --smtp-port") {
 			t.Errorf("the port of the %s is taken, but the output names no remedy:\n%s", server, out)

@@ -73,14 +73,14 @@ func TestRecover(t *testing.T) {
 	if r.Active != 120 || len(r.Unstored) != 0 || len(r.Lost) != 2 || r.Lost[0].Active+r.Lost[1].Active == 0 || r.LastIndex < r.AppliedIndex || r.CertainIndex == 0 {
 		t.Errorf("unexpected result of the dry run: %s", out)
 	}
-	if out, errs, code := b.runMailraft(append(recover, "--consent", "another")...); code != 77 || !strings.Contains(errs, "--consent dev,") {
+	if out, errs, code := b.runMailraft(append(recover, "--confirm", "another")...); code != 77 || !strings.Contains(errs, "--confirm dev,") {
 		t.Errorf("without consent: %d\n%s%s", code, out, errs)
 	}
 	began := time.Now()
-	if out, errs, code := b.runMailraft(append(recover, "--consent", "dev", "--reason", "fire")...); code != 0 || !strings.Contains(out, "content missing here      0 messages") {
+	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev", "--reason", "fire")...); code != 0 || !strings.Contains(out, "content missing here      0 messages") {
 		t.Fatalf("recover: %d\n%s%s", code, out, errs)
 	}
-	if out, errs, code := b.runMailraft(append(recover, "--consent", "dev")...); code != 0 || !strings.Contains(out, "was recovered") {
+	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev")...); code != 0 || !strings.Contains(out, "was recovered") {
 		t.Errorf("recover again: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(m)
@@ -144,12 +144,12 @@ func TestRemoveDeadMember(t *testing.T) {
 		if err == nil {
 			t.Fatalf("removed without consent: %s", out)
 		}
-		if !strings.Contains(err.Error(), "content of 20 messages") || !strings.Contains(err.Error(), "--consent m1") {
+		if !strings.Contains(err.Error(), "content of 20 messages") || !strings.Contains(err.Error(), "--confirm m1") {
 			return err // it may still deliver, until its last lease has ended
 		}
 		return nil
 	})
-	b.cli("boundary", "remove", dead.Name, "--dead", "--consent", dead.Name)
+	b.cli("boundary", "remove", dead.Name, "--dead", "--confirm", dead.Name)
 	b.eventually("the boundary has two voters", func() error {
 		st, err := b.Status(b.ctx, away)
 		if err == nil && (st.Boundary.Voters != 2 || st.Queue.Waiting != 20) {

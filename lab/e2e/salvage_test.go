@@ -62,7 +62,7 @@ func TestSalvage(t *testing.T) {
 	if code != 69 || !strings.Contains(out, "55 messages") || !strings.Contains(errs, "no member could compare them") {
 		t.Errorf("without a running member: %d\n%s%s", code, out, errs)
 	}
-	if out, errs, code := b.runMailraft("boundary", "recover", "--config", m.Config, "--consent", "dev"); code != 0 {
+	if out, errs, code := b.runMailraft("boundary", "recover", "--config", m.Config, "--confirm", "dev"); code != 0 {
 		t.Fatalf("recover: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(m)
@@ -77,12 +77,12 @@ func TestSalvage(t *testing.T) {
 		t.Errorf("without consent: code %d, %+v", code, l)
 	}
 	b.killSalvage(old[0], 15)
-	first, code := b.salvage(old[0], "--consent", "dev")
+	first, code := b.salvage(old[0], "--confirm", "dev")
 	if code != 0 || first.Sent == 0 || first.Sent == 40 || first.Sent != len(first.Messages) {
 		t.Errorf("after a kill: code %d, %+v", code, first)
 	}
 	for _, dir := range []string{old[1], old[0]} {
-		if l, code := b.salvage(dir, "--consent", "dev"); code != 0 || len(l.Messages) != 0 {
+		if l, code := b.salvage(dir, "--confirm", "dev"); code != 0 || len(l.Messages) != 0 {
 			t.Errorf("%s again: code %d, %+v", dir, code, l)
 		}
 	}
@@ -105,7 +105,7 @@ func (b *boundary) killSalvage(dir string, after int) {
 		return s.Queue.Messages
 	}
 	before := active()
-	cmd := exec.CommandContext(b.ctx, exe, "salvage", dir, "--socket", b.leader().Socket, "--consent", "dev")
+	cmd := exec.CommandContext(b.ctx, exe, "salvage", dir, "--socket", b.leader().Socket, "--confirm", "dev")
 	if err := cmd.Start(); err != nil {
 		b.t.Fatal(err)
 	}

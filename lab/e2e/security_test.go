@@ -99,7 +99,7 @@ func (b *boundary) checkTokens() []string {
 		b.t.Fatalf("a good token: %v, %s", err, out)
 	}
 	b.checkTokenRefused("a used token", "x2", good, "used up")
-	b.cli("boundary", "remove", "x1", "--dead", "--consent", "x1", "--reason", "never started")
+	b.cli("boundary", "remove", "x1", "--dead", "--confirm", "x1", "--reason", "never started")
 	return []string{good, invented.String()}
 }
 

@@ -167,7 +167,7 @@ func TestShapeGrowsAndShrinks(t *testing.T) {
 	}
 
 	b.runCommands(blocks[1])
-	b.cli("config", "set", "safety-net-hold-time=1s", "--consent", "dev") // instead of waiting for two days
+	b.cli("config", "set", "safety-net-hold-time=1s", "--confirm", "dev") // instead of waiting for two days
 	for _, m := range added {
 		b.awaitDrained(m)
 	}

@@ -101,8 +101,8 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 	}
 	b.awaitOpenDoors(keys["the stolen member"], port.Raft, port.API)
 
-	b.followSteps("remove m3 --stolen", map[string]func(string){
-		"boundary remove m3 --stolen": func(string) {
+	b.followSteps("remove m3 --compromised", map[string]func(string){
+		"boundary remove m3 --compromised": func(string) {
 			b.awaitTheftWarning(true)
 			b.checkTokensRefused(tokens)
 			forged["the stolen member"], forged["a planted client"] = keys["the stolen member"], keys["a planted client"]
@@ -149,9 +149,9 @@ func TestThiefOfClientIsLockedOut(t *testing.T) {
 		return strings.TrimSpace(out)
 	}
 	invite := func(dir, role string) string {
-		return runAs(dir, "boundary", "token", "--role", role, "--uses", "9", "-o", "id")
+		return runAs(dir, "boundary", "token", "--role", role, "--max-uses", "9", "-o", "id")
 	}
-	stolen := b.enrollClient("anna@laptop", b.newToken("client", "--uses", "1"))
+	stolen := b.enrollClient("anna@laptop", b.newToken("client", "--max-uses", "1"))
 	if out, _ := b.runRemote(stolen, "", "boundary", "token", "--addr", addr); !strings.Contains(out, "cannot create a token for a member") {
 		t.Errorf("a client asks for the token of a member: %s", out)
 	}

@@ -43,8 +43,8 @@ import (
 // newToken returns a token for several hosts, unless the flags say otherwise.
 func (b *boundary) newToken(role string, flags ...string) string {
 	b.t.Helper()
-	if !slices.Contains(flags, "--uses") {
-		flags = append(flags, "--uses", "9")
+	if !slices.Contains(flags, "--max-uses") {
+		flags = append(flags, "--max-uses", "9")
 	}
 	return b.cli(append([]string{"boundary", "token", "--role", role, "-o", "id"}, flags...)...)
 }

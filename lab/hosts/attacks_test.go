@@ -147,7 +147,7 @@ func (s *site) takePorts() {
 
 func (s *site) knockAsMonitoring() {
 	const monitoring = "192.0.2.50"
-	s.typeCommand("host1", "mailraft host protect --allow "+monitoring)
+	s.typeCommand("host1", "mailraft host firewall --allow "+monitoring)
 	s.typeCommand("client", "ip address add "+monitoring+"/24 dev hosts")
 
 	dialer := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(monitoring)}}
@@ -169,7 +169,7 @@ func (s *site) knockAsMonitoring() {
 func (s *site) keepPaths() {
 	// With this setting, no answer of a listener has an owner.
 	out := s.typeCommand("host2", `systemctl stop mailraft-host && mv /etc/mailraft/firewall.nft /root && nft flush ruleset &&
-		sysctl -qw net.ipv4.tcp_syncookies=2 && ! mailraft host protect && ! nft list table inet mailraft &&
+		sysctl -qw net.ipv4.tcp_syncookies=2 && ! mailraft host firewall && ! nft list table inet mailraft &&
 		sysctl -qw net.ipv4.tcp_syncookies=1`)
 	if !strings.Contains(out, "from port 2525") {
 		s.t.Error("the command does not name the path that it would cut")
@@ -177,11 +177,11 @@ func (s *site) keepPaths() {
 
 	const listener = "service lmtp {\n inet_listener own {\n port = 24\n address = localhost\n }\n}\n"
 	s.writeFile("host2", "/etc/dovecot/conf.d/99-own.conf", listener)
-	s.typeCommand("host2", "mailraft host protect")
+	s.typeCommand("host2", "mailraft host firewall")
 	if open := s.runScript("host2", asWebmail+knock("127.0.0.1 192.0.2.11 192.0.2.12")); open != "127.0.0.1:24" {
 		s.t.Errorf("a client of the site's own listener reaches %q, want only that listener", open)
 	}
-	s.typeCommand("host2", "rm /etc/dovecot/conf.d/99-own.conf && mailraft host protect && systemctl start mailraft-host")
+	s.typeCommand("host2", "rm /etc/dovecot/conf.d/99-own.conf && mailraft host firewall && systemctl start mailraft-host")
 }
 
 // jail is that of a site that bans on all ports, and even its own addresses.

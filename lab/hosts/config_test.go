@@ -75,7 +75,7 @@ func (s *configSite) pullSecrets() {
 	}
 
 	s.typeCommand(newHost, "echo yes | "+s.guide.Block("pull-config /etc/dovecot/users"))
-	s.typeCommand(newHost, "mailraft host pull-config /etc/dkimkeys/mail.private --consent 192.0.2.11")
+	s.typeCommand(newHost, "mailraft host pull-config /etc/dkimkeys/mail.private --confirm 192.0.2.11")
 	s.typeCommand(newHost, "doveadm auth test guest new-password")
 }
 
@@ -148,7 +148,7 @@ func (s *configSite) choosePaths() {
 // awaitFileWarning checks that a lasting difference is reported, and that the standby stays ready.
 func (s *configSite) awaitFileWarning() {
 	s.typeCommand(oldHost, "touch /etc/postfix/access")
-	s.writeFile(oldHost, "/etc/mailraft/host.env", "OPTIONS=--every 1s\n") // an hour becomes a minute
+	s.writeFile(oldHost, "/etc/mailraft/host.env", "OPTIONS=--interval 1s\n") // an hour becomes a minute
 	s.typeCommand(oldHost, "systemctl restart mailraft-host")
 
 	st := s.awaitProblem("host1: configuration files differ.*: /etc/postfix/access$")

@@ -146,6 +146,6 @@ func (s *site) rebuildServerWithLastCopy() {
 	s.awaitStatus("no failover", func(st api.Status) bool { return strings.Contains(fmt.Sprint(st.Reasons), "no other copy can be") })
 	s.typeCommand("host1", "systemctl start dovecot")
 
-	s.typeCommand("host1", "mailraft host replace 192.0.2.12 2>&1 | grep -e '--consent last-copy'")
-	s.typeCommand("host1", "mailraft host replace --dry-run --consent last-copy 192.0.2.12")
+	s.typeCommand("host1", "mailraft host replace 192.0.2.12 2>&1 | grep -e '--confirm last-copy'")
+	s.typeCommand("host1", "mailraft host replace --dry-run --confirm last-copy 192.0.2.12")
 }

@@ -225,7 +225,7 @@ func (s *installedSite) leave() {
 	}
 
 	if s.hasFilter {
-		s.typeCommand("host2", "mailraft host disconnect --consent host2 2>&1 | grep 'first let the filter'")
+		s.typeCommand("host2", "mailraft host disconnect --confirm host2 2>&1 | grep 'first let the filter'")
 		s.typeOnServers(strings.Replace(s.guide.Block("DESTPORT"), "2525", "10026", 1))
 	}
 	s.goBackTo("host2")
@@ -266,11 +266,11 @@ func (s *installedSite) takeFilterPort(host string) {
 		systemctl stop spampd
 		coproc `+asWebmail+`perl -MIO::Socket -e '$| = 1; $s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:10025", Listen => 5,
 			ReuseAddr => 1) or die; print "ready\n"; <STDIN>'
-		read ready <&${COPROC[0]} && mailraft host protect && `+asWebmail+knock("127.0.0.1")+`
+		read ready <&${COPROC[0]} && mailraft host firewall && `+asWebmail+knock("127.0.0.1")+`
 		echo >&${COPROC[1]}; wait; systemctl start spampd
 		timeout 120 sh -c 'until ss -ltnH sport = :10025 | grep -q .; do sleep 1; done'`) // Postfix would defer mail for minutes
 
-	if !strings.Contains(out, "--consent filter-www-data") {
+	if !strings.Contains(out, "--confirm filter-www-data") {
 		s.t.Errorf("the command does not name the user that has the port of the filter:\n%s", out)
 	}
 	if strings.Contains(out, "127.0.0.1:2525") {

@@ -213,7 +213,7 @@ func (m *movingSite) addMailraft() {
 	copyPackage(m.t, m.packages, allHosts...)
 	install := m.Section("Install")
 	m.play(oldHost, install[0])
-	m.play(oldHost, strings.Replace(install[1], "#", "--consent public #", 1))
+	m.play(oldHost, strings.Replace(install[1], "#", "--confirm public #", 1))
 	m.play(oldHost, install[2])
 	m.token = m.lastToken
 	m.play(oldHost, install[3])
@@ -298,7 +298,7 @@ func (m *movingSite) upgradeOldServer() {
 	debianHosts(m.t, "", "start", oldHost)
 
 	m.await("the status names the cause", oldHost, "mailraft status | grep 'still for Dovecot 2.3'")
-	if out := m.typeCommand(oldHost, "! mailraft status"); strings.Contains(out, "host renew") {
+	if out := m.typeCommand(oldHost, "! mailraft status"); strings.Contains(out, "host reconfigure") {
 		m.t.Error("the status names a second command")
 	}
 	m.follow("mailraft host connect")

@@ -60,7 +60,7 @@ func (s *site) checkPreflight() {
 	before := s.readSettingsOf("host1")
 
 	out := s.typeCommand("host1", "! mailraft host init 1.2.3.5")
-	for _, remedy := range []string{"apt install haproxy", "apt install nftables", "openssl rand", "--consent plain-text"} {
+	for _, remedy := range []string{"apt install haproxy", "apt install nftables", "openssl rand", "--confirm plain-text"} {
 		if !strings.Contains(out, remedy) {
 			s.t.Errorf("the failures lack the remedy %q", remedy)
 		}
@@ -85,13 +85,13 @@ func (s *site) checkMistakes() {
 
 	tokens := printedToken.FindAllString(debianHosts(s.t, "", "run", "host2", "--", "mailraft", "host", "init", "192.0.2.11"), 2)
 	checkRefused("host1", tokens[0], "paste the other token")
-	checkRefused("host1", tokens[1], "--consent more-mail")
+	checkRefused("host1", tokens[1], "--confirm more-mail")
 
 	tokens = printedToken.FindAllString(debianHosts(s.t, "", "run", "host1", "--", "mailraft", "host", "init", "192.0.2.12"), 2)
 	checkRefused("host2", tokens[1], "another installation")
 
 	for _, host := range s.mailboxHosts() {
-		s.typeCommand(host, "mailraft host disconnect --consent "+host+" && apt purge mailraft && rm -r /var/lib/mailraft")
+		s.typeCommand(host, "mailraft host disconnect --confirm "+host+" && apt purge mailraft && rm -r /var/lib/mailraft")
 	}
 }
 

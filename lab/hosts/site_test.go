@@ -67,8 +67,8 @@ func addToSite(t *testing.T, release, keptHost string) {
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followPage()
 	checkReplica()
-	s.typeCommand("host2", "mailraft dovecot quarantine | grep '^No mailbox' && mailraft dovecot cleaned Junk")
-	s.typeCommand("host1", "mailraft dovecot cleaned | grep Junk")
+	s.typeCommand("host2", "mailraft dovecot quarantine | grep '^No mailbox' && mailraft dovecot purged-folders Junk")
+	s.typeCommand("host1", "mailraft dovecot purged-folders | grep Junk")
 	s.typeCommand("host1", "mailraft config show message-expiration-timeout | grep -w 5d") // from Postfix
 	s.typeCommand("host1", "mailraft config set message-expiration-timeout=3d")
 	s.changeSecret()

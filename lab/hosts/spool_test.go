@@ -211,7 +211,7 @@ func (s *spoolSite) disturbRunningServer() {
 		"add rule inet cut in ip saddr 192.0.2.11 drop'")
 	time.Sleep(90 * time.Second)
 	s.ageCopies("2 hours")
-	s.typeCommand("host2", "! mailraft host take-over 2>/tmp/refusal && grep 'are 2h.* old.*--consent send-stale' /tmp/refusal")
+	s.typeCommand("host2", "! mailraft host takeover-queue 2>/tmp/refusal && grep 'are 2h.* old.*--confirm send-stale' /tmp/refusal")
 	s.typeCommand("host2", "nft delete table inet cut")
 	s.setLostAfter("1h")
 	s.awaitHealthy()
@@ -221,7 +221,7 @@ func (s *spoolSite) disturbRunningServer() {
 	s.play("host2", mirror[1])
 	s.awaitQueue("host1", 1, 1)
 	s.typeCommand("host2", "! ls "+copiesOfOtherServer+"* && ! systemctl is-enabled mailraft-fence")
-	s.typeCommand("host2", "mailraft host mirror on")
+	s.typeCommand("host2", "mailraft host queue-mirror on")
 	s.awaitQueue("host1", 1, 0)
 
 	s.typeCommand("host2", `test -z "$(postqueue -j)$(find /var/lib/mailraft-host/spool -perm /077)"`)

@@ -60,7 +60,7 @@ func (s *site) updateOtherPrograms() {
 
 	s.typeCommand("host2", replaceFile("/usr/sbin/haproxy")+" && "+replaceFile("/usr/sbin/dovecot")+" && systemctl reload mailraft-host")
 	s.awaitOutdated("host2", "dovecot, mailraft-haproxy")
-	s.typeCommand("host2", "mailraft host renew")
+	s.typeCommand("host2", "mailraft host reconfigure")
 	s.awaitHealthy()
 }
 
@@ -74,7 +74,7 @@ func (s *site) updateWithRejectedFiles() {
 	s.awaitOutdated("host2", "mailraft-hook, mailraft.conf, haproxy.cfg")
 	s.awaitLogin("host2")
 
-	s.typeCommand("host2", "rm /usr/local/bin/* && mailraft host renew")
+	s.typeCommand("host2", "rm /usr/local/bin/* && mailraft host reconfigure")
 	s.checkRenewed("host2")
 }
 
@@ -94,7 +94,7 @@ func (s *site) updateWithoutQuorum() {
 	for _, host := range allHosts {
 		s.typeCommand(host, "systemctl stop mailraft")
 	}
-	s.typeCommand("host1", replaceFile("/usr/sbin/haproxy")+" && ! mailraft host renew")
+	s.typeCommand("host1", replaceFile("/usr/sbin/haproxy")+" && ! mailraft host reconfigure")
 	s.awaitLogin("host1")
 }
 

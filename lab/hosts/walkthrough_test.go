@@ -148,7 +148,7 @@ func (w *walkthrough) createPair() {
 // forgetToMoveQueue puts the cloned queue back, and follows the advice from "host join".
 func (w *walkthrough) forgetToMoveQueue() {
 	w.typeCommand("host2", "systemctl stop postfix && cp -a /var/spool/postfix.cloned.*/* /var/spool/postfix")
-	w.followAdvice("host2", "sent twice", "--consent more-mail")
+	w.followAdvice("host2", "sent twice", "--confirm more-mail")
 }
 
 // followAdvice checks that a single "host join" reports all the given problems,

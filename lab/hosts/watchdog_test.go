@@ -197,7 +197,7 @@ func (s *site) reloadPrograms(host string) { s.typeCommand(host, "systemctl relo
 
 func (s *site) quickenChecks() {
 	for _, host := range s.mailboxHosts() {
-		s.writeFile(host, "/etc/mailraft/host.env", fmt.Sprintf("OPTIONS=--every %s\n", quickInterval))
+		s.writeFile(host, "/etc/mailraft/host.env", fmt.Sprintf("OPTIONS=--interval %s\n", quickInterval))
 		s.typeCommand(host, "systemctl restart mailraft-host")
 	}
 }

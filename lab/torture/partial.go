@@ -153,7 +153,7 @@ func (e *episode) replaceFiles(fault, normal string, files ...string) error {
 func (e *episode) startDrillImage() error {
 	m := e.b.Members[e.victim]
 	e.kill(e.victim)
-	words := []string{"--net", e.Exe, "boundary", "recover", "--config", m.Config, "--consent", "dev", "--reason", "drill"}
+	words := []string{"--net", e.Exe, "boundary", "recover", "--config", m.Config, "--confirm", "dev", "--reason", "drill"}
 	if out, err := exec.CommandContext(e.ctx, "unshare", words...).CombinedOutput(); err != nil {
 		return fmt.Errorf("recover the image: %w: %s", err, out)
 	}

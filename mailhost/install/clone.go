@@ -99,7 +99,7 @@ func (h *host) checkQueue() error {
   systemctl stop postfix
   (cd "$(postconf -xh queue_directory)" && mv maildrop incoming active deferred hold "$(mktemp -d "$PWD.cloned.XXXX")")
   postfix check && systemctl start postfix
-if "postqueue -p" shows mail that only this server has, add --consent %s instead`,
+if "postqueue -p" shows mail that only this server has, add --confirm %s instead`,
 		english.Plural(queue.Messages, "message", ""), strings.Join(append(slices.Clone(h.Consents), consentOwnQueue), ","))
 }
 

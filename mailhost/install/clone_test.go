@@ -69,7 +69,7 @@ func TestOwnQueueNeedsConsentOnlyOnce(t *testing.T) {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
 	s.Answers["postqueue -j"] = queuedMessage
 	s.options.Consents = []string{consentMoreMail}
-	if text := s.joinError(t); !strings.Contains(text, "--consent more-mail,own-queue") {
+	if text := s.joinError(t); !strings.Contains(text, "--confirm more-mail,own-queue") {
 		t.Errorf("the error doesn't name the consent:\n%s", text)
 	}
 

@@ -102,7 +102,7 @@ func (h *host) findPair() error {
 	hasMoved := isSaved && named != saved
 	if hasMoved && strings.Join(h.Consents, ",") != named {
 		return fmt.Errorf("the boundary says that the servers have moved from %s to %s; if you have not moved them, "+
-			"a member was attacked; if you have, add --consent %[2]s", saved, named)
+			"a member was attacked; if you have, add --confirm %[2]s", saved, named)
 	}
 
 	h.saved.Database, h.saved.Servers = h.Database.Name, h.Servers

@@ -32,9 +32,9 @@ func (h *host) disconnect() error {
 	case slices.Contains(h.Consents, h.member.Values.Name):
 		isActive, steps = true, []func() error{h.retireService, h.disconnectPostfix}
 	case len(h.Consents) > 0:
-		return UsageError{fmt.Errorf("--consent must be %s", h.member.Values.Name)}
+		return UsageError{fmt.Errorf("--confirm must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
-		return fmt.Errorf("no database has a copy on the host of a member; to restore the settings nevertheless, add --consent %s",
+		return fmt.Errorf("no database has a copy on the host of a member; to restore the settings nevertheless, add --confirm %s",
 			h.member.Values.Name)
 	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
 		return fmt.Errorf("this server is active, so first run this command on %s; if that server will never return, run: "+
@@ -186,7 +186,7 @@ func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 	}
 	return fmt.Errorf("only this server may have some mail of disabled accounts: %s; enable them until they are copied, "+
 		"or give up that mail with: %s; then repeat this command",
-		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--consent", database))
+		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--confirm", database))
 }
 
 func (h *host) awaitDelivery() error {

@@ -89,7 +89,7 @@ func (h *host) takeOverCopies() (messages int, err error) {
 		h.printf("Postfix has taken over %s from the other server.\n", english.Plural(messages, "message", ""))
 	}
 	if isStale {
-		err = fmt.Errorf("%w; to send them nevertheless, add --consent %s; to delete them, add --consent %s",
+		err = fmt.Errorf("%w; to send them nevertheless, add --confirm %s; to delete them, add --confirm %s",
 			err, consentSendStale, consentDiscard)
 	}
 	return deleted + messages, err
@@ -125,7 +125,7 @@ func (h *host) retireMirror() error {
 
 	err := h.openMirror().Retire(h.ctx)
 	if errors.Is(err, spool.ErrStranded) {
-		return fmt.Errorf("%w; start its service %s, or run: mailraft host take-over", err, site.Service)
+		return fmt.Errorf("%w; start its service %s, or run: mailraft host takeover-queue", err, site.Service)
 	}
 	return err
 }

@@ -20,7 +20,7 @@ import (
 // An administrator should learn all that is in the way in one run, and before anything is changed. This file has the preflight
 // checks with which the commands begin. The error of each check names its remedy.
 
-// These are values of --consent.
+// These are values of --confirm.
 const (
 	consentNetwork  = "plain-text" // between hosts with public addresses
 	consentMoreMail = "more-mail"  // the second server has more mail than the first one
@@ -146,7 +146,7 @@ func (h *host) checkOrder(invited invitation) error {
 
 	if own := h.countMessages(); own > invited.Messages {
 		return fmt.Errorf(`users would be moved to %s, which has %d messages in its inboxes, but this server has %d; "mailraft host init" `+
-			"belongs on the server that has the mail, so %s; if the mail here is only a replica, or not needed, add --consent %s",
+			"belongs on the server that has the mail, so %s; if the mail here is only a replica, or not needed, add --confirm %s",
 			invited.Servers.Peer().Addr, invited.Messages, own, beginAgain,
 			strings.Join(append(slices.Clone(h.Consents), consentMoreMail), ","))
 	}
@@ -209,6 +209,6 @@ func checkNetwork(consents []string, addrs ...string) error {
 		return nil
 	}
 	return fmt.Errorf("%s is a public address, and mail and the passwords of webmail users cross the network between the hosts "+
-		"in plain text; give the hosts a tunnel as docs/second-server.md shows, and use its addresses, or add --consent %s",
+		"in plain text; give the hosts a tunnel as docs/second-server.md shows, and use its addresses, or add --confirm %s",
 		addrs[i], strings.Join(append(slices.Clone(consents), consentNetwork), ","))
 }

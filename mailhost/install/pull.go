@@ -48,7 +48,7 @@ func (h *host) pullConfig(paths []string) error {
 
 	summary := english.Plural(len(chosen), "file", "") + " from " + peer.Addr
 	if !slices.Contains(h.Consents, peer.Addr) && !h.Confirm("Copy "+summary+"?") {
-		return errors.New("nothing was copied; to confirm, answer yes or add --consent " + peer.Addr)
+		return errors.New("nothing was copied; to confirm, answer yes or add --confirm " + peer.Addr)
 	}
 	backup, err := server.PullFiles(h.ctx, peer, chosen, system.Path(site.BackupDir))
 	if err != nil {

@@ -138,7 +138,7 @@ func checkUnreplicated(u *api.Unreplicated, consents []string) error {
 		return nil
 	}
 	return fmt.Errorf("%s; activate that server again, and enable these accounts until they are copied; "+
-		"to give them up, add --consent %s",
+		"to give them up, add --confirm %s",
 		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(consents), consentLastCopy), ","))
 }
 

@@ -39,7 +39,7 @@ const secretMin = 16
 var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
 	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + postfix.FreePortsCommand)
 
-// These are the values of --consent.
+// These are the values of --confirm.
 const (
 	consentExpunged = "Expunged" // Dovecot may delete old mail in that folder, although users have it already
 	consentPublic   = "public"   // a pair does not copy public folders
@@ -193,7 +193,7 @@ func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) e
 // checkFolders returns an error for each kind of folder that needs a consent. plan is nil if other checks have failed.
 func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (failures error) {
 	if err := setup.CheckPublicFolders(); err != nil {
-		failures = fmt.Errorf("%w; to accept that, add --consent %s", err, o.extendConsent(consentPublic))
+		failures = fmt.Errorf("%w; to accept that, add --confirm %s", err, o.extendConsent(consentPublic))
 		o.Consents = append(slices.Clone(o.Consents), consentPublic) // so that the last failure names all consents
 	}
 
@@ -201,13 +201,13 @@ func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, pl
 		return failures
 	}
 	if err := plan.CheckExpungedUnused(ctx); err != nil {
-		err = fmt.Errorf("%w; rename the folder, or add --consent %s if it has only deleted mail", err, o.extendConsent(consentExpunged))
+		err = fmt.Errorf("%w; rename the folder, or add --confirm %s if it has only deleted mail", err, o.extendConsent(consentExpunged))
 		return errors.Join(failures, err)
 	}
 	return failures
 }
 
-// extendConsent returns the value of --consent that adds a consent to the given ones.
+// extendConsent returns the value of --confirm that adds a consent to the given ones.
 func (o SetupOptions) extendConsent(consent string) string {
 	return strings.Join(append(slices.Clone(o.Consents), consent), ",")
 }

@@ -172,7 +172,7 @@ func (h *host) findFilterUsers() {
 		h.printf("Note: the filter on port %s runs as %s, so this user may pass mail to mailraft.\n", port, names)
 	default:
 		h.printf("WARNING: %s has port %s of your filter, which has run as %s. See the program with \"ss -ltnp\". "+
-			"If it is your filter, mail waits until you run: mailraft host protect --consent %s\n",
+			"If it is your filter, mail waits until you run: mailraft host firewall --confirm %s\n",
 			names, port, nameUsers(h.saved.FilterUsers), consent)
 	}
 	h.saved.HasFilter = true

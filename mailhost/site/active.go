@@ -50,7 +50,7 @@ func IsActive(ctx context.Context) (bool, error) {
 
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSpace(string(url)), nil)
 	if err != nil {
-		return false, fmt.Errorf(`read %s: %w; run "mailraft host renew"`, ActiveURLFile, err)
+		return false, fmt.Errorf(`read %s: %w; run "mailraft host reconfigure"`, ActiveURLFile, err)
 	}
 	client := http.Client{Timeout: activeTimeout}
 	resp, err := client.Do(req)

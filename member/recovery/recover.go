@@ -212,7 +212,7 @@ func (r *Recovery) checkConsent(o RecoverOrder) error {
 		return fmt.Errorf("dry run: %w", ErrConsent)
 	case o.Consent != r.Name:
 		return fmt.Errorf("recovering needs your consent: %w. Read what may be lost, then add %s, the name of the boundary",
-			ErrConsent, mail.ShellCommand("--consent", r.Name))
+			ErrConsent, mail.ShellCommand("--confirm", r.Name))
 	}
 	return nil
 }

@@ -6,8 +6,8 @@ set -eu
 # renew_files never fails the installation, because the old files go on working.
 renew_files() {
 	[ -e /etc/dovecot/mailraft/options.json ] || return 0
-	PATH=/usr/local/bin:$PATH mailraft host renew ||
-		echo 'mailraft: WARNING: this host is not up to date. Repair the cause above, and run: mailraft host renew' >&2
+	PATH=/usr/local/bin:$PATH mailraft host reconfigure ||
+		echo 'mailraft: WARNING: this host is not up to date. Repair the cause above, and run: mailraft host reconfigure' >&2
 }
 
 case "$1" in

@@ -15,7 +15,7 @@ import (
 // mailboxCommand runs a minimal LMTP server that writes to Maildirs. Members can deliver to it on another host, and fail
 // over between two of them, without a mailbox server such as Dovecot.
 func mailboxCommand() *cli.Command {
-	return newCommand("mailbox",
+	return newCommand("lmtp-server",
 		"run a small mailbox server that stores mail in Maildirs\n"+
 			"The server is a copy of a mailbox database, with the address lmtp://ADDR.\n"+
 			"There is no authentication: only members must be able to connect to ADDR.\n"+
@@ -40,7 +40,7 @@ func serveMailbox(c *cli.Context) error {
 		return err
 	}
 
-	log := newLogger("mailbox", "info", false)
+	log := newLogger("lmtp-server", "info", false)
 	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Logger: log})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()

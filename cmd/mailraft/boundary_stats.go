@@ -16,7 +16,7 @@ import (
 // boundaryRatesCommand shows the mail traffic of all members over time, for administrators without a monitoring system.
 func boundaryRatesCommand() *cli.Command {
 	last := presetFlag("last", "24h", "`TIME` until now, at most 7d")
-	return newCommand("rates",
+	return newCommand("stats",
 		"show how much mail was accepted, delivered, deferred and rejected\n"+
 			"All members are counted together. Rejected are refused recipients and messages, deferred are failed attempts for a recipient.",
 		askMember(noArguments, showRates),
