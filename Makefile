@@ -237,7 +237,7 @@ hosts:
 
 # No mail may be lost or doubled, and nothing may keep growing. A shorter run writes only bin/endurance.json.
 # The site keeps more than one processor busy. With only two, run no other test beside it, or its waits can time out.
-## Runs a site for ENDURANCETIME=1h with users and faults, and writes docs/endurance.md.
+## Runs a site for ENDURANCETIME=1h with users and faults, and writes docs/development/endurance.md.
 endurance: export ENDURANCETIME ?= 1h
 endurance: lab
 	$(MAKE) hosts HOSTTEST=TestEndurance HOSTTIME=0
@@ -245,23 +245,23 @@ endurance: lab
 
 ##@ Measurements, as root on an idle machine
 
-## Compares the speed with Postfix, and writes docs/benchmarks.md and a line of the README. Takes half an hour.
+## Compares the speed with Postfix, and writes docs/development/benchmarks.md and a line of the README. Takes half an hour.
 bench: lab
 	-[ -x /usr/sbin/postconf ] || RUNLEVEL=1 apt-get install -qy --no-install-recommends postfix
 	-command -v strace >/dev/null || apt-get install -qy --no-install-recommends strace
 	bin/mailraft-lab bench report
 	$(MAKE) site-cost
 
-## Compares a pair with Dovecot 2.3 and its replicator, and writes the end of docs/benchmarks.md. Needs 4 GB.
+## Compares a pair with Dovecot 2.3 and its replicator, and writes the end of docs/development/benchmarks.md. Needs 4 GB.
 site-cost:
 	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestSiteCost ./e2e -scenario-time 1h \
-		-cost-page $(CURDIR)/docs/benchmarks.md
+		-cost-page $(CURDIR)/docs/development/benchmarks.md
 
-## Measures the load and the lag of two Dovecots with 10,000 mailboxes, for docs/dovecot.md. Needs 4 GB.
+## Measures the load and the lag of two Dovecots with 10,000 mailboxes, for docs/standalone/dovecot.md. Needs 4 GB.
 scale:
 	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestScale ./e2e -scale 10000
 
-## Measures a witness behind a slow line, and shards, for docs/sizing.md. SHAPEFLAGS=-short sends less mail.
+## Measures a witness behind a slow line, and shards, for docs/install/sizing.md. SHAPEFLAGS=-short sends less mail.
 shapes:
 	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m -run TestShape ./e2e $(SHAPEFLAGS)
 
@@ -334,14 +334,14 @@ freeze:
 	go test -count=1 ./admin -run 'TestOpenAPIDocument|TestAPIKeeps'
 	go test -count=1 ./member -run TestOldDataDirectories -freeze $(CURDIR)/$(FROZEN)/data.tar.gz
 	go test -count=1 ./fsm -run TestNewEncodedFields -freeze $(CURDIR)/$(FROZEN)/fields.txt
-	cp docs/openapi.json $(FROZEN)
+	cp docs/reference/openapi.json $(FROZEN)
 
 # Flags in the environment must not change them.
 ## Writes the files of a release and their checksums to bin/release.
 release:
 	@[ -z "$$(git status --porcelain)" ] || { echo "commit all changes first"; exit 1; }
 	@grep -qx '## $(RELEASE)' CHANGELOG.md || { echo "CHANGELOG.md has no section for $(RELEASE)"; exit 1; }
-	@cmp docs/openapi.json $(FROZEN)/openapi.json || { echo "run: make freeze"; exit 1; }
+	@cmp docs/reference/openapi.json $(FROZEN)/openapi.json || { echo "run: make freeze"; exit 1; }
 	GOFLAGS="-trimpath -buildvcs=false" GOAMD64=v1 GOARM64=v8.0 $(MAKE) packages VERSION=$(RELEASE)
 	rm -rf bin/release bin/packages/*/
 	mv bin/packages bin/release

@@ -26,11 +26,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write docs/openapi.json")
+var rewrite = flag.Bool("rewrite", false, "write docs/reference/openapi.json")
 
-const openAPIPath = "../docs/openapi.json"
+const openAPIPath = "../docs/reference/openapi.json"
 
-// docs/openapi.json is generated from the table of routes, the types of the documents, and their
+// docs/reference/openapi.json is generated from the table of routes, the types of the documents, and their
 // comments.
 func TestOpenAPIDocument(t *testing.T) {
 	g := generator{t: t, schemas: object{}, names: map[reflect.Type]string{}, comments: map[string]map[string]string{}}

@@ -6,7 +6,7 @@ import (
 	"mailraft/admin/api"
 )
 
-// routeDoc is what docs/openapi.json says about a route, besides its types.
+// routeDoc is what docs/reference/openapi.json says about a route, besides its types.
 type routeDoc struct {
 	summary string
 	query   []string // names of query parameters

@@ -10,7 +10,7 @@ import (
 )
 
 // routes are all requests that the API answers: the method and path of each, and the function that answers it.
-// route.go explains the kinds of routes. docs/openapi.json is generated from this table and from routedoc_test.go.
+// route.go explains the kinds of routes. docs/reference/openapi.json is generated from this table and from routedoc_test.go.
 var routes = []route{
 	// Mail
 	listRoute("GET /v1/messages", listMessages),

@@ -67,7 +67,7 @@ func clientOf(t *testing.T, s *Server) *api.Client {
 	return c
 }
 
-// checkErrors returns the handler of the API, and reports errors that docs/openapi.json does not list for the
+// checkErrors returns the handler of the API, and reports errors that docs/reference/openapi.json does not list for the
 // route.
 func checkErrors(t *testing.T, s *Server) http.Handler {
 	api := s.API()

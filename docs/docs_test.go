@@ -35,7 +35,7 @@ var (
 	listed      = regexp.MustCompile("(?m)^\\| `([^`]+)` \\|")
 )
 
-// docs/dependencies.md must give a reason for every module and tool that is used, and for no
+// docs/development/dependencies.md must give a reason for every module and tool that is used, and for no
 // others.
 func TestDependenciesAreListed(t *testing.T) {
 	text := read(t, "go.mod") + read(t, "lab/go.mod")
@@ -70,22 +70,22 @@ func TestDependenciesAreListed(t *testing.T) {
 		}
 	}
 	have := map[string]bool{}
-	for _, m := range listed.FindAllStringSubmatch(read(t, "docs/dependencies.md"), -1) {
+	for _, m := range listed.FindAllStringSubmatch(read(t, "docs/development/dependencies.md"), -1) {
 		have[m[1]] = true
 	}
 	for m := range need {
 		if !have[m] {
-			t.Errorf("docs/dependencies.md has no reason for %s", m)
+			t.Errorf("docs/development/dependencies.md has no reason for %s", m)
 		}
 	}
 	for m := range have {
 		if !need[m] {
-			t.Errorf("docs/dependencies.md gives a reason for %s, which is not used", m)
+			t.Errorf("docs/development/dependencies.md gives a reason for %s, which is not used", m)
 		}
 	}
 }
 
-// docs/parameters.md lists all parameters of package fsm/params.
+// docs/reference/parameters.md lists all parameters of package fsm/params.
 func TestParametersDocument(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("\n| Parameter | Meaning | Default | Allowed | In Exchange |\n|---|---|---|---|---|\n")
@@ -96,7 +96,7 @@ func TestParametersDocument(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", d.Name, d.Doc, d.Default, d.Allowed(), exchange)
 	}
-	checkGenerated(t, "docs/parameters.md", b.String())
+	checkGenerated(t, "docs/reference/parameters.md", b.String())
 }
 
 // Every key of the configuration files must occur in a sample in the documents, and the samples
@@ -107,8 +107,8 @@ func TestKeysAreDocumented(t *testing.T) {
 		config any
 		docs   []string
 	}{
-		{&config.Config{}, []string{"docs/configure.md", "docs/install.md", "docs/dovecot.md"}},
-		{&frontend.Config{}, []string{"docs/frontend.md"}},
+		{&config.Config{}, []string{"docs/reference/configuration.md", "docs/standalone/bootstrap.md", "docs/standalone/dovecot.md"}},
+		{&frontend.Config{}, []string{"docs/standalone/frontend.md"}},
 	} {
 		var all strings.Builder
 		for _, name := range c.docs {
@@ -155,9 +155,9 @@ func TestPackagedConfiguration(t *testing.T) {
 	}
 }
 
-// The values that docs/configure.md shows as defaults must be the defaults.
+// The values that docs/reference/configuration.md shows as defaults must be the defaults.
 func TestDefaultsAreDocumented(t *testing.T) {
-	text := read(t, "docs/configure.md")
+	text := read(t, "docs/reference/configuration.md")
 	defaults := config.Config{Name: "m1", Dir: "/var/lib/mailraft", Cluster: config.Cluster{Listen: "192.0.2.11:8025"}}
 	if err := defaults.Complete(); err != nil {
 		t.Fatal(err)
@@ -265,7 +265,7 @@ var goPath = regexp.MustCompile("`((?:cmd|mailhost|member|smtpd|deliver|resubmit
 
 // Packages that the documents name must exist.
 func TestNamedPackagesExist(t *testing.T) {
-	for _, p := range []string{"README.md", "CONTRIBUTING.md", "docs/development/flow.md"} {
+	for _, p := range []string{"README.md", "CONTRIBUTING.md", "docs/development/life-of-a-message.md"} {
 		var named []string
 		for _, m := range goPath.FindAllStringSubmatch(read(t, p), -1) {
 			named = append(named, m[1])
@@ -279,14 +279,14 @@ func TestNamedPackagesExist(t *testing.T) {
 	}
 }
 
-// functionLink matches a link from docs/development/flow.md to a function or a method.
+// functionLink matches a link from docs/development/life-of-a-message.md to a function or a method.
 var functionLink = regexp.MustCompile("\\[`(?:(\\w+)\\.)?(\\w+)`\\]\\(\\.\\./\\.\\./([^)]+\\.go)\\)")
 
-// The functions that docs/development/flow.md names must be in the files to which it links.
+// The functions that docs/development/life-of-a-message.md names must be in the files to which it links.
 func TestNamedFunctionsExist(t *testing.T) {
-	links := functionLink.FindAllStringSubmatch(read(t, "docs/development/flow.md"), -1)
+	links := functionLink.FindAllStringSubmatch(read(t, "docs/development/life-of-a-message.md"), -1)
 	if len(links) == 0 {
-		t.Fatal("docs/development/flow.md names no function")
+		t.Fatal("docs/development/life-of-a-message.md names no function")
 	}
 	for _, m := range links {
 		receiver, name, file := m[1], m[2], m[3]
@@ -295,7 +295,7 @@ func TestNamedFunctionsExist(t *testing.T) {
 		}
 		declaration := regexp.MustCompile(`(?m)^func ` + receiver + name + `\(`)
 		if !declaration.MatchString(read(t, file)) {
-			t.Errorf("docs/development/flow.md links to %s, but that file has no such function", m[0])
+			t.Errorf("docs/development/life-of-a-message.md links to %s, but that file has no such function", m[0])
 		}
 	}
 }

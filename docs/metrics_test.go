@@ -13,7 +13,7 @@ import (
 	"mailraft/internal/structure"
 )
 
-// metricGroups are the parts of docs/metrics.md, with the packages that define their metrics.
+// metricGroups are the parts of docs/reference/metrics.md, with the packages that define their metrics.
 var metricGroups = []struct{ title, dir string }{
 	{"Boundary and member", "admin/status"},
 	{"SMTP", "smtpd/ingress"},
@@ -21,10 +21,10 @@ var metricGroups = []struct{ title, dir string }{
 	{"Front ends", "frontend"},
 }
 
-// docs/metrics.md lists the metrics that the source describes. A test in member compares it with the metrics of a
+// docs/reference/metrics.md lists the metrics that the source describes. A test in member compares it with the metrics of a
 // running member.
 func TestMetricsDocument(t *testing.T) {
-	const path = "docs/metrics.md"
+	const path = "docs/reference/metrics.md"
 	const mark = "<!-- made by go test ./docs -run TestMetricsDocument -rewrite -->\n"
 	old := read(t, path)
 	head, _, ok := strings.Cut(old, mark)

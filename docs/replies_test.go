@@ -77,7 +77,7 @@ func TestRepliesDocument(t *testing.T) {
 			fmt.Fprintf(&b, "| %s | %s | %s |\n", strings.TrimSpace(fmt.Sprint(e.Code, " ", e.Enhanced)), text, when)
 		}
 	}
-	checkGenerated(t, "docs/smtp.md", b.String())
+	checkGenerated(t, "docs/reference/smtp-replies.md", b.String())
 }
 
 func TestRepliesAreValid(t *testing.T) {
@@ -102,7 +102,7 @@ func TestRepliesAreValid(t *testing.T) {
 // replyingPackages lists the packages and files that create replies for SMTP clients.
 var replyingPackages = []string{"smtpd", "frontend", "member/queue", "fsm/queue/accept.go", "internal/directory/verify.go"}
 
-// Replies to clients must be defined in internal/mail/reply. Otherwise docs/smtp.md would not list
+// Replies to clients must be defined in internal/mail/reply. Otherwise docs/reference/smtp-replies.md would not list
 // them.
 func TestRepliesComeFromTheTable(t *testing.T) {
 	for _, f := range structure.ReadTree(t) {

@@ -24,14 +24,14 @@ var subsectionHosts = map[string]int{
 // TestWalkthroughEffort checks the published number of commands and files
 // against the walkthrough and the recipes that it tells the reader to follow.
 func TestWalkthroughEffort(t *testing.T) {
-	setup, _, _ := strings.Cut(read(t, "docs/walkthrough.md"), "\n## Replace a server")
+	setup, _, _ := strings.Cut(read(t, "docs/install/walkthrough.md"), "\n## Replace a server")
 	var total effort
 	total.add(setup, 1)
 
 	for _, m := range recipeLink.FindAllStringSubmatch(setup, -1) {
-		_, recipe, found := strings.Cut(read(t, "docs/second-server.md"), "\n## "+m[1]+"\n")
+		_, recipe, found := strings.Cut(read(t, "docs/install/second-server.md"), "\n## "+m[1]+"\n")
 		if !found {
-			t.Fatalf("docs/second-server.md has no recipe %q", m[1])
+			t.Fatalf("docs/install/second-server.md has no recipe %q", m[1])
 		}
 		recipe, _, _ = strings.Cut(recipe, "\n## ")
 
@@ -51,7 +51,7 @@ func TestWalkthroughEffort(t *testing.T) {
 
 	want := fmt.Sprintf("%d commands and %d files", total.commands, total.files)
 	published := regexp.MustCompile(`\d+ commands and \d+ files`)
-	for _, name := range []string{"README.md", "docs/behind-postfix.md", "docs/walkthrough.md"} {
+	for _, name := range []string{"README.md", "docs/install/behind-postfix.md", "docs/install/walkthrough.md"} {
 		if got := published.FindAllString(read(t, name), -1); !slices.Equal(got, []string{want}) {
 			t.Errorf("%s says %q, but the walkthrough takes %s", name, got, want)
 		}

@@ -229,7 +229,7 @@ func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 // benchReportCommand is called by "make bench".
 func benchReportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "report", Usage: "run all benchmarks with Postfix, and write docs/benchmarks.md and the figures of the README",
+		Name: "report", Usage: "run all benchmarks with Postfix, and write docs/development/benchmarks.md and the figures of the README",
 		Flags: []cli.Flag{roundsFlag(5), timeFlag(2 * time.Second), dirFlag},
 		Action: func(c *cli.Context) error {
 			root, err := build.FindRoot()

@@ -11,7 +11,7 @@ import (
 func enduranceCommand() *cli.Command {
 	return &cli.Command{
 		Name: "endurance", Usage: `check that nothing has kept growing in the last run of "make endurance"`,
-		Description: "Reads bin/endurance.json, and writes bin/endurance.svg. After a good run of an hour, it also writes docs/endurance.md.",
+		Description: "Reads bin/endurance.json, and writes bin/endurance.svg. After a good run of an hour, it also writes docs/development/endurance.md.",
 		Action: func(c *cli.Context) error {
 			root, err := build.FindRoot()
 			if err != nil {

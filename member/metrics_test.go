@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// All metrics of a running member must be in docs/metrics.md.
+// All metrics of a running member must be in docs/reference/metrics.md.
 func TestMetricsAreDocumented(t *testing.T) {
-	doc, err := os.ReadFile("../docs/metrics.md")
+	doc, err := os.ReadFile("../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -21,7 +21,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 		case strings.Contains(string(doc), "| `"+name+"`"), strings.Contains(string(doc), "| `"+name+"{"):
 			documented++
 		default:
-			t.Errorf("docs/metrics.md does not list the %s %s", kind, name)
+			t.Errorf("docs/reference/metrics.md does not list the %s %s", kind, name)
 		}
 	}
 	if documented < 50 {

@@ -238,7 +238,7 @@ func (h *testBoundary) readNotices() (notices [][]byte) {
 // names each request whose reply has a mark.
 func (h *testBoundary) askEachRoute(clients map[tables.Role]*http.Client, id mail.ID) findings {
 	var document struct{ Paths map[string]map[string]any }
-	text, err := os.ReadFile("../docs/openapi.json")
+	text, err := os.ReadFile("../docs/reference/openapi.json")
 	if err = errors.Join(err, json.Unmarshal(text, &document)); err != nil {
 		h.t.Fatal(err)
 	}

@@ -3,5 +3,5 @@
 //
 // Commands and other programs need only this package. It defines the JSON of requests and replies, to which
 // fields are only ever added, and how a client names messages and points in time. It does not know how a member
-// answers. The comments of types and fields become the descriptions in docs/openapi.json.
+// answers. The comments of types and fields become the descriptions in docs/reference/openapi.json.
 package api

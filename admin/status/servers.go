@@ -103,7 +103,7 @@ var faults = map[api.FindingKind]fault{
 	api.FindingSpoolCloned: {
 		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
 		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail", "mailraft host takeover-queue --confirm send-stale").
-			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/repair.md.`)},
+			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/operations/disaster-recovery.md.`)},
 	},
 	api.FindingProxyDown: {
 		text: "HAProxy does not answer", part: proxyPart, condition: failing("does not answer"),

@@ -22,7 +22,7 @@ func boundaryRecoverCommand() *cli.Command {
 			`Stop the member first. The command shows what may be lost, and changes nothing without --confirm.
 If several members have survived, run it on each with --dry-run. `+
 			`Continue with the member whose log ends at the highest term, then at the highest entry.
-All other members must join again, including those that have survived. docs/repair.md describes all steps.`,
+All other members must join again, including those that have survived. docs/operations/disaster-recovery.md describes all steps.`,
 		withMemberConfig(recoverBoundary),
 		append(changeFlags(), configFlag(),
 			confirmFlag("boundary", "the mail and the changes are lost that this member lacks"),

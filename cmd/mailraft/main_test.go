@@ -22,7 +22,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata/cli, and docs/commands.md")
+var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata/cli, and docs/reference/commands.md")
 
 // TestMain runs the program itself if the test binary is started as mailraft.
 func TestMain(m *testing.M) {

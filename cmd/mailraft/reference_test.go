@@ -24,19 +24,19 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// docs/commands.md lists all commands. The manual page has the same introduction, and describes them with all flags.
+// docs/reference/commands.md lists all commands. The manual page has the same introduction, and describes them with all flags.
 func TestCommandsDocument(t *testing.T) {
 	const mark = "<!-- made by go test ./cmd/mailraft -run TestCommandsDocument -rewrite -->\n"
-	page, err := os.ReadFile("../../docs/commands.md")
+	page, err := os.ReadFile("../../docs/reference/commands.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	head, _, ok := strings.Cut(string(page), mark)
 	if !ok {
-		t.Fatalf("docs/commands.md has no line %s", mark)
+		t.Fatalf("docs/reference/commands.md has no line %s", mark)
 	}
 	for path, body := range map[string]string{
-		"../../docs/commands.md": tabulateCommands(listCommands()),
+		"../../docs/reference/commands.md": tabulateCommands(listCommands()),
 		"packaging/manual.md":    describeCommands(listCommands()),
 	} {
 		intro := head

@@ -37,7 +37,7 @@ Exit code: 0 if the backup is complete, 1 if it failed or if no member had the c
 			"create a boundary from a backup, with this host as its first member\n"+
 				`The other members join with new tokens and empty data directories. `+
 				`Nothing is delivered before you run "mailraft queue resume --all",
-because mail that was delivered after the backup would be delivered again. docs/repair.md describes all steps.`,
+because mail that was delivered after the backup would be delivered again. docs/operations/disaster-recovery.md describes all steps.`,
 			expect(oneArgument, restoreBackup),
 			configFlag(),
 			quiet,

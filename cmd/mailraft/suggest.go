@@ -26,7 +26,7 @@ var otherNames = map[string][]string{
 	"verify":    {"database verify", "disk check", "user test-password"},
 	"thaw":      {"message resume", "queue resume"},
 
-	// The cmdlets in docs/exchange.md.
+	// The cmdlets in docs/standalone/migrate-from-exchange.md.
 	"add-resubmitrequest":           {"resubmit add"},
 	"export-message":                {"message export"},
 	"get-mailboxdatabasecopystatus": {"database list"},

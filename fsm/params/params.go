@@ -63,7 +63,7 @@ type Parameter struct {
 	Unit         string              // follows a whole number, such as "/s"; optional in input
 	ExchangeName string              // parameter of Exchange Server with this meaning; empty if there is none
 	Exchange     string              // value in a new installation of Exchange Server; empty if it has nothing similar
-	Doc          string              // shown by the command line and in docs/parameters.md
+	Doc          string              // shown by the command line and in docs/reference/parameters.md
 	field        reflect.StructField // of Params
 	limit        limit
 }

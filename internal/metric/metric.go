@@ -1,6 +1,6 @@
 // Package metric exports values to Prometheus at the moment when it asks for them.
 //
-// One call names a metric, describes it and gives its value. docs/metrics.md is generated from these
+// One call names a metric, describes it and gives its value. docs/reference/metrics.md is generated from these
 // calls, so names, help texts and names of labels must be literals.
 package metric
 

@@ -114,7 +114,7 @@ func writeBelow(root, name string, text []byte) error {
 	return os.WriteFile(path, text, 0o644)
 }
 
-// ReportEndurance judges the last run and draws its chart. If the run was good and long enough, it writes docs/endurance.md.
+// ReportEndurance judges the last run and draws its chart. If the run was good and long enough, it writes docs/development/endurance.md.
 func ReportEndurance(root string, out io.Writer) error {
 	text, err := os.ReadFile(filepath.Join(root, chronicleFile))
 	if err != nil {
@@ -140,7 +140,7 @@ func ReportEndurance(root string, out io.Writer) error {
 	if err := c.checkGrowth(); err != nil {
 		return err
 	}
-	return errors.Join(writeBelow(root, "docs/pictures/endurance.svg", chart), writeBelow(root, "docs/endurance.md", page))
+	return errors.Join(writeBelow(root, "docs/pictures/endurance.svg", chart), writeBelow(root, "docs/development/endurance.md", page))
 }
 
 // checkGrowth returns an error for each resource that a host uses more of at the end, unless it may grow.
@@ -177,7 +177,7 @@ func (c *Chronicle) valuesIn(quarter, host int, r resource) (values []float64) {
 
 const enduranceIntroduction = `# A long run
 
-~make endurance~ runs the site of [Add mailraft behind Postfix](behind-postfix.md) on three Debian 12 hosts for %.0f minutes,
+~make endurance~ runs the site of [Add mailraft behind Postfix](../install/behind-postfix.md) on three Debian 12 hosts for %.0f minutes,
 and writes this page.
 
 %d users got %d messages of [real mail](benchmarks.md). They read, moved, deleted or saved %d by IMAP, and some also ran mbsync and mpop.
@@ -192,7 +192,7 @@ The time of a planned switch includes up to 15 seconds in which users still work
 
 In between, %s. During the whole run, one inbox was shared with a colleague, and one mailbox could not be synchronized.
 
-![What the three hosts use during the run](pictures/endurance.svg)
+![What the three hosts use during the run](../pictures/endurance.svg)
 
 So that mail expires during the run, the replication slack was only 5 minutes, and mail was kept for 13 minutes.
 It was erased every minute. These are the medians on ~mbx1~.

@@ -250,7 +250,7 @@ func (f Figures) write(w io.Writer) {
 const failoverText = `
 ## Failover
 
-The first three times are medians of %d kills, with ´shadow-resubmit-time-span´ set to %s. [Guarantees](guarantees.md) has
+The first three times are medians of %d kills, with ´shadow-resubmit-time-span´ set to %s. [Guarantees](../reference/guarantees.md) has
 the times of other failures.
 
 | measurement | result |

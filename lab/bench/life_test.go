@@ -117,7 +117,7 @@ func TestReportWritesPageChartAndReadme(t *testing.T) {
 	if readmeFigures.ReplaceAllString(after, "") != readmeFigures.ReplaceAllString(before, "") {
 		t.Error("other lines of the README have changed")
 	}
-	if page := read(filepath.Join(root, "docs/benchmarks.md")); strings.Contains(page, "%!") {
+	if page := read(filepath.Join(root, "docs/development/benchmarks.md")); strings.Contains(page, "%!") {
 		t.Errorf("the page is badly formatted:\n%s", page)
 	}
 	if err := xml.Unmarshal([]byte(read(filepath.Join(root, "docs", "pictures", "benchmarks.svg"))), new(any)); err != nil {

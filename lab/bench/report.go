@@ -34,7 +34,7 @@ type report struct {
 // slowSyncTime is the delay that resembles a disk without a protected write cache.
 const slowSyncTime = 2 * time.Millisecond
 
-// Report runs all benchmarks, and writes docs/benchmarks.md, its chart and the figures of README.md below root.
+// Report runs all benchmarks, and writes docs/development/benchmarks.md, its chart and the figures of README.md below root.
 func (p Plan) Report(ctx context.Context, root string) error {
 	commit, err := findCommit(root)
 	if err != nil {
@@ -111,7 +111,7 @@ func (r report) save(root string) error {
 	var chart bytes.Buffer
 	drawChart(&chart, r.bars())
 	return errors.Join(
-		os.WriteFile(filepath.Join(root, "docs/benchmarks.md"), r.page(), 0o644),
+		os.WriteFile(filepath.Join(root, "docs/development/benchmarks.md"), r.page(), 0o644),
 		os.WriteFile(filepath.Join(root, "docs", "pictures", "benchmarks.svg"), chart.Bytes(), 0o644),
 		os.WriteFile(readmeFile, readme, 0o644))
 }
@@ -131,7 +131,7 @@ func (r report) summary() string {
 }
 
 const summaryText = "With three members and the load generator on %d processors, the queue alone " +
-	"[delivers](docs/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB on average, %.1f times the rate of Postfix " +
+	"[delivers](docs/development/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB on average, %.1f times the rate of Postfix " +
 	"with one disk), hands a single message to the mailbox server in **%.0f ms**, " +
 	"and accepts mail again **%.1f s** after its leader was killed."
 
@@ -162,7 +162,7 @@ func (r report) bars() []bar {
 	return bars
 }
 
-// page returns the text of docs/benchmarks.md.
+// page returns the text of docs/development/benchmarks.md.
 func (r report) page() []byte {
 	var w bytes.Buffer
 	fmt.Fprintf(&w, headText, r.conditions, r.rounds)
@@ -197,7 +197,7 @@ const (
 This page shows how fast mailraft brings mail into mailboxes, compared with Postfix, and what a member needs. ´make bench´
 writes all of it in one run. It needs root, and does not affect the Postfix of the host.
 
-![The speed of mailraft relative to Postfix, as in the tables below](pictures/benchmarks.svg)
+![The speed of mailraft relative to Postfix, as in the tables below](../pictures/benchmarks.svg)
 
 %s. Three members, or one Postfix, share the processors and one disk with the load generator. Both systems have their default
 settings, except that Postfix runs without ´in_flow_delay´, and with ´tls_preempt_cipherlist´. They take turns in %d rounds.

@@ -93,7 +93,7 @@ func (t *Tracking) writePage(file string) error {
 	}
 	fmt.Fprintf(out, `# Benchmarks: tracking records
 
-This page shows how much space the [tracking records](../docs/operate.md#find-a-users-mail) need,
+This page shows how much space the [tracking records](../docs/operations/monitoring.md#find-a-users-mail) need,
 and how long a member takes to find the newest 50 records.
 `+"`mailraft-lab bench tracking`"+` writes it. One of %d messages is to the same address.
 Each search is the first one after a start, without cached files, and its time is the median of %d.

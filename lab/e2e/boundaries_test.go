@@ -13,7 +13,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// Two boundaries are connected in both ways of docs/sizing.md. Each of them must accept a message for recipients of
+// Two boundaries are connected in both ways of docs/install/sizing.md. Each of them must accept a message for recipients of
 // both, and each recipient must get it once, in the boundary that has the mailbox.
 func TestConnectedBoundaries(t *testing.T) {
 	t.Parallel()
@@ -59,7 +59,7 @@ func startRegion(t *testing.T, domain, user string) *region {
 // connect runs the commands of the document, so that mail for the other region goes there.
 func (r *region) connect(other *region) {
 	r.t.Helper()
-	p := page.Read(r.t, "sizing").Replace("mx.east.example:25", other.Members[0].SMTP, "east.example", other.Domain, "emil", other.user)
+	p := page.Read(r.t, "install/sizing").Replace("mx.east.example:25", other.Members[0].SMTP, "east.example", other.Domain, "emil", other.user)
 	for _, block := range p.Section("Connect two boundaries") {
 		r.runCommands(block)
 	}

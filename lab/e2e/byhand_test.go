@@ -13,7 +13,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// Three members start on one machine as docs/install.md says, and each accepts mail.
+// Three members start on one machine as docs/standalone/bootstrap.md says, and each accepts mail.
 func TestThreeMembersByHand(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -27,7 +27,7 @@ done
 until [ "$(ls mail/example.test/alice/new | wc -l)" -ge 3 ] && mailraft check; do sleep 1; done
 kill %1 %2 %3
 wait`
-	block := page.Read(t, "install").Section("Try three members on one machine")[0]
+	block := page.Read(t, "standalone/bootstrap").Section("Try three members on one machine")[0]
 	out, err := newNewcomer(t).shell(block + check).CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// An administrator follows docs/containers.md on three hosts with Podman. A container is killed while it has queued mail, and is
+// An administrator follows docs/standalone/containers.md on three hosts with Podman. A container is killed while it has queued mail, and is
 // then replaced, as in an upgrade.
 func TestContainers(t *testing.T) {
 	t.Parallel()
@@ -25,7 +25,7 @@ func TestContainers(t *testing.T) {
 
 	newHosts(t, 3)
 	server := startSlowMailboxServer(t)
-	guide := page.Read(t, "containers", "install").Replace("mbx1.example.org:24", server.addr, "192.0.2.11", hostAddr(0))
+	guide := page.Read(t, "standalone/containers", "standalone/bootstrap").Replace("mbx1.example.org:24", server.addr, "192.0.2.11", hostAddr(0))
 	hosts := startContainers(t, guide)
 	victim, survivor := hosts[0], hosts[1]
 	for command := range strings.Lines(guide.Block("mailraft database add")) {

@@ -19,7 +19,7 @@ import (
 
 // cyrus is a host with Debian's packages of Cyrus. They cannot be installed beside Dovecot, so the host has
 // namespaces of its own, in which the unpacked packages lie over /etc, /usr and /var. The paths and ports
-// in docs/cyrus.md work there as they are printed.
+// in docs/standalone/cyrus.md work there as they are printed.
 type cyrus struct {
 	b      *boundary
 	name   string // of the host

@@ -18,7 +18,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// Two Cyrus servers are set up with the files and commands in docs/cyrus.md. The first one is killed while its replica
+// Two Cyrus servers are set up with the files and commands in docs/standalone/cyrus.md. The first one is killed while its replica
 // is behind. It returns and becomes the replica, and then the second one is killed. After each failover, no mail is
 // missing or there twice, and no vacation reply was sent again.
 func TestCyrus(t *testing.T) {
@@ -45,7 +45,7 @@ func TestCyrus(t *testing.T) {
 	s.CheckComplete("")
 }
 
-// cyrusSite is docs/cyrus.md with its servers, and a record of what the users should have.
+// cyrusSite is docs/standalone/cyrus.md with its servers, and a record of what the users should have.
 type cyrusSite struct {
 	*page.Page
 	b             *boundary
@@ -78,7 +78,7 @@ func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 	writeText(t, dir+"/imap-password", cyrusPassword+"\n", 0o600)
 	changes := []string{"DB1", "DB2", "8025", "2527", "8125", "2526", "slack 10m", "slack " + cyrusSlack.String(), "/etc/mailraft", dir}
 	outside := startSinkAt(t, net.JoinHostPort(mailboxHost, "0"))
-	s := &cyrusSite{Page: page.Read(t, "cyrus").Replace(changes...), outside: outside, deleted: map[int]bool{}}
+	s := &cyrusSite{Page: page.Read(t, "standalone/cyrus").Replace(changes...), outside: outside, deleted: map[int]bool{}}
 	for i := range cyrusUsers {
 		s.users = append(s.users, fmt.Sprintf("user%d@example.org", i))
 	}
@@ -103,7 +103,7 @@ func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 		c.run(fmt.Sprintf("echo %s | mailraft boundary enroll --name %s --token - mx1.example.org:2527", token, c.name))
 	}
 	s.play(s.Block("mailraft database add"))
-	startHAProxy(t, dir, debianDefaults+page.Read(t, "dovecot").Replace(changes...).Block("listen imap"))
+	startHAProxy(t, dir, debianDefaults+page.Read(t, "standalone/dovecot").Replace(changes...).Block("listen imap"))
 	return s
 }
 

@@ -25,12 +25,12 @@ type dialTone struct {
 	sent             map[string]int // 1 for each recipient and subject, in the form of listMail
 }
 
-// Runs the commands under "Both mailbox servers are dead" in docs/failover.md. An empty server must get all mail, and
+// Runs the commands under "Both mailbox servers are dead" in docs/operations/failover.md. An empty server must get all mail, and
 // the pair must get the mail of the outage, although it has synchronized and reported before its activation.
 func TestDialTone(t *testing.T) {
 	t.Parallel()
 	s := startDialTone(t)
-	blocks := page.Read(t, "failover").Replace("DB1", "DB2", "mbx3.example.org:24", s.mbx3.lmtp, "/srv/mbx3", s.mbx3.dir+"/mail").
+	blocks := page.Read(t, "operations/failover").Replace("DB1", "DB2", "mbx3.example.org:24", s.mbx3.lmtp, "/srv/mbx3", s.mbx3.dir+"/mail").
 		Section("Both mailbox servers are dead")
 	if len(blocks) != 4 {
 		t.Fatalf("the section has %d blocks of commands", len(blocks))

@@ -159,7 +159,7 @@ plugin {
 }
 `
 
-// Follows "Move from the replicator" in docs/dovecot.md, while a user goes on working.
+// Follows "Move from the replicator" in docs/standalone/dovecot.md, while a user goes on working.
 func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {

@@ -11,7 +11,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// These tests cover the parts of docs/clients.md and docs/plugins.md that only
+// These tests cover the parts of docs/install/clients.md and docs/install/plugins.md that only
 // apply to a pair.
 
 func TestDovecotPairDoesNotAdvertiseQResync(t *testing.T) {
@@ -27,7 +27,7 @@ func TestDovecotPairDoesNotAdvertiseQResync(t *testing.T) {
 	d.mustSetUp()
 	setting := ""
 	if *dovecot24Tree == "" {
-		guide := page.Read(t, "clients").Replace("anna@example.org", "ann -c "+d.config())
+		guide := page.Read(t, "install/clients").Replace("anna@example.org", "ann -c "+d.config())
 		setting = d.runScript("exec 2>/dev/null; " + guide.Section("Disable QRESYNC")[0])
 	}
 	d.addSettings(setting)
@@ -148,7 +148,7 @@ func TestDovecotPairRebuildsCopiedVirtualFolders(t *testing.T) {
 	}
 
 	time.Sleep(time.Second) // a new UIDVALIDITY is the current time
-	guide := page.Read(t, "plugins").Replace("doveadm ", "doveadm -c "+b.config()+" ", "Virtual/", "Virtual.")
+	guide := page.Read(t, "install/plugins").Replace("doveadm ", "doveadm -c "+b.config()+" ", "Virtual/", "Virtual.")
 	b.run("sh", "-ec", guide.Section("Virtual folders")[0])
 	if hasSameValidity("Virtual.All") || !hasSameValidity("INBOX") {
 		t.Error("the virtual folder, and only that folder, should have a new UIDVALIDITY")
@@ -235,7 +235,7 @@ func TestDovecotPairSuspendsAMergeThatMultipliesMail(t *testing.T) {
 	}
 
 	a.decideWithService(b, "recover", "ann")
-	guide := page.Read(t, "failover").Replace("anna@example.org", "ann", "doveadm deduplicate", doveadm+" deduplicate")
+	guide := page.Read(t, "operations/restore-mail").Replace("anna@example.org", "ann", "doveadm deduplicate", doveadm+" deduplicate")
 	a.run("sh", "-ec", guide.Block(" deduplicate "))
 	a.mustSync(b)
 	a.expectVisible("1 Project", "2 INBOX")

@@ -345,7 +345,7 @@ func (s lockedSite) expectDeletedMailStaysDeleted(d syncPeer) {
 	}
 }
 
-// bringMessageBack runs the commands of docs/failover.md for message 2, first while the mailbox is full.
+// bringMessageBack runs the commands of docs/operations/failover.md for message 2, first while the mailbox is full.
 func (s lockedSite) bringMessageBack(d syncPeer) {
 	d.t.Helper()
 	var passive syncPeer
@@ -355,7 +355,7 @@ func (s lockedSite) bringMessageBack(d syncPeer) {
 		d.mustSync(passive)
 	}
 
-	block := page.Read(d.t, "failover").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ", "invoice", "2",
+	block := page.Read(d.t, "operations/restore-mail").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ", "invoice", "2",
 		"Expunged", s.expand("~Expunged")).Section("Bring back a deleted message")[0]
 	commands := strings.Split(block, "\n")[1:]
 	uid := regexp.MustCompile(`uid:? \d+`)

@@ -28,7 +28,7 @@ var (
 )
 
 // Users work on a pair of real Dovecots while the service runs, and faults hit either server. After each fault, the test does
-// only recover the mailboxes that "mailraft dovecot quarantine" lists. Then it checks the promises of docs/failover.md:
+// only recover the mailboxes that "mailraft dovecot quarantine" lists. Then it checks the promises of docs/operations/failover.md:
 //
 //   - Each message that no user has deleted, and that an undamaged server or the Safety Net had, is in a folder on both servers.
 //   - Damage on the passive server has changed nothing on the active one.

@@ -91,7 +91,7 @@ func TestDovecotSyncSendsNoMovedMailAgain(t *testing.T) {
 	}
 }
 
-// Follows "Copy the files beforehand" in docs/behind-postfix.md, while a user goes on working.
+// Follows "Copy the files beforehand" in docs/install/behind-postfix.md, while a user goes on working.
 func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	t.Parallel()
 	start := func() syncPeer {
@@ -106,7 +106,7 @@ func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	a.writeOldMail(".Unopened", "1.old", "Subject: 20\n\ntext\n")
 	a.markUsed()
 
-	guide := page.Read(t, "behind-postfix").Replace("mbx2:/var/vmail", b.dir+"/mail", "/var/vmail", a.dir+"/mail",
+	guide := page.Read(t, "install/behind-postfix").Replace("mbx2:/var/vmail", b.dir+"/mail", "/var/vmail", a.dir+"/mail",
 		"doveadm ", "doveadm -c "+a.config()+" ")
 	prepare, copyFiles, _ := strings.Cut(guide.Section("Copy the files beforehand")[0], "\n")
 	a.run("sh", "-ec", prepare)

@@ -20,7 +20,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// HAProxy runs with the configuration in docs/dovecot.md, in front of two Dovecots. Whatever happens to the
+// HAProxy runs with the configuration in docs/standalone/dovecot.md, in front of two Dovecots. Whatever happens to the
 // members, no IMAP session ends, and no user reaches the passive copy. Users follow each activation.
 func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
 	t.Parallel()
@@ -107,7 +107,7 @@ func checkActiveCopyIsUnknown(t *testing.T, m *loopback.Member) {
 	}
 }
 
-// imapProxy is HAProxy with the configuration in docs/dovecot.md, and a user who keeps a session open.
+// imapProxy is HAProxy with the configuration in docs/standalone/dovecot.md, and a user who keeps a session open.
 type imapProxy struct {
 	b       *boundary
 	config  string // path
@@ -131,7 +131,7 @@ defaults
 
 func newIMAPProxy(b *boundary, first, second *dovecot) *imapProxy {
 	b.t.Helper()
-	text := page.Read(b.t, "dovecot").Replace("DB1", "DB2", "mbx1.example.org", first.imap,
+	text := page.Read(b.t, "standalone/dovecot").Replace("DB1", "DB2", "mbx1.example.org", first.imap,
 		"server b mbx2.example.org\n", "server b "+second.imap+"\nserver c "+freePort(b.t)+"\n", // copy c does not exist yet
 		"mx1.example.org:8125", b.Members[0].HTTP, "mx2.example.org:8125", b.Members[1].HTTP, "mx3.example.org:8125", b.Members[2].HTTP,
 	).Block("listen imap")

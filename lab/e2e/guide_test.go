@@ -34,7 +34,8 @@ type guide struct {
 
 func readGuide(t *testing.T, mailboxServer string) *guide {
 	t.Helper()
-	g := &guide{t: t, Page: page.Read(t, "install", "operate", "repair", "containers").Replace(
+	g := &guide{t: t, Page: page.Read(t, "install/package", "standalone/bootstrap", "operations/monitoring", "operations/queue",
+		"operations/upgrades", "operations/cluster", "operations/disaster-recovery", "standalone/containers").Replace(
 		"mbx1.example.org:24", mailboxServer, "192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1))}
 	for i := range 3 {
 		g.newHost(i)
@@ -375,21 +376,24 @@ func retry(t *testing.T, f func() error) {
 	}
 }
 
-// TestGuideIsComplete checks that every section of docs/operate.md and docs/repair.md for an event is executed.
+// TestGuideIsComplete checks that a test executes every cluster runbook.
 func TestGuideIsComplete(t *testing.T) {
-	text, err := os.ReadFile("../../docs/operate.md")
-	if err != nil {
-		t.Fatal(err)
+	var text []byte
+	for _, name := range []string{"cluster", "disaster-recovery", "upgrades"} {
+		runbooks, err := os.ReadFile("../../docs/operations/" + name + ".md")
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(text, runbooks...)
 	}
-	repair, err0 := os.ReadFile("../../docs/repair.md")
-	text = append(text, repair...)
+
 	install, err1 := os.ReadFile("install_test.go")
 	operate, err2 := os.ReadFile("operate_test.go")
-	if err := errors.Join(err0, err1, err2); err != nil {
+	if err := errors.Join(err1, err2); err != nil {
 		t.Fatal(err)
 	}
 	source := string(install) + string(operate)
-	reference := []string{"Monitor", "Manage the mail queue", "Import addresses", "Upgrade", "Back up, and restore after all members are lost", "Send the mail of an old data directory",
+	reference := []string{"Update a mailbox server", "Import addresses", "Upgrade", "Back up, and restore after all members are lost", "Send the mail of an old data directory",
 		"Use the command line from another host", "Replace the certificate authority", "Replace a member whose state differs"} // other tests use these commands
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])

@@ -21,7 +21,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// A front end and HAProxy, as docs/frontend.md configures it, do the same job: members know the address of the
+// A front end and HAProxy, as docs/standalone/frontend.md configures it, do the same job: members know the address of the
 // client, and a drained member gets no more connections.
 func TestHAProxy(t *testing.T) {
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestHAProxy(t *testing.T) {
 		_, health, _ := net.SplitHostPort(m.HTTP)
 		replacements = append(replacements, fmt.Sprintf("10.0.0.1%d:25 port 8125", i+1), m.Proxied+" port "+health)
 	}
-	startHAProxy(t, t.TempDir(), page.Read(t, "frontend").Replace(replacements...).Block("httpchk"))
+	startHAProxy(t, t.TempDir(), page.Read(t, "standalone/frontend").Replace(replacements...).Block("httpchk"))
 	out := startSink(t)
 	b.cli("directory", "domain", "add", "partner.test", "--next-hop", "smtp://"+out.addr)
 	b.cli("boundary", "drain", "m1")
@@ -68,8 +68,8 @@ func TestHAProxyDropsEndedConnectionsButNoData(t *testing.T) {
 
 	for name, config := range map[string]string{
 		"installed": string(installed),
-		"dovecot":   page.Read(t, "dovecot").Block("httpchk"),
-		"frontend":  page.Read(t, "frontend").Block("httpchk"),
+		"dovecot":   page.Read(t, "standalone/dovecot").Block("httpchk"),
+		"frontend":  page.Read(t, "standalone/frontend").Block("httpchk"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -27,7 +27,7 @@ import (
 )
 
 // A helpdesk logs in at nginx with a phone, finds a message, and sends it again. The commands and the configuration are
-// those of docs/console.md. This test plays systemd, and lab/hosts runs the same commands with the real one.
+// those of docs/operations/console.md. This test plays systemd, and lab/hosts runs the same commands with the real one.
 func TestHelpdesk(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("nginx needs root to run as www-data")
@@ -156,7 +156,7 @@ func (b *boundary) startHelpdesk() string {
 	b.t.Cleanup(func() { os.RemoveAll(dir) })
 	address := freePort(b.t)
 	paths := []string{"/etc/mailraft", dir, "/etc/nginx", dir, "/run/mailraft-console", dir, "/var/lib", dir}
-	p := page.Read(b.t, "console").Replace(paths...).Replace("listen 443", "listen "+address, "passwd -6", "passwd -6 secret",
+	p := page.Read(b.t, "operations/console").Replace(paths...).Replace("listen 443", "listen "+address, "passwd -6", "passwd -6 secret",
 		"192.0.2.11:8025", b.clusterAddr(b.Members[0]), "192.0.2.12:8025", b.clusterAddr(b.Members[1]))
 	setup := exec.Command("bash", "-c", playedByHelpdeskTest+p.Block("--role helpdesk"))
 	setup.Dir = dir

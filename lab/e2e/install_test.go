@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// The commands in docs/install.md must create a boundary that delivers mail, and those in
-// docs/repair.md must replace a member with a lost disk.
+// The commands in docs/standalone/bootstrap.md must create a boundary that delivers mail, and those in
+// docs/operations/disaster-recovery.md must replace a member with a lost disk.
 func TestInstallGuide(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -29,7 +29,7 @@ func TestInstallGuide(t *testing.T) {
 	retry(t, g.checkHealthy)
 }
 
-// install creates a boundary on the first n hosts, with the commands of docs/install.md.
+// install creates a boundary on the first n hosts, with the commands of docs/standalone/bootstrap.md.
 func (g *guide) install(n int) {
 	g.t.Helper()
 	g.hosts[0].run(g.Block("mailraft boundary init"), nil)

@@ -89,7 +89,7 @@ func TestFrozenMember(t *testing.T) {
 }
 
 // Twenty leaders are killed one after another under load. The test prints how long it takes
-// until mail is accepted again. Compare this with docs/guarantees.md, but note that other
+// until mail is accepted again. Compare this with docs/reference/guarantees.md, but note that other
 // scenarios run at the same time.
 func TestTwentyLeadersKilled(t *testing.T) {
 	t.Parallel()

@@ -28,7 +28,7 @@ func startGuide(t *testing.T, n int) (*guide, *hosts) {
 	return g, net
 }
 
-// The sections of docs/operate.md and docs/repair.md about members that are drained, disconnected, moved and rolled back.
+// The sections of docs/operations/cluster.md and docs/operations/disaster-recovery.md about members that are drained, disconnected, moved and rolled back.
 func TestOperateMembers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -165,7 +165,7 @@ func playWrongCertificate(h *guideHost) {
 	h.run(strings.Join(h.Section(heading), ""), nil)
 }
 
-// The sections of docs/operate.md and docs/repair.md about members that are removed, lost and recovered.
+// The sections of docs/operations/cluster.md and docs/operations/disaster-recovery.md about members that are removed, lost and recovered.
 func TestOperateLostMembers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {

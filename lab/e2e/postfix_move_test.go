@@ -15,7 +15,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// migration runs the commands in docs/postfix.md as they are printed, with a private Postfix. It
+// migration runs the commands in docs/standalone/migrate-from-postfix.md as they are printed, with a private Postfix. It
 // replaces only addresses and paths.
 type migration struct {
 	*page.Page
@@ -26,7 +26,7 @@ type migration struct {
 
 func newMigration(t *testing.T, edit func(p *page.Page, member string) string) *migration {
 	t.Helper()
-	m := &migration{t: t, Page: page.Read(t, "postfix"), old: newNextHop(t)}
+	m := &migration{t: t, Page: page.Read(t, "standalone/migrate-from-postfix"), old: newNextHop(t)}
 	m.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return edit(m.Page, text) }})
 	host, port, err := net.SplitHostPort(m.Members[1].SMTP)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// TestFullMailbox runs the commands of "A mailbox is full" in docs/everyday.md with a real Dovecot.
+// TestFullMailbox runs the commands of "A mailbox is full" in docs/operations/routine-tasks.md with a real Dovecot.
 func TestFullMailbox(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, map[string]string{"retry-schedule": "1h", "shadow-resubmit-time-span": "10m"})
@@ -59,7 +59,7 @@ func TestFullMailbox(t *testing.T) {
 			return nil
 		})
 	}
-	guide := page.Read(t, "everyday")
+	guide := page.Read(t, "operations/routine-tasks")
 	restart("1k", "")
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
 	b.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")

@@ -16,7 +16,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// The sections about IMAP and verify in docs/dovecot.md, and "Restore one mailbox" in docs/failover.md, are used as they are
+// The sections about IMAP and verify in docs/standalone/dovecot.md, and "Restore one mailbox" in docs/operations/restore-mail.md, are used as they are
 // printed. The mailbox is lost twice, because an earlier resubmission must not keep a later one from sending mail.
 func TestRestoreOneMailbox(t *testing.T) {
 	t.Parallel()
@@ -108,7 +108,7 @@ func startAskedSite(t *testing.T) *askedSite {
 	d, imaps := newDovecot(t), portOf(t, freePort(t))
 	d.users = pageUsers
 	s := &askedSite{d: d, password: filepath.Join(d.dir, "password")}
-	s.Page = page.Read(t, "dovecot", "failover").Replace("DB1", "DB2", "anna@", "ann@",
+	s.Page = page.Read(t, "standalone/dovecot", "operations/restore-mail").Replace("DB1", "DB2", "anna@", "ann@",
 		"imaps://mbx1.example.org", "imaps://localhost:"+imaps,
 		"mailraft database copy set DB1 b --imap imaps://mbx2.example.org\n", "", `"mbx1.example.org"`, `"localhost"`,
 		"/etc/mailraft/imap.password", s.password, `# ca-file = "/etc/mailraft/mailbox-ca.pem"`, `ca-file = "`+d.dir+`/ca.pem"`,

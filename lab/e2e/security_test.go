@@ -29,7 +29,7 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// This test checks the statements of docs/security.md about tokens, certificates, files and
+// This test checks the statements of docs/operations/security.md about tokens, certificates, files and
 // listeners on a running boundary.
 func TestUnauthorizedAccess(t *testing.T) {
 	t.Parallel()

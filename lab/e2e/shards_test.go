@@ -143,11 +143,11 @@ func (b filledBoundary) checkResubmission() {
 	b.cli("database", "verify", "DB1")
 }
 
-// A shard is added and removed with the commands of docs/sizing.md, while the first shard gets mail. No message
+// A shard is added and removed with the commands of docs/install/sizing.md, while the first shard gets mail. No message
 // may be refused or lost.
 func TestShapeGrowsAndShrinks(t *testing.T) {
 	b := startBoundary(t, slowTakeover)
-	blocks := page.Read(t, "sizing").Section("Add or remove a shard")
+	blocks := page.Read(t, "install/sizing").Section("Add or remove a shard")
 	c, old := b.newStrictClient(b.Domain, 10_000), b.Members
 	stop := c.sendInBackground(old...)
 	defer stop()

@@ -136,14 +136,14 @@ func (b *boundary) deleteMailboxes() {
 	}
 }
 
-// The commands of docs/repair.md save an encrypted backup, and restore a boundary from it.
+// The commands of docs/operations/disaster-recovery.md save an encrypted backup, and restore a boundary from it.
 func TestEncryptedBackup(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
 	b.cli("queue", "suspend", "db/DB1")
 	s := b.newSender(3, 1, 0)
 	s.Run(b.ctx)
-	guide := page.Read(t, "repair")
+	guide := page.Read(t, "operations/disaster-recovery")
 	dir, m := t.TempDir(), b.Members[0]
 	runDocumented := func(start string) {
 		t.Helper()

@@ -23,15 +23,15 @@ import (
 	"mailraft/lab/page"
 )
 
-// Each test in this file plays a thief, runs the steps of docs/security.md, and then tries all access with the stolen files.
+// Each test in this file plays a thief, runs the steps of docs/operations/security.md, and then tries all access with the stolen files.
 // thief_test.go has the thief's tools.
 
-// followSteps runs the block of docs/security.md that contains a text. After a command, it calls the function of the
+// followSteps runs the block of docs/operations/security.md that contains a text. After a command, it calls the function of the
 // operator for this command, if there is one. That function does what the comment of the command asks for.
 func (b *boundary) followSteps(with string, operator map[string]func(output string)) {
 	b.t.Helper()
 	pending := maps.Clone(operator)
-	for line := range strings.Lines(page.Read(b.t, "security").Block(with)) {
+	for line := range strings.Lines(page.Read(b.t, "operations/security").Block(with)) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "mailraft "), "#")
 		command = strings.TrimSpace(command)
 		output := b.cli(strings.Fields(command)...)
@@ -222,7 +222,7 @@ func TestThiefOfPasswordIsLockedOut(t *testing.T) {
 		})
 	}
 
-	step, _, _ := strings.Cut(page.Read(t, "security").Replace("/etc/mailraft/users", users).Block("user passwd"), "#")
+	step, _, _ := strings.Cut(page.Read(t, "operations/security").Replace("/etc/mailraft/users", users).Block("user passwd"), "#")
 	runWithPassword(t, "replaced", exe, strings.Fields(step)[1:]...)
 	if err := os.WriteFile(filepath.Join(dir, "passwd"), []byte("bob:{PLAIN}replaced\n"), 0o644); err != nil {
 		t.Fatal(err)

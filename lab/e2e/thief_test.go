@@ -234,7 +234,7 @@ func (b *boundary) findOpenDoors(m *loopback.Member, key tls.Certificate) (open 
 func (b *boundary) listRoutes() []string {
 	b.t.Helper()
 	var document struct{ Paths map[string]map[string]any }
-	text, err := os.ReadFile("../../docs/openapi.json")
+	text, err := os.ReadFile("../../docs/reference/openapi.json")
 	if err = errors.Join(err, json.Unmarshal(text, &document)); err != nil {
 		b.t.Fatal(err)
 	}

@@ -13,13 +13,13 @@ import (
 	"mailraft/lab/page"
 )
 
-// startConsole gives the console to a helpdesk, with docs/console.md and the nginx of Debian.
+// startConsole gives the console to a helpdesk, with docs/operations/console.md and the nginx of Debian.
 func (a *administrator) startConsole(host string) {
 	debianHosts(a.t, "", "download", host, "nginx", "openssl")
 	a.typeCommand(host, "DEBIAN_FRONTEND=noninteractive apt-get install -qy nginx openssl")
 	a.typeCommand(host, "cd /etc/nginx && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=helpdesk "+
 		"-keyout helpdesk.key -out helpdesk.crt")
-	p := page.Read(a.t, "console").Replace("passwd -6", "passwd -6 secret")
+	p := page.Read(a.t, "operations/console").Replace("passwd -6", "passwd -6 secret")
 	a.play(host, p.Block("--role helpdesk"))
 	config := p.Block("proxy_pass")
 	path, _ := page.FileName(config)

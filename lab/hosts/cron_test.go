@@ -10,7 +10,7 @@ import (
 
 // runCronJob runs the documented cron job on both servers, and checks that its guard needs no privileges.
 func (s *site) runCronJob(active, passive string) {
-	_, job, _ := strings.Cut(page.Read(s.t, "everyday").Block("/etc/cron.d/empty-trash"), " root ")
+	_, job, _ := strings.Cut(page.Read(s.t, "operations/routine-tasks").Block("/etc/cron.d/empty-trash"), " root ")
 	for _, command := range []string{strings.TrimSpace(job), "runuser -u nobody -- mailraft host is-active"} {
 		s.typeCommand(active, command)
 		s.typeCommand(passive, command+"; test $? = 1")

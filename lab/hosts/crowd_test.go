@@ -48,7 +48,7 @@ func TestCrowdOnDebian13(t *testing.T) {
 	c.measure("restart of Dovecot without mailraft", func() { s.typeCommand("host1", "systemctl restart dovecot") })
 	disconnect()
 
-	// This is "Copy the files beforehand" in docs/behind-postfix.md, with tar in place of rsync.
+	// This is "Copy the files beforehand" in docs/install/behind-postfix.md, with tar in place of rsync.
 	s.runScript("host1", "doveadm mailbox status -A 'uidnext guid' '*'")
 	files := debianHosts(t, "", "run", "host1", "--", "tar", "-c", "-C", "/var/vmail", ".")
 	debianHosts(t, files, "run", "host2", "--", "tar", "-x", "-C", "/var/vmail")

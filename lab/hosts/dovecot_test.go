@@ -14,7 +14,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// mailboxes executes docs/dovecot.md, and checks the mail of the user anna.
+// mailboxes executes docs/standalone/dovecot.md, and checks the mail of the user anna.
 type mailboxes struct {
 	*administrator
 	*page.Page
@@ -60,7 +60,8 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 		a.typeCommand(host, "systemctl restart dovecot && dovecot --version | grep ^"+version)
 	}
 	copyPackage(a.t, packageDir, a.mailboxHosts()...)
-	return &mailboxes{administrator: a, Page: page.Read(a.t, "dovecot", "failover", "everyday")}
+	return &mailboxes{administrator: a, Page: page.Read(a.t, "standalone/dovecot", "operations/failover", "operations/restore-mail",
+		"operations/routine-tasks", "operations/monitoring", "operations/upgrades")}
 }
 
 func (m *mailboxes) setUpPair() {

@@ -29,7 +29,7 @@ var (
 func TestDowntimeOnDebian12(t *testing.T) { runOnSite(t, "bookworm", measureDowntimes) }
 func TestDowntimeOnDebian13(t *testing.T) { runOnSite(t, "trixie", measureDowntimes) }
 
-// runOnSite installs the site of docs/behind-postfix.md on fresh machines, and calls run.
+// runOnSite installs the site of docs/install/behind-postfix.md on fresh machines, and calls run.
 func runOnSite(t *testing.T, release string, run func(*site)) {
 	t.Setenv("DEBIAN_RELEASE", release)
 	packages := runOnHosts(t, 3, "this")
@@ -248,7 +248,7 @@ func (s *site) installKeepalived() {
 		debianHosts(s.t, "", "download", host, "--no-install-recommends", "keepalived")
 	}
 
-	guide := page.Read(s.t, "second-server").Replace("eth0", "host0", "10.25.0.13", addressOf("host3"))
+	guide := page.Read(s.t, "install/second-server").Replace("eth0", "host0", "10.25.0.13", addressOf("host3"))
 	(&recipes{site: s}).apply(s.mailboxHosts(), guide.Section(addressRecipe)...)
 	s.awaitLogin(sharedAddress)
 }

@@ -18,7 +18,7 @@ import (
 	"mailraft/lab/bench"
 )
 
-// The site of docs/behind-postfix.md runs for a long time, while users work and servers fail. No received message may be lost
+// The site of docs/install/behind-postfix.md runs for a long time, while users work and servers fail. No received message may be lost
 // or doubled, and no UID may name two messages. "make endurance" runs this test, and then looks for growth in its samples.
 func TestEndurance(t *testing.T) {
 	length, err := time.ParseDuration(os.Getenv("ENDURANCETIME"))

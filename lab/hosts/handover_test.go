@@ -131,7 +131,7 @@ func (s *site) reboot(host string) {
 // expectActiveAfterCheck waits as the guide tells a script to do, and checks where the users are then.
 func (s *site) expectActiveAfterCheck(host string) {
 	s.t.Helper()
-	s.runScript(host, "timeout 600 sh -c '"+page.Read(s.t, "everyday").Block("until mailraft check")+"'")
+	s.runScript(host, "timeout 600 sh -c '"+page.Read(s.t, "operations/upgrades").Block("until mailraft check")+"'")
 	if got := s.showDatabase().Active; got != copyOn(host) {
 		s.t.Errorf("the users are on copy %s, want them on %s", got, host)
 	}

@@ -21,7 +21,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// installer describes a site of docs/installers.md. testdata/installers has its settings.
+// installer describes a site of docs/install/installers.md. testdata/installers has its settings.
 type installer struct {
 	name     string
 	packages []string
@@ -73,7 +73,7 @@ func listInstallers(guide *page.Page) []installer {
 	}
 }
 
-// An administrator adds mailraft to each site of docs/installers.md, loses the first server for a while, and goes back.
+// An administrator adds mailraft to each site of docs/install/installers.md, loses the first server for a while, and goes back.
 // Anna must always find each message once, and where it belongs.
 func TestInstallers(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
@@ -82,7 +82,7 @@ func TestInstallers(t *testing.T) {
 	}
 	newSite(t).saveEmptyServers(packages + "/this")
 
-	guide := page.Read(t, "installers")
+	guide := page.Read(t, "install/installers")
 	for _, i := range listInstallers(guide) {
 		t.Run(i.name, func(t *testing.T) {
 			s := &installedSite{site: newSite(t), installer: i, guide: guide}
@@ -521,7 +521,7 @@ var loggedError = regexp.MustCompile(`.*(Error|Fatal|Panic): .*`)
 func (s *installedSite) expectNoErrors() {
 	s.t.Helper()
 	for _, host := range s.mailboxHosts() {
-		log := s.typeCommand(host, "sed /mailraft-skips-expunged/d "+errorLog) // documented in docs/plugins.md
+		log := s.typeCommand(host, "sed /mailraft-skips-expunged/d "+errorLog) // documented in docs/install/plugins.md
 
 		// The disabled account is logged once per start of the service, and the installation can start it twice.
 		log = strings.Replace(log, "doveadm(absent@example.org): Error: User doesn't exist", "", 2)

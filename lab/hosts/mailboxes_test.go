@@ -4,10 +4,10 @@ package hosts
 
 import "testing"
 
-// mostCommands is what docs/dovecot.md may need from two running Dovecots to a protected failover.
+// mostCommands is what docs/standalone/dovecot.md may need from two running Dovecots to a protected failover.
 const mostCommands = 10
 
-// An administrator protects two running Dovecots with docs/dovecot.md. The active one loses its power while
+// An administrator protects two running Dovecots with docs/standalone/dovecot.md. The active one loses its power while
 // the other one is behind, and returns. Then each of them loses its disk.
 func TestMailboxesOnDebian12(t *testing.T) { protectMailboxes(t, "bookworm", "2.3") }
 func TestMailboxesOnDebian13(t *testing.T) { protectMailboxes(t, "trixie", "2.4") }

@@ -12,11 +12,11 @@ import (
 	"mailraft/lab/page"
 )
 
-// commandsMax is the number of commands that docs/install.md may need from the installation of the
+// commandsMax is the number of commands that docs/standalone/bootstrap.md may need from the installation of the
 // package to a delivered test message.
 const commandsMax = 11
 
-// An administrator installs the package on three machines with docs/install.md. While mail arrives,
+// An administrator installs the package on three machines with docs/standalone/bootstrap.md. While mail arrives,
 // one machine loses its power, another one its disk, and all are upgraded. Removing the package
 // must keep the data, and leave a Dovecot that admits its users.
 func TestPackage(t *testing.T) {
@@ -26,7 +26,8 @@ func TestPackage(t *testing.T) {
 	}
 	a := &administrator{t: t}
 	t.Cleanup(a.printLogs)
-	install, operate := page.Read(t, "install"), page.Read(t, "operate", "repair")
+	install, operate := page.Read(t, "install/package", "standalone/bootstrap"), page.Read(t, "operations/monitoring", "operations/queue",
+		"operations/upgrades", "operations/cluster", "operations/disaster-recovery")
 	server := startMailboxServer(t)
 
 	copyPackage(t, packages+"/this", allHosts...)
@@ -44,7 +45,7 @@ func TestPackage(t *testing.T) {
 	retry(t, server.checkAnyMessage)
 	t.Logf("installed with %d commands in %.0f seconds", a.commands, time.Since(began).Seconds())
 	if a.commands > commandsMax {
-		t.Errorf("docs/install.md needs %d commands, and may need %d", a.commands, commandsMax)
+		t.Errorf("docs/standalone/bootstrap.md needs %d commands, and may need %d", a.commands, commandsMax)
 	}
 	a.awaitHealthy()
 	a.startFrontend("host1")
@@ -95,7 +96,7 @@ func TestPackage(t *testing.T) {
 		/var/lib/dpkg/info/mailraft.postinst configure
 		timeout 60 sh -c "while [ \$(systemctl show --property=MainPID --value mailraft) = $pid ]; do sleep 1; done"`)
 
-	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operate.md")
+	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operations/cluster.md")
 	a.setUpDovecot("host3")
 	a.typeCommand("host3", "apt remove -y mailraft")
 	if out := a.typeCommand("host3", "apt purge -y mailraft"); !strings.Contains(out, "rm -r /var/lib/mailraft") {
@@ -121,9 +122,9 @@ func (a *administrator) setUpDovecot(host string) {
 const selectInbox = `exec 3<>/dev/tcp/127.0.0.1/143 &&
 	printf '%s\r\n' 'a LOGIN anna secret' 'b SELECT INBOX' 'c LOGOUT' >&3 && grep '^b OK' <&3`
 
-// startFrontend sets a front end up on the machine of a member, with docs/frontend.md.
+// startFrontend sets a front end up on the machine of a member, with docs/standalone/frontend.md.
 func (a *administrator) startFrontend(host string) {
-	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465",
+	p := page.Read(a.t, "standalone/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465",
 		"10.0.0.11:25", "127.0.0.1:2526", "10.0.0.11", "127.0.0.1", "10.0.0.5", "127.0.0.1")
 
 	listener, _, _ := strings.Cut(p.Block("proxy-from"), "[http]") // the member listens on loopback already

@@ -21,8 +21,8 @@ const (
 	oldPostfix = "host6"
 )
 
-// An administrator moves a domain from Postfix to mailraft with docs/postfix.md, and adds a second
-// Dovecot with docs/dovecot.md. All programs come from Debian packages, and run on their own machines.
+// An administrator moves a domain from Postfix to mailraft with docs/standalone/migrate-from-postfix.md, and adds a second
+// Dovecot with docs/standalone/dovecot.md. All programs come from Debian packages, and run on their own machines.
 func TestPages(t *testing.T) {
 	packages := runOnHosts(t, 6, "this")
 	if packages == "" {
@@ -37,8 +37,8 @@ func TestPages(t *testing.T) {
 	a.createBoundary(packages + "/this")
 
 	m.play(mbx1, m.Section("Set up one server")[0])
-	a.play("host1", page.Read(t, "install").Section("Add a database, a domain and a mailbox")[0])
-	a.typeCommand("host1", "mailraft directory mailbox remove anna@example.org") // docs/postfix.md imports the mailboxes
+	a.play("host1", page.Read(t, "standalone/bootstrap").Section("Add a database, a domain and a mailbox")[0])
+	a.typeCommand("host1", "mailraft directory mailbox remove anna@example.org") // docs/standalone/migrate-from-postfix.md imports the mailboxes
 	moveFromPostfix(a, m)
 	m.setUpPair()
 	m.play("host1", m.Block("mailraft database copy add DB1 b="))
@@ -51,11 +51,11 @@ func TestPages(t *testing.T) {
 	m.CheckComplete("Let users follow a failover")
 }
 
-// createBoundary installs the package on three machines, and makes them members, as docs/install.md says.
+// createBoundary installs the package on three machines, and makes them members, as docs/standalone/bootstrap.md says.
 func (a *administrator) createBoundary(packageDir string) {
 	a.t.Helper()
 	copyPackage(a.t, packageDir, allHosts...)
-	install := page.Read(a.t, "install")
+	install := page.Read(a.t, "install/package", "standalone/bootstrap")
 	for _, host := range allHosts {
 		a.play(host, install.Section("Install the package")[0])
 	}

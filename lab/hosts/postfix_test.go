@@ -18,11 +18,11 @@ postmap /etc/postfix/relay_recipients /etc/postfix/virtual
 newaliases
 systemctl restart postfix`
 
-// moveFromPostfix executes docs/postfix.md. Postfix has mail in its queue, because neither Dovecot nor
+// moveFromPostfix executes docs/standalone/migrate-from-postfix.md. Postfix has mail in its queue, because neither Dovecot nor
 // the relay answers.
 func moveFromPostfix(a *administrator, m *mailboxes) {
 	a.t.Helper()
-	p := page.Read(a.t, "postfix")
+	p := page.Read(a.t, "standalone/migrate-from-postfix")
 	tables := map[string]string{
 		"/etc/postfix/relay_recipients": "anna@example.org OK\nbert@example.org OK\n",
 		"/etc/postfix/virtual":          "sales@example.org anna@example.org, bert@example.org\n",
@@ -53,7 +53,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 	}
 	m.awaitMail(mbx1, "anna", 1)
 	a.allowRelaying(p.Block("relay-networks"))
-	a.play("host1", page.Read(a.t, "install").Section("Before you receive real mail")[0])
+	a.play("host1", page.Read(a.t, "standalone/bootstrap").Section("Before you receive real mail")[0])
 	a.play(oldPostfix, p.Section("Take over everything else")[0])
 	retry(a.t, func() error {
 		if list := a.listOldQueue(); !strings.Contains(list, "Mail queue is empty") {

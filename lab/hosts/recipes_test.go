@@ -23,7 +23,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// An administrator follows docs/second-server.md on one site, whose servers then fail.
+// An administrator follows docs/install/second-server.md on one site, whose servers then fail.
 func TestRecipesOnDebian12(t *testing.T) { followRecipes(t, "bookworm") }
 func TestRecipesOnDebian13(t *testing.T) { followRecipes(t, "trixie") }
 
@@ -74,7 +74,7 @@ func followRecipes(t *testing.T, release string) {
 	r.guide.CheckComplete("")
 }
 
-// recipes is a site whose administrator also reads docs/second-server.md.
+// recipes is a site whose administrator also reads docs/install/second-server.md.
 type recipes struct {
 	*site
 	guide *page.Page
@@ -83,7 +83,7 @@ type recipes struct {
 func newRecipes(t *testing.T) *recipes {
 	s := newSite(t)
 	s.Replace("192.0.2.1", "10.25.0.1") // the installation uses the tunnel
-	return &recipes{site: s, guide: page.Read(t, "second-server").Replace("eth0", "host0")}
+	return &recipes{site: s, guide: page.Read(t, "install/second-server").Replace("eth0", "host0")}
 }
 
 // prepareHosts gives the machines what real ones get from the Internet.

@@ -11,7 +11,7 @@ import (
 	"mailraft/admin/api"
 )
 
-// replaceCommandsMax is what docs/failover.md may need to replace a server.
+// replaceCommandsMax is what docs/operations/failover.md may need to replace a server.
 const replaceCommandsMax = 5
 
 // An administrator installs a site, and then loses both of its servers, one after the other. The first one is replaced by a

@@ -43,7 +43,7 @@ IMAP by IPv6: 1
 webmail without TLS: 0
 `
 
-// An administrator adds mailraft to a running site with docs/behind-postfix.md. The site must work as before: afterwards,
+// An administrator adds mailraft to a running site with docs/install/behind-postfix.md. The site must work as before: afterwards,
 // after a power cut of the first server, and after the way back.
 func TestSiteOnDebian12(t *testing.T) { addToSite(t, "bookworm", "host2") }
 func TestSiteOnDebian13(t *testing.T) { addToSite(t, "trixie", "host1") }
@@ -123,7 +123,8 @@ func newSite(t *testing.T) *site {
 
 // readSitePages reads the documents whose commands the administrator of a site types.
 func readSitePages(t *testing.T) *page.Page {
-	return page.Read(t, "behind-postfix", "failover", "everyday")
+	return page.Read(t, "install/behind-postfix", "install/uninstall", "operations/failover", "operations/restore-mail",
+		"operations/routine-tasks", "operations/monitoring", "operations/upgrades")
 }
 
 func (s *site) build() {
@@ -190,7 +191,7 @@ func (s *site) followPage() {
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
 }
 
-// changeSecret follows "A Dovecot server" in docs/security.md.
+// changeSecret follows "A Dovecot server" in docs/operations/security.md.
 func (s *site) changeSecret() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "echo 'doveadm_password = \"0123456789abcdef\"' >/etc/dovecot/mailraft/secret.conf && "+

@@ -313,7 +313,7 @@ func (s *site) stayHealthy() {
 // linesMax limits the lines that the probes add to the logs of one server in an hour.
 const linesMax = 700
 
-// countLogLines prints the figures of docs/everyday.md. The probes must not log in.
+// countLogLines prints the figures of docs/operations/routine-tasks.md. The probes must not log in.
 func (s *site) countLogLines() {
 	s.awaitHealthy()
 	began := time.Now()

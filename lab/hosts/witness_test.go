@@ -75,16 +75,16 @@ func TestTwoServersAndWitness(t *testing.T) {
 	m.checkAcceptedMail(mail.Ledger, "host2")
 }
 
-// installTwoServers follows docs/install.md and docs/dovecot.md.
+// installTwoServers follows docs/standalone/bootstrap.md and docs/standalone/dovecot.md.
 func installTwoServers(t *testing.T, packageDir string) *mailboxes {
 	a := &administrator{t: t, hasWitness: true}
 	t.Cleanup(a.printLogs)
 	a.writeNames()
 	a.createBoundary(packageDir)
-	install := page.Read(t, "install")
+	install := page.Read(t, "install/package", "standalone/bootstrap")
 	rest := install.Section("Add a database, a domain and a mailbox")[0] + install.Section("Send a test message")[0]
 	if n := a.commands + strings.Count(rest, "\n"); n > commandsMax {
-		t.Errorf("docs/install.md needs %d commands with a witness, and may need %d", n, commandsMax)
+		t.Errorf("docs/standalone/bootstrap.md needs %d commands with a witness, and may need %d", n, commandsMax)
 	}
 	a.typeCommand("host1", "mailraft boundary members | grep 'host3.*witness'")
 

@@ -23,7 +23,7 @@ var (
 	fileName  = regexp.MustCompile(`(?m)^# (/[\w/.@-]+\w)(, in addition|, at the end)?`)
 )
 
-// Read reads documents by their name, such as "install" for docs/install.md. The package of the test
+// Read reads documents by their name, such as "standalone/bootstrap" for docs/standalone/bootstrap.md. The package of the test
 // must be directly below "internal".
 func Read(t testing.TB, names ...string) *Page {
 	t.Helper()

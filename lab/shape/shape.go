@@ -72,7 +72,7 @@ func (s Shape) Hosts() int {
 	return s.Members()
 }
 
-// Copies returns on how many disks a message must be before its 250, as docs/guarantees.md promises.
+// Copies returns on how many disks a message must be before its 250, as docs/reference/guarantees.md promises.
 func (s Shape) Copies() int { return max(2, s.Size/2+1) }
 
 // IsWitness reports whether a host is the witness.

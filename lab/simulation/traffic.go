@@ -11,7 +11,7 @@ import (
 )
 
 // A client that retries hides an outage. So in an episode each member gets messages at a fixed pace, and each
-// message gets one attempt. This file sends these messages, and compares their times with docs/guarantees.md.
+// message gets one attempt. This file sends these messages, and compares their times with docs/reference/guarantees.md.
 
 const (
 	acceptLimit  = 40 * time.Second // from the fault until a healthy majority accepts mail again

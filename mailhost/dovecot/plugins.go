@@ -15,7 +15,7 @@ import (
 // To the site's other plugins, a copy to Expunged or a mailbox created by
 // replication looks like something the user did. This file keeps those plugins
 // behaving as they did before setup, and rejects configurations where that isn't
-// possible. docs/plugins.md describes the remaining differences.
+// possible. docs/install/plugins.md describes the remaining differences.
 
 // pluginAdditions holds the template values for the site's plugins.
 type pluginAdditions struct {
@@ -117,7 +117,7 @@ func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
 func (a *additions) warnAboutFilesystemQuota() {
 	backends := slices.Concat(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]"), a.own.find("quota */*driver"))
 	if slices.ContainsFunc(backends, func(s setting) bool { return strings.HasPrefix(s.value, "fs") }) {
-		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/plugins.md.`, a.KeepDeletedDays)
+		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/install/plugins.md.`, a.KeepDeletedDays)
 	}
 }
 
@@ -147,7 +147,7 @@ func (a *additions) warnAboutVirtualFolders() {
 			n.section, a.Expunged)
 		if a.isPair() {
 			a.addNote("If you cloned the second server or copied mail to it, delete its virtual folder indexes. "+
-				`Otherwise users can delete the wrong message in %s after a switchover. See "Virtual folders" in docs/plugins.md.`, n.prefix)
+				`Otherwise users can delete the wrong message in %s after a switchover. See "Virtual folders" in docs/install/plugins.md.`, n.prefix)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func (a *additions) warnAboutQResync() {
 	list := a.own.get("imap", "imap_capability")
 	isAdvertised := list == "" || strings.HasPrefix(list, "+") || hasWord(list, "QRESYNC")
 	if a.isPair() && a.Version == "2.3" && isAdvertised {
-		a.addNote(`Mail clients that use QRESYNC can show stale messages after a failover. See "Disable QRESYNC" in docs/clients.md.`)
+		a.addNote(`Mail clients that use QRESYNC can show stale messages after a failover. See "Disable QRESYNC" in docs/install/clients.md.`)
 	}
 }
 
@@ -182,7 +182,7 @@ func (a *additions) checkFolderKeys() error {
 	}
 
 	return fmt.Errorf("a pair does not support mail_crypt folder keys (%s), because merging folders after a failover would make "+
-		`their mail unreadable; use a global key (%s) instead; see "Encrypted mail" in docs/plugins.md`, curve, globalKey)
+		`their mail unreadable; use a global key (%s) instead; see "Encrypted mail" in docs/install/plugins.md`, curve, globalKey)
 }
 
 // pluginField matches the userdb fields, as printed by "doveadm user", that would

@@ -33,7 +33,7 @@ func (a *additions) checkStorage() error {
 	if a.Format == "mbox" {
 		found.add("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
 			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
-			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
+			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/standalone/dovecot.md")
 	}
 
 	for _, n := range a.namespaces {
@@ -84,7 +84,7 @@ func (a *additions) checkReplicator() error {
 	}
 	slices.Sort(parts)
 	return fmt.Errorf("a pair does not work beside the replicator of Dovecot, which would bring deleted mail back; "+
-		`on both servers, remove these settings: %s; see "Leave the replicator" in docs/behind-postfix.md`,
+		`on both servers, remove these settings: %s; see "Leave the replicator" in docs/install/behind-postfix.md`,
 		strings.Join(slices.Compact(parts), ", "))
 }
 

@@ -23,7 +23,7 @@ var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 // BaseSite is lab/hosts/testdata/site.sh on Debian 12.
 const BaseSite = "dovecot-2.3"
 
-// sites also has that site on Debian 13, and those of docs/installers.md. A prepared site has got the remedies of that page.
+// sites also has that site on Debian 13, and those of docs/install/installers.md. A prepared site has got the remedies of that page.
 var sites = []string{BaseSite, "dovecot-2.4", "Debian", "Debian-prepared", "ISPConfig", "ISPmail", "iRedMail", "iRedMail-prepared",
 	"Mail-in-a-Box", "Modoboa"}
 

@@ -27,7 +27,7 @@ Keep these equal yourself. To try one account: mailraft host compare --try USER
 
 const notComparable = `
 The servers have different versions of Dovecot, so its settings are not compared, except for the
-mechanisms for logins. docs/debian-13.md shows how to check passwords and paths.
+mechanisms for logins. docs/install/debian-13.md shows how to check passwords and paths.
 `
 
 // Compare shows the differences between the two servers. It returns an error if one of them is not accepted.

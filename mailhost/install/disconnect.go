@@ -87,7 +87,7 @@ func (h *host) warnOfReplication() {
 	sources, _ := mariadb.ListSources(h.ctx) // the site may not use this MariaDB
 	for _, s := range sources {
 		h.printf("\nMariaDB still replicates from %s, so a database that you drop there is dropped here too.\n"+
-			"See \"End the replication\" in docs/second-server.md.\n", s.Host)
+			"See \"End the replication\" in docs/install/second-server.md.\n", s.Host)
 	}
 }
 
@@ -119,7 +119,7 @@ func (h *host) retirePostfix() error {
 		n, stuck, err := drain.Flush(h.ctx)
 		if stuck > 0 { // such mail can wait for days
 			return false, fmt.Errorf(`the queue of Postfix still has %s that it has deferred or holds, as "postqueue -p" shows; `+
-				`give that mail to %s with "Pass on the queue" in docs/behind-postfix.md, and repeat this command`,
+				`give that mail to %s with "Pass on the queue" in docs/install/uninstall.md, and repeat this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
 		}
 

@@ -27,7 +27,7 @@ const (
 	consentOwnQueue = "own-queue"  // the mail in a new server's Postfix queue wasn't cloned
 )
 
-const beginAgain = `see "Give up or begin again" in docs/behind-postfix.md`
+const beginAgain = `see "Give up or begin again" in docs/install/behind-postfix.md`
 
 // reportPreflight returns one error that lists the given ones, and those that they join. It returns nil if there are none.
 func reportPreflight(found ...error) error {
@@ -209,6 +209,6 @@ func checkNetwork(consents []string, addrs ...string) error {
 		return nil
 	}
 	return fmt.Errorf("%s is a public address, and mail and the passwords of webmail users cross the network between the hosts "+
-		"in plain text; give the hosts a tunnel as docs/second-server.md shows, and use its addresses, or add --confirm %s",
+		"in plain text; give the hosts a tunnel as docs/install/second-server.md shows, and use its addresses, or add --confirm %s",
 		addrs[i], strings.Join(append(slices.Clone(consents), consentNetwork), ","))
 }

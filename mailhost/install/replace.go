@@ -105,7 +105,7 @@ func (h *host) findOtherServer() (api.MemberInfo, error) {
 	})
 	if len(others) != 1 {
 		return api.MemberInfo{}, errors.New(`this command needs a boundary of two servers and a witness; ` +
-			`see "A mailbox server has lost its disk" in docs/dovecot.md`)
+			`see "A mailbox server has lost its disk" in docs/standalone/dovecot.md`)
 	}
 	return others[0], nil
 }

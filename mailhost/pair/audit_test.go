@@ -14,7 +14,7 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// This file knows the mail that the user of a history should have, and checks the promises of docs/failover.md:
+// This file knows the mail that the user of a history should have, and checks the promises of docs/operations/failover.md:
 //
 //  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
 //  2. Deleted mail stays deleted.

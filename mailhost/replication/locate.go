@@ -50,7 +50,7 @@ func (j *job) noteLocation(path string) {
 }
 
 // DiskRemedy ends the error about a missing disk. It also serves a pair without watchdogs, whose boundary does not resubmit by itself.
-const DiskRemedy = `see "The mail disk is missing" in docs/failover.md`
+const DiskRemedy = `see "The mail disk is missing" in docs/operations/failover.md`
 
 // checkMounts returns an error if either server lacks a disk of the mailbox. The error also says whether Dovecot denies the user.
 func (j *job) checkMounts(ctx context.Context) error {

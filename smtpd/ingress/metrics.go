@@ -37,7 +37,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 	}
 
 	for name, n := range s.Limited {
-		w.Counter("smtp_limited_total", "Negative replies because of a limit, by its setting; see docs/smtp.md.",
+		w.Counter("smtp_limited_total", "Negative replies because of a limit, by its setting; see docs/reference/smtp-replies.md.",
 			float64(n), "limit", name)
 	}
 	w.Counter("smtp_proxy_errors_total", "Connections that were closed because the PROXY header was missing or invalid.",

@@ -53,7 +53,7 @@ var (
 	// AuthUnavailable is sent when the file of users cannot be read, Dovecot does not respond, or too many clients log in at once.
 	AuthUnavailable = define(Auth, 454, "4.7.0", "Temporary authentication failure, try again later")
 
-	// AuthBlocked is sent when [too many attempts](configure.md#users) failed in the last 30 to 60 minutes; the password is not
+	// AuthBlocked is sent when [too many attempts](configuration.md#users) failed in the last 30 to 60 minutes; the password is not
 	// checked.
 	AuthBlocked = define(Auth, 454, "4.7.0", "Too many failed authentications, try again later")
 )

@@ -37,7 +37,7 @@ var (
 	DiskFull = define(Data, 452, "4.3.1", "the disk of %s is almost full; try another server").enforcing("space-min")
 
 	// ShareUsed is sent when less than twice `disk.space-medium` is free, and this network or user has [stored more than is
-	// left](safetynet.md#plan-disk-space).
+	// left](../operations/safety-net.md#plan-disk-space).
 	ShareUsed = define(Data, 452, "4.3.1", "disk space is short, and your share of it is used up; try again later").
 			enforcing("space-medium")
 

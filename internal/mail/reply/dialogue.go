@@ -8,7 +8,7 @@ var (
 	// Greeting is sent when the session is accepted.
 	Greeting = define(Connect, 220, "", "%s ESMTP Service Ready")
 
-	// Busy is sent when all sessions are in use, and [none can be closed](security.md#overload-and-malicious-input).
+	// Busy is sent when all sessions are in use, and [none can be closed](../operations/security.md#overload-and-malicious-input).
 	Busy = define(Connect, 421, "4.7.0", "Too many connections, try again later").enforcing("sessions-max")
 
 	// BusyClient is sent when the client has too many sessions.

@@ -11,10 +11,10 @@ import (
 )
 
 // Entry defines a reply that the SMTP server can send. All replies are entries of one table, so that
-// docs/smtp.md can list them all, and so that a reply that was sent can be traced back to its entry.
+// docs/reference/smtp-replies.md can list them all, and so that a reply that was sent can be traced back to its entry.
 //
 // The doc comment of an entry has the form "Name is sent when ..." or "Name is sent for ...". Its
-// remainder is the condition in docs/smtp.md.
+// remainder is the condition in docs/reference/smtp-replies.md.
 type Entry struct {
 	Code     int    // RFC 5321 §4.2
 	Enhanced string // RFC 3463; empty if the reply has none, such as 220 and 354

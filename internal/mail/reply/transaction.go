@@ -105,7 +105,7 @@ var (
 	// all.
 	ServerDefers = define(RcptTo, 450, "4.2.0", "the mailbox server does not accept this recipient now: %s")
 
-	// NotVerified is sent when the server of a [verified domain](configure.md#recipients-without-a-list) does not answer in time, or
+	// NotVerified is sent when the server of a [verified domain](configuration.md#recipients-without-a-list) does not answer in time, or
 	// refuses everybody.
 	NotVerified = define(RcptTo, 450, "4.1.1", "cannot find out now whether this recipient exists; try again later")
 
