@@ -163,9 +163,47 @@ func (s *recordedSession) recordSideEffects(minCalls int) {
 	}
 
 	log, _ := os.ReadFile(s.dir + "/errors.log") // recordSession created it
-	for _, line := range loggedProblem.FindAllString(string(log), -1) {
+	for _, line := range loggedProblem.FindAllString(dropRetriedHookCalls(string(log)), -1) {
 		if !s.logsSkippedCopies || !skippedCopy.MatchString(line) {
 			s.record("log", line)
+		}
+	}
+}
+
+// hookTimeout captures the log prefix, which identifies the delivery.
+var hookTimeout = regexp.MustCompile(`(lmtp\(\S+: )Error: program \S+/mailraft-hook: Connection timed out \(> 5 msecs\)`)
+
+// dropRetriedHookCalls removes the errors that Dovecot logs when a busy machine
+// misses Sieve's 5 ms connect timeout, after which mailraft.sieve tries again.
+// It keeps them if a delivery ran out of attempts.
+func dropRetriedHookCalls(log string) string {
+	const maxAttempts = 3
+	rest := log
+	for _, match := range hookTimeout.FindAllStringSubmatch(log, -1) {
+		timeout, prefix := match[0], match[1]
+		if strings.Count(log, timeout) >= maxAttempts {
+			continue
+		}
+
+		failedAction := regexp.MustCompile(regexp.QuoteMeta(prefix) + `Error: sieve: mailraft: .*failed to execute.*mailraft-hook.*`)
+		for _, text := range []string{timeout, failedAction.FindString(rest), "mailraft-sieve: Fatal: recv(MSG_PEEK) failed: disconnected"} {
+			rest = strings.Replace(rest, text, "", 1)
+		}
+	}
+	return rest
+}
+
+func TestDovecotSessionIgnoresOnlyRetriedHookCalls(t *testing.T) {
+	const (
+		prefix  = "Jan 02 15:43:08 lmtp(bob)<12532><mMa9KQwbOWv0MAAAg+zDdQ>: "
+		timeout = prefix + "Error: program unix:/run/empty/mailraft-hook: Connection timed out (> 5 msecs)\n"
+		failure = prefix + "Error: sieve: mailraft: line 23: execute action: failed to execute to program `mailraft-hook': refer to\n" +
+			"Jan 02 15:43:08 mailraft-sieve: Fatal: recv(MSG_PEEK) failed: disconnected\n"
+		attempt = timeout + failure
+	)
+	for log, want := range map[string]int{attempt: 0, attempt + attempt: 0, attempt + attempt + attempt: 9, failure: 2, attempt + failure: 2} {
+		if got := loggedProblem.FindAllString(dropRetriedHookCalls(log), -1); len(got) != want {
+			t.Errorf("kept %q, want %d errors of:\n%s", got, want, log)
 		}
 	}
 }
