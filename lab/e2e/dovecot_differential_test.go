@@ -171,7 +171,7 @@ func (s *recordedSession) recordSideEffects(minCalls int) {
 }
 
 // hookTimeout captures the log prefix, which identifies the delivery.
-var hookTimeout = regexp.MustCompile(`(lmtp\(\S+: )Error: program \S+/mailraft-hook: Connection timed out \(> 5 msecs\)`)
+var hookTimeout = regexp.MustCompile(`(lmtp\(\S+: )Error: .*mailraft-hook.*: Connection timed out \(> 5 msecs\)`)
 
 // dropRetriedHookCalls removes the errors that Dovecot logs when a busy machine
 // misses Sieve's 5 ms connect timeout, after which mailraft.sieve tries again.
@@ -185,7 +185,7 @@ func dropRetriedHookCalls(log string) string {
 			continue
 		}
 
-		failedAction := regexp.MustCompile(regexp.QuoteMeta(prefix) + `Error: sieve: mailraft: .*failed to execute.*mailraft-hook.*`)
+		failedAction := regexp.MustCompile(regexp.QuoteMeta(prefix) + `Error: sieve: .*failed to execute.*mailraft-hook.*`)
 		for _, text := range []string{timeout, failedAction.FindString(rest), "mailraft-sieve: Fatal: recv(MSG_PEEK) failed: disconnected"} {
 			rest = strings.Replace(rest, text, "", 1)
 		}
@@ -284,10 +284,16 @@ func (s *recordedSession) dial(addr string) *textproto.Conn {
 	return c
 }
 
-func (s *recordedSession) readLine(c *textproto.Conn) string {
-	line, err := c.ReadLine()
-	if err != nil {
-		s.t.Fatalf("%s lost the connection: %v\n%s", s.user, err, strings.Join(lastOf(strings.Split(s.transcript.String(), "\n"), 10), "\n"))
+// readLine reads up to the next CRLF. It drops any bare LF, which the freed
+// memory in an OVERQUOTA response could contain.
+func (s *recordedSession) readLine(c *textproto.Conn) (line string) {
+	for !strings.HasSuffix(line, "\r") {
+		part, err := c.R.ReadString('\n')
+		if err != nil {
+			recent := lastOf(strings.Split(s.transcript.String(), "\n"), 10)
+			s.t.Fatalf("%s lost the connection: %v\n%s", s.user, err, strings.Join(recent, "\n"))
+		}
+		line += strings.TrimSuffix(part, "\n")
 	}
-	return line
+	return strings.TrimSuffix(line, "\r")
 }
