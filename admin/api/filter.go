@@ -108,17 +108,23 @@ const wildcardsMax = 8
 // ParseFilter reads a filter from query parameters, and ignores those that are not in
 // FilterNames.
 func ParseFilter(q url.Values) (Filter, error) {
+	return ParseLabeledFilter(q, strings.NewReplacer("_", "-").Replace)
+}
+
+// ParseLabeledFilter is like [ParseFilter], but each error starts with the
+// caller's label for the invalid parameter, such as a flag name.
+func ParseLabeledFilter(q url.Values, label func(param string) string) (Filter, error) {
 	var f Filter
 	for _, name := range FilterNames {
 		if len(q[name]) > 1 && !slices.Contains(listFilters, name) {
-			return Filter{}, BadRequestf("%s takes one value", strings.ReplaceAll(name, "_", "-"))
+			return Filter{}, BadRequestf("%s takes one value", label(name))
 		}
 		for _, text := range q[name] {
 			if strings.TrimSpace(text) == "" { // probably an unset variable of a script, which must not select everything
-				return Filter{}, BadRequestf("%s is empty", strings.ReplaceAll(name, "_", "-"))
+				return Filter{}, BadRequestf("%s is empty", label(name))
 			}
 			if err := f.setField(name, text); err != nil {
-				return Filter{}, BadRequestf("%s: %v", strings.ReplaceAll(name, "_", "-"), err)
+				return Filter{}, BadRequestf("%s: %v", label(name), err)
 			}
 			f.Given = f.Given || name != "limit"
 		}

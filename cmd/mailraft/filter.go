@@ -96,7 +96,7 @@ func (s *session) readFilter(arguments string) (url.Values, error) {
 	if len(names) > 0 {
 		q[arguments] = append(q[arguments], names...)
 	}
-	if _, err := api.ParseFilter(q); err != nil {
+	if _, err := api.ParseLabeledFilter(q, flagName); err != nil {
 		return nil, usageError("--%w", err)
 	}
 	return q, nil
