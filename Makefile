@@ -257,7 +257,7 @@ site-cost:
 	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestSiteCost ./e2e -scenario-time 1h \
 		-cost-page $(CURDIR)/docs/development/benchmarks.md
 
-## Measures the load and the lag of two Dovecots with 10,000 mailboxes, for docs/standalone/dovecot.md. Needs 4 GB.
+## Measures the load and the lag of two Dovecots with 10,000 mailboxes, for docs/development/measurements.md. Needs 4 GB.
 scale:
 	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestScale ./e2e -scale 10000
 

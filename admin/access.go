@@ -31,7 +31,7 @@ func (s *Server) logAccess(rt route) http.HandlerFunc {
 		isDownload := rt.media != ""
 		if isDownload || s.logged.add(o.By+"\n"+request) {
 			level := max(hclog.Info, s.Logger.GetLevel())
-			s.Logger.Log(level, "request of an administrator", "by", o.By, "request", request)
+			s.Logger.Log(level, "admin request", "by", o.By, "request", request)
 		}
 		return rt.handler(c)
 	})

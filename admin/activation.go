@@ -101,8 +101,8 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	known := failover.MissingSince(c.v.Tables, d, order.Copy, 0, c.now).Through // 0: ignore the claim
 	claimsMore := known != 0 && known < activate.DataThrough
 	if order.Copy != d.Active && claimsMore {
-		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
-			"unless it was filled from the active copy since then, activate it with this time", order.Copy, known))
+		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be in sync as of %s; "+
+			"activate it with that time unless it has since been synced from the active copy", order.Copy, known))
 	}
 
 	if !order.DryRun {
@@ -120,7 +120,7 @@ func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, act
 	reply.Plan = view.Plan(c.v, p, c.asOf)
 	if reply.Plan.Start < reply.Start {
 		reply.Start = reply.Plan.Start
-		reply.StartReason += ", including mail that an earlier activation has not sent yet"
+		reply.StartReason += ", including mail still pending from an earlier activation"
 	}
 	return reply, activate, nil
 }
@@ -193,7 +193,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 	}
 	wait, err := mail.ParseDuration(cmp.Or(c.query.Get("wait"), "0"))
 	if err != nil || wait > pollTimeMax {
-		return active, api.BadRequestf("wait: %q is not a time of at most %s", c.query.Get("wait"), mail.FormatDuration(pollTimeMax))
+		return active, api.BadRequestf("wait: %q is not a duration of at most %s", c.query.Get("wait"), mail.FormatDuration(pollTimeMax))
 	}
 
 	waiting, stopWaiting := context.WithTimeout(c.ctx, wait)

@@ -96,8 +96,8 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 	}
 
 	if domain := d.findHome(next.Address); next.IsCatchAll() && !domain.RefusesUnlisted() {
-		d.warnf("the catch-all %s gets no mail while its domain has --any-mailbox or --verify, "+
-			"because the directory does not know which addresses exist", next.Address)
+		d.warnf("catch-all %s will not receive mail while its domain uses --any-mailbox or --verify, "+
+			"because the directory cannot tell which addresses exist", next.Address)
 	}
 
 	return isChange(c.item)
@@ -119,7 +119,7 @@ func (d *directoryPlan) removeGroup(name string) {
 // addresses, with the main address first.
 func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, from string, keys []string) {
 	if !exists {
-		d.fail(http.StatusNotFound, kind, name, "there is no %s %q", kind, name)
+		d.fail(http.StatusNotFound, kind, name, "%s %q not found", kind, name)
 		return
 	}
 	d.changes = append(d.changes, addressChange{
@@ -153,7 +153,7 @@ func (d *directoryPlan) findHome(address string) api.Domain {
 // warnImported warns an administrator who changes an imported object.
 func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
-		d.warnf("%s %s comes from the import of %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
+		d.warnf("%s %s was imported from %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
 	}
 }
 

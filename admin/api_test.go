@@ -144,20 +144,20 @@ func TestErrors(t *testing.T) {
 		status int
 		text   string // part of it
 	}{
-		{"/v1/nothing", nil, nil, 404, "there is no GET /v1/nothing"},
+		{"/v1/nothing", nil, nil, 404, "unknown endpoint GET /v1/nothing"},
 		{"/v1/messages", query("state", "lost"), nil, 400, "state"},
 		{"/v1/messages", query("older", "soon"), nil, 400, "older"},
-		{"/v1/messages", query("database", "DB2"), nil, 404, "no database"},
-		{"/v1/messages", query("queue", "DB2"), nil, 404, "no database"},
-		{"/v1/messages", query("member", "m9"), nil, 404, "no member"},
+		{"/v1/messages", query("database", "DB2"), nil, 404, `database "DB2" not found`},
+		{"/v1/messages", query("queue", "DB2"), nil, 404, `database "DB2" not found`},
+		{"/v1/messages", query("member", "m9"), nil, 404, `member "m9" not found`},
 		{"/v1/messages", query("size", "5MB..1MB"), nil, 400, "size"},
 		{"/v1/messages", query("limit", "0"), nil, 400, "limit"},
 		{"/v1/messages", query("reason_match", "("), nil, 400, "reason-match"},
 		{"/v1/messages", query("start", "yesterday"), nil, 400, "start"},
 		{"/v1/messages", query("id", "x"), nil, 400, "id"},
-		{"/v1/messages", query("id", mail.NewID(1, 1, 0).String()), nil, 404, "there is no message"},
-		{"/v1/messages/x", nil, nil, 400, "queue id"},
-		{"/v1/messages/" + mail.NewID(1, 1, 0).String(), nil, nil, 404, "there is no message"},
+		{"/v1/messages", query("id", mail.NewID(1, 1, 0).String()), nil, 404, "not found: it was never accepted"},
+		{"/v1/messages/x", nil, nil, 400, "queue ID"},
+		{"/v1/messages/" + mail.NewID(1, 1, 0).String(), nil, nil, 404, "not found: it was never accepted"},
 		{"/v1/messages/" + ready.String() + "/content", nil, nil, 503, "no peer has"},
 		{"/v1/messages/retry", nil, api.MessageOrder{}, 400, "--all"},
 		{"/v1/messages/remove", query("database", ""), api.MessageOrder{}, 400, "empty"},
@@ -166,7 +166,7 @@ func TestErrors(t *testing.T) {
 		{"/v1/messages/retry", query("sender", "x@y"), all, 400, "combined"},
 		{"/v1/messages/burn", nil, all, 404, "burn"},
 		{"/v1/messages/retry", nil, map[string]any{"al": true}, 400, "al"},
-		{"/v1/track", nil, nil, 400, "missing"},
+		{"/v1/track", nil, nil, 400, "is required"},
 		{"/v1/track", query("message_id", "x"), nil, 404, "Message-ID"},
 		{"/v1/track", query("id", "x"), nil, 400, "id"},
 		{"/v1/queues/summary", query("by", "mood"), nil, 400, "mood"},
@@ -208,7 +208,7 @@ func TestErrors(t *testing.T) {
 	b.NoQuorum, b.Unreachable = true, map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	var p *api.Problem
 	err := c.Post(t.Context(), "/v1/messages/retry", nil, all, new(any))
-	if !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable || p.Code != 421 || !strings.Contains(p.Text, "m3 has not answered for 1m15s; start them") {
+	if !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable || p.Code != 421 || !strings.Contains(p.Text, "m3 has not responded for 1m15s; start them") {
 		t.Errorf("without a quorum: %v", err)
 	}
 }

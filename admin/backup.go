@@ -16,7 +16,7 @@ const backupStallMax = time.Minute
 // allows a stale backup, the member first catches up with the leader. After an error in the middle it aborts
 // the connection. The client can then tell that the backup is incomplete, because its end is missing.
 func serveBackup(c *call) error {
-	if err := c.refuseOnWitness("it has no mail to back up"); err != nil {
+	if err := c.refuseOnWitness("has no mail to back up"); err != nil {
 		return err
 	}
 

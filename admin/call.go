@@ -56,7 +56,7 @@ func (c *call) openCurrentView() error {
 	c.closeView()
 	if err := c.CatchUp(c.ctx); err != nil {
 		c.Logger.Debug("cannot read the current state", "error", err)
-		return noQuorum("nothing was changed, because this member cannot tell whether it has the current state")
+		return noQuorum("this member cannot confirm that its state is current; no changes made")
 	}
 	c.openView()
 	return nil
@@ -81,7 +81,7 @@ func readView[T any](c *call, read answerFunc[T]) (T, error) {
 	}
 	if c.openCurrentView() != nil {
 		return found, api.Problemf(http.StatusServiceUnavailable,
-			"no quorum: this member knows only the state of %s, in which %v", c.now, err)
+			"no quorum: as of this member's last known state (%s): %v", c.now, err)
 	}
 	return read(c)
 }

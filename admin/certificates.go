@@ -44,7 +44,7 @@ func planCA(p *plan, order api.CAOrder) error {
 	b, _ := p.v.Boundary()
 	if p.op == ops.Rotate {
 		if b.Rotation != nil {
-			return api.Conflictf("a rotation of the CA is already in progress; see: mailraft boundary ca show")
+			return api.Conflictf("a CA rotation is already in progress; see: mailraft boundary ca show")
 		}
 
 		c, err := p.CA.NewCA()
@@ -57,7 +57,7 @@ func planCA(p *plan, order api.CAOrder) error {
 	}
 
 	if b.Rotation == nil {
-		return api.Conflictf("no rotation of the CA is in progress")
+		return api.Conflictf("no CA rotation is in progress")
 	}
 	if err := p.checkRotation(order.Now); err != nil {
 		return err
@@ -89,9 +89,9 @@ func (p *plan) checkRotation(now bool) error {
 		switch {
 		case !m.Behind:
 		case now:
-			p.warn(m.Name + " will be rejected, and must join again with a new token: " + getToken)
+			p.warn(m.Name + " will be rejected and must rejoin with a new token: " + getToken)
 		default:
-			return api.Conflictf("%s is not ready; start it, or use --now, after which it must join again", m.Name)
+			return api.Conflictf("%s is not ready; start it, or use --now and then rejoin it to the cluster", m.Name)
 		}
 	}
 	return nil
@@ -103,12 +103,12 @@ func planClientRemoval(p *plan, order api.PeerOrder) error {
 	f, ok := p.v.Peer(name)
 	switch {
 	case !ok && !order.Stolen:
-		return api.NotFoundf("there is no client %q", name)
+		return api.NotFoundf("client %q not found", name)
 	case !ok:
 		// With the stolen certificate, a thief can enroll a client under a new name and remove the old one. So a theft is
 		// recorded even for an unknown name. That deletes all tokens, and all clients that can create tokens.
 		f.Name = name
-		p.warnf("there is no client %q; if the name is mistyped, the stolen certificate is still valid", f.Name)
+		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", f.Name)
 		p.warnf(theftWarning)
 	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
@@ -125,8 +125,8 @@ func planClientRemoval(p *plan, order api.PeerOrder) error {
 }
 
 // theftWarning says what else an order with Stolen removes, because the thief may have created tokens and clients.
-const theftWarning = "all tokens and all clients of the role client are removed too; " +
-	"find out what the thief has added or changed with: mailraft boundary events"
+const theftWarning = "this also removes all tokens and all clients with the client role; to see what the attacker added or changed, run: " +
+	"mailraft boundary events"
 
 // listTokens returns the tokens with which a host can still join.
 func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
@@ -148,5 +148,5 @@ func planRevocation(p *plan, _ api.Order) error {
 			return nil
 		}
 	}
-	return api.NotFoundf("there is no token %q; see: mailraft boundary tokens", p.r.PathValue("id"))
+	return api.NotFoundf("token %q not found; see: mailraft boundary tokens", p.r.PathValue("id"))
 }

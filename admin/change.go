@@ -135,7 +135,7 @@ func (p *plan) commit() (api.Change, error) {
 		if err != nil {
 			if n > 0 {
 				problem := *problemFromError(err)
-				problem.Text = fmt.Sprintf("%d of %d steps are done, then one failed: %s", n, len(p.steps), problem.Text)
+				problem.Text = fmt.Sprintf("failed after completing %d of %d steps: %s", n, len(p.steps), problem.Text)
 				err = &problem
 			}
 			return change, err

@@ -25,7 +25,7 @@ func lookUpDatabase(v *tables.View, name string) (api.Database, bool) {
 func (c *call) findDatabase() (tables.Database, error) {
 	d, ok := c.v.Database(c.r.PathValue("name"))
 	if !ok {
-		return d, api.NotFoundf("there is no database %q", c.r.PathValue("name"))
+		return d, api.NotFoundf("database %q not found", c.r.PathValue("name"))
 	}
 	return d, nil
 }
@@ -38,7 +38,7 @@ func noSuchCopy(d tables.Database, name string) error {
 func planDatabase(p *plan, order api.DatabaseOrder) error {
 	old, exists := p.v.Database(order.Name)
 	if !exists && order.Op != ops.Add {
-		return api.NotFoundf("there is no database %q", order.Name)
+		return api.NotFoundf("database %q not found", order.Name)
 	}
 
 	switch order.Op {
@@ -46,7 +46,7 @@ func planDatabase(p *plan, order api.DatabaseOrder) error {
 		return planPut(p, old, order)
 	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
 		if len(order.Copies) == 0 {
-			return api.BadRequestf("%s needs at least one copy", order.Op)
+			return api.BadRequestf("%s requires at least one copy", order.Op)
 		}
 		return planPut(p, old, order)
 	case ops.Remove:
@@ -55,7 +55,7 @@ func planDatabase(p *plan, order api.DatabaseOrder) error {
 	case ops.SuspendActivation, ops.ResumeActivation:
 		return planActivationStop(p, old, order)
 	}
-	return api.BadRequestf("there is no operation %q for databases", order.Op)
+	return api.BadRequestf("unknown database operation %q", order.Op)
 }
 
 // planPut plans the orders that change the settings or the copies of a database. old is zero for a new database.
@@ -89,9 +89,9 @@ func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
 	for _, item := range p.items {
 		switch {
 		case order.Op == ops.Add && old.Name != "" && isChange(item):
-			return api.Conflictf("there is already a database %s, with other settings", old.Name)
+			return api.Conflictf("database %s already exists with different settings", old.Name)
 		case order.Op == ops.CopyAdd && item.Action == ops.Set:
-			return api.Conflictf("copy %s has other settings; change it with copy set", item.Name)
+			return api.Conflictf("copy %s already exists with different settings; use copy set to change it", item.Name)
 		}
 	}
 	return nil
@@ -106,7 +106,8 @@ func (p *plan) checkUnreplicated(d tables.Database, copy, consent string) error 
 
 	loss := api.DescribeUnreplicated(u)
 	if !p.hasConsent(consent, d.Name) {
-		return api.Forbiddenf("%s; activate that copy, and enable these accounts until they are copied; to give them up, add %s",
+		return api.Forbiddenf("%s; activate that copy and enable the accounts until they have been replicated, "+
+			"or discard the mailboxes with %s",
 			loss, mail.ShellCommand("--confirm", d.Name))
 	}
 	p.warn(loss)
@@ -123,7 +124,7 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 		return err
 	}
 	if len(answers) <= len(steps) {
-		return api.Problemf(http.StatusServiceUnavailable, "the state has changed meanwhile; try again")
+		return api.Problemf(http.StatusServiceUnavailable, "the cluster state changed during the request; try again")
 	}
 	next := *answers[len(steps)].Database
 
@@ -200,7 +201,7 @@ func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) err
 	addItem := func(kind ops.Object, name string, stop *api.Stop) {
 		item := newItem(kind, name, op)
 		if op == ops.Resume && stop == nil {
-			item = skipItem(item, "its activation is not suspended")
+			item = skipItem(item, "automatic activation is not suspended")
 		}
 		p.add(item)
 	}

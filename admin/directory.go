@@ -58,11 +58,11 @@ const membersPerStep = 1000
 func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
 	addresses := c.query["address"]
 	if len(addresses) == 0 {
-		return nil, api.BadRequestf("address is missing")
+		return nil, api.BadRequestf("address is required")
 	}
 	for _, text := range addresses {
 		if _, err := mail.ParseAddress(text); err != nil {
-			return nil, api.BadRequestf("%q is not an address", text)
+			return nil, api.BadRequestf("%q is not a valid address", text)
 		}
 	}
 	return func(yield func(api.Resolution) bool) {

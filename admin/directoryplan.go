@@ -23,7 +23,7 @@ func planDirectory(p *plan, order api.DirectoryOrder) error {
 	switch order.Mode {
 	case "", ops.Add, ops.Set:
 	default:
-		return api.BadRequestf("mode: %q is neither add nor set", order.Mode)
+		return api.BadRequestf("mode: want add or set, got %q", order.Mode)
 	}
 
 	d := &directoryPlan{plan: p, mode: order.Mode, force: order.Force, verifyCheck: newVerifyCheck(p.call)}
@@ -52,7 +52,7 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 			d.removeGroup(n.Name)
 		case ops.Domain, ops.NextHop: // see addDomains and addNextHops
 		default:
-			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown kind of object %q", n.Kind)
+			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown object type %q", n.Kind)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 			continue
 		}
 		if _, ok := d.v.Domain(directory.DomainKey(n.Name)); !ok {
-			d.fail(http.StatusNotFound, ops.Domain, n.Name, "there is no domain %q", n.Name)
+			d.fail(http.StatusNotFound, ops.Domain, n.Name, "domain %q not found", n.Name)
 		}
 		d.domains.Remove = append(d.domains.Remove, command.ObjectName(n))
 	}
@@ -133,11 +133,11 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 	switch {
 	case d.v.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
 	case !exists:
-		d.warnf("there is no route to other domains, so their senders get no bounces; " +
-			"add one: mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
+		d.warnf("there is no route to other domains, so external senders will not receive bounces; add one: " +
+			"mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
 	case isAccepted(route):
-		d.warnf("only senders with a mailbox here get bounces; " +
-			"to reach the others, run: mailraft config set notice-next-hop=smtp://127.0.0.1:25")
+		d.warnf("only senders with a local mailbox will receive bounces; to reach other senders, run: " +
+			"mailraft config set notice-next-hop=smtp://127.0.0.1:25")
 	}
 }
 
@@ -159,7 +159,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 	for _, x := range hops {
 		invalid := x.Validate()
 		if invalid == nil && x.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(x.CA)) {
-			invalid = errors.New("ca: it contains no certificate in PEM format")
+			invalid = errors.New("ca: no PEM certificate found")
 		}
 		old, ok := d.v.NextHop(x.Address)
 		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address, From: old.Settings(), To: x.Settings()}
@@ -181,7 +181,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		}
 		old, ok := d.v.NextHop(n.Name)
 		if !ok {
-			d.fail(http.StatusNotFound, n.Kind, n.Name, "there is no next-hop %q", n.Name)
+			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
 		}
 		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
 		c.Remove = append(c.Remove, n.Name)
@@ -205,11 +205,11 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 	case invalid != nil:
 		d.failObject(kind, name, invalid.Error())
 	case database != noDatabase && !d.hasDatabase(database):
-		d.failObject(kind, name, fmt.Sprintf("there is no database %q", database))
+		d.failObject(kind, name, fmt.Sprintf("database %q not found", database))
 	case exists && d.mode == ops.Add && item.From != item.To:
-		d.fail(http.StatusConflict, kind, name, "there is already a %s %s, with other settings; change it with set", kind, name)
+		d.fail(http.StatusConflict, kind, name, "%s %s already exists with different settings; use set to change it", kind, name)
 	case !exists && d.mode == ops.Set:
-		d.fail(http.StatusNotFound, kind, name, "there is no %s %s; create it with add", kind, name)
+		d.fail(http.StatusNotFound, kind, name, "%s %s not found; use add to create it", kind, name)
 	}
 	return putItem(item, exists)
 }
@@ -223,7 +223,7 @@ func (d *directoryPlan) finishPlan() error {
 	d.checkDomains()
 
 	if len(d.problems) > 0 {
-		p := &api.Problem{Status: d.status, Objects: d.problems, Text: "nothing was changed:"}
+		p := &api.Problem{Status: d.status, Objects: d.problems, Text: "no changes made:"}
 		if len(d.problems) == 1 {
 			p.Text = d.problems[0].Text
 		}
@@ -235,10 +235,10 @@ func (d *directoryPlan) finishPlan() error {
 			Status:    http.StatusConflict,
 			Forceable: true,
 			Objects:   d.needsForce,
-			Text:      "nothing was changed; to do it anyway, use --force:",
+			Text:      "no changes made; use --force to override:",
 		}
 		if len(d.needsForce) == 1 {
-			p.Text = d.needsForce[0].Text + "; to do it anyway, use --force"
+			p.Text = d.needsForce[0].Text + "; use --force to override"
 		}
 		return p
 	}
@@ -275,8 +275,8 @@ func (d *directoryPlan) checkDomains() {
 	}
 	for _, n := range d.domains.Remove {
 		if used := d.countVerified(n.Name); used > 0 {
-			d.requireForce(ops.Domain, n.Name, "domain %s: the mailbox server has accepted %d of its recipients "+
-				"that are not in the directory; they would get no more mail", n.Name, used)
+			d.requireForce(ops.Domain, n.Name, "domain %s: recipients verified by the mailbox server but not listed in the directory "+
+				"(%d) would stop receiving mail", n.Name, used)
 		}
 	}
 }

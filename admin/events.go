@@ -27,7 +27,7 @@ func parseEventFilter(c *call) (f eventFilter, err error) {
 	q := c.query
 	if text := q.Get("after"); text != "" {
 		if f.after, err = strconv.ParseUint(text, 10, 64); err != nil {
-			return f, api.BadRequestf("after: %q is not the index of an event", text)
+			return f, api.BadRequestf("after: %q is not an event index", text)
 		}
 	}
 	if f.kinds, err = api.ParseChoices(q["kind"], api.BoundaryEventKinds); err != nil {
@@ -59,7 +59,7 @@ func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
 		return nil, err
 	}
 	if _, existed := c.v.LastActivation(f.database); f.database != "" && !existed {
-		return nil, api.NotFoundf("there is no database %q, and there never was", f.database)
+		return nil, api.NotFoundf("database %q has never existed", f.database)
 	}
 
 	return func(yield func(api.BoundaryEvent) bool) {

@@ -42,12 +42,12 @@ func (f *Faults) Update() {
 	f.last.Store(&current)
 	for _, text := range current {
 		if !slices.Contains(previous, text) {
-			f.Logger.Error("found a fault, will check again", "fault", text)
+			f.Logger.Error("problem detected, will check again", "fault", text)
 		}
 	}
 	for _, text := range previous {
 		if !slices.Contains(current, text) {
-			f.Logger.Info("fault is gone", "fault", text)
+			f.Logger.Info("problem resolved", "fault", text)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 	}
 	mux.Handle(helpdeskResend, s.logAccess(orderRoute(helpdeskResend, addHelpdeskRequest)))
 	mux.Handle("/", s.serve(func(*call) error {
-		return api.Forbiddenf("a helpdesk can only search, retry, and send a user's mail again to that user; ask an administrator")
+		return api.Forbiddenf("the helpdesk role can only search, retry, and resubmit a user's mail to that user; ask an administrator")
 	}))
 	return mux
 }
@@ -64,18 +64,18 @@ func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequ
 		Again:      order.Again,
 	}
 	if !reflect.DeepEqual(order, allowed) {
-		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the messages and the time")
+		return added, api.Forbiddenf("the helpdesk role can only specify the mailbox, sender, messages and time range")
 	}
 
 	if len(order.Recipients) != 1 {
-		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user")
+		return added, api.Forbiddenf("the helpdesk role must specify exactly one mailbox")
 	}
 
 	c.openView()
 	const listed = true
 	mailbox, ok := directory.Relocate(c.v, order.Recipients[0], listed)
 	if !ok || mailbox.Kind != directory.ToMailbox {
-		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user, and %q is none", order.Recipients[0])
+		return added, api.Forbiddenf("the helpdesk role must specify exactly one mailbox; %q is not a mailbox", order.Recipients[0])
 	}
 
 	order.Recipients[0] = mailbox.Address // the caller may have named an alias

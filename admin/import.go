@@ -42,7 +42,7 @@ func importDirectory(c *call, order api.ImportOrder) (change api.Change, err err
 	case errors.As(err, &problem) && problem.Forceable:
 		refusal.Text = mail.Truncate(problem.Objects[0].Text, refusalMax)
 		if more := len(problem.Objects) - 1; more > 0 {
-			refusal.Text += ", and " + english.Plural(more, "more reason", "")
+			refusal.Text += " (and " + english.Plural(more, "more reason", "") + ")"
 		}
 	case err == nil && wasRefused: // a refusal without a text removes the stored refusal
 	default: // a success with nothing to remove, or an error that "force" would not overcome
@@ -60,7 +60,7 @@ const refusalMax = 500
 // only earlier imports of this source have added. Without one, the document has the settings of the boundary.
 func planImport(p *plan, order api.ImportOrder) error {
 	if order.Prune && order.Source != "" {
-		return api.BadRequestf("--prune is for the output of \"directory export\", without --source")
+		return api.BadRequestf("--prune only applies to the output of \"directory export\" and cannot be combined with --source")
 	}
 
 	d := &directoryPlan{

@@ -62,14 +62,14 @@ func isEveryday(harmed, total int) bool { return harmed <= everydayMax && 2*harm
 // refuseHarm requires "force", and names some of the harmed addresses.
 func (d *directoryPlan) refuseHarm(verb string, harmed []string, total int, origin string) {
 	examples := strings.Join(harmed[:min(len(harmed), 3)], ", ")
-	d.requireForce(ops.Import, d.source, "it %s %d of the %d addresses %s, which is more than %d %%, such as %s",
+	d.requireForce(ops.Import, d.source, "the import %s %d of the %d addresses %s (more than %d%%), including %s",
 		verb, len(harmed), total, origin, harmedMax, examples)
 }
 
 // countOwnAddresses returns the number of addresses that the import is responsible for, and words that describe them.
 func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 	if d.source != "" {
-		return d.countImported(d.source), "that come from " + d.source
+		return d.countImported(d.source), "imported from " + d.source
 	}
 
 	// A file with settings is responsible for the objects that were made by hand, and for those that it names.
@@ -149,7 +149,7 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 		isIntended := keepsCatchAll || slices.Contains(d.newLists, x.Key())
 		if !isIntended && directory.IsMoved(d.v, after, unlisted) {
 			d.requireForce(ops.Domain, x.Name,
-				"domain %s: mail for all addresses that the directory does not list would be refused, or go to another place", x.Name)
+				"domain %s: mail for any address not in the directory would be rejected or routed elsewhere", x.Name)
 		}
 	}
 }
@@ -185,7 +185,7 @@ func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
 
 		if old != nil && old.Addr != c.Addr {
 			d.requireForce(ops.Copy, present.Name+"/"+c.Name,
-				"copy %s of %s: while it is active, all mail of the database would go to %s instead of %s",
+				"copy %s of %s: while it is active, all mail for the database would go to %s instead of %s",
 				c.Name, present.Name, c.Addr, old.Addr)
 		}
 	}

@@ -35,7 +35,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 	doc, v := order.Document, d.v
 	removes := func(kind ops.Object, name string, isLacking bool) bool {
 		if isLacking && !order.Prune {
-			d.warnf("the file lacks %s %s; --prune removes it", kind, name)
+			d.warnf("%s %s is not in the file; use --prune to remove it", kind, name)
 		}
 		return isLacking && order.Prune
 	}
@@ -141,7 +141,7 @@ func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, lacking surplus) 
 		wasLive := old != nil && old.Live && old.Addr == c.Addr
 		if c.Live && exists && !wasLive {
 			c.Live = false
-			d.warnf(`copy %s/%s is imported without live replication; if it is complete, use "database copy set"`, x.Name, c.Name)
+			d.warnf(`copy %s/%s is imported without live replication; if it is in sync, use "database copy set"`, x.Name, c.Name)
 		}
 		put.Copies = append(put.Copies, c)
 	}

@@ -72,7 +72,7 @@ func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil)
 			d.newLists = append(d.newLists, domain.Key())
-			d.warnf("domain %s now has a list of recipients; mail for its other addresses is not relayed unchecked any more", domain.Name)
+			d.warnf("domain %s now has a recipient list; mail for unlisted addresses will no longer be relayed unchecked", domain.Name)
 		}
 	}
 }
@@ -85,9 +85,9 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 		err := directory.CheckHome(domains, address)
 		switch {
 		case err != nil && skip:
-			d.warnf("%s is left out, because the directory does not list the addresses of its domain", address)
+			d.warnf("skipping %s: the directory does not list addresses for its domain", address)
 		case err != nil:
-			d.failObject(kind, name, err.Error()+"; to leave out the addresses of other people's domains, use --skip-unsupported")
+			d.failObject(kind, name, err.Error()+"; use --skip-unsupported to skip addresses in external domains")
 		}
 		return err != nil
 	}
@@ -98,7 +98,7 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 		if !isForeign(ops.Mailbox, m.Address, m.Address) {
 			mailboxes = append(mailboxes, m)
 		} else if len(m.Aliases) > 0 {
-			d.warnf("%s: left out together with the mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
+			d.warnf("skipping %s along with mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
 		}
 	}
 
@@ -155,7 +155,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
 	// The standard /etc/aliases has a line for postmaster, but that address usually is an alias of a mailbox already.
 	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasAliasByHand(group.Address) {
-		d.warnf("%s is left out, because an administrator has made it an alias of %s", group.Address, m.Address)
+		d.warnf("skipping %s: an administrator made it an alias of %s", group.Address, m.Address)
 		return
 	}
 
@@ -166,7 +166,7 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 	case isOurs || !isSame && d.force:
 		group.Sources = []string{source}
 	case !isSame:
-		d.addConflict(ops.Group, group.Address, old.Sources, "other members")
+		d.addConflict(ops.Group, group.Address, old.Sources, "different members")
 		return
 	default: // others have set the same members, so the group is shared
 		group.Sources = old.Sources // empty for a group of an administrator, which no import may remove
@@ -195,13 +195,13 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 			outside = append(outside, member)
 		case a.Local == directory.Wildcard: // the target of an alias domain
 		case errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent():
-			d.warnf("group %s: mail for %s will be returned, because the directory does not have this member yet (%s)",
+			d.warnf("group %s: mail for %s will bounce because that member is not in the directory yet (%s)",
 				x.Address, member, r)
 		}
 	}
 
 	if len(outside) > 0 {
-		d.warnf("%s forwards to %s; providers that check SPF may refuse this mail, unless your relay rewrites senders (SRS)",
+		d.warnf("%s forwards to %s; providers that check SPF may reject this mail unless your relay rewrites senders (SRS)",
 			x.Address, mail.Truncate(strings.Join(outside, ", "), namesMax))
 	}
 }
@@ -210,9 +210,9 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []string, has string) {
 	who := "an administrator"
 	if len(sources) > 0 {
-		who = "the import of " + strings.Join(sources, ", ")
+		who = "the import from " + strings.Join(sources, ", ")
 	}
-	d.requireForce(kind, name, "%s %s: %s has given it %s", kind, name, who, has)
+	d.requireForce(kind, name, "%s %s: %s already assigned it %s", kind, name, who, has)
 }
 
 // hasOtherCreator reports whether an administrator or another import has created a mailbox.

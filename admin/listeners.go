@@ -51,7 +51,7 @@ func (ls *Listeners) Add(name string, server *http.Server, listen func() (net.Li
 // AddSocket adds the socket for the command line, to which only this user can connect.
 func (ls *Listeners) AddSocket(path string, h http.Handler) {
 	server := TrustedServer(h, ls.Logger.Named("socket"))
-	ls.Add("the socket for commands", server, func() (net.Listener, error) { return Listen(path, 0o600) })
+	ls.Add("the admin socket", server, func() (net.Listener, error) { return Listen(path, 0o600) })
 }
 
 // AddHealth adds the TCP listener for health and metrics, which needs no authentication.
@@ -70,7 +70,7 @@ func (ls *Listeners) AddHealth(addr string, h http.Handler) {
 // administrators, so the server has the same limits against slow and idle clients as one that strangers can reach.
 func (ls *Listeners) AddMonitor(path string, h http.Handler) {
 	server := PublicServer(h, ls.Logger.Named("monitor"))
-	ls.Add("the socket for monitoring", server, func() (net.Listener, error) { return listenForMonitors(path) })
+	ls.Add("the monitoring socket", server, func() (net.Listener, error) { return listenForMonitors(path) })
 }
 
 // listenForMonitors opens a socket to which this user and api.MonitorGroup, if it exists, can connect.
@@ -86,7 +86,7 @@ func listenForMonitors(path string) (net.Listener, error) {
 	gid, _ := strconv.Atoi(group.Gid) // always a number on Unix
 	if err := os.Chown(path, os.Geteuid(), gid); err != nil {
 		l.Close()
-		return nil, fmt.Errorf("give the socket to the group %s: %w", group.Name, err)
+		return nil, fmt.Errorf("change socket group to %s: %w", group.Name, err)
 	}
 	return l, nil
 }
@@ -101,7 +101,7 @@ func (ls *Listeners) Open() (faults []string) {
 
 		opened, err := l.listen()
 		if err != nil {
-			faults = append(faults, fmt.Sprintf("%s is closed: %v", l.name, err))
+			faults = append(faults, fmt.Sprintf("%s is unavailable: %v", l.name, err))
 			continue
 		}
 

@@ -60,7 +60,7 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 	if !found {
 		slices.Sort(others)
 		return api.NotFoundf(
-			"no database has a copy on %s; their hosts are: %s",
+			"no database has a copy on %s; known hosts: %s",
 			p.host, strings.Join(slices.Compact(others), ", "))
 	}
 	return nil
@@ -109,7 +109,7 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 			return
 		}
 	}
-	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy with all old mail; its mail waits while %[1]s is down", p.host))
+	p.stay(d, fmt.Sprintf("remains on %s: no other copy is healthy and seeded; its mail will be queued while %[1]s is down", p.host))
 }
 
 // resumeCopy allows the automatic activation of a copy again. For ops.Return, it also activates the
@@ -125,7 +125,7 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	case p.isUsable(d, c):
 		p.activate(d, c)
 	default:
-		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet, or not seeded; repeat the command later", d.Active, c.Name))
+		p.stay(d, fmt.Sprintf("remains on copy %s: copy %s is not yet healthy or not seeded; try again later", d.Active, c.Name))
 	}
 }
 
@@ -150,11 +150,11 @@ func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op op
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
 	if missing.BeyondSafetyNet {
-		p.warnf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, missing.Text)
+		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, missing.Text)
 	}
 	switch x := d.ReplicationOf(c.Name).Exceptions; {
 	case missing.HasExpiredException:
-		p.warnf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, api.DescribeExceptions(x))
+		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, api.DescribeExceptions(x))
 	case x != nil:
 		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
 	}
@@ -163,7 +163,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		p.warnf("database %s: %s", d.Name, warning)
 	}
 
-	to := fmt.Sprintf("%s, with the mail delivered since %s", c.Name, missing.At)
+	to := fmt.Sprintf("%s, resubmitting mail delivered since %s", c.Name, missing.At)
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
 	p.warnResends(d, c)
 	p.addStep(command.KindActivate, command.Activate{

@@ -36,7 +36,7 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 			return m, nil
 		}
 	}
-	return tables.Member{}, api.NotFoundf("there is no member %q", name)
+	return tables.Member{}, api.NotFoundf("member %q not found", name)
 }
 
 // planMember plans to drain a member, to end its draining, or to remove it. A former member can still be reported as stolen,
@@ -81,11 +81,11 @@ func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound err
 			continue
 		}
 
-		warning := "mail that only the disk of " + f.Name + " has counts as lost, and resubmit requests no longer wait for it"
+		warning := "mail stored only on " + f.Name + " will be treated as lost, and resubmit requests will stop waiting for it"
 		if order.Stolen {
 			warning = theftWarning
 		} else if !p.hasConsent(order.Consent, f.Name) {
-			return api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--confirm", f.Name))
+			return api.Forbiddenf("%s. To accept the loss, use %s", warning, mail.ShellCommand("--confirm", f.Name))
 		}
 		p.warn(warning)
 
@@ -95,7 +95,7 @@ func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound err
 	}
 
 	if order.Stolen {
-		return api.NotFoundf("there is no member or former member %q", name)
+		return api.NotFoundf("no current or former member named %q", name)
 	}
 	return notFound
 }
@@ -118,7 +118,7 @@ func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err err
 	}
 
 	if err := c.FindMember(c.ctx, m.ID, order.Address); err != nil {
-		return change, api.Conflictf("%s does not answer at %s: %v", m.Name, order.Address, err)
+		return change, api.Conflictf("cannot reach %s at %s: %v", m.Name, order.Address, err)
 	}
 
 	if c.Host.Reports(c.ctx).Own().Leader != 0 { // the leader may still lack the new address
@@ -148,8 +148,8 @@ func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
 	// Make sure that no mail leaves together with the member.
 	switch {
 	case m.Up && order.Dead:
-		err = api.Conflictf("%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
-			"try again when shadow-resubmit-time-span is over", m.Name)
+		err = api.Conflictf("%s may still be delivering mail; remove it without --dead to drain it, or if it has failed, "+
+			"try again after shadow-resubmit-time-span has elapsed", m.Name)
 	case order.Now:
 		// The administrator has waived these checks.
 	case m.Up:
@@ -183,7 +183,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 	list, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
-			"%v; to remove %s without checking whether other members have its content, use --now",
+			"%v; to remove %s without checking whether other members have its messages, use --now",
 			err, dead.Name)
 	}
 	if len(list) == 0 {
@@ -215,11 +215,11 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 		}
 	}
 
-	text := fmt.Sprintf("only %s has the content of %s (%d bytes), such as %s; "+
-		"without it they stay in the queue, and are neither delivered nor bounced",
+	text := fmt.Sprintf("only %s has the content of %s (%d bytes), including %s; "+
+		"without it they will remain queued and be neither delivered nor bounced",
 		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
 	if !p.hasConsent(order.Consent, dead.Name) {
-		return api.Forbiddenf("%s. To list them, use --dry-run. To give them up, use %s",
+		return api.Forbiddenf("%s. To list them, use --dry-run. To accept the loss, use %s",
 			text, mail.ShellCommand("--confirm", dead.Name))
 	}
 	p.warn(text)
@@ -230,7 +230,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 func (p *plan) warnTooFewMembers(removed tables.Member) {
 	n := tables.Count(p.v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
 	if least := p.v.Params().MinVoters; n < least {
-		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the boundary",
+		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the cluster",
 			removed.Name, english.Plural(n, "member is", "members are"), least)
 	}
 }
@@ -250,8 +250,8 @@ func (c *call) checkShadowServers(removed tables.Member) error {
 	if n > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
-	return api.Conflictf("without %s fewer than two members can store mail, but each message needs two, "+
-		"so all mail would be rejected with 451 once it stops; first start another member or free its disk, or use: %s",
+	return api.Conflictf("stopping %s would leave fewer than the two members required to store a message, "+
+		"so all mail would be deferred with 451; start another member or free up its disk first, or use: %s",
 		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
 }
 
@@ -273,8 +273,8 @@ func transferLeader(c *call, order api.LeaderOrder) (l api.Leader, err error) {
 
 	id, err := c.Boundary.TransferLeader(c.ctx, to.ID)
 	if err != nil {
-		c.Logger.Warn("cannot transfer the leadership", "to", to.Name, "by", order.By, "error", err)
-		return l, withoutQuorum(err, "the leadership was not transferred in time")
+		c.Logger.Warn("leadership transfer failed", "to", to.Name, "by", order.By, "error", err)
+		return l, withoutQuorum(err, "leadership transfer timed out")
 	}
 	l.Member = names.Name(id)
 	if id == before.Leader {
@@ -285,7 +285,7 @@ func transferLeader(c *call, order api.LeaderOrder) (l api.Leader, err error) {
 	// A Tick changes nothing. It only carries the record for the events of the boundary.
 	done, err := c.propose(command.KindTick, command.Tick{}, item)
 	if err != nil {
-		c.Logger.Warn("the transfer of the leadership is not in the list of events", "error", err)
+		c.Logger.Warn("cannot record leadership transfer event", "error", err)
 	}
 	c.logChanges(done.Index, item)
 	return l, nil
@@ -358,13 +358,13 @@ func (c *call) checkShard(order api.TokenOrder, role tables.Role) error {
 	hasOtherShard := slices.ContainsFunc(shards, func(shard tables.Shard) bool { return shard != tables.FirstShard })
 	switch {
 	case isChosen && !isNewMember:
-		return api.BadRequestf("shard and witness are only for new members; a member that replaces another one takes its place")
+		return api.BadRequestf("shard and witness only apply to new members; a replacement inherits them from the member it replaces")
 	case order.Shard != 0 && order.Witness:
-		return api.BadRequestf("shard: a witness has no shard")
+		return api.BadRequestf("shard: a witness cannot belong to a shard")
 	case order.Shard < 0 || order.Shard > tables.ShardsMax:
 		return api.BadRequestf("shard: %d is not between 1 and %d", order.Shard, tables.ShardsMax)
 	case isNewMember && !isChosen && hasOtherShard:
-		return api.BadRequestf("this boundary has shards; choose one with --shard, or use --witness")
+		return api.BadRequestf("this cluster is sharded; choose a shard with --shard, or use --witness")
 	}
 	return nil
 }
@@ -378,14 +378,14 @@ func compareStates(c *call, _ api.Order) (api.Hashes, error) {
 		agrees := m.Error == "" && m.Hash == list[0].Hash && m.Index == list[0].Index
 		h.Equal = h.Equal && agrees
 	}
-	return h, withoutQuorum(err, "the states cannot be compared")
+	return h, withoutQuorum(err, "cannot compare member states")
 }
 
 // planConfirmation ends the warning that mail may be missing because the members continued with older disks.
 func planConfirmation(p *plan, order api.Order) error {
 	b, _ := p.v.Boundary()
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {
-		return api.Conflictf("there is nothing to confirm: no mail is reported as missing")
+		return api.Conflictf("nothing to confirm: no mail is reported as missing")
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
 		command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
@@ -396,7 +396,7 @@ func planConfirmation(p *plan, order api.Order) error {
 func planTimeConfirmation(p *plan, _ api.Order) error {
 	b, _ := p.v.Boundary()
 	if b.FollowJumpAt == 0 {
-		return api.Conflictf("there is nothing to confirm: the clocks have not jumped ahead")
+		return api.Conflictf("nothing to confirm: the clocks have not jumped ahead")
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
 	return nil
@@ -407,12 +407,12 @@ func planTimeConfirmation(p *plan, _ api.Order) error {
 func planUpgradeFinish(p *plan, _ api.Order) error {
 	b, _ := p.v.Boundary()
 	if b.NextFormat == 0 {
-		return api.Conflictf("there is no newer format that all members know; see \"mailraft boundary members\"")
+		return api.Conflictf("no newer format is supported by all members; see \"mailraft boundary members\"")
 	}
 	reports := p.Host.Reports(p.ctx)
 	for m := range p.v.Members() {
 		if _, replied := reports.ByMember[m.ID]; !replied && m.Retired == 0 {
-			return api.Conflictf("%s does not answer, and may return with the old version; start or remove it first", m.Name)
+			return api.Conflictf("%s is not responding and may come back running the old version; start or remove it first", m.Name)
 		}
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),

@@ -42,7 +42,7 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 		}
 		return n
 	}
-	if _, err := remove(api.MemberOrder{Consent: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still deliver mail") {
+	if _, err := remove(api.MemberOrder{Consent: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still be delivering mail") {
 		t.Errorf("member that is up: %v", err)
 	}
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
@@ -102,8 +102,8 @@ func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
 		op, want string
 		api.MemberOrder
 	}{
-		{"drain", "all mail would be rejected with 451", api.MemberOrder{}},
-		{"remove", "all mail would be rejected with 451", api.MemberOrder{}},
+		{"drain", "all mail would be deferred with 451", api.MemberOrder{}},
+		{"remove", "all mail would be deferred with 451", api.MemberOrder{}},
 		{"drain", "", api.MemberOrder{Now: true}},
 	} {
 		if err := do(o.op, o.MemberOrder); (err == "") != (o.want == "") || !strings.Contains(err, o.want) {

@@ -45,7 +45,7 @@ func planMessages(p *plan, order api.MessageOrder) error {
 	}
 	selection.Subaddresses = op == ops.Retry
 	if order.Text != "" && op != ops.Bounce {
-		return api.BadRequestf("only bounce takes a text for the sender")
+		return api.BadRequestf("only bounce accepts an explanation for the sender")
 	}
 
 	change := command.MessageChange{
@@ -143,14 +143,14 @@ func (c *call) selectForChange(order api.MessageOrder) (*view.Selection, error) 
 		return nil, err
 	}
 	if filter.Address != "" || filter.Words != "" { // a change for one recipient must not affect the others unnoticed
-		return nil, api.BadRequestf("a change must know whether it is for a sender or a recipient; use --sender, --recipient or --subject")
+		return nil, api.BadRequestf("this filter is ambiguous when changing messages; use --sender, --recipient or --subject")
 	}
 
 	filter.IDs = append(filter.IDs, order.IDs...)
 	selected := filter.Given || len(filter.IDs) > 0
 	if order.To != "" && !selected {
 		return nil, api.BadRequestf(
-			"nothing is selected; use IDs or a filter, because --all together with --to only means all recipients of the selected messages")
+			"nothing selected; specify IDs or a filter (with --to, --all only means all recipients of the selected messages)")
 	}
 	if err := checkSelection(selected, order.All && order.To == ""); err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func (p *plan) skipUnselected(s *view.Selection) {
 	for _, id := range s.IDs {
 		if m, ok := p.v.Message(id); ok && !s.Match(m) {
 			item := newItem(ops.Message, id.String(), p.op)
-			p.add(skipItem(item, "it does not match the other filters"))
+			p.add(skipItem(item, "does not match the other filters"))
 		}
 	}
 }
@@ -188,7 +188,7 @@ func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Res
 	case c.Op != ops.Redirect:
 		return to, nil
 	case (c.Database == "") == (c.To == ""):
-		return to, api.BadRequestf("redirect needs either a database or an address")
+		return to, api.BadRequestf("redirect requires either a database or an address")
 	}
 	to, refused := queue.Redirection(v.Tables, *c)
 	if refused != nil {
@@ -221,7 +221,7 @@ func explainRefusal(s *view.Selection, m *tables.Message, c *command.MessageChan
 	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would get the mail of several people
 	switch {
 	case len(s.IDs) == 0 && slices.Contains(wholeMessageVerbs, c.Op) && s.HasOtherRecipients(m):
-		return "the filter does not select all pending recipients; to change it anyway, give its ID"
+		return "the filter does not match all pending recipients; specify the queue ID to change the message anyway"
 	case mergesRecipients && s.Recipient == "" && !all:
 		return fmt.Sprintf(
 			"%d recipients are pending; add --recipient ADDRESS for one of them, or --all: %s",
@@ -251,7 +251,7 @@ func formatRedirect(to directory.Resolved) string {
 func checkSelection(given, all bool) error {
 	switch {
 	case !given && !all:
-		return api.BadRequestf("nothing is selected; use IDs, a filter or --all")
+		return api.BadRequestf("nothing selected; specify IDs, a filter or --all")
 	case given && all:
 		return api.BadRequestf("--all cannot be combined with IDs or a filter")
 	}
@@ -270,7 +270,7 @@ func explainSkip(m *tables.Message, c *command.MessageChange, redirected []strin
 	case c.Op == ops.Resume && m.Suspension == nil:
 		return "not suspended"
 	case c.Op == ops.Retry && m.IsSuspended(tables.AsPoison):
-		return "set aside as poison; resume it"
+		return "suspended as a poison message; resume it"
 	case c.Op == ops.Retry && m.Suspension != nil:
 		return "suspended; resume it"
 	case c.Op == ops.Retry && m.WaitsForContent():
@@ -278,9 +278,9 @@ func explainSkip(m *tables.Message, c *command.MessageChange, redirected []strin
 	case m.Request != 0 && (c.Op == ops.Bounce || c.Op == ops.Redirect):
 		return "created by a resubmit request; cancel the request, or remove the message"
 	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding && m.Suspension != nil:
-		return "the members of its group are not known while it is suspended; resume or remove it"
+		return "its group cannot be expanded while the message is suspended; resume or remove it"
 	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding:
-		return "the members of its group are being added; try again"
+		return "group expansion is in progress; try again"
 	case c.Op == ops.Redirect && len(redirected) == 0:
 		return "no pending recipient can be redirected to that address"
 	case c.Op == ops.Bounce && m.Status != tables.StatusExpanding && !slices.ContainsFunc(m.Recipients, canBounce):

@@ -70,7 +70,7 @@ func findMessage(c *call) (*tables.Message, error) {
 // serveContent sends the content of a message as it is delivered: with our Received field and the
 // corrections of its header. With raw=true it sends the content as it is stored.
 func serveContent(c *call) error {
-	if err := c.refuseOnWitness("it keeps no content"); err != nil {
+	if err := c.refuseOnWitness("does not serve message content"); err != nil {
 		return err
 	}
 
@@ -82,7 +82,7 @@ func serveContent(c *call) error {
 
 	content, err := c.Contents.Open(c.ctx, m.Content.ID)
 	if err != nil {
-		return api.Problemf(http.StatusServiceUnavailable, "the content of %s cannot be read now: %v", m.ID, err)
+		return api.Problemf(http.StatusServiceUnavailable, "content of %s is currently unavailable: %v", m.ID, err)
 	}
 	defer content.Close()
 
@@ -95,7 +95,7 @@ func serveContent(c *call) error {
 	c.w.Header().Set("Content-Type", "message/rfc822")
 	c.w.Header().Set("Content-Length", strconv.FormatInt(int64(len(top))+overlay.Size(m.Content.Size), 10))
 	if _, err := io.Copy(c.w, io.MultiReader(bytes.NewReader(top), overlay.Apply(content))); err != nil {
-		c.Logger.Warn("cannot send the content of a message", "id", m.ID, "error", err)
+		c.Logger.Warn("cannot send message content", "id", m.ID, "error", err)
 		panic(http.ErrAbortHandler)
 	}
 	return nil
@@ -113,7 +113,7 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 		return nil, err
 	}
 	if !filter.Given {
-		return nil, api.BadRequestf("id or message_id is missing")
+		return nil, api.BadRequestf("id or message_id is required")
 	}
 
 	var held []api.Event // of messages in the queue or the Safety Net

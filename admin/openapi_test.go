@@ -60,7 +60,7 @@ func TestOpenAPIDocument(t *testing.T) {
 	text := formatJSON(t, object{
 		"openapi": "3.1.0",
 		"info":    object{"title": "mailraft", "version": "v1", "description": apiDoc},
-		"servers": []object{{"url": "http://localhost", "description": "the Unix socket of a member"}},
+		"servers": []object{{"url": "http://localhost", "description": "A member's Unix socket"}},
 		"paths":   paths,
 		"components": object{"schemas": g.schemas, "parameters": parameters, "responses": responses,
 			"securitySchemes": object{"certificate": object{"type": "mutualTLS", "description": certificateDoc}}},
@@ -78,14 +78,17 @@ func TestOpenAPIDocument(t *testing.T) {
 }
 
 const (
-	apiDoc = "See and change a mailraft boundary. Any member answers; the Unix socket needs no certificate: " +
-		"curl --unix-socket /var/lib/mailraft/mailraft.sock http://localhost/v1/status. Fields are only ever added to replies. " +
-		"Requests with unknown fields are rejected. All requests for changes accept dry_run. " +
-		"Requests are logged with the name in the certificate, or else in the header field Mailraft-Administrator. " +
-		"A client that acts for a user can add that name in Mailraft-User."
-	certificateDoc = "Through the cluster port, a client needs a certificate: mailraft boundary enroll. Certificates with the role reader " +
-		"allow only some requests. Certificates with the role client allow all. With the role helpdesk, the only op is retry, " +
-		"and a resubmit request needs the mailbox of one user as recipient, and may otherwise have only sender, message_id, start, end and again."
+	apiDoc = "Monitor and manage a mailraft cluster, which the API calls a boundary. You can send requests to any member. " +
+		"No certificate is needed on the Unix socket: " +
+		"`curl --unix-socket /var/lib/mailraft/mailraft.sock http://localhost/v1/status`. " +
+		"Responses may gain new fields, but existing fields are never removed. Requests with unknown fields are rejected. " +
+		"All requests that make changes accept `dry_run`. " +
+		"Requests are logged under the name in the client certificate or, without one, the `Mailraft-Administrator` header. " +
+		"A client acting on behalf of a user can identify that user in the `Mailraft-User` header."
+	certificateDoc = "Connections to the cluster port require a client certificate, which you can get with `mailraft boundary enroll`. " +
+		"The `client` role allows all requests, while `reader` allows only those that list it. " +
+		"For the `helpdesk` role, `op` must be `retry`, and a resubmit request must set `recipient` to a single user's mailbox. " +
+		"The only other fields it may set are `sender`, `message_id`, `start`, `end` and `again`."
 )
 
 // documentedRoutes returns the routes of the server, and the one that only Remote serves.
@@ -95,12 +98,12 @@ func documentedRoutes() []route {
 
 // errorDocs describes the errors of the API, by HTTP status.
 var errorDocs = map[int]string{
-	http.StatusBadRequest:          "The request is malformed, or selects nothing.",
-	http.StatusForbidden:           "The certificate does not allow this request, or the change needs consent.",
+	http.StatusBadRequest:          "The request is malformed or doesn't select anything.",
+	http.StatusForbidden:           "The certificate does not allow this request, or the change requires confirmation.",
 	http.StatusNotFound:            "The object or operation does not exist.",
-	http.StatusConflict:            "The change does not fit the current state, or would stop the boundary.",
+	http.StatusConflict:            "The change conflicts with the current state or would make the boundary unavailable.",
 	http.StatusUnprocessableEntity: "A value is invalid.",
-	http.StatusServiceUnavailable:  "There is no quorum, or no member has the content. Try again later.",
+	http.StatusServiceUnavailable:  "There is no quorum, or no member has the message content. Try again later.",
 }
 
 func errorName(status int) string { return strings.ReplaceAll(http.StatusText(status), " ", "") }
@@ -121,27 +124,27 @@ var parameterDocs = describeParameters()
 
 func describeParameters() map[string]string {
 	docs := map[string]string{
-		"all":     "include requests that have ended",
-		"before":  "ID of the last item of the previous reply, to get the next items",
+		"all":     "include finished requests",
+		"before":  "pagination cursor: the ID of the last item in the previous response",
 		"by":      "property to group by",
-		"copy":    "name of the copy; default: the active one",
+		"copy":    "copy name; defaults to the active copy",
 		"detail":  "include recipients and history",
-		"disk":    "also measure the disk usage, for which all messages are read",
-		"minutes": "number of minutes until now, at most 10080",
-		"name":    "name of a parameter; can be repeated",
-		"raw":     "the content as it was received",
-		"recent":  "the numbers of the queue may be some seconds old; for programs that ask often",
-		"stale":   "save the state of this member even if it may not be the latest",
-		"wait":    "time to wait for a higher activation number, at most 5m",
+		"disk":    "include disk usage, which requires scanning all messages",
+		"minutes": "minutes of history to return, up to 10080",
+		"name":    "parameter name; can be repeated",
+		"raw":     "return the content exactly as it was received",
+		"recent":  "allow queue counts that are a few seconds old; intended for frequent polling",
+		"stale":   "back up this member's state even if it may be out of date",
+		"wait":    "how long to wait for a higher activation number, up to 5m",
 	}
 	for name, help := range api.FilterHelp {
 		docs[name] = strings.ReplaceAll(help, "`", "")
 	}
 	for _, name := range api.TimeFilters {
-		docs[name] += "; in RFC 3339, or the time since then, such as 2h"
+		docs[name] += "; an RFC 3339 timestamp or a relative time, such as 2h for two hours ago"
 	}
 	docs["address"] += "; for /v1/resolve, an address to resolve"
-	docs["after"] += "; for a database, the activation number that the client knows"
+	docs["after"] += "; for a database, the last activation number the client has seen"
 	return docs
 }
 

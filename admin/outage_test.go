@@ -22,7 +22,7 @@ func TestLostQuorumLeavesAnEvent(t *testing.T) {
 	}
 	tickAfter(time.Minute) // the clocks are corrected
 	s := newServer(b)
-	const want = "Mail had stopped for up to 40s, because there was no quorum"
+	const want = "Mail flow stopped for up to 40s because there was no quorum"
 	if got := s.Outages(0); len(got) != 1 || got[0].Text != want {
 		t.Errorf("%+v, want one event %q", got, want)
 	}

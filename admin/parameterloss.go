@@ -42,7 +42,7 @@ func (p *plan) checkLosses(next params.Params, consent string) error {
 	}
 	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
 		n := countQueuedBefore(p.v, soon.Add(-next.MessageExpirationTimeout))
-		add("returns %s from the queue after one more attempt", n, n == lossCountMax)
+		add("bounces %s from the queue after one more attempt", n, n == lossCountMax)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
 		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: lossRecordsMax}
@@ -68,7 +68,7 @@ func (p *plan) requireConsent(consent, loss string) error {
 	if p.hasConsent(consent, name) {
 		return nil
 	}
-	return api.Forbiddenf("%s. Nothing was changed. Check the values; if you mean them, add %s",
+	return api.Forbiddenf("%s. No changes made. Check the values, then add %s to proceed",
 		loss, mail.ShellCommand("--confirm", name))
 }
 

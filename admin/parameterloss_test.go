@@ -13,7 +13,7 @@ import (
 func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
 	for _, c := range []struct{ name, loss string }{
 		{"safety-net-hold-time", "deletes 1 message from the Safety Net"},
-		{"message-expiration-timeout", "returns 3 messages from the queue"},
+		{"message-expiration-timeout", "bounces 3 messages from the queue"},
 		{"tracking-hold-time", "deletes the tracking records of 2 messages"},
 	} {
 		b := admintest.New(t)

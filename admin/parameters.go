@@ -49,7 +49,7 @@ func listParameters(c *call) (iter.Seq[api.Parameter], error) {
 func findParameter(name string) (params.Parameter, error) {
 	d, ok := params.FindParameter(name)
 	if !ok {
-		return d, api.NotFoundf("there is no parameter %q; list all: mailraft config show", name)
+		return d, api.NotFoundf("unknown parameter %q; see: mailraft config show", name)
 	}
 	return d, nil
 }
@@ -65,7 +65,7 @@ func planParameters(p *plan, order api.ParameterOrder) error {
 	case "exchange":
 		set = params.ExchangePreset(p.v.Settings().Boundary.Uses)
 	default:
-		return api.NotFoundf("there is no preset %q, only exchange", order.Preset)
+		return api.NotFoundf("unknown preset %q; the only preset is exchange", order.Preset)
 	}
 	if len(set) == 0 {
 		return api.BadRequestf("no parameter given; want NAME=VALUE")
@@ -115,12 +115,12 @@ func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
 		case !s.Voter(m.ID) || !m.CanDeliver(), slices.ContainsFunc(s.Members, canShadowInShard):
 		case slices.ContainsFunc(s.Members, canShadow):
 			p.warnf(
-				"all mail of %s will also fill the disk of the witness or of another shard: "+
-					"with shadow-message-preference=%s, no running member of its shard can be its shadow server",
+				"all mail accepted by %s will also use disk space on the witness or another shard: with shadow-message-preference=%s, "+
+					"no running member of its shard can be its shadow server",
 				m.Name, next.ShadowMessagePreference)
 		default:
 			p.warnf(
-				"%s will accept no mail: with shadow-message-preference=%s, no running member can be its shadow server",
+				"%s will stop accepting mail: with shadow-message-preference=%s, no running member can be its shadow server",
 				m.Name, next.ShadowMessagePreference)
 		}
 	}
@@ -130,7 +130,7 @@ func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
 // database may need older mail than the Safety Net keeps.
 func (p *plan) warnRisks(next params.Params) {
 	if !next.ShadowRedundancyEnabled {
-		p.warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted when only one member has it")
+		p.warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted once a single member has stored it")
 	}
 	for d := range p.v.Databases() {
 		p.warn(safetynet.HoldWarnings(next, d.Name, d.Copies...)...)

@@ -44,7 +44,7 @@ func problemFromError(err error) *api.Problem {
 	case errors.As(err, &r):
 		return problemFromReply(r)
 	case lacksQuorum(err):
-		return noQuorum("the change was not committed in time, but may still be; check before you repeat it")
+		return noQuorum("the change timed out but may still be committed; check before retrying")
 	default:
 		return api.Problemf(http.StatusInternalServerError, "%v", err)
 	}
@@ -85,16 +85,16 @@ func (c *call) explainNoQuorum(err error) error {
 	for _, m := range view.Members(c.v, c.Host.Reports(c.ctx)) {
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			away := mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))
-			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, away))
+			silent = append(silent, fmt.Sprintf("%s has not responded for %s", m.Name, away))
 		}
 	}
 
 	if len(silent) == 0 {
-		p.Text += `; "mailraft boundary members" shows the members`
+		p.Text += `; see "mailraft boundary members"`
 		return &p
 	}
 	p.Text += "; " + strings.Join(silent, ", ")
-	p.Text += `; start them, or if their disks are lost for good, see "mailraft boundary recover --help"`
+	p.Text += `; start them, or if their disks are permanently lost, see "mailraft boundary recover --help"`
 	return &p
 }
 

@@ -27,7 +27,7 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 		return err
 	}
 	if filter.Client == "" && filter.Sender == "" && order.Retained == "" {
-		return api.BadRequestf("nothing is selected; use --client, --sender or --retained")
+		return api.BadRequestf("nothing selected; use --client, --sender or --retained")
 	}
 
 	filter.Database = cmp.Or(order.Retained, filter.Database)
@@ -71,7 +71,7 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	if len(ids) == 0 {
 		return nil
 	}
-	loss := fmt.Sprintf("this change deletes %s (%s) from the Safety Net, so that a failover cannot send this mail again",
+	loss := fmt.Sprintf("this change deletes %s (%s) from the Safety Net; purged mail cannot be resubmitted after a failover",
 		english.Plural(len(ids), "message", ""), humanize.IBytes(uint64(bytes)))
 	if unrestored > 0 {
 		loss += fmt.Sprintf("; users are still missing %d of them after a failover", unrestored)

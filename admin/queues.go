@@ -182,7 +182,7 @@ func planQueues(p *plan, order api.QueueOrder) (err error) {
 		return err
 	}
 	if slices.Contains(order.Keys, "") {
-		return api.BadRequestf("the name of a queue is empty; to change all queues, use --all")
+		return api.BadRequestf("queue name is empty; to change all queues, use --all")
 	}
 	if op == ops.Retry {
 		return planQueueRetry(p, order)
@@ -207,7 +207,7 @@ func planQueues(p *plan, order api.QueueOrder) (err error) {
 			}
 		}
 		if k == mail.FailQueue || k == mail.UnroutedQueue {
-			return api.BadRequestf("the queue %s cannot be suspended", k)
+			return api.BadRequestf("queue %s cannot be suspended", k)
 		}
 
 		item := newItem(ops.Queue, cmp.Or(string(k), api.AllQueues), op)
@@ -257,7 +257,7 @@ func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
 			To:     english.Plural(len(waiting[k]), "message", ""),
 		}
 		if len(waiting[k]) == 0 {
-			item = skipItem(item, "no message waits for a later attempt")
+			item = skipItem(item, "no deferred messages")
 		} else {
 			p.warnSuspended(k)
 		}
@@ -282,7 +282,7 @@ func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
 func (p *plan) warnSuspended(queues ...mail.QueueKey) {
 	for _, k := range queues {
 		if p.v.Settings().IsSuspended(k) {
-			p.warnf("the queue %s is suspended, so its mail waits; see: mailraft queue list", k)
+			p.warnf("queue %s is suspended, so its mail will remain queued; see: mailraft queue list", k)
 		}
 	}
 }

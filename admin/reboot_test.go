@@ -304,7 +304,7 @@ func TestStatusPromisesNoFailoverToASuspendedCopy(t *testing.T) {
 		s.failMailbox(tables.RunState{})
 		s.shutDown("a")
 
-		if reasons := s.status().Reasons; strings.Contains(strings.Join(reasons, "\n"), "a failover follows") {
+		if reasons := s.status().Reasons; strings.Contains(strings.Join(reasons, "\n"), "failing over in") {
 			t.Errorf("the problems are %q", reasons)
 		}
 	})
@@ -412,7 +412,7 @@ func TestRebootObeysSuspensions(t *testing.T) {
 			s.boot("a")
 			s.ask("a", ops.Failback)
 			s.expectActive("b")
-			s.expectProblem("have not returned to m1 since its shutdown: Automatic activation is suspended.")
+			s.expectProblem("have not failed back to m1 since it shut down: Automatic activation is suspended.")
 
 			change(s, ops.ResumeActivation, copies)
 			s.ask("a", ops.Failback)
@@ -461,7 +461,7 @@ func TestFailedFailbackEndsSessionsOnlyThreeTimes(t *testing.T) {
 		if s.closings != 3 {
 			t.Errorf("the sessions were ended %d times", s.closings)
 		}
-		s.expectProblem("3 attempts have failed, because mailboxes could not be copied")
+		s.expectProblem("3 attempts have failed: some mailboxes failed to sync")
 	})
 }
 
@@ -498,7 +498,7 @@ func TestSwitchToAnImpairedServerWarns(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.ReportServer("b", admintest.HealthyServer(api.FindingUserReplication))
 		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}).Body.String()
-		if !strings.Contains(reply, "old passwords") {
+		if !strings.Contains(reply, "passwords may be out of date") {
 			t.Errorf("the reply is %s", reply)
 		}
 	})

@@ -61,12 +61,12 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	if d.Name == directory.DefaultRoute { // it does not inherit Verify from its database
 		return nil
 	}
-	if err := c.refuseOnWitness("it never connects to mailbox servers"); err != nil {
+	if err := c.refuseOnWitness("does not connect to mailbox servers"); err != nil {
 		return err
 	}
 
 	if err := c.Recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
-		return api.Conflictf("domain %s: nothing was changed: %v", d.Name, err)
+		return api.Conflictf("domain %s: no changes made: %v", d.Name, err)
 	}
 
 	// An accepted domain never refuses postmaster at RCPT (RFC 5321 §4.5.1), so that address must lead to a mailbox.
@@ -75,7 +75,8 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	_, isGroup := c.v.Group(postmaster, directory.CurrentVersion)
 	isUnlisted := d.Kind == directory.Accepted && !isMailbox && !isGroup
 	if isUnlisted && c.Recipients.IsUnknown(c.ctx, server, postmaster) {
-		c.warnings = append(c.warnings, "the mailbox server does not know "+postmaster+", whose mail is accepted and then returned, "+
+		c.warnings = append(c.warnings, "the mailbox server does not "+
+			"recognize "+postmaster+"; mail to it will be accepted and then bounced "+
 			"unless you forward it: "+mail.ShellCommand("mailraft directory group add", postmaster, "--member", "ADDRESS"))
 	}
 	return nil
@@ -136,10 +137,10 @@ func planForgetting(p *plan, order api.RecipientsOrder) error {
 	for _, text := range order.Addresses {
 		a, err := mail.ParseAddress(text)
 		if err != nil {
-			return api.BadRequestf("%q is not an address", text)
+			return api.BadRequestf("%q is not a valid address", text)
 		}
 		if _, asked := directory.FindUnlisted(p.v, a); !asked {
-			return api.Conflictf("no mailbox server is asked for %s; see: %s",
+			return api.Conflictf("%s is not verified against a mailbox server; see: %s",
 				text, mail.ShellCommand("mailraft directory resolve", text))
 		}
 		p.add(newItem(ops.Recipient, text, ops.Forget))

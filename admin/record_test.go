@@ -47,7 +47,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 	} {
 		out.Reset()
 		post[any](t, c, tt.path, nil, tt.body)
-		isRequest := func(line string) bool { return strings.Contains(line, "request of an administrator") }
+		isRequest := func(line string) bool { return strings.Contains(line, "admin request") }
 		lines := slices.DeleteFunc(slices.Collect(strings.Lines(out.String())), isRequest)
 		if len(lines) != len(tt.want) {
 			t.Errorf("%s: %d lines in the log, want %d:\n%s", tt.path, len(lines), len(tt.want), out.String())

@@ -49,10 +49,11 @@ func (s *Server) Remote(clients Clients) http.Handler {
 		case r.URL.Path == "/metrics" || r.URL.Path == "/readyz" || r.URL.Path == "/livez":
 			health.ServeHTTP(w, r)
 		case role == tables.RoleMonitor:
-			s.serveMonitor(w, r, "this certificate is for monitoring, and allows only status, check and metrics; for a token that allows more, run: mailraft boundary token --role reader")
+			s.serveMonitor(w, r, "this monitoring certificate allows only status, check and metrics; for a token with more access, run: "+
+				"mailraft boundary token --role reader")
 		case role != tables.RoleClient && !isReadOnly(r.Method, r.URL.Path):
-			writeProblem(w, api.Forbiddenf("this certificate allows neither changes nor reading mail; "+
-				"for a token that does, run: mailraft boundary token --role client"))
+			writeProblem(w, api.Forbiddenf("this certificate does not allow making changes or reading mail; for a token that does, run: "+
+				"mailraft boundary token --role client"))
 		default:
 			handler.ServeHTTP(w, r)
 		}
@@ -87,7 +88,7 @@ func (s *Server) newReportHandler() http.Handler {
 	mux.Handle(reportRoute.pattern, s.serve(reportRoute.handler))
 	mux.Handle(rolesRoute.pattern, s.serve(rolesRoute.handler))
 	mux.Handle("/", s.serve(func(*call) error {
-		return api.Forbiddenf("this certificate is for a mailbox server, and allows only database report; run other commands on a member")
+		return api.Forbiddenf("this mailbox server certificate allows only database report; run other commands on a member")
 	}))
 	return mux
 }
@@ -96,7 +97,7 @@ func (s *Server) newReportHandler() http.Handler {
 // the status.
 func (s *Server) Monitor() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.serveMonitor(w, r, "your user may run only status and check; for other commands, use sudo")
+		s.serveMonitor(w, r, "you can only run status and check as this user; for other commands, use sudo")
 	})
 }
 

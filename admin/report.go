@@ -26,16 +26,16 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	}
 
 	if order.DataThrough.IsZero() && len(order.Failed) == 0 && order.RunState == (api.RunState{}) {
-		return api.BadRequestf("data_through is missing: the time up to which the copy is complete")
+		return api.BadRequestf("data_through is required: the time as of which the copy is in sync")
 	}
 	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.RolledBack, tables.Emptied}, order.Damage) {
 		return api.BadRequestf("damage must be %q or %q", tables.RolledBack, tables.Emptied)
 	}
 	if order.Healthy.Len() > tables.HealthyMax {
-		return api.BadRequestf("healthy has more than %d names; leave the others out", tables.HealthyMax)
+		return api.BadRequestf("healthy is limited to %d names; omit the rest", tables.HealthyMax)
 	}
 	if order.Compared != nil && len(order.Compared.Mailboxes) > tables.ComparedMax {
-		return api.BadRequestf("compared has more than %d mailboxes; leave the others out", tables.ComparedMax)
+		return api.BadRequestf("compared is limited to %d mailboxes; omit the rest", tables.ComparedMax)
 	}
 	if err := completeReport(d, &order); err != nil {
 		return err
@@ -114,10 +114,10 @@ func completeReport(d tables.Database, order *api.CopyReport) error {
 	}
 	switch {
 	case len(d.Copies) < 2:
-		return api.Conflictf("database %s has no copy besides the active one", d.Name)
+		return api.Conflictf("database %s has no passive copy", d.Name)
 	case len(d.Copies) > 2 && (order.Copy == "" || order.From == ""):
 		return api.Conflictf(
-			"database %s has %d copies, so a report must name the copy that was filled and its source: %s", d.Name, len(d.Copies),
+			"database %s has %d copies, so the report must specify the synced copy and its source: %s", d.Name, len(d.Copies),
 			mail.ShellCommand("mailraft database report", d.Name, "--copy", "NAME", "--from", "NAME", "--data-through", "TIME"))
 	case order.Copy == "" && order.From == "":
 		order.Copy, order.From = findOther(d.Active), d.Active
@@ -126,7 +126,7 @@ func completeReport(d tables.Database, order *api.CopyReport) error {
 	case order.From == "":
 		order.From = findOther(order.Copy)
 	case order.Copy == order.From:
-		return api.BadRequestf("copy %s cannot be filled from itself; name the other copy as its source", order.Copy)
+		return api.BadRequestf("copy %s cannot be synced from itself; specify the other copy as the source", order.Copy)
 	}
 	return nil
 }

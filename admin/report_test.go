@@ -78,7 +78,7 @@ func TestFailedMailboxesAreNamedUntilAGoodReport(t *testing.T) {
 	if n := len(get[api.List[api.BoundaryEvent]](t, c, "/v1/events").Items); n != events {
 		t.Errorf("the events have grown from %d to %d events", events, n)
 	}
-	if s := statusSeenBy(b, tables.RoleReader); !strings.Contains(s, "failed for 100 of its mailboxes; anna0: /home/anna is locked") {
+	if s := statusSeenBy(b, tables.RoleReader); !strings.Contains(s, "failed for 100 mailboxes; anna0: /home/anna is locked") {
 		t.Errorf("a reader sees %s", s)
 	}
 	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, `"failures":100`) {
@@ -98,10 +98,10 @@ func TestReplicaIsStaleLongBeforeAFailoverLosesMail(t *testing.T) {
 		fresh, stale time.Duration // since the copy was added
 		want         string
 	}{
-		{"reports have stopped", 0, true, 5 * time.Hour, 7 * time.Hour, "it is 7h behind; in 1d16h a failover would begin to lose mail"},
-		{"a replay lag leaves less time", 24 * time.Hour, true, 2 * time.Hour, 3 * time.Hour, "it is 3h behind; in 20h a failover would begin to lose mail"},
+		{"reports have stopped", 0, true, 5 * time.Hour, 7 * time.Hour, "it is 7h behind; in 1d16h, a failover would start losing mail"},
+		{"a replay lag leaves less time", 24 * time.Hour, true, 2 * time.Hour, 3 * time.Hour, "it is 3h behind; in 20h, a failover would start losing mail"},
 		{"mail has expired", 0, true, time.Hour, 48 * time.Hour, "it is 2d behind; a failover may lose mail now"},
-		{"there never was a report", 0, false, 5 * time.Hour, 7 * time.Hour, "its replication has not been confirmed for 7h"},
+		{"there never was a report", 0, false, 5 * time.Hour, 7 * time.Hour, "replication has not been confirmed for 7h"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := admintest.New(t)
@@ -177,7 +177,7 @@ func TestStatusWarnsOfAnExceptionUnlessItIsDisabled(t *testing.T) {
 	}
 
 	reportException(t, b, c, false)
-	if reasons := readReasons(); !strings.Contains(reasons, "in 23h a failover would begin to lose mail of these users") {
+	if reasons := readReasons(); !strings.Contains(reasons, "in 23h, a failover would start losing these users' mail") {
 		t.Errorf("the status does not say how much time is left: %s", reasons)
 	}
 	if replicationOf(t, c).Stale {
@@ -249,7 +249,7 @@ func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) 
 	post[api.Change](t, c, reportPath, nil, report)
 
 	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostOrder{Order: api.Order{DryRun: true}})
-	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be sent again: mailboxes that are behind") {
+	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be resubmitted: mailboxes that are behind") {
 		t.Errorf("the warnings are: %s", warnings)
 	}
 }
@@ -259,7 +259,7 @@ func TestWarningOfQuarantinedMailOutlastsAFailoverAndAFailedRun(t *testing.T) {
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
 	isWarned := func() bool {
-		return strings.Contains(statusSeenBy(b, tables.RoleReader), "quarantined: 1; anna: 3 messages")
+		return strings.Contains(statusSeenBy(b, tables.RoleReader), "in quarantine: 1; anna: 3 messages")
 	}
 
 	quarantine := &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "anna", Messages: 3}}}

@@ -198,7 +198,7 @@ func TestActivate(t *testing.T) {
 	}
 	// Another activation before the first request has sent anything includes all of its mail.
 	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "a", DataThrough: moment("0"), Order: api.Order{DryRun: true}})
-	if again.Start != a.Start || again.Plan.Sent != 2 || !strings.HasSuffix(again.StartReason, "including mail that an earlier activation has not sent yet") {
+	if again.Start != a.Start || again.Plan.Sent != 2 || !strings.HasSuffix(again.StartReason, "including mail still pending from an earlier activation") {
 		t.Errorf("taken over: %+v %+v", again, again.Plan)
 	}
 	// After copy b has the mail, copy a still lacks it.
@@ -279,11 +279,11 @@ func TestRequestSaysWhyNothingMatches(t *testing.T) {
 		warning string
 		noMatch bool
 	}{
-		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}}, "because this mail was returned", true},
-		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Start: at(b.Now)}, "only from other times", true},
-		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Returned: true}, "no such mail", true},
-		{api.AddRequestOrder{Recipients: []string{"typo@example.test"}}, "no such mail", true},
-		{api.AddRequestOrder{Database: "DB1"}, "is left out", false},
+		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}}, "because this mail bounced", true},
+		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Start: at(b.Now)}, "has matching mail outside it", true},
+		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Returned: true}, "nothing matches in the Safety Net", true},
+		{api.AddRequestOrder{Recipients: []string{"typo@example.test"}}, "nothing matches in the Safety Net", true},
+		{api.AddRequestOrder{Database: "DB1"}, "is not included", false},
 		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}}, "", false},
 		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}, Returned: true}, "", false},
 	} {

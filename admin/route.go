@@ -93,7 +93,7 @@ func changeRoute[T any, P orderPointer[T]](pattern string, makePlan func(p *plan
 	rt := orderRoute[T, api.Change, P](pattern, func(c *call, order T) (change api.Change, err error) {
 		p := &plan{call: c, op: ops.Op(c.r.PathValue("op"))}
 		if allowed != nil && !slices.Contains(allowed, p.op) {
-			return change, api.NotFoundf("there is no operation %q here, only %s", p.op, ops.List(allowed))
+			return change, api.NotFoundf("unknown operation %q; want one of %s", p.op, ops.List(allowed))
 		}
 		if err := c.openCurrentView(); err != nil {
 			return change, err

@@ -105,7 +105,7 @@ func showObject[T any](kind string, lookUp func(v *tables.View, name string) (T,
 		name := c.r.PathValue("name")
 		item, exists := lookUp(c.v, name)
 		if !exists {
-			return one, api.NotFoundf("there is no %s %q", kind, name)
+			return one, api.NotFoundf("%s %q not found", kind, name)
 		}
 		return api.One[T]{AsOf: c.asOf, Item: item}, nil
 	}

@@ -23,7 +23,7 @@ import (
 // findStranded returns the messages of a data directory that the boundary has never received. Unless it is a
 // dry run, it also stores their list in the replicated state, which allows acceptSalvaged to accept them.
 func findStranded(c *call, order api.SalvageOrder) (reply api.Salvage, err error) {
-	if err := c.refuseOnWitness("it accepts no mail"); err != nil {
+	if err := c.refuseOnWitness("does not accept mail"); err != nil {
 		return reply, err
 	}
 	if err := c.openCurrentView(); err != nil {
@@ -73,7 +73,7 @@ func findCommonIndex(v *tables.View, b *tables.Boundary, o api.SalvageOrder) (ui
 	case b.Restored != nil && b.Restored.PreviousID == o.Boundary && len(o.Terms) > 0: // restored from a backup of that boundary
 		return b.Restored.Index, nil
 	case b.Boundary == o.Boundary || len(o.Terms) == 0:
-		return 0, api.Conflictf("cannot find out which messages the boundary has received: " +
+		return 0, api.Conflictf("cannot determine which messages the cluster received: " +
 			"the data directory was last used by a version of mailraft that did not record this")
 	}
 	return 0, nil
@@ -127,11 +127,11 @@ func acceptSalvaged(c *call) (reply api.Salvaged, err error) {
 	d := tables.Dec.NewDecoder(c.r.Body)
 	var accept command.Accept
 	if err := d.Decode(&accept); err != nil || accept.Salvages == nil {
-		return reply, api.BadRequestf("the body does not begin with an Accept command for a stranded message: %v", err)
+		return reply, api.BadRequestf("request body must start with an Accept command for a stranded message: %v", err)
 	}
 	reply.ID, err = c.Salvage(c.ctx, accept, io.MultiReader(d.Buffered(), c.r.Body))
 	if err == nil {
-		c.Logger.Info("message accepted from a data directory that is out of use",
+		c.Logger.Info("salvaged message from old data directory",
 			"id", reply.ID.String(), "was", accept.Salvages.ID.String())
 	}
 	return reply, err

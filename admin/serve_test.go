@@ -118,7 +118,7 @@ func TestParametersThatPreventMailAreReported(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindMemberSet, command.MemberSet{Member: admintest.M3, Settings: &tables.MemberSettings{SMTP: "127.0.0.1:2525", Site: "south"}})
 	c := newClient(t, b)
-	for preference, want := range map[string]string{"remote-only": "", "local-only": "m3 will accept no mail"} {
+	for preference, want := range map[string]string{"remote-only": "", "local-only": "m3 will stop accepting mail"} {
 		order := api.ParameterOrder{Set: map[string]string{"shadow-message-preference": preference}}
 		if got := strings.Join(post[api.Change](t, c, "/v1/parameters", nil, order).Warnings, "; "); !strings.HasPrefix(got, want) || (got == "") != (want == "") {
 			t.Errorf("%s: warnings %q, want %q", preference, got, want)

@@ -108,7 +108,7 @@ func (s *Server) API() http.Handler {
 		mux.HandleFunc(r.pattern, s.logAccess(r))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		writeProblem(w, api.NotFoundf("there is no %s %s", r.Method, r.URL.Path))
+		writeProblem(w, api.NotFoundf("unknown endpoint %s %s", r.Method, r.URL.Path))
 	})
 	return mux
 }

@@ -20,23 +20,23 @@ import (
 func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
 	if !removed.Witness && !slices.ContainsFunc(findRemaining(p.v.Settings(), removed), staysInShard) {
-		p.warnf("the tracking records of shard %d are lost with its last member; \"mailraft message track\" then no longer finds its mail",
+		p.warnf("removing the last member of shard %d loses its tracking records; \"mailraft message track\" will no longer find its mail",
 			removed.Shard.Number())
 	}
 
-	text := "without " + removed.Name + ", some mail is no longer on two disks"
+	text := "without " + removed.Name + ", some mail would no longer be on two disks"
 	switch p.countDisksLeft(removed, order.Now) {
 	case enoughDisks:
 		return nil
 	case 0:
-		text = "without " + removed.Name + ", some mail may be LOST, because no other member is known to have it"
+		text = "without " + removed.Name + ", some mail may be LOST because no other member is known to have it"
 	}
 
 	if !order.Stolen && !p.hasConsent(order.Consent, removed.Name) {
 		return api.Forbiddenf(
-			"%s. First start the members that are down, or add one to the shard, and wait until they have fetched the mail. "+
-				"If %s has failed, replace it instead. "+
-				"To remove a whole shard, drain its members, and wait until its mail has expired. To accept the risk, use %s",
+			"%s. First start any members that are down, or add one to the shard, and wait for them to fetch the mail. If %s has failed, "+
+				"replace it instead. To remove a whole shard, drain its members and wait for its mail to expire. To accept the risk, "+
+				"use %s",
 			text, removed.Name, mail.ShellCommand("--confirm", removed.Name))
 	}
 	p.warn(text)
@@ -56,8 +56,9 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 	reports := c.Host.Reports(c.ctx)
 	if _, isRunning := reports.ByMember[m.ID]; isRunning && disks < enoughDisks {
 		return api.Conflictf(
-			"%s is running, and without it some mail is no longer on two disks. If another member still fetches mail, wait for it. "+
-				"Otherwise add the new member under another name, and then remove %s. To give up its disk now, stop it first", m.Name, m.Name)
+			"%s is running, and without it some mail would no longer be on two disks. If another member is still fetching mail, "+
+				"wait for it to finish. Otherwise, add the new member under a different name and then remove %s. "+
+				"To discard its data now, stop it first", m.Name, m.Name)
 	}
 	if disks > 0 {
 		return nil
@@ -69,21 +70,21 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
 	switch {
 	case len(t.Unstored) > 0:
-		t.Warning = fmt.Sprintf("no other member has the content of %s, such as %s",
+		t.Warning = fmt.Sprintf("no other member has the content of %s, including %s",
 			english.Plural(len(t.Unstored), "message", ""), t.Unstored[0].ID)
 	case err != nil:
-		t.Warning = fmt.Sprintf("it is unknown whether other members have all mail of %s (%v)", m.Name, err)
+		t.Warning = fmt.Sprintf("cannot determine whether other members have all of %s's mail (%v)", m.Name, err)
 	case slices.ContainsFunc(c.v.Settings().Members, isChecking):
-		t.Warning = "another member has trouble with its disk, and has not checked all its messages yet"
+		t.Warning = "another member has disk problems and has not finished checking its messages"
 	default:
 		return nil
 	}
 
-	t.Warning += fmt.Sprintf(". Do not erase the disk of %s. Start that member, or salvage the mail in its data directory", m.Name)
+	t.Warning += fmt.Sprintf(". Do not erase %s's disk. Start that member, or salvage the mail in its data directory", m.Name)
 	if c.hasConsent(order.Consent, m.Name) {
 		return nil
 	}
-	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To get the token nevertheless, use %s",
+	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To create the token anyway, use %s",
 		t.Warning, mail.ShellCommand("--confirm", m.Name))
 }
 
@@ -129,7 +130,7 @@ func (s *Server) refuseOnWitness(reason string) error {
 	v := s.State.View()
 	defer v.Close()
 	if self, _ := v.Member(s.Self); self.Witness {
-		return api.BadRequestf("%s is a witness, and %s; run this command on another member", self.Name, reason)
+		return api.BadRequestf("%s is a witness and %s; run this command on another member", self.Name, reason)
 	}
 	return nil
 }

@@ -21,8 +21,8 @@ var (
 func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 	const (
 		refusal  = "To accept the risk, use --confirm"
-		warning  = "warning: without m2, some mail is no longer on two disks"
-		tracking = "warning: the tracking records of shard 2 are lost"
+		warning  = "warning: without m2, some mail would no longer be on two disks"
+		tracking = "warning: removing the last member of shard 2 loses its tracking records"
 	)
 	addThird := func(b *admintest.Boundary) { b.Join(4, "m4") }
 	drainShard := func(b *admintest.Boundary) {
@@ -208,7 +208,7 @@ func TestRemoteOnlyWarnsIfAllMailGoesToTheWitness(t *testing.T) {
 	var p plan
 	p.warnRefusals(v.Settings(), next)
 	warnings := p.warnings
-	if len(warnings) != 2 || !strings.HasPrefix(warnings[0], "all mail of m1 will also fill the disk of the witness") {
+	if len(warnings) != 2 || !strings.HasPrefix(warnings[0], "all mail accepted by m1 will also use disk space on the witness") {
 		t.Errorf("want a warning each for m1 and m2: %q", warnings)
 	}
 }

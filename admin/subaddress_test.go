@@ -107,7 +107,7 @@ func TestRequestWarnsAboutUnmatchedRecipientsAndRelayedMail(t *testing.T) {
 		t.Errorf("with two typos: %s", got)
 	}
 	for _, order := range []api.AddRequestOrder{{IDs: []mail.ID{relayed}}, {Recipients: []string{"zoe@far.test"}}} {
-		if got := warnings(order); !strings.Contains(got, "relayed mail cannot be resubmitted") {
+		if got := warnings(order); !strings.Contains(got, "relayed to another mail system and cannot be resubmitted") {
 			t.Errorf("%+v: %s", order, got)
 		}
 	}

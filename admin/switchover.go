@@ -103,8 +103,8 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Dura
 
 	change.Wait, change.Reason = 0, fault
 	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline passes
-	problem := api.Conflictf("the users of %s stay on copy %s, because %s; "+
-		"to switch without the changes that could not be copied, add --force", d.Name, activate.From, cmp.Or(details, fault))
+	problem := api.Conflictf("users of %s remain on copy %s because %s; to switch over without the unreplicated changes, add --force",
+		d.Name, activate.From, cmp.Or(details, fault))
 	problem.Forceable = true
 	return problem
 }
@@ -139,19 +139,19 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.D
 		case d.Activation != activate.Activation:
 			return "", ""
 		case asked == 0:
-			return "another switchover of this database has interfered", ""
+			return "another switchover of this database interrupted this one", ""
 		case isBarred:
-			return "the other copy may no longer be activated", ""
+			return "the other copy is no longer eligible for activation", ""
 		case answered == asked && r.Failures == 0:
 			return "", ""
 		case answered == asked:
-			return "mailboxes could not be copied", (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
+			return "some mailboxes failed to sync", (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
 		case !isSourceHealthy:
-			return "the active copy has stopped answering", ""
+			return "the active copy stopped responding", ""
 		}
 
 		if !await.Sleep(ctx, reportInterval) {
-			return "the synchronization has not ended a round in time", ""
+			return "replication did not catch up in time", ""
 		}
 	}
 }

@@ -122,7 +122,7 @@ func TestSwitchoverStopsWaitingForADeadServer(t *testing.T) {
 	b, c := newPair(t)
 	result := startSwitchover(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"})
 	b.SetHealth("DB1", "a", false)
-	if err := <-result; err == nil || !strings.Contains(err.Error(), "stopped answering") {
+	if err := <-result; err == nil || !strings.Contains(err.Error(), "stopped responding") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -200,7 +200,7 @@ func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
 	deadline := rolesOf(t, c).Switchover
 
 	st := get[api.Status](t, c, "/v1/status")
-	if !strings.Contains(st.Headline.Text, "planned switch") {
+	if !strings.Contains(st.Headline.Text, "switchover") {
 		t.Errorf("the headline does not name the switch: %s", st.Headline.Text)
 	}
 	if st.Answers.Delivered.Value == api.ValueOK {
@@ -214,7 +214,7 @@ func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
 	}
 
 	b.Pass(wait + time.Second)
-	if st := get[api.Status](t, c, "/v1/status"); strings.Contains(strings.Join(st.Reasons, " "), "planned switch") {
+	if st := get[api.Status](t, c, "/v1/status"); strings.Contains(strings.Join(st.Reasons, " "), "switchover") {
 		t.Errorf("the switch is reported after its deadline: %q", st.Reasons)
 	}
 	if got := get[api.List[api.Queue]](t, c, "/v1/queues").Items[0].Switchover; got != 0 {

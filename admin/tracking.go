@@ -16,7 +16,7 @@ import (
 func searchTracking(c *call) (found api.Tracked, err error) {
 	if c.v.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(
-			`nothing is recorded, because tracking-hold-time is 0; for messages in the queue or the Safety Net, see "mailraft message list"`)
+			`tracking is disabled (tracking-hold-time is 0); for messages in the queue or the Safety Net, see "mailraft message list"`)
 	}
 	q, err := parseTracking(c)
 	if err != nil {
@@ -49,9 +49,9 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	case f.Client != "" && notIP != nil:
 		return f, api.BadRequestf("client: %q is not an IP address", f.Client)
 	case f.Subject != "" && !c.v.Params().TrackingSubjects:
-		return f, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
+		return f, api.BadRequestf("cannot search by subject because tracking-subjects is false")
 	case len(f.IDs) > 1:
-		return f, api.BadRequestf("a search can have only one ID")
+		return f, api.BadRequestf("cannot search for more than one ID")
 	}
 
 	f.Limit = cmp.Or(f.Limit, trackingLimit)
@@ -74,7 +74,7 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 		return nil, err
 	}
 	if found.More {
-		return nil, api.BadRequestf(`there are too many messages to list their events; add --limit N to "mailraft message track"`)
+		return nil, api.BadRequestf(`too many messages to list their events; add --limit N to "mailraft message track"`)
 	}
 
 	for _, m := range found.Items {
@@ -102,10 +102,10 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 func explainNoRecord(silent []string) error {
 	if len(silent) > 0 {
 		return api.NotFoundf(
-			"found no record of a message with this ID or Message-ID, but %s did not reply, and may have one",
+			"no record of a message with this ID or Message-ID, but %s did not respond and may have one",
 			strings.Join(silent, " and "))
 	}
 	return api.NotFoundf(
-		"there is no record of a message with this ID or Message-ID: it was never accepted here, " +
-			"or tracking-hold-time is over; to search for an address, use \"mailraft message track NAME@DOMAIN\"")
+		"no record of a message with this ID or Message-ID: it was never accepted here, or is older than tracking-hold-time; " +
+			"to search by address, use \"mailraft message track NAME@DOMAIN\"")
 }

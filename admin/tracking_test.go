@@ -60,7 +60,7 @@ func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 		t.Errorf("the reply names %q as silent, expected m2", queued.Unreachable)
 	}
 	err := c.Get(t.Context(), "/v1/track", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
-	if err == nil || !strings.Contains(err.Error(), "m2 did not reply") {
+	if err == nil || !strings.Contains(err.Error(), "m2 did not respond") {
 		t.Errorf("an expired message: %v", err)
 	}
 }

@@ -19,7 +19,7 @@ func TestUpgradeIsNotFinishedWhileAMemberDoesNotAnswer(t *testing.T) {
 	finish := func() error { return c.Post(t.Context(), "/v1/upgrade/finish", nil, api.Order{}, new(api.Change)) }
 
 	b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {}}
-	if err := finish(); err == nil || !strings.Contains(err.Error(), "m3 does not answer") {
+	if err := finish(); err == nil || !strings.Contains(err.Error(), "m3 is not responding") {
 		t.Errorf("without m3: %v", err)
 	}
 	b.Reported[admintest.M3] = api.MemberReport{}

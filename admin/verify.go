@@ -37,7 +37,7 @@ const failuresMax = 10
 
 // serveVerification sends the result for each mailbox as soon as it is known, because all of them can take an hour.
 func serveVerification(c *call) error {
-	if err := c.refuseOnWitness("it never connects to mailbox servers"); err != nil {
+	if err := c.refuseOnWitness("does not connect to mailbox servers"); err != nil {
 		return err
 	}
 
@@ -82,7 +82,7 @@ func planVerification(c *call) (job verification, err error) {
 		return job, noSuchCopy(d, name)
 	}
 	if found.IMAP == "" && !strings.HasPrefix(found.Addr, "maildir:") {
-		return job, api.Conflictf("copy %s of %s cannot be asked which mail it has; allow it with: %s",
+		return job, api.Conflictf("cannot query copy %s of %s without an IMAP address; set one with: %s",
 			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}
 

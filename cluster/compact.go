@@ -23,7 +23,7 @@ const (
 func (n *Node) limitLog() {
 	for await.Sleep(n.ctx, logCheckEvery) {
 		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
-			n.log.Warn("cannot shorten the raft log, will retry", "error", err)
+			n.log.Warn("cannot truncate the raft log, will retry", "error", err)
 		}
 	}
 }

@@ -107,7 +107,7 @@ func (n *Node) confirmOnce(l *leadership) error {
 		select {
 		case <-moved:
 		case <-ctx.Done():
-			return fmt.Errorf("confirm leadership: no answers from a majority: %w", ErrNotLeader)
+			return fmt.Errorf("confirm leadership: no response from a majority: %w", ErrNotLeader)
 		}
 	}
 

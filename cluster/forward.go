@@ -39,7 +39,7 @@ func encodeProposal(ctx context.Context, entry []byte) []byte {
 
 func parseAnswer(b []byte) ([]byte, error) {
 	if len(b) == 0 {
-		return nil, fmt.Errorf("empty answer: %w", errUnknown)
+		return nil, fmt.Errorf("empty response: %w", errUnknown)
 	}
 	switch b[0] {
 	case answerResult:

@@ -27,7 +27,7 @@ func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) 
 		return nil, fmt.Errorf("read lease request: %w", err)
 	}
 	if peer.Role != pki.RoleMember || peer.Member != req.Member || req.Member == 0 {
-		return nil, fmt.Errorf("lease request for member %v does not come from that member", req.Member)
+		return nil, fmt.Errorf("lease request for member %v was sent by a different peer", req.Member)
 	}
 	return cbor.Marshal(n.answerLease(ctx, req))
 }
@@ -54,7 +54,7 @@ func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 
 	if index < l.index { // l.index is the entry with which this leader opened its term
-		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
+		return leaseAnswer{Refused: "the leader's state has rolled back"} // impossible, but a lease would be unsafe
 	}
 	if why := l.leases.refusal(req.Member, ticket); why != "" {
 		return leaseAnswer{Refused: why}
@@ -63,7 +63,7 @@ func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
 		return leaseAnswer{Refused: "this member is down"}
 	}
 	if !slices.Contains(n.memberIDs(), req.Member) { // it was removed, and other members have its messages
-		return leaseAnswer{Refused: "not a member of this boundary"}
+		return leaseAnswer{Refused: "not a member of this cluster"}
 	}
 
 	// The index is read again, because the member may have been down at the first reading. The

@@ -187,7 +187,7 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	l.index = index
 	close(l.ready)
 	if n.lead.Load() == l {
-		n.log.Info("leading", "term", l.term, "index", index)
+		n.log.Info("became leader", "term", l.term, "index", index)
 		n.setLeadership(l)
 	}
 }
@@ -279,7 +279,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		}
 	}
 
-	err = fmt.Errorf("transfer leadership: no result within %v", 3*electionTimeout)
+	err = fmt.Errorf("transfer leadership: timed out after %v", 3*electionTimeout)
 	n.cfg.Fatal(err)
 	return err
 }
@@ -382,7 +382,7 @@ func (n *Node) Silent() (ids []mail.MemberID) {
 
 // ErrNoSuccessor means that the requested member, or any other, cannot lead now.
 var ErrNoSuccessor = errors.New(
-	"no other voter can lead now: each is down, behind or drained, or did not become the leader when it was chosen before")
+	"no other voter can become leader: all are down, lagging or drained, or failed an earlier transfer")
 
 // transferGuard detects a transfer of leadership that does not end. After an interrupted
 // transfer, Raft can refuse all entries for ever, even in later terms (hashicorp/raft
@@ -410,7 +410,7 @@ func (t *transferGuard) checkRefusal(n *Node, refused bool) {
 	}
 	t.last = now
 	if now-t.first > 2*electionTimeout {
-		n.cfg.Fatal(fmt.Errorf("raft has refused all entries for %v because a transfer of leadership does not end", now-t.first))
+		n.cfg.Fatal(fmt.Errorf("raft has rejected all entries for %v because a leadership transfer is stuck", now-t.first))
 		t.first = now
 	}
 }

@@ -198,7 +198,7 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 	}
 
 	if answer.Length <= 0 {
-		return fmt.Errorf("request lease: refused: %s", answer.Refused)
+		return fmt.Errorf("request lease: denied: %s", answer.Refused)
 	}
 	n.lease.addGrant(answer.Index, sent, min(answer.Length, LeaseMax))
 	return nil
@@ -219,7 +219,7 @@ func (n *Node) sendLeaseRequest(ctx context.Context, e *epoch, req Heartbeat) (l
 	}
 	var answer leaseAnswer
 	if err := cbor.Unmarshal(body, &answer); err != nil {
-		return leaseAnswer{}, errors.Join(errors.New("malformed answer"), err)
+		return leaseAnswer{}, errors.Join(errors.New("malformed response"), err)
 	}
 	return answer, nil
 }

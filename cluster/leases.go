@@ -110,11 +110,11 @@ func (t *termLeases) refusal(id mail.MemberID, ticket int) string {
 func (m *memberLeases) refusal(ticket int) string {
 	switch {
 	case m.blocked:
-		return "the leader is about to declare this member down, or to take messages from it"
+		return "the leader is about to declare this member down or reassign some of its messages"
 	case m.blocks != ticket:
-		return "the state of this member has changed since the request"
+		return "this member's state has changed since the request"
 	case m.heartbeat.Stalled:
-		return "this member is too slow to apply the log"
+		return "this member is applying the log too slowly"
 	}
 	return ""
 }

@@ -146,7 +146,7 @@ type Node struct {
 // applies only the log entries after Machine.Applied.
 func Start(cfg Config) (*Node, error) {
 	if cfg.ID == noMember {
-		return nil, errors.New("start raft node: the member has no id")
+		return nil, errors.New("start raft node: missing member ID")
 	}
 
 	cfg.setDefaults()
@@ -278,7 +278,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 	drain, done := context.WithTimeout(ctx, 2*electionTimeout)
 	defer done()
 	if err := n.futures.Acquire(drain, allFutures); err != nil {
-		n.log.Warn("raft has not answered all requests before the shutdown", "error", err)
+		n.log.Warn("shutting down with raft requests still pending", "error", err)
 	}
 
 	stopped := make(chan error, 1)

@@ -261,7 +261,7 @@ func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 
 	result, ok := f.Response().([]byte)
 	if !ok {
-		err := fmt.Errorf("apply entry %d: the machine returned a %T instead of a []byte", f.Index(), f.Response())
+		err := fmt.Errorf("apply entry %d: state machine returned %T, expected []byte", f.Index(), f.Response())
 		n.cfg.Fatal(err)
 		return outcome{err: errors.Join(errUnknown, err)}
 	}

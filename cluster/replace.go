@@ -87,14 +87,14 @@ func (n *Node) judgeLeader(e *epoch) {
 		}
 		// Better candidates go first, so that the votes are not split.
 		if agreed++; agreed > 2*rank {
-			n.log.Warn("the leader does not serve a majority, starting an election", "leader", e.leader, "error", err)
+			n.log.Warn("leader is not serving a majority of voters, starting an election", "leader", e.leader, "error", err)
 			n.campaign(e, term)
 			agreed = 0
 		}
 	}
 }
 
-var errLate = errors.New("the leader writes or applies entries much later than this member")
+var errLate = errors.New("the leader is lagging far behind this member in writing or applying entries")
 
 func (n *Node) isLeaderSilent() bool { return n.untilSilent() <= 0 }
 

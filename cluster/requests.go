@@ -70,7 +70,7 @@ func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID
 	var err error
 	switch previous {
 	case noMember:
-		return 0, mail.Replyf(421, "4.3.2", "no quorum: there is no leader whose role could be transferred")
+		return 0, mail.Replyf(421, "4.3.2", "no quorum: cannot transfer leadership without a leader")
 	case to:
 		return to, nil
 	case n.cfg.ID:

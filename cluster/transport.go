@@ -119,7 +119,7 @@ func (g *guardedTransport) hasAnswered(id raft.ServerID, term uint64, since time
 	return g.term > term || g.term == term && g.sent[id] > since
 }
 
-var errLaterTerm = errors.New("not sent: it is from a later term, in which this member does not lead")
+var errLaterTerm = errors.New("not sent: data is from a later term in which this member is not the leader")
 
 // InstallSnapshot implements raft.Transport. A snapshot is read from the current state. If
 // another leader was elected meanwhile, the state may have a later term than the request.

@@ -49,7 +49,7 @@ type Source interface {
 
 // ErrDamaged means that stored content is damaged, and that no other member has an intact
 // copy.
-var ErrDamaged = errors.New("stored content is damaged")
+var ErrDamaged = errors.New("stored content is corrupt")
 
 // Reporter makes outcomes part of the replicated state. It returns nil only after Due on this
 // member takes them into account. Reporting an outcome twice does no harm. A call may contain

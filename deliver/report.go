@@ -77,7 +77,7 @@ func (r *reporter) stop(within time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n := len(r.queue); n > 0 {
-		r.log.Warn("stopped before all outcomes were reported, so their messages will be delivered again", "reports", n)
+		r.log.Warn("stopped with unreported delivery results, the affected messages will be redelivered", "reports", n)
 	}
 }
 
@@ -103,7 +103,7 @@ func (r *reporter) run() {
 			continue
 		}
 
-		r.log.Warn("cannot report outcomes, will retry", "reports", len(batch), "in", wait, "error", err)
+		r.log.Warn("cannot report delivery results, will retry", "reports", len(batch), "in", wait, "error", err)
 		limit = r.putBack(batch)
 		if !await.Sleep(r.ctx, wait) {
 			return

@@ -43,7 +43,7 @@ func (d *Deliverer) Signs() map[CopyID][]mail.StorageSign {
 			continue
 		}
 		id := CopyID{Database: to.Database, Addr: to.Addr}
-		refusal := mail.StorageSign{At: f.since, Mailbox: f.job.Recipients[0].Address, Text: "no reply to a delivery"}
+		refusal := mail.StorageSign{At: f.since, Mailbox: f.job.Recipients[0].Address, Text: "no reply to a delivery attempt"}
 		all[id] = addSign(all[id], refusal)
 	}
 	return all
@@ -109,7 +109,7 @@ func (a RecipientResult) BlamesServer() bool {
 // testMessage has a new Message-ID each time, because some servers accept a duplicate without storing it.
 const testMessage = "From: mailraft <postmaster@%[1]s>\r\nTo: <%[2]s>\r\nDate: %[3]s\r\nMessage-ID: <%[4]s@%[1]s>\r\n" +
 	"Subject: mailraft test message\r\nAuto-Submitted: auto-generated\r\n\r\n" +
-	"mailraft has tested whether this server stores mail. You can delete this message.\r\n"
+	"This message checks that the server can store mail. You can safely delete it.\r\n"
 
 // SendTest delivers a small message to a mailbox of a copy. The message is not queued and has no
 // sender, so it is never repeated or returned.
@@ -139,6 +139,6 @@ func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Rec
 	case answer := <-answers:
 		return answer
 	case <-ctx.Done():
-		return RecipientResult{Reply: *mail.Replyf(451, "4.4.2", "no reply in time"), Remote: to.Addr}
+		return RecipientResult{Reply: *mail.Replyf(451, "4.4.2", "timed out waiting for a reply"), Remote: to.Addr}
 	}
 }

@@ -73,7 +73,7 @@ func Probe(ctx context.Context, transports map[string]Transport, addr string) er
 	scheme, _, _ := strings.Cut(addr, ":")
 	p, ok := transports[scheme].(Prober)
 	if !ok {
-		return fmt.Errorf("probe %s: addresses of this kind cannot be checked", addr)
+		return fmt.Errorf("probe %s: not supported for this address type", addr)
 	}
 	return p.Probe(ctx, addr)
 }

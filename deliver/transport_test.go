@@ -18,9 +18,9 @@ func TestProbeUsesTransportOfScheme(t *testing.T) {
 	transports := map[string]Transport{"lmtp": fakeProber{}, "smtp": struct{ Transport }{}}
 	for addr, want := range map[string]string{
 		"lmtp://mx.example": "probed lmtp://mx.example",
-		"smtp://mx.example": "cannot be checked",
-		"maildir:/mail":     "cannot be checked",
-		"":                  "cannot be checked",
+		"smtp://mx.example": "not supported for this address type",
+		"maildir:/mail":     "not supported for this address type",
+		"":                  "not supported for this address type",
 	} {
 		if err := Probe(t.Context(), transports, addr); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: error %v, want %q", addr, err, want)

@@ -88,7 +88,7 @@ func TestDependenciesAreListed(t *testing.T) {
 // docs/reference/parameters.md lists all parameters of package fsm/params.
 func TestParametersDocument(t *testing.T) {
 	var b strings.Builder
-	b.WriteString("\n| Parameter | Meaning | Default | Allowed | In Exchange |\n|---|---|---|---|---|\n")
+	b.WriteString("\n| Parameter | Description | Default | Allowed values | Exchange equivalent |\n|---|---|---|---|---|\n")
 	for _, d := range params.Parameters {
 		exchange := d.Exchange
 		if d.ExchangeName != "" {
@@ -166,12 +166,12 @@ func TestDefaultsAreDocumented(t *testing.T) {
 		heading string
 		part    func(*config.Config) any
 	}{
-		{"All settings", func(c *config.Config) any {
+		{"General settings", func(c *config.Config) any {
 			c.Pressure.MemoryMax = "" // depends on the machine
 			return []any{c.LogLevel, c.LogJSON, c.Socket, c.HTTP, c.Disk, c.Log, c.Content,
 				c.Pressure.MemoryMedium, c.Pressure.MemoryHigh, c.Pressure.QueueMedium, c.Pressure.QueueHigh}
 		}},
-		{"Limits of SMTP", func(c *config.Config) any { return c.SMTP.Limits.Bounds() }},
+		{"SMTP limits", func(c *config.Config) any { return c.SMTP.Limits.Bounds() }},
 	} {
 		_, section, _ := strings.Cut(text, "\n## "+c.heading+"\n")
 		_, sample, _ := strings.Cut(section, "\n```")

@@ -22,7 +22,7 @@ var haproxyEdits = []struct{ pattern, replacement string }{
 		replacement: "    # One line for each copy, with its name in mailraft.\n    server a mbx1.example.org\n    server b mbx2.example.org\n",
 	},
 	{
-		pattern:     `(?s)    # The member of this host .*`,
+		pattern:     `(?s)    # Try the local member .*`,
 		replacement: "    server mx1 mx1.example.org:8125\n    server mx2 mx2.example.org:8125\n    server mx3 mx3.example.org:8125\n",
 	},
 }

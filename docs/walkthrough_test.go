@@ -17,7 +17,7 @@ var (
 // subsectionHosts is the number of hosts that run the blocks under each
 // subheading of a recipe. Zero means that they aren't part of the initial setup.
 var subsectionHosts = map[string]int{
-	"End the replication":      0,
+	"Stop MariaDB replication": 0,
 	"Choose the Redis primary": 1,
 }
 

@@ -51,18 +51,18 @@ func (c *Config) Complete() error {
 
 	switch {
 	case c.SessionsMax < sharesOfSessions:
-		return fmt.Errorf("sessions-max: want at least %d", sharesOfSessions)
+		return fmt.Errorf("sessions-max: must be at least %d", sharesOfSessions)
 	case hclog.LevelFromString(c.LogLevel) == hclog.NoLevel:
-		return fmt.Errorf("log-level: %q: want trace, debug, info, warn, error or off", c.LogLevel)
+		return fmt.Errorf("log-level: %q: must be trace, debug, info, warn, error or off", c.LogLevel)
 	case len(c.Listeners) == 0:
-		return errors.New("listener: want at least one")
+		return errors.New("listener: at least one is required")
 	}
 
 	errs := []error{checkAddress("http.listen", c.HTTP.Listen)}
 	for _, l := range c.Listeners {
 		errs = append(errs, checkAddress("listener.listen", l.Listen))
 		if len(l.Members) == 0 {
-			return fmt.Errorf("listener.members: %q has none", l.Listen)
+			return fmt.Errorf("listener.members: no members configured for %q", l.Listen)
 		}
 		for i, m := range l.Members {
 			host, _, _ := net.SplitHostPort(m.SMTP)
@@ -75,7 +75,7 @@ func (c *Config) Complete() error {
 
 func checkAddress(key, addr string) error {
 	if _, port, _ := net.SplitHostPort(addr); port == "" {
-		return fmt.Errorf("%s: %q: want host:port", key, addr)
+		return fmt.Errorf("%s: %q: must be host:port", key, addr)
 	}
 	return nil
 }

@@ -134,7 +134,7 @@ func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
 	verdict := "ok"
 	for _, p := range f.ports {
 		if !slices.ContainsFunc(p.members, (*member).acceptsMail) {
-			verdict = "no member accepts mail for " + p.Listen
+			verdict = "no member is accepting mail for " + p.Listen
 			w.WriteHeader(http.StatusServiceUnavailable)
 			break
 		}
@@ -144,7 +144,7 @@ func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
 	for _, p := range f.ports {
 		for _, m := range p.members {
 			if m.refusesHeader.Load() {
-				fmt.Fprintf(w, "%s refuses the PROXY header; %s\n", m.SMTP, headerRemedy)
+				fmt.Fprintf(w, "%s rejects the PROXY header; %s\n", m.SMTP, headerRemedy)
 			}
 		}
 	}
@@ -153,12 +153,12 @@ func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
 func (f *Frontend) writeMetrics(w metric.Writer) {
 	w.Gauge("frontend_sessions", "Open sessions.", float64(f.sessions.count()))
 	for _, p := range f.ports {
-		w.Counter("frontend_refused_total", "Connections that were refused, because of a limit or because no member accepted mail.",
+		w.Counter("frontend_refused_total", "Connections rejected because a limit was reached or no member was accepting mail.",
 			float64(p.refused.Load()), "listener", p.Listen)
 		for _, m := range p.members {
-			w.Gauge("frontend_member_ready", "1 if a member accepts mail.",
+			w.Gauge("frontend_member_ready", "1 if the member is accepting mail.",
 				metric.Bool(m.acceptsMail()), "listener", p.Listen, "member", m.SMTP)
-			w.Gauge("frontend_header_refused", "1 if a member refuses the PROXY header, because proxy-from lacks this front end.",
+			w.Gauge("frontend_header_refused", "1 if the member rejects the PROXY header because this frontend is missing from proxy-from.",
 				metric.Bool(m.refusesHeader.Load()), "listener", p.Listen, "member", m.SMTP)
 		}
 	}

@@ -216,7 +216,7 @@ func TestRefusedHeaderIsShownToTheAdministrator(t *testing.T) {
 		return w
 	}
 
-	if w := awaitHealth("/readyz", "no member accepts mail"); w.Code != http.StatusServiceUnavailable {
+	if w := awaitHealth("/readyz", "no member is accepting mail"); w.Code != http.StatusServiceUnavailable {
 		t.Errorf("/readyz answers %d", w.Code)
 	}
 	awaitHealth("/readyz", "proxy-from")

@@ -19,7 +19,7 @@ import (
 const testHeader = "PROXY UNKNOWN\r\n"
 
 // headerRemedy tells the administrator what to do about a member that refuses the header.
-const headerRemedy = "add the address of this front end to proxy-from of the member's listener, and restart the member"
+const headerRemedy = "add this frontend's address to proxy-from on the member's listener and restart the member"
 
 // checkHeader updates m.refusesHeader. The last result stays if the test shows nothing, for example because the member is busy.
 func (m *member) checkHeader() {
@@ -35,7 +35,7 @@ func (m *member) checkHeader() {
 	switch {
 	case isRefused:
 		if wasRefused := m.refusesHeader.Swap(true); !wasRefused {
-			m.log.Error("member refuses the PROXY header; " + headerRemedy)
+			m.log.Error("member rejects the PROXY header; " + headerRemedy)
 		}
 	case isAccepted:
 		if wasRefused := m.refusesHeader.Swap(false); wasRefused {

@@ -73,7 +73,7 @@ func (m *member) poll(timeout time.Duration) {
 
 	m.ready.Store(err == nil)
 	if isKnown := m.logged.Swap(err == nil) == (err == nil); !isKnown {
-		m.log.Info("readiness of a member has changed", "ready", err == nil, "error", err)
+		m.log.Info("member readiness changed", "ready", err == nil, "error", err)
 	}
 	if os.IsTimeout(err) {
 		for conn := range m.conns.Range {
@@ -131,7 +131,7 @@ func (m *member) relay(client *net.TCPConn) bool {
 		_, err = io.WriteString(conn, proxyHeader(client))
 	}
 	if err != nil {
-		m.log.Warn("cannot connect to a member that is ready, will try another", "error", err)
+		m.log.Warn("cannot connect to a ready member, will try another", "error", err)
 		return false
 	}
 

@@ -65,7 +65,7 @@ func applyCommand(t *tables.Tx, l *raft.Log) (a command.Answer) {
 		// A newer version has marked this kind as one that older members may ignore.
 	default:
 		// Skipping any other unknown kind would make our state differ from that of the other members.
-		t.Fatal(fmt.Errorf("apply entry %d: kind %d: %w: this member runs an older version than its boundary",
+		t.Fatal(fmt.Errorf("apply entry %d: kind %d: %w: this member is running an older version than the cluster",
 			l.Index, kind, command.ErrEntry))
 	}
 
@@ -148,7 +148,7 @@ func handler[T any](f func(*tables.Tx, T) command.Answer) func(*tables.Tx, []byt
 }
 
 func refuseMalformed(t *tables.Tx, err error) command.Answer {
-	t.Log.Error("log entry is malformed, ignoring it", "index", t.At.Index, "error", err)
+	t.Log.Error("ignoring malformed log entry", "index", t.At.Index, "error", err)
 	return command.Refuse(451, "4.3.0", "malformed entry")
 }
 

@@ -50,7 +50,7 @@ func removeCAKeys(t tables.Tables, v []byte) []byte {
 // empty.
 func (f *FSM) ReadBackup(r io.Reader) error {
 	if at, _ := f.Applied(); at != 0 {
-		return fmt.Errorf("the state is not empty: it ends at entry %d", at)
+		return fmt.Errorf("state is not empty (last entry is %d)", at)
 	}
 	return f.Restore(io.NopCloser(r))
 }
@@ -111,16 +111,16 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	hasOwnIdentity := c.Boundary != "" && c.Boundary != b.Boundary
 	switch {
 	case b.Boundary == "":
-		return command.Refuse(550, "5.5.0", "there is no boundary to restore")
+		return command.Refuse(550, "5.5.0", "no cluster to restore")
 	case !hasOwnIdentity || c.First.ID == 0 || c.First.Name == "":
-		return command.Refuse(501, "5.5.4", "a restored boundary needs an identity of its own, and a first member")
+		return command.Refuse(501, "5.5.4", "a restored cluster requires a new ID and an initial member")
 	case isMember || isFormer:
-		return command.Refuse(550, "5.5.0", "%s was a member of the boundary that the backup is of", c.First.ID)
+		return command.Refuse(550, "5.5.0", "%s was a member of the cluster that was backed up", c.First.ID)
 	case !slices.Equal(b.Voters, []mail.MemberID{c.First.ID}):
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", c.First.Name)
 	}
 
-	why := fmt.Sprintf("restored from the backup of %s", t.Now())
+	why := fmt.Sprintf("restored from a backup taken at %s", t.Now())
 	b.Restored = &tables.Restored{
 		PreviousID: b.Boundary,
 		Index:      c.Index,

@@ -17,10 +17,10 @@ import (
 // createBoundary applies Found, the first command in the log of a boundary.
 func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 	if b, ok := t.Boundary(); ok && b.Boundary != "" {
-		return command.Refuse(550, "5.5.0", "the boundary %s already exists", b.Boundary)
+		return command.Refuse(550, "5.5.0", "cluster %s already exists", b.Boundary)
 	}
 	if c.Boundary == "" || c.First.ID == 0 {
-		return command.Refuse(501, "5.5.4", "the identity or the first member of the boundary is missing")
+		return command.Refuse(501, "5.5.4", "missing cluster ID or initial member")
 	}
 	if a := checkTexts(c.First); a.Refused != nil {
 		return a

@@ -27,13 +27,13 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	isUsableCA := c.Pin != "" && c.Pin != c.PreviousPin && len(c.CA) > 0 && len(c.CAKey) > 0
 	switch {
 	case b.Boundary == "":
-		return command.Refuse(550, "5.5.0", "there is no boundary yet")
+		return command.Refuse(550, "5.5.0", "the cluster has not been created yet")
 	case c.Op == ops.Rotate && r != nil && r.Pin == c.Pin:
 		return command.Answer{} // a repeated command
 	case c.Op == ops.Rotate && r != nil:
-		return command.Refuse(450, "4.3.2", "an exchange of the CA is under way; see: mailraft boundary ca show")
+		return command.Refuse(450, "4.3.2", "a CA rotation is already in progress; see: mailraft boundary ca show")
 	case c.Op == ops.Rotate && !isUsableCA:
-		return command.Refuse(501, "5.5.4", "a new CA needs a certificate, a key and a pin of its own")
+		return command.Refuse(501, "5.5.4", "a new CA requires its own certificate, key and pin")
 	case c.Op == ops.Rotate:
 		if a := distributeSecret(t, c.Secrets); a.Refused != nil {
 			return a
@@ -52,11 +52,11 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	case c.Op != ops.Use && c.Op != ops.Finish:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	case r == nil || r.Pin != c.Pin:
-		return command.Refuse(550, "5.5.0", "no exchange for that CA is under way")
+		return command.Refuse(550, "5.5.0", "no rotation to that CA is in progress")
 	case c.Op == ops.Use && r.NewCASigns:
 		return command.Answer{} // a repeated command
 	case c.Op == ops.Finish && !r.NewCASigns:
-		return command.Refuse(450, "4.3.2", "the new CA is not used yet")
+		return command.Refuse(450, "4.3.2", "the new CA is not in use yet")
 	default: // Use or Finish, in the right order
 		if name, ok := t.BehindCA(c.Op, r.Pin); ok && !c.Now {
 			return command.Refuse(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)

@@ -27,7 +27,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 	// one, so that zero can mean that there was no search.
 	wasSearched := c.GroupsAsOf != 0
 	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
-		return command.Refuse(451, "4.3.0", "a group was changed at the same time; try again")
+		return command.Refuse(451, "4.3.0", "a group was modified concurrently; try again")
 	}
 	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
 		return command.Refuse(501, "5.5.4", "%s", used[0])
@@ -75,7 +75,7 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 			return fmt.Errorf("domain %s: %w", d.Name, err)
 		}
 		if _, ok := t.Database(d.Database); d.Database != "" && !ok {
-			return fmt.Errorf("domain %s: there is no database %q", d.Name, d.Database)
+			return fmt.Errorf("domain %s: database %q not found", d.Name, d.Database)
 		}
 	}
 
@@ -84,7 +84,7 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 			return fmt.Errorf("mailbox %s: %w", m.Address, err)
 		}
 		if _, ok := t.Database(m.Database); m.Database != "" && !ok {
-			return fmt.Errorf("mailbox %s: there is no database %q", m.Address, m.Database)
+			return fmt.Errorf("mailbox %s: database %q not found", m.Address, m.Database)
 		}
 	}
 
@@ -96,7 +96,7 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 
 	for _, n := range c.Remove {
 		if !slices.Contains([]ops.Object{ops.Domain, ops.Mailbox, ops.Group}, n.Kind) {
-			return fmt.Errorf("unknown kind of object %q", n.Kind)
+			return fmt.Errorf("unknown object kind %q", n.Kind)
 		}
 	}
 
@@ -168,7 +168,7 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 	if owner, ok := c.owners[key]; ok {
 		switch name := byKey(owner.Kind, owner.Name); {
 		case name == byKey(object.Kind, object.Name):
-			return "it is in the list twice", true
+			return "listed more than once", true
 		case !mayShare(name):
 			return fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name), true
 		}

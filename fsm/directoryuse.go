@@ -74,7 +74,7 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
 		if isRemovedRelay && isQueuedOnlyFor(t, old, after) {
 			used = append(used, fmt.Sprintf(
-				"domain %s: mail is queued for its next hop %s, and would wait until the domain is there again",
+				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
 				name, old.NextHop))
 		}
 		losesList := old.HasAddresses() && !next.HasAddresses()
@@ -101,7 +101,7 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 	for _, name := range names {
 		if count := lost[directory.DomainKey(name)]; count.n > 0 {
 			used = append(used, fmt.Sprintf(
-				"domain %s: %d of its addresses are in the directory, such as %s; their mailboxes and groups would get no more mail",
+				"domain %s: the directory still lists %d of its addresses, including %s; those mailboxes and groups would stop receiving mail",
 				name, count.n, strings.Join(count.examples, ", ")))
 		}
 	}
@@ -207,7 +207,7 @@ func NextHopsInUse(t tables.Tables, addresses []string) (used []string) {
 		}
 		if hasQueued(t, usesHop) {
 			used = append(used, fmt.Sprintf(
-				"next hop %s: mail is queued for it, and would be sent without these settings: %s",
+				"next hop %s: queued mail would be sent without these settings: %s",
 				address, h.Settings()))
 		}
 	}

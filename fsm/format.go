@@ -50,6 +50,6 @@ func (f *FSM) Admit(entry []byte) []byte {
 		return nil
 	}
 	a := command.Refuse(451, "4.3.0",
-		"entries of kind %d are not allowed yet; upgrade all members, and run \"mailraft boundary finish-upgrade\"", kind)
+		"entries of kind %d are not allowed yet; upgrade all members, then run \"mailraft boundary finish-upgrade\"", kind)
 	return f.encodeAnswer(a)
 }

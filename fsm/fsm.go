@@ -173,7 +173,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 func (f *FSM) encodeAnswer(a command.Answer) []byte {
 	b, err := tables.Enc.Marshal(a)
 	if err != nil {
-		f.fatal(fmt.Errorf("encode answer to entry %d: %w", a.Index, err))
+		f.fatal(fmt.Errorf("encode result of entry %d: %w", a.Index, err))
 	}
 	return b
 }

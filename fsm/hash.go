@@ -86,7 +86,7 @@ func (f *FSM) storeHash(hash MarkHash) {
 	slices.SortFunc(stored, func(a, b MarkHash) int { return cmp.Compare(b.Index, a.Index) })
 	row, err := tables.Enc.Marshal(stored[:min(len(stored), hashesStored)])
 	if err != nil {
-		f.fatal(fmt.Errorf("encode the hash at entry %d: %w", hash.Index, err))
+		f.fatal(fmt.Errorf("encode hash at entry %d: %w", hash.Index, err))
 	}
 	f.SetOwn(rowHashes, row)
 }

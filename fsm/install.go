@@ -57,17 +57,17 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 func (f *FSM) checkNotOlder(v []byte) error {
 	var a tables.Applied
 	if tables.Dec.Unmarshal(v, &a) != nil {
-		return fmt.Errorf("%w: its position cannot be read", ErrSnapshot)
+		return fmt.Errorf("%w: cannot read log position", ErrSnapshot)
 	}
 	if at, _ := f.Applied(); a.Index < at {
-		return fmt.Errorf("%w: it ends at entry %d, and the state at %d", ErrOlder, a.Index, at)
+		return fmt.Errorf("%w: snapshot is at entry %d, state is at entry %d", ErrOlder, a.Index, at)
 	}
 	return nil
 }
 
 // ErrOlder is returned for a snapshot that is older than the state. This happens if
 // the leader did not get an answer and sends it again.
-var ErrOlder = errors.New("the snapshot is older than the state")
+var ErrOlder = errors.New("snapshot is older than the current state")
 
 // rowInstalling is a row that is not replicated. It exists from before a snapshot is installed until the
 // log fits to the new state. If the process stops in between, the log lacks the last entry of the state.

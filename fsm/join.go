@@ -37,7 +37,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 
 	if c.Replace != "" {
 		if c.Role != tables.RoleMember {
-			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
+			return command.Refuse(501, "5.5.4", "a %s token cannot be used to replace a member", c.Role)
 		}
 		old, ok := t.MemberNamed(c.Replace)
 		switch lost := findLostNamed(t, c.Replace); {
@@ -46,7 +46,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		case len(lost) > 0:
 			row.Shard, row.Witness = lost[0].Shard, lost[0].Witness
 		default:
-			return command.Refuse(550, "5.1.0", "there is no member %s to replace", c.Replace)
+			return command.Refuse(550, "5.1.0", "cannot replace member %s: not found", c.Replace)
 		}
 		row.Replace = old.ID // zero if the member was lost before a recovery, which makes its name free
 		row.Uses = 1
@@ -95,7 +95,7 @@ func describeToken(c command.TokenAdd) string {
 // the same token and key as before, the repetition does not count as another use.
 func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	if c.Member.ID == 0 || c.Member.Name == "" {
-		return command.Refuse(501, "5.5.4", "a member needs an id and a name")
+		return command.Refuse(501, "5.5.4", "member ID and name are required")
 	}
 	if a := checkTexts(c.Member); a.Refused != nil {
 		return a
@@ -110,13 +110,13 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	isUsable := ok && (k.Uses >= 1 || sameToken)
 	switch {
 	case !isUsable:
-		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token")
+		return command.Refuse(535, "5.7.8", "the token is unknown or has already been used; create another with: mailraft boundary token")
 	case k.Until <= t.Now():
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
 	case k.Role != tables.RoleMember:
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
 	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
-		return command.Refuse(450, "4.3.2", "the member that was asked does not know the new CA yet; try again")
+		return command.Refuse(450, "4.3.2", "the contacted member has not received the new CA yet; try again")
 	}
 
 	// A repetition keeps the row of the member.
@@ -142,7 +142,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 			return a
 		}
 	} else if len(t.Settings().Members) >= tables.MembersMax {
-		return command.Refuse(550, "5.5.0", "a boundary has at most %d members; remove one first", tables.MembersMax)
+		return command.Refuse(550, "5.5.0", "a cluster can have at most %d members; remove one first", tables.MembersMax)
 	}
 
 	// Only these fields and those in putJoiner come from the command, because the host must not set those of the state machine.
@@ -178,11 +178,11 @@ func putJoiner(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Toke
 // checkTexts refuses a member whose own texts could deceive an operator who reads the list of members after a theft.
 func checkTexts(m tables.Member) command.Answer {
 	if !mail.IsSafeName(m.Name + m.Site) {
-		return command.Refuse(501, "5.5.4", "the name and the site of a member can have only letters, digits, dot, - and _")
+		return command.Refuse(501, "5.5.4", "member and site names may contain only letters, digits, dots, hyphens and underscores")
 	}
 	isUnsafe := func(r rune) bool { return r == ' ' || mail.IsControl(r) }
 	if strings.ContainsFunc(m.Addr+m.SMTP+m.Host, isUnsafe) {
-		return command.Refuse(501, "5.5.4", "the addresses and the hostname of a member cannot have spaces or control characters")
+		return command.Refuse(501, "5.5.4", "member addresses and hostnames must not contain spaces or control characters")
 	}
 	return command.Answer{}
 }
@@ -198,7 +198,7 @@ func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 	}
 	if old, ok := t.MemberNamed(m.Name); ok && old.ID != k.Replace {
 		return command.Refuse(550, "5.5.0",
-			"member %s already exists; set another name in the configuration file, "+
+			"member %s already exists; set a different name in the configuration file "+
 				"or, if that member has lost its disk, create a token with --replace %s",
 			old.Name, old.Name)
 	}
@@ -213,7 +213,7 @@ func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.An
 		hasAddr := m.Addr != "" && other.Addr == m.Addr
 		if stays && hasAddr && other.ID != m.ID {
 			return command.Refuse(550, "5.5.0",
-				"%s is the address of member %s; set another (advertise), remove %s first, or create a token with --replace %s",
+				"address %s is already used by member %s; advertise a different one, remove %s first, or create a token with --replace %s",
 				other.Addr, other.Name, other.Name, other.Name)
 		}
 	}
@@ -226,7 +226,7 @@ func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answe
 	old, ok := t.Member(k.Replace)
 	if !ok || old.Retired != 0 {
 		return command.Refuse(535, "5.7.8",
-			"the member that the token is for was replaced or removed already; create another with: %s",
+			"this token is for a member that has already been replaced or removed; create another with: %s",
 			mail.ShellCommand("mailraft boundary token --replace", m.Name))
 	}
 	retireMember(t, old, tables.FormerMember{Cause: tables.CauseReplaced, Successor: m.ID})

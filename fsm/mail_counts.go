@@ -17,7 +17,7 @@ const mailCountsAhead = time.Hour
 // again, so nothing is counted twice.
 func recordMailCounts(t *tables.Tx, c command.MailCounts) command.Answer {
 	if len(c.Counts) > command.MailCountsMax {
-		return command.Refuse(501, "5.5.4", "more than %d counts of mail", command.MailCountsMax)
+		return command.Refuse(501, "5.5.4", "too many mail counts (maximum %d)", command.MailCountsMax)
 	}
 	oldest := t.Ago(tables.MailCountsKept)
 	latest := t.Now().Add(mailCountsAhead)

@@ -21,7 +21,7 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	case !ok || m.Retired != 0:
 		return command.NoMember(c.Member)
 	case c.Addr == "" && c.Settings == nil:
-		return command.Refuse(501, "5.5.4", "a member needs an address")
+		return command.Refuse(501, "5.5.4", "member address is required")
 	}
 	was := m
 	m.Addr = cmp.Or(c.Addr, m.Addr)
@@ -129,7 +129,8 @@ func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
 	case rest == 0:
 		return command.Refuse(550, "5.5.0", "%s is the only voter", m.Name)
 	case up <= rest/2, upBefore <= len(b.Voters)/2:
-		return command.Refuse(450, "4.3.2", "without %s only %d of %d voters are up, which is no majority", m.Name, up, len(b.Voters))
+		return command.Refuse(450, "4.3.2", "without %s, only %d of %d voters would be up, which is not a quorum",
+			m.Name, up, len(b.Voters))
 	}
 	return command.Answer{}
 }

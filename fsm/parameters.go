@@ -27,11 +27,11 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	for _, name := range names {
 		param, ok := params.FindParameter(name)
 		if !ok {
-			return command.Refuse(501, "5.5.4", "there is no parameter %q", name)
+			return command.Refuse(501, "5.5.4", "unknown parameter %q", name)
 		}
 		if !b.Uses(param.SinceFormat) { // during an upgrade, older members could not apply a new parameter
 			return command.Refuse(451, "4.3.0",
-				"%s: this parameter is new; upgrade all members, and run \"mailraft boundary finish-upgrade\"", name)
+				"%s: parameter is not available yet; upgrade all members, then run \"mailraft boundary finish-upgrade\"", name)
 		}
 		if err := param.Set(&p, cmp.Or(c.Set[name], param.Default)); err != nil {
 			return command.Refuse(501, "5.5.4", "%v", err)
@@ -70,7 +70,7 @@ func checkParams(t *tables.Tx, p params.Params) error {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
 			if c.Lag.Std() > p.SafetyNetHoldTime {
-				return fmt.Errorf("safety-net-hold-time %s is below the replay lag %s of copy %s of %s",
+				return fmt.Errorf("safety-net-hold-time %s is shorter than the %s replay lag of copy %s of %s",
 					mail.FormatDuration(p.SafetyNetHoldTime), mail.FormatDuration(c.Lag.Std()), c.Name, d.Name)
 			}
 		}
@@ -92,9 +92,9 @@ func checkPreference(t *tables.Tx, preference string) error {
 	switch {
 	case members < 2:
 	case preference == params.RemoteOnly && len(sites) == 1:
-		return fmt.Errorf("shadow-message-preference remote-only: all %d members are at one site", members)
+		return fmt.Errorf("shadow-message-preference remote-only: all %d members are at the same site", members)
 	case preference == params.LocalOnly && len(sites) == members:
-		return errors.New("shadow-message-preference local-only: no two members are at one site")
+		return errors.New("shadow-message-preference local-only: no two members are at the same site")
 	}
 	return nil
 }

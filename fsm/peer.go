@@ -29,7 +29,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 		stopInvitations(t)
 		return command.Changed
 	case !known:
-		return command.Refuse(550, "5.1.0", "there is no client %q", c.Name)
+		return command.Refuse(550, "5.1.0", "client %q not found", c.Name)
 	case c.Op == ops.Remove:
 		removePeer(t, peer)
 		if c.Stolen && peer.Role == tables.RoleClient { // the other roles cannot create tokens
@@ -37,7 +37,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
 		}
 		return command.Changed
 	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // the certificate that the peer has presented
-		return command.Refuse(535, "5.7.8", "this certificate of client %s is not valid any more", peer.Name)
+		return command.Refuse(535, "5.7.8", "this certificate for client %s is no longer valid", peer.Name)
 	}
 
 	// The presented certificate stays valid, because the answer with the new one may get lost.
@@ -77,13 +77,14 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 	isRepeated := joinedWithToken && ok && t.Now() < token.Until
 	switch {
 	case c.Name == "" || c.Serial == "":
-		return command.Refuse(501, "5.5.4", "a client needs a name and a certificate")
+		return command.Refuse(501, "5.5.4", "client name and certificate are required")
 	case strings.Contains(strings.ToLower(c.Name), tables.ForUser):
-		return command.Refuse(501, "5.5.4", "a name cannot contain %q, because records name a user this way", tables.ForUser)
+		return command.Refuse(501, "5.5.4",
+			"client names must not contain %q, which is reserved for identifying users in event records", tables.ForUser)
 	case isRepeated: // accepted even if the token has no uses left
 	case !ok || token.Uses < 1:
 		return command.Refuse(535, "5.7.8",
-			"the token is unknown or used up; create another with: mailraft boundary token --role client")
+			"the token is unknown or has already been used; create another with: mailraft boundary token --role client")
 	case token.Until <= t.Now():
 		return command.Refuse(535, "5.7.8",
 			"the token has expired; create another with: mailraft boundary token --role client")
@@ -94,7 +95,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 			"%s already exists; choose another name, or remove it first: %s",
 			peer.Name, mail.ShellCommand("mailraft boundary client remove", peer.Name))
 	case len(slices.Collect(t.Peers())) >= peersMax:
-		return command.Refuse(452, "4.3.1", "there are %d clients already, which is the maximum", peersMax)
+		return command.Refuse(452, "4.3.1", "the limit of %d clients has been reached", peersMax)
 	}
 
 	if !isRepeated {

@@ -210,7 +210,7 @@ var sentences = []struct {
 	}},
 	{"hold time must not be below the replay lag", func(n *net) {
 		n.run("database put DB1 c=maildir:/c lag=1d")
-		n.refuses("configure safety-net-hold-time=23h", "safety-net-hold-time 23h", "replay lag 1d", "copy c of DB1")
+		n.refuses("configure safety-net-hold-time=23h", "safety-net-hold-time 23h", "1d replay lag", "copy c of DB1")
 		n.run("configure safety-net-hold-time=1d")
 	}},
 	{"replay lag: not configured by default", func(n *net) {
@@ -221,7 +221,7 @@ var sentences = []struct {
 	}},
 	{"above 0 makes a lagged copy; at most 14 days", func(n *net) {
 		n.run("configure safety-net-hold-time=20d", "database put DB1 c=maildir:/c lag=14d data-through=0s")
-		n.refuses("database put DB1 d=maildir:/d lag=14d1ms", "above 14d")
+		n.refuses("database put DB1 d=maildir:/d lag=14d1ms", "exceeds 14d")
 		n.run("advance 15d")
 		n.want("dump since DB1 c through=-1h", "1d+09:00:00: data-through 15d+09:00:00 − lag 14d − slack 0s")
 	}},

@@ -36,7 +36,7 @@ func NewSnapshots(f *FSM, dir string) (*Snapshots, error) {
 		return nil, fmt.Errorf("clear snapshot directory: %w", err)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make snapshot directory: %w", err)
+		return nil, fmt.Errorf("create snapshot directory: %w", err)
 	}
 	return &Snapshots{f: f, dir: dir}, nil
 }
@@ -89,7 +89,7 @@ func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
 	if k, ok := sink.(*liveSink); ok {
 		k.live = true
 		if at, _ := k.s.f.Applied(); at < k.meta.Index {
-			return fmt.Errorf("the state ends at entry %d, and does not include entry %d yet", at, k.meta.Index)
+			return fmt.Errorf("state is at entry %d and has not reached entry %d yet", at, k.meta.Index)
 		}
 		if n := k.s.streams.Load(); n > 0 {
 			return fmt.Errorf("the state is being sent to %d members", n)
@@ -146,7 +146,7 @@ func (k *liveSink) Close() error {
 		return nil
 	}
 	if k.f == nil {
-		return errors.New("receive snapshot: it is empty")
+		return errors.New("receive snapshot: no data")
 	}
 	if err := errors.Join(k.f.Sync(), k.f.Close()); err != nil {
 		return fmt.Errorf("receive snapshot: %w", err)

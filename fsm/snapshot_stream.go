@@ -72,7 +72,7 @@ func appendRow(b, k, v []byte) []byte {
 }
 
 // ErrSnapshot is returned for a stream that is damaged or incomplete.
-var ErrSnapshot = errors.New("malformed or damaged snapshot")
+var ErrSnapshot = errors.New("malformed or corrupt snapshot")
 
 // streamReader reads a snapshot stream. The checksum comes last, so the rows may
 // only be used after fault has returned nil.
@@ -128,7 +128,7 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 
 		s.err = checkChecksum(in, sum)
 		if s.err == nil && checkPosition != nil {
-			s.err = fmt.Errorf("%w: it has no position", ErrSnapshot)
+			s.err = fmt.Errorf("%w: missing log position", ErrSnapshot)
 		}
 	}
 }
@@ -145,7 +145,7 @@ func readRow(r io.Reader, b *[]byte) (k, v []byte, err error) {
 	keySize := int(binary.BigEndian.Uint32(*b))
 	valueSize := int(binary.BigEndian.Uint32((*b)[4:]))
 	if keySize > keyMax || valueSize > valueMax {
-		return nil, nil, fmt.Errorf("row of %d and %d bytes", keySize, valueSize)
+		return nil, nil, fmt.Errorf("invalid row size: %d-byte key, %d-byte value", keySize, valueSize)
 	}
 	*b = slices.Grow(*b, keySize+valueSize)[:lengths+keySize+valueSize]
 	row := (*b)[lengths:]
@@ -158,7 +158,7 @@ func readRow(r io.Reader, b *[]byte) (k, v []byte, err error) {
 func checkChecksum(r io.Reader, sum uint32) error {
 	var c [crc32.Size]byte
 	if _, err := io.ReadFull(r, c[:]); err != nil || binary.BigEndian.Uint32(c[:]) != sum {
-		return fmt.Errorf("%w: checksum", ErrSnapshot)
+		return fmt.Errorf("%w: missing or incorrect checksum", ErrSnapshot)
 	}
 	return nil
 }

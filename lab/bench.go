@@ -18,28 +18,28 @@ import (
 
 // Flags that several benchmarks have. See runPlan.
 var (
-	exeFlag = &cli.StringSliceFlag{Name: "exe", Usage: "`PATH` of the mailraft binary to measure; default: compiled from the source tree"}
-	dirFlag = &cli.StringFlag{Name: "dir", Usage: "`DIR` on the disk to measure; default: the system's directory for temporary files"}
+	exeFlag = &cli.StringSliceFlag{Name: "exe", Usage: "`PATH` to the mailraft binary to benchmark (default: build from source)"}
+	dirFlag = &cli.StringFlag{Name: "dir", Usage: "`DIR` on the disk to benchmark (default: the system temporary directory)"}
 )
 
 func loadFlag() cli.Flag {
 	return &cli.StringFlag{
 		Name:  "load",
 		Value: "10KB:50",
-		Usage: "`SIZE:SESSIONS`: size of the messages, and number of sessions at the same time",
+		Usage: "message size and number of concurrent sessions, as `SIZE:SESSIONS`",
 	}
 }
 
 func roundsFlag(n int) cli.Flag {
-	return &cli.IntFlag{Name: "rounds", Value: n, Usage: "number `N` of measurements; the median counts"}
+	return &cli.IntFlag{Name: "rounds", Value: n, Usage: "report the median of `N` rounds"}
 }
 
 func timeFlag(d time.Duration) cli.Flag {
-	return &cli.DurationFlag{Name: "time", Value: d, Usage: "duration of one measurement"}
+	return &cli.DurationFlag{Name: "time", Value: d, Usage: "duration of each measurement"}
 }
 
 func warmFlag() cli.Flag {
-	return &cli.DurationFlag{Name: "warm", Value: time.Second, Usage: "time before each measurement that is not counted"}
+	return &cli.DurationFlag{Name: "warm", Value: time.Second, Usage: "warm-up time before each measurement"}
 }
 
 func benchCommand() *cli.Command {
@@ -59,12 +59,12 @@ func benchCommand() *cli.Command {
 
 func benchSMTPCommand() *cli.Command {
 	return &cli.Command{
-		Name: "smtp", Usage: "send mail by SMTP as fast as a server accepts it", ArgsUsage: "HOST:PORT...",
-		Description: "Each session waits for the reply to a message before it sends the next one on the same connection.\nThe content is random. Never use it with a server that delivers to real mailboxes.",
+		Name: "smtp", Usage: "send mail to an SMTP server as fast as it will accept it", ArgsUsage: "HOST:PORT...",
+		Description: "Never run this against a server that delivers to real mailboxes.\nEach session sends random messages over one connection, waiting for each reply before sending the next.",
 		Flags: []cli.Flag{
 			loadFlag(), timeFlag(10 * time.Second), warmFlag(),
-			&cli.StringFlag{Name: "to", Value: bench.Recipient, Usage: "`ADDRESS` of the recipient"},
-			&cli.DurationFlag{Name: "every", Usage: "minimum interval between the messages of a session"},
+			&cli.StringFlag{Name: "to", Value: bench.Recipient, Usage: "recipient `ADDRESS`"},
+			&cli.DurationFlag{Name: "every", Usage: "minimum interval between messages in each session"},
 		},
 		Action: runBenchSMTP,
 	}
@@ -76,7 +76,7 @@ func runBenchSMTP(c *cli.Context) error {
 		return fmt.Errorf("--load: %v", err)
 	}
 	if c.NArg() == 0 {
-		return errors.New("missing argument: HOST:PORT of the server")
+		return errors.New("missing HOST:PORT argument")
 	}
 	shown := time.Now()
 	l := bench.Load{Targets: c.Args().Slice(), Sessions: cell.Sessions, Size: cell.Size, Warm: c.Duration("warm"), Time: c.Duration("time"),
@@ -88,7 +88,7 @@ func runBenchSMTP(c *cli.Context) error {
 		}}
 	r := l.Run(c.Context)
 	fmt.Fprintf(c.App.ErrWriter, "\r%30s\r", "")
-	fmt.Fprintf(c.App.Writer, "%d messages in %s: %.0f/s, %.1f MB/s; latency p10 %s, p50 %s, p90 %s, p99 %s, longest %s; %d errors\n",
+	fmt.Fprintf(c.App.Writer, "%d messages in %s: %.0f/s, %.1f MB/s; latency p10 %s, p50 %s, p90 %s, p99 %s, max %s; %d errors\n",
 		r.Messages, r.Time,
 		r.Rate(), r.Rate()*float64(cell.Size)/1e6,
 		r.Percentile(10), r.Percentile(50), r.Percentile(90), r.Percentile(99), r.Percentile(100), r.Errors)
@@ -100,16 +100,19 @@ func runBenchSMTP(c *cli.Context) error {
 
 func benchRoundsCommand() *cli.Command {
 	return &cli.Command{
-		Name: "rounds", Usage: "compare binaries of mailraft, and Postfix, in turns",
-		Description: "Set --exe once for each binary. In the results, a binary has the name of its directory.",
+		Name: "rounds", Usage: "compare how fast mailraft builds and Postfix accept mail",
+		Description: "Repeat --exe for each binary. Results are labeled with the name of the binary's directory.",
 		Flags: []cli.Flag{
 			exeFlag, dirFlag,
 			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
-			&cli.StringFlag{Name: "against", Usage: "`NAME=VALUE` of a parameter; compares the defaults with it"},
-			&cli.StringSliceFlag{Name: "load", Value: cli.NewStringSlice("10KB:50", "75KB:50"), Usage: "`SIZE:SESSIONS`; can be repeated"},
+			&cli.StringFlag{Name: "against", Usage: "parameter setting to compare with the defaults, as `NAME=VALUE`"},
+			&cli.StringSliceFlag{
+				Name: "load", Value: cli.NewStringSlice("10KB:50", "75KB:50"),
+				Usage: "message size and concurrency, as `SIZE:SESSIONS` (repeatable)",
+			},
 			roundsFlag(3), timeFlag(4 * time.Second), warmFlag(),
-			&cli.DurationFlag{Name: "sync-time", Usage: "delay added to each disk sync of all servers, with strace"},
-			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for CPU profiles of the members"},
+			&cli.DurationFlag{Name: "sync-time", Usage: "delay to add to every disk sync on all servers (requires strace)"},
+			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for the members' CPU profiles"},
 		},
 		Action: runBenchRounds,
 	}
@@ -134,15 +137,15 @@ func runBenchRounds(c *cli.Context) error {
 
 func benchLifeCommand() *cli.Command {
 	return &cli.Command{
-		Name: "life", Usage: "compare binaries of mailraft, and Postfix, from the sender to the mailbox server",
-		Description: "Set --exe once for each binary. In the results, a binary has the name of its directory.",
+		Name: "life", Usage: "compare mailraft builds and Postfix on end-to-end delivery",
+		Description: "Repeat --exe for each binary. Results are labeled with the name of the binary's directory.",
 		Flags: []cli.Flag{
 			exeFlag, dirFlag, roundsFlag(5),
 			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
-			&cli.StringSliceFlag{Name: "mail", Value: cli.NewStringSlice("real"), Usage: "`KIND`: real, small, list or idle; repeatable"},
-			&cli.BoolFlag{Name: "bad-day", Usage: "instead, compare real mail with both certificates on a good and on a bad day"},
-			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for CPU profiles of the members"},
-			&cli.DurationFlag{Name: "time", Value: 10 * time.Second, Usage: "duration of a profile"},
+			&cli.StringSliceFlag{Name: "mail", Value: cli.NewStringSlice("real"), Usage: "`KIND`: real, small, list or idle (repeatable)"},
+			&cli.BoolFlag{Name: "bad-day", Usage: "compare normal and congested queues (realistic mail, both certificates)"},
+			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for the members' CPU profiles"},
+			&cli.DurationFlag{Name: "time", Value: 10 * time.Second, Usage: "duration of each CPU profile"},
 		},
 		Action: runBenchLife,
 	}
@@ -184,8 +187,8 @@ func runBenchLife(c *cli.Context) error {
 
 func benchElectionsCommand() *cli.Command {
 	return &cli.Command{
-		Name: "elections", Usage: "count the elections while three members accept and deliver mail as fast as they can",
-		Description: "Exit code: 0 if there was no election, otherwise 1.",
+		Name: "elections", Usage: "count leader elections in a three-member cluster under full load",
+		Description: "Exits with status 0 if there were no elections, and 1 otherwise.",
 		Flags:       []cli.Flag{loadFlag(), timeFlag(10 * time.Minute), exeFlag, dirFlag},
 		Action: func(c *cli.Context) error {
 			cell, err := bench.ParseCell(c.String("load"))
@@ -196,7 +199,7 @@ func benchElectionsCommand() *cli.Command {
 			return runPlan(c, &p, func() error {
 				elections, err := p.Elections(c.Context, cell)
 				if err == nil && elections > 0 {
-					return fmt.Errorf("elections without any fault: %d", elections)
+					return fmt.Errorf("unexpected elections with no fault injected: %d", elections)
 				}
 				return err
 			})
@@ -229,7 +232,7 @@ func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 // benchReportCommand is called by "make bench".
 func benchReportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "report", Usage: "run all benchmarks with Postfix, and write docs/development/benchmarks.md and the figures of the README",
+		Name: "report", Usage: "run all benchmarks against Postfix and update docs/development/benchmarks.md and the README",
 		Flags: []cli.Flag{roundsFlag(5), timeFlag(2 * time.Second), dirFlag},
 		Action: func(c *cli.Context) error {
 			root, err := build.FindRoot()

@@ -13,17 +13,17 @@ import (
 
 func benchGrowthCommand() *cli.Command {
 	return &cli.Command{
-		Name: "growth", Usage: "measure how the speed depends on the number of stored messages, and write the results",
-		Description: "It creates, measures and removes a boundary for each number. A million messages of 2 KB need 15 GB of disk space and about half an hour.",
+		Name: "growth", Usage: "measure how performance scales with the number of stored messages",
+		Description: "Benchmarks a temporary cluster for each message count and writes a report. A million 2 KB messages take 15 GB of disk space and about half an hour.",
 		Flags: []cli.Flag{
 			&cli.IntSliceFlag{
 				Name:  "held",
 				Value: cli.NewIntSlice(10_000, 100_000, 1_000_000),
-				Usage: "number `N` of messages in the Safety Net; can be repeated",
+				Usage: "preload the Safety Net with `N` messages (repeatable)",
 			},
 			&cli.StringFlag{Name: "size", Value: "2KiB", Usage: "`SIZE` of each message"},
 			roundsFlag(3), timeFlag(4 * time.Second),
-			&cli.StringFlag{Name: "write", Value: "bin/growth.md", Usage: "`FILE` for the results"},
+			&cli.StringFlag{Name: "write", Value: "bin/growth.md", Usage: "output `FILE`"},
 			exeFlag, dirFlag,
 		},
 		Action: func(c *cli.Context) error {
@@ -35,7 +35,7 @@ func benchGrowthCommand() *cli.Command {
 				Held: c.IntSlice("held"), Size: int(size)}
 			slices.Sort(g.Held)
 			if g.Held[0] < 1 {
-				return fmt.Errorf("--held: %d: want more than 0", g.Held[0])
+				return fmt.Errorf("--held must be positive, got %d", g.Held[0])
 			}
 			return runPlan(c, &g.Plan, func() error { return g.Report(c.Context, c.String("write")) })
 		},
@@ -44,15 +44,15 @@ func benchGrowthCommand() *cli.Command {
 
 func benchTrackingCommand() *cli.Command {
 	return &cli.Command{
-		Name: "tracking", Usage: "measure the size and the speed of tracking records, and write the results",
-		Description: "20 million records need 8 GB of disk space and about half an hour. It requires root, to drop cached files.",
+		Name: "tracking", Usage: "measure the disk usage and search speed of tracking records",
+		Description: "Requires root to drop the page cache. 20 million records take 8 GB of disk space and about half an hour.",
 		Flags: []cli.Flag{
 			&cli.IntSliceFlag{
 				Name:  "records",
 				Value: cli.NewIntSlice(1_000_000, 5_000_000, 20_000_000),
-				Usage: "number `N` of records; can be repeated",
+				Usage: "test with `N` records (repeatable)",
 			},
-			&cli.StringFlag{Name: "write", Value: "bin/tracking.md", Usage: "`FILE` for the results"},
+			&cli.StringFlag{Name: "write", Value: "bin/tracking.md", Usage: "output `FILE`"},
 			dirFlag,
 		},
 		Action: func(c *cli.Context) error {

@@ -10,8 +10,8 @@ import (
 // enduranceCommand is called by "make endurance", after the run.
 func enduranceCommand() *cli.Command {
 	return &cli.Command{
-		Name: "endurance", Usage: `check that nothing has kept growing in the last run of "make endurance"`,
-		Description: "Reads bin/endurance.json, and writes bin/endurance.svg. After a good run of an hour, it also writes docs/development/endurance.md.",
+		Name: "endurance", Usage: `check the last "make endurance" run for resource leaks`,
+		Description: "Reads bin/endurance.json and writes bin/endurance.svg. If the run passed and lasted at least an hour, also updates docs/development/endurance.md.",
 		Action: func(c *cli.Context) error {
 			root, err := build.FindRoot()
 			if err != nil {

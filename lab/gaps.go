@@ -24,9 +24,9 @@ import (
 func gapsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "gaps",
-		Usage: "measure for how long clients cannot send mail while members are drained, reloaded and restarted",
-		Description: `Clients send one message after the other. Each begins at another member, and tries the next one after a failure.
-The output has the longest time between two messages that any of the clients could send.`,
+		Usage: "measure SMTP downtime while members are drained, reloaded and restarted",
+		Description: `Clients send messages back to back. Each starts with a different member and moves to the next on failure.
+Reports the longest gap between two accepted messages seen by any client.`,
 		Flags: []cli.Flag{
 			shapeFlag(),
 			&cli.IntFlag{Name: "rounds", Value: 3, Usage: "repeat everything `N` times"},
@@ -65,7 +65,7 @@ func runGaps(c *cli.Context) error {
 	}
 	w := tabwriter.NewWriter(c.App.Writer, 0, 8, 2, ' ', 0)
 	defer w.Flush()
-	fmt.Fprintln(w, "ACTION\tLONGEST GAP OF EACH ROUND")
+	fmt.Fprintln(w, "ACTION\tLONGEST GAP PER ROUND")
 	for _, a := range []struct {
 		name string
 		run  func(context.Context) error
@@ -75,7 +75,7 @@ func runGaps(c *cli.Context) error {
 		{"drain the leader", g.drainLeader},
 		{"reload the leader", g.reloadLeader},
 		{"restart the leader", g.restartLeader},
-		{"restart all members, one after the other", g.restartAll},
+		{"rolling restart of all members", g.restartAll},
 	} {
 		fmt.Fprint(w, a.name)
 		for range c.Int("rounds") {

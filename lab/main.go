@@ -20,7 +20,7 @@ import (
 // shapeFlag returns the flag "shape", which shapeOf reads.
 func shapeFlag() cli.Flag {
 	value := shape.Three
-	return &cli.GenericFlag{Name: "shape", Value: &value, Usage: "`SHAPE` of the boundary: " + shape.Names()}
+	return &cli.GenericFlag{Name: "shape", Value: &value, Usage: "cluster `TOPOLOGY`: " + shape.Names()}
 }
 
 func shapeOf(c *cli.Context) shape.Shape { return *c.Generic("shape").(*shape.Shape) }
@@ -28,7 +28,7 @@ func shapeOf(c *cli.Context) shape.Shape { return *c.Generic("shape").(*shape.Sh
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	app := &cli.App{
-		Name: "mailraft-lab", Usage: "benchmarks and fault tests for mailraft", Version: member.Version, HideHelpCommand: true,
+		Name: "mailraft-lab", Usage: "benchmarks and fault injection tests for mailraft", Version: member.Version, HideHelpCommand: true,
 		Commands: []*cli.Command{
 			benchCommand(), enduranceCommand(), gapsCommand(), tortureCommand(), partialCommand(), episodeCommand(), powercutCommand(),
 		},

@@ -34,17 +34,18 @@ func partialCommand() *cli.Command {
 	}
 	return &cli.Command{
 		Name:      "partial",
-		Usage:     "measure how soon mail flows again while one member is half alive, and check what status says meanwhile",
+		Usage:     "measure recovery time and check status reporting when a member partially fails",
 		ArgsUsage: "[FAULT[:leader|:follower|:witness]...]",
-		Description: `Each episode gives one fault to one member of a new boundary. Without arguments, all episodes run. Requires root.
-Exit code: 0 if every check passed, 1 if one failed. Then the data directories and logs stay.
-The faults are: ` + strings.Join(slices.Compact(names), ", "),
+		Description: `Each episode starts a new cluster and injects one fault into one member.
+With no arguments, runs all episodes. Requires root.
+Exits with status 0 if all checks pass. Otherwise, exits with status 1 and keeps the data directories and logs.
+Available faults: ` + strings.Join(slices.Compact(names), ", "),
 		Flags: []cli.Flag{
 			shapeFlag(),
-			&cli.DurationFlag{Name: "time", Value: 70 * time.Second, Usage: "how long a fault lasts at least; it stays until mail flows"},
-			&cli.IntFlag{Name: "parallel", Value: 7, Usage: "number `N` of episodes that run at the same time"},
-			&cli.StringFlag{Name: "exe", Usage: "`PATH` of a binary with build.Clock and build.Disk; default: compiled from the source"},
-			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs; default: a temporary one"},
+			&cli.DurationFlag{Name: "time", Value: 70 * time.Second, Usage: "minimum fault duration, extended until mail is flowing again"},
+			&cli.IntFlag{Name: "parallel", Value: 7, Usage: "run `N` episodes in parallel"},
+			&cli.StringFlag{Name: "exe", Usage: "`PATH` to a binary built with build.Clock and build.Disk (default: build from source)"},
+			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs (default: a temporary directory)"},
 		},
 		Action: runPartial,
 	}
@@ -56,7 +57,7 @@ func runPartial(c *cli.Context) error {
 		return err
 	}
 	if os.Getuid() != 0 {
-		fmt.Fprintln(c.App.Writer, "partial faults are skipped, because they require root")
+		fmt.Fprintln(c.App.Writer, "skipping partial failure tests: must be run as root")
 		return nil
 	}
 	dir, err := makeDir(c, "mailraft-partial-")
@@ -80,14 +81,14 @@ func runPartial(c *cli.Context) error {
 			defer func() { <-slots }()
 			o := torture.Options{Exe: exe, Dir: filepath.Join(dir, e.Fault+"-"+string(e.On)), Shape: shapeOf(c), Time: c.Duration("time")}
 			if err := startEpisode(c.Context, o, e, &outcomes[i]); err != nil {
-				outcomes[i] = torture.Outcome{Episode: e, Violations: []string{"the episode did not run: " + err.Error()}}
+				outcomes[i] = torture.Outcome{Episode: e, Violations: []string{"cannot run episode: " + err.Error()}}
 			}
 		})
 	}
 	running.Wait()
 	printOutcomes(c.App.Writer, outcomes)
 	if slices.ContainsFunc(outcomes, func(o torture.Outcome) bool { return len(o.Violations) > 0 }) {
-		return fmt.Errorf("some episodes have failed; data and logs are in %s", dir)
+		return fmt.Errorf("some episodes failed; data and logs are in %s", dir)
 	}
 	if c.IsSet("dir") {
 		return nil
@@ -109,7 +110,7 @@ func chooseEpisodes(s shape.Shape, names []string) (chosen []torture.Episode, er
 			}
 		}
 		if len(chosen) == before {
-			return nil, fmt.Errorf("there is no episode %q; see --help", name)
+			return nil, fmt.Errorf("unknown episode %q; see --help", name)
 		}
 	}
 	return chosen, nil
@@ -148,7 +149,7 @@ func episodeCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "episode",
 		Hidden:    true,
-		Usage:     `run one episode for the command "partial"`,
+		Usage:     `run a single episode (used internally by "partial")`,
 		ArgsUsage: "FAULT ROLE",
 		Flags:     []cli.Flag{shapeFlag(), &cli.StringFlag{Name: "exe"}, &cli.StringFlag{Name: "dir"}, &cli.DurationFlag{Name: "time"}},
 		Action:    runEpisode,
@@ -173,7 +174,7 @@ func runEpisode(c *cli.Context) error {
 
 func printOutcomes(out io.Writer, outcomes []torture.Outcome) {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "\nFAULT\tON\tHEALTHY MEMBERS ACCEPT NO MAIL FOR\tTHEY REFUSE\tLONGEST WAIT FOR DELIVERY\tCHECK WARNS AFTER\tELECTIONS")
+	fmt.Fprintln(w, "\nFAULT\tON\tOUTAGE (HEALTHY MEMBERS)\tREJECTED (HEALTHY MEMBERS)\tMAX DELIVERY DELAY\tCHECK WARNS AFTER\tELECTIONS")
 	for _, o := range outcomes {
 		warned := "-"
 		if o.Warned {

@@ -23,24 +23,23 @@ import (
 func powercutCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "powercut",
-		Usage: "cut the power of members under load on this host; then check that no mail is lost",
-		Description: `Each member has its own disk with a volatile write cache:
-after a power cut, any part of the data that was not flushed can be missing.
-Every 150 seconds, the test checks the mail and begins again with a new boundary and the next seed.
-This requires root, FUSE and loop devices. Without them, the test is skipped, and the exit code is 0.
-Exit code: 0 if every check passed, 1 if one failed. Then the data directories stay.`,
+		Usage: "simulate power failures in a local cluster under load and check for lost mail",
+		Description: `Each member gets its own disk with a volatile write cache, so a power failure can lose any unflushed data.
+Every 150 seconds, the test verifies the mail and starts over with a new cluster and the next seed.
+Requires root, FUSE and loop devices. If any is unavailable, the test is skipped and exits with status 0.
+Exits with status 0 if all checks pass. Otherwise, exits with status 1 and keeps the data directories.`,
 		Flags: []cli.Flag{
 			shapeFlag(),
-			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the power cuts; default: a new one for each run"},
+			&cli.Uint64Flag{Name: "seed", Usage: "seed `NUMBER` for the sequence of power failures (default: different on each run)"},
 			&cli.DurationFlag{
 				Name:  "time",
 				Value: 10 * time.Minute,
-				Usage: "how long power is cut; recovery and checks take additional time",
+				Usage: "how long to inject power failures, excluding recovery and checks",
 			},
 			&cli.StringSliceFlag{
 				Name:  "fs",
 				Value: cli.NewStringSlice("ext4", "xfs"),
-				Usage: "file `SYSTEMS` of the members, used in turn",
+				Usage: "file system `TYPES`, assigned to members round-robin",
 			},
 		},
 		Action: runPowercut,
@@ -63,7 +62,7 @@ func runInMountNamespace() error {
 
 func runPowercut(c *cli.Context) error {
 	if why := powercut.Unsupported(); why != "" {
-		fmt.Fprintln(c.App.Writer, "SKIPPED: power cuts are not tested, because "+why)
+		fmt.Fprintln(c.App.Writer, "SKIPPED: power failure tests: "+why)
 		return nil
 	}
 	if os.Getenv(envPowercut) == "" {
@@ -72,7 +71,7 @@ func runPowercut(c *cli.Context) error {
 	var formats []string
 	for _, name := range c.StringSlice("fs") {
 		if why := powercut.MissingFormat(name); why != "" {
-			fmt.Fprintf(c.App.Writer, "SKIPPED: power cuts are not tested with %s, because %s\n", name, why)
+			fmt.Fprintf(c.App.Writer, "SKIPPED: power failure tests on %s: %s\n", name, why)
 			continue
 		}
 		formats = append(formats, name)
@@ -110,12 +109,12 @@ func cutBoundary(ctx context.Context, o powercut.Options) error {
 	if err != nil {
 		return fmt.Errorf("%w; data and logs are in %s", err, o.Dir)
 	}
-	fmt.Fprintf(o.Out, "\nseed %d: %s, %s accepted, %s\n", o.Seed, english.Plural(r.Cuts, "power cut", ""),
+	fmt.Fprintf(o.Out, "\nseed %d: %s, %s accepted, %s\n", o.Seed, english.Plural(r.Cuts, "power failure", ""),
 		english.Plural(r.Accepted, "message", ""), english.Plural(r.Duplicates, "duplicate", ""))
 	fmt.Fprintln(o.Out, r.Refusals)
 	if len(r.Violations) == 0 {
 		return os.RemoveAll(o.Dir)
 	}
-	return fmt.Errorf("%s; data and logs are in %s. To repeat a similar run:\n  %s powercut --shape %v --seed %d --time %s --fs %s",
+	return fmt.Errorf("%s; data and logs are in %s. To start a similar run:\n  %s powercut --shape %v --seed %d --time %s --fs %s",
 		english.Plural(len(r.Violations), "violation", ""), o.Dir, os.Args[0], o.Shape, o.Seed, o.Time, strings.Join(o.Formats, ","))
 }

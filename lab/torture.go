@@ -25,19 +25,20 @@ import (
 func tortureCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "torture",
-		Usage: "run a boundary under load on this host while members, disks, links and clocks fail; then check that no mail is lost",
-		Description: `The seed determines the order of the faults. Only root can cut links and fill disks;
-this happens in namespaces of their own. The output lists the faults that are left out.
-Exit code: 0 if every check passed, 1 if one failed. Then the output has the command that repeats the run, and the data directories stay.`,
+		Usage: "inject process, disk, network and clock faults into a local cluster under load and check for lost mail",
+		Description: `The seed determines the sequence of faults. Network and disk space faults require root
+and are isolated in their own namespaces. Any skipped faults are listed in the output.
+Exits with status 0 if all checks pass. Otherwise, exits with status 1, keeps the data directories
+and prints the command to repeat the run.`,
 		Flags: []cli.Flag{
 			shapeFlag(),
-			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the order of faults; default: a new one for each run"},
+			&cli.Uint64Flag{Name: "seed", Usage: "seed `NUMBER` for the sequence of faults (default: different on each run)"},
 			&cli.DurationFlag{
 				Name:  "time",
 				Value: 10 * time.Minute,
-				Usage: "how long faults are caused; recovery and checks take additional time",
+				Usage: "how long to inject faults, excluding recovery and checks",
 			},
-			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs; default: a temporary one"},
+			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs (default: a temporary directory)"},
 		},
 		Action: runTorture,
 	}
@@ -97,15 +98,15 @@ func printTorture(out io.Writer, r torture.Result) {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(w, "\n%s, %s accepted\n", english.Plural(r.Steps, "step", ""), english.Plural(r.Accepted, "message", ""))
 	fmt.Fprintln(w, r.Refusals)
-	fmt.Fprintln(w, "\nFAULT\tTIMES")
+	fmt.Fprintln(w, "\nFAULT\tCOUNT")
 	for _, f := range slices.Sorted(maps.Keys(r.Faults)) {
 		fmt.Fprintf(w, "%s\t%d\n", f, r.Faults[f])
 	}
 	for _, f := range r.Unsupported {
 		fmt.Fprintf(w, "%s\tskipped\n", f)
 	}
-	fmt.Fprintf(w, "\n%s by resubmit requests\n", english.Plural(r.Resent, "delivery", "deliveries"))
-	fmt.Fprintln(w, "\nDUPLICATES\tTIMES")
+	fmt.Fprintf(w, "\n%s from resubmit requests\n", english.Plural(r.Resent, "delivery", "deliveries"))
+	fmt.Fprintln(w, "\nDUPLICATES\tCOUNT")
 	for _, k := range slices.Sorted(maps.Keys(r.Duplicates)) {
 		fmt.Fprintf(w, "%s\t%d\n", k, r.Duplicates[k])
 	}

@@ -19,7 +19,7 @@ func TestAlertsNeedNoQuorum(t *testing.T) {
 	h.stop(1)
 	h.until("the quorum is lost", func() bool {
 		dry, err := h.members[0].alerter.Test(h.ctx, true)
-		return err == nil && strings.Contains(dry.Text, "It cannot reach m2.")
+		return err == nil && strings.Contains(dry.Text, "which cannot reach m2.")
 	})
 	result, err := h.members[0].alerter.Test(h.ctx, false)
 	if err != nil || len(result.Results) != 2 {
@@ -36,7 +36,7 @@ func TestAlertsNeedNoQuorum(t *testing.T) {
 		t.Fatalf("%d messages arrived, %v", len(files), err)
 	}
 	text, err := os.ReadFile(files[0])
-	if err != nil || !strings.Contains(string(text), "Boundary test is critical: 1 of 2 voters up") || !strings.Contains(string(text), "It cannot reach m2.") {
+	if err != nil || !strings.Contains(string(text), "Cluster test is critical: 1 of 2 voters up") || !strings.Contains(string(text), "which cannot reach m2.") {
 		t.Errorf("%v\n%s", err, text)
 	}
 }

@@ -96,7 +96,7 @@ func TestBackup(t *testing.T) {
 	b, _ := v.Boundary()
 	stops := 0
 	for x := range v.Suspensions() {
-		if x.Key == "" && strings.HasPrefix(x.Reason, "restored from the backup of "+r.Of.Time.String()) {
+		if x.Key == "" && strings.HasPrefix(x.Reason, "restored from a backup taken at "+r.Of.Time.String()) {
 			stops++
 		}
 	}

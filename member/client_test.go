@@ -89,7 +89,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 		}
 	}
 	chmod(0o640)
-	if err := use(); err == nil || !strings.Contains(err.Error(), "can be read by other users") || serial() != old {
+	if err := use(); err == nil || !strings.Contains(err.Error(), "is readable by other users") || serial() != old {
 		t.Errorf("with files readable by others: renewed %t, %v", serial() != old, err)
 	}
 	chmod(0o600)
@@ -106,13 +106,13 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 	if err := files.WriteFile(cert, text); err != nil {
 		t.Fatal(err)
 	}
-	if err := use(); err == nil || !strings.Contains(err.Error(), "too new") || serial() != old {
+	if err := use(); err == nil || !strings.Contains(err.Error(), "not due for renewal") || serial() != old {
 		t.Errorf("second renewal of the same certificate: renewed %t, %v", serial() != old, err)
 	}
 
 	last := h.oldClient(dir, "monitor", serial())
 	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "monitor"})
-	if err := use(); err == nil || !strings.Contains(err.Error(), "refuses this certificate") || serial() != last {
+	if err := use(); err == nil || !strings.Contains(err.Error(), "rejected this certificate") || serial() != last {
 		t.Errorf("after the removal: renewed %t, %v", serial() != last, err)
 	}
 }
@@ -158,7 +158,7 @@ func TestRemovedClientIsDisconnected(t *testing.T) {
 	c := api.NewRemoteClient([]string{addr}, dial)
 	defer c.Close()
 	large := make([]byte, 8<<20) // more than the connection takes before it is closed
-	if err := c.Post(h.ctx, "/v1/directory", nil, large, nil); err == nil || !strings.Contains(err.Error(), "refuses this certificate") {
+	if err := c.Post(h.ctx, "/v1/directory", nil, large, nil); err == nil || !strings.Contains(err.Error(), "rejected this certificate") {
 		t.Errorf("a large request after the removal: %v", err)
 	}
 }

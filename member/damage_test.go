@@ -109,7 +109,8 @@ func TestDamagedContentIsRepaired(t *testing.T) {
 	if err := os.Truncate(segments[0], int64(size-100_000)); err != nil {
 		t.Fatal(err)
 	}
-	if found, text := h.verify(1); found < 3 || !strings.Contains(text, "DAMAGED content") {
+	const missing = "required blobs are missing or corrupt"
+	if found, text := h.verify(1); found < 3 || !strings.Contains(text, "DAMAGED content") || !strings.Contains(text, missing) {
 		t.Fatalf("found %d:\n%s", found, text)
 	}
 	h.start(1)
@@ -124,7 +125,7 @@ func TestDamagedContentIsRepaired(t *testing.T) {
 	h.sameState()
 	h.hasAllContent(1, 50) // waits, because only a majority has the content when a message is accepted
 	h.stop(1)
-	if _, text := h.verify(1); strings.Contains(text, "more are named") {
+	if _, text := h.verify(1); strings.Contains(text, missing) {
 		t.Errorf("content is still missing:\n%s", text)
 	}
 }

@@ -20,7 +20,7 @@ func (m *Member) openPorts() {
 	m.faults.Update()
 	m.run(m.faults.Run)
 	if err := datadir.SaveConfig(&m.cfg); err != nil {
-		m.log.Warn("cannot save a copy of the configuration; if the file becomes invalid, the next start fails", "error", err)
+		m.log.Warn("cannot back up the configuration; the next startup will fail if the file becomes invalid", "error", err)
 	}
 }
 

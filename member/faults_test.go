@@ -62,7 +62,7 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 	c.Socket = filepath.Join(t.TempDir(), "run", "mailraft.sock") // in a directory that does not exist
 	h.start(0)
 	h.until("the member leads", func() bool { return h.members[0].node.Lease().Valid() })
-	for _, want := range []string{"SMTP listener " + c.SMTP.Listen + " is closed", "the HTTP listener is closed", "set http.listen", "the socket for commands is closed"} {
+	for _, want := range []string{"SMTP listener " + c.SMTP.Listen + " is closed", "the HTTP listener is unavailable", "set http.listen", "the admin socket is unavailable"} {
 		if got := h.faults(); !strings.Contains(got, want) {
 			t.Errorf("reported %q, want %q", got, want)
 		}
@@ -95,8 +95,8 @@ func TestChangedConfigurationIsChecked(t *testing.T) {
 		{"a valid change", strings.Replace(text, "1MiB", "2MiB", 1), ""},
 		{"a syntax error", text + "[smtp\n", path + ":"},
 		{"an unknown key", "colour = 1\n" + text, `:1: unknown key "colour"`},
-		{"another name", strings.Replace(text, `"m1"`, `"m9"`, 1), `name is "m9" in the configuration`},
-		{"another directory", strings.Replace(text, h.configs[0].Dir, t.TempDir(), 1), "contains no member"},
+		{"another name", strings.Replace(text, `"m1"`, `"m9"`, 1), `configured name is "m9"`},
+		{"another directory", strings.Replace(text, h.configs[0].Dir, t.TempDir(), 1), "no member found"},
 		{"a missing certificate", strings.Replace(text, "smtp.listen", "smtp.tls-cert = \"/none\"\nsmtp.tls-key = \"/none\"\nsmtp.listen", 1), "read tls-cert /none"},
 	} {
 		h.writeConfig(path, tt.text)
@@ -141,7 +141,7 @@ func TestWrongDataDirectory(t *testing.T) {
 	h.stop(0)
 	renamed, missing := h.configs[0], h.configs[0]
 	renamed.Name, missing.Dir = "m9", t.TempDir()
-	for want, c := range map[string]config.Config{`correct name or dir`: renamed, "its disk is not mounted": missing} {
+	for want, c := range map[string]config.Config{`fix name or dir`: renamed, "its disk is not mounted": missing} {
 		_, err := Start(c, quiet, nil)
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "boundary init") || datadir.ExitCode(err) != 78 {
 			t.Errorf("status %d: %v", datadir.ExitCode(err), err)

@@ -50,15 +50,15 @@ func (m *Member) openMail() error {
 		return err
 	}
 	if crashed != "" {
-		m.log.Error("the last process crashed, please report this as a bug", "report", crashed)
+		m.log.Error("previous process crashed; please report this as a bug", "report", crashed)
 	}
 	m.inFlight, err = datadir.OpenInFlight(m.cfg.Dir, crashed != "", func(err error) {
-		m.log.Warn("cannot record deliveries in flight", "error", err)
+		m.log.Warn("cannot record in-flight deliveries", "error", err)
 	})
 	if err != nil {
 		return err
 	}
-	m.closeLater("file of deliveries in flight", m.inFlight)
+	m.closeLater("in-flight deliveries file", m.inFlight)
 	m.Deliver(m.transports, m.node.Lease())
 
 	log := m.log.Named("smtp")

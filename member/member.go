@@ -82,7 +82,7 @@ const hangTimeout = 10 * time.Second
 func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err error) {
 	if fatal == nil {
 		fatal = func(err error) {
-			log.Error("fatal error, this member stops", "error", datadir.AddRemedy(&c, err))
+			log.Error("fatal error, shutting down", "error", datadir.AddRemedy(&c, err))
 			logbuffer.Stderr.Close()
 			os.Exit(datadir.ExitCode(err))
 		}
@@ -149,7 +149,7 @@ func (m *Member) openStores() error {
 	}
 	if damage != nil {
 		if err := m.heal(damage); err != nil {
-			m.log.Warn("cannot repair the log and the state now", "damage", damage, "reason", err)
+			m.log.Warn("cannot repair the log and state right now", "damage", damage, "reason", err)
 		}
 	}
 	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil { // a crash or an error may have interrupted it
@@ -184,7 +184,7 @@ func (m *Member) heal(damage error) error {
 func (m *Member) restartToHeal(ctx context.Context) {
 	damage := m.id.KnownDamage()
 	if damage != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.port.Dial, m.log) {
-		m.requestRestart(fmt.Errorf("the other members can do without this one now, so it repairs its damage: %w", damage))
+		m.requestRestart(fmt.Errorf("restarting to repair corruption now that the other members have a quorum of their own: %w", damage))
 	}
 }
 
@@ -291,7 +291,7 @@ func (m *Member) startServices() {
 	m.work.Go(m.serveMembers)
 	m.work.Go(func() {
 		if err := boundary.CompleteInit(m.ctx, m.id, m.node, m.fsm); err != nil && m.ctx.Err() == nil {
-			m.fatal(fmt.Errorf("found the boundary: %w", err))
+			m.fatal(fmt.Errorf("initialize cluster: %w", err))
 		}
 	})
 }
@@ -328,7 +328,7 @@ func (m *Member) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTime)
 	defer cancel()
 	if err := m.smtp.Drain(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
-		m.log.Warn("cannot wait for SMTP sessions to end", "error", err)
+		m.log.Warn("cannot drain SMTP sessions", "error", err)
 	}
 	m.logCloseError("SMTP", m.smtp.Close())
 	m.stopDelivery() // before Raft stops, because the last results must be recorded

@@ -58,7 +58,7 @@ func TestReportKeepsReasonOfOperatorInternal(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	report := h.bounce(command.MessageChange{By: "alice-login", Reason: "suspected fraud"})
-	if !strings.Contains(report, "returned by the administrator") {
+	if !strings.Contains(report, "Message bounced by the administrator") {
 		t.Errorf("the report does not say what happened:\n%s", report)
 	}
 	for _, internal := range []string{"alice-login", "suspected fraud"} {
@@ -94,9 +94,9 @@ func TestReportsAreSigned(t *testing.T) {
 		{"RSA", encodePKCS8(t, rsaKey), 0o640, ""},
 		{"RSA in PKCS #1", pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(rsaKey)}), 0o600, ""},
 		{"Ed25519", encodePKCS8(t, edKey), 0o600, ""},
-		{"another kind", encodePKCS8(t, ecKey), 0o600, "want RSA or Ed25519"},
-		{"readable by all", encodePKCS8(t, edKey), 0o644, "other users can read it"},
-		{"damaged", []byte("-----BEGIN"), 0o600, "contains no key in PEM format"},
+		{"another kind", encodePKCS8(t, ecKey), 0o600, "use RSA or Ed25519"},
+		{"readable by all", encodePKCS8(t, edKey), 0o644, "world-readable"},
+		{"damaged", []byte("-----BEGIN"), 0o600, "no PEM-encoded key found"},
 	} {
 		if tt.text != nil {
 			h.writeConfig(file, string(tt.text))

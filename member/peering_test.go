@@ -213,7 +213,7 @@ func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
 	h.start(2)
 	h.ready()
 	h.start(0)
-	isRefusal := func(n api.Notice) bool { return strings.Contains(n.Text, "refused") }
+	isRefusal := func(n api.Notice) bool { return strings.Contains(n.Text, "rejected") }
 	h.until("an old member has met the image", func() bool {
 		return slices.ContainsFunc(append(h.members[1].greeter.Notices(), h.members[2].greeter.Notices()...), isRefusal)
 	})

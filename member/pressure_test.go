@@ -70,12 +70,12 @@ func TestPressure(t *testing.T) {
 	}
 	h.until("the request is suspended", func() bool { r := request(); return r.State == tables.RequestSuspended && r.ByBackPressure })
 	// The leader may have measured while the queue was still growing.
-	if r := request(); r.Counts.Sent != 0 || !regexp.MustCompile(`m1: queue: [567], medium begins at 5`).MatchString(r.StateReason) {
+	if r := request(); r.Counts.Sent != 0 || !regexp.MustCompile(`m1: queue: [567], medium threshold is 5`).MatchString(r.StateReason) {
 		t.Errorf("suspended: %+v", r)
 	}
 	post(h.ctx, 3)
 	h.until("the queue is too long", func() bool { return resource("queue").Level == resubmit.High })
-	if _, err := m.queue.Begin(h.ctx, mail.Client{}); err == nil || !strings.HasPrefix(err.Error(), "452 4.3.1 the queue of m1.example.test is too long") {
+	if _, err := m.queue.Begin(h.ctx, mail.Client{}); err == nil || !strings.HasPrefix(err.Error(), "452 4.3.1 Queue on m1.example.test is full") {
 		t.Errorf("new mail: %v", err)
 	}
 	if _, _, err := m.queue.Upload(h.ctx, strings.NewReader("a report to a sender")); err != nil {

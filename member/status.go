@@ -109,12 +109,12 @@ func (m *Member) report() api.MemberReport {
 	}
 
 	if m.inFlight.EndsEarly() && !m.inFlight.KeepsRestarting() { // the latter has its own notice
-		notices = append(notices, `keeps restarting; see what ends it with "journalctl -u mailraft" on its host`)
+		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
 	}
 	for _, peer := range m.fsm.Settings().Members {
 		if slices.Contains(r.Connected, peer.ID) && m.detector.IsBlocked(peer.ID) {
-			notices = append(notices, "cannot ping "+peer.Name+", so a dead host may be noticed only after failover-after; "+
-				"let "+peer.Addr+" accept two new connections a second from each member, each within half a second")
+			notices = append(notices, "cannot ping "+peer.Name+", so a host failure may go undetected until failover-after expires; "+
+				"make sure "+peer.Addr+" accepts two new connections per second from each member, each within half a second")
 		}
 	}
 	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
@@ -166,7 +166,7 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 			m.unanswered.Delete(id)
 			continue
 		}
-		m.log.Debug("cannot ask a member for its report", "member", id, "error", failures[id])
+		m.log.Debug("cannot fetch member report", "member", id, "error", failures[id])
 		stored, _ := m.unanswered.Load(id)
 		before, _ := stored.(silence)
 		s := before.extend(time.Now())

@@ -21,7 +21,7 @@ func (m *Member) addWitnessListener(active http.Handler) {
 		return
 	}
 
-	m.listeners.Add("the listener for HAProxy", admin.PublicServer(active, m.log.Named("health")), func() (net.Listener, error) {
+	m.listeners.Add("the HAProxy health check listener", admin.PublicServer(active, m.log.Named("health")), func() (net.Listener, error) {
 		l, err := net.Listen("tcp", addr.String())
 		return memberListener{Listener: l, listMembers: func() []tables.Member { return m.fsm.Settings().Members }}, err
 	})

@@ -105,7 +105,7 @@ func TestFullWitness(t *testing.T) {
 	drain := func() error {
 		return client.Post(h.ctx, "/v1/members/m2/drain", nil, api.MemberOrder{Order: api.Order{DryRun: true}}, new(api.Change))
 	}
-	h.until("the drain is refused", func() bool { err := drain(); return err != nil && strings.Contains(err.Error(), "fewer than two") })
+	h.until("the drain is refused", func() bool { err := drain(); return err != nil && strings.Contains(err.Error(), "fewer than the two") })
 
 	h.stop(1)
 	h.until("m1 refuses clients", func() bool {

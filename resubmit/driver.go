@@ -176,7 +176,7 @@ func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Le
 		if err == nil && suspend {
 			d.log.Info("resubmit request suspended because of back pressure", "request", q.ID, "reason", reason)
 		} else if err == nil {
-			d.log.Info("resubmit request resumed after back pressure", "request", q.ID)
+			d.log.Info("resubmit request resumed after back pressure cleared", "request", q.ID)
 		}
 	}
 	return nil
@@ -265,7 +265,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	piece, err := d.requests.Advance(ctx, q.ID, rows)
 	d.window.recordPiece(time.Since(begun), time.Now())
 	if isRefusal(err) { // for example because the request has ended in the meantime
-		d.log.Debug("resubmit request refused to advance", "request", q.ID, "error", err)
+		d.log.Debug("resubmit batch rejected", "request", q.ID, "error", err)
 		p.pausedUntil = now.Add(errorMax)
 		return nil
 	}

@@ -193,18 +193,18 @@ var otherCopyTests = []failoverTest{
 	{"there is no other copy", nil, func(b *testBoundary) {
 		b.stop("a")
 		sleep(time.Hour)
-	}, "", "it has no other copy"},
+	}, "", "the database has no other copy"},
 	{"the other copy is dead too", copies("b"), func(b *testBoundary) {
 		b.stop("a", "b")
 		sleep(time.Hour)
-	}, "", noOther + "b: it does not answer: " + probeError},
+	}, "", noOther + "b: not responding: " + probeError},
 	{"the other copy was never probed", copies("b"), func(b *testBoundary) {
 		for _, v := range b.voters {
 			delete(b.views[v], "b")
 		}
 		b.stop("a")
 		sleep(time.Hour)
-	}, "", noOther + "b: no member has checked it yet"},
+	}, "", noOther + "b: not yet checked by any member"},
 	{"the other copy fails again and again", copies("b"), func(b *testBoundary) {
 		b.stop("a")
 		for range 100 {
@@ -213,7 +213,7 @@ var otherCopyTests = []failoverTest{
 			b.restart("b")
 			sleep(20 * time.Second)
 		}
-	}, "", noOther + "b: it has not been healthy for long enough"},
+	}, "", noOther + "b: not yet healthy for long enough"},
 	{"all copies are dead, then another one returns", copies("b", "c"), func(b *testBoundary) {
 		b.stop("a", "b", "c")
 		sleep(10 * time.Minute)
@@ -255,7 +255,7 @@ var operatorTests = []failoverTest{
 		sleep(time.Minute)
 		b.stop("c")
 		sleep(time.Hour)
-	}, "35s a>c", noOther + "a: it does not answer: " + probeError + "; b: automatic activation is suspended"},
+	}, "35s a>c", noOther + "a: not responding: " + probeError + "; b: automatic activation is suspended"},
 	{"an operator activates another copy first", copies("b", "c"), func(b *testBoundary) {
 		b.set(func(*Database) {
 			b.onActivate = func(d *Database) {
@@ -285,7 +285,7 @@ var operatorTests = []failoverTest{
 				b.t.Errorf("%d attempts in a minute", attempts)
 			}
 		})
-	}, "", "the activation was refused 550 5.5.0 not this one"},
+	}, "", "the activation was rejected 550 5.5.0 not this one"},
 }
 
 func TestFailover(t *testing.T) {
@@ -372,7 +372,7 @@ func TestStuckDatabaseIsLoggedOnce(t *testing.T) {
 		b.lead(t)
 		b.stop("a")
 		sleep(time.Hour)
-		if n := strings.Count(log.String(), "no other copy is activated"); n != 1 {
+		if n := strings.Count(log.String(), "failover is blocked"); n != 1 {
 			t.Errorf("logged %d times: %s", n, log.String())
 		}
 		list := b.manager.Stuck()

@@ -32,7 +32,7 @@ func (l Level) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
 func (l *Level) UnmarshalText(b []byte) error {
 	i := slices.Index(levelNames, string(b))
 	if i < 0 {
-		return fmt.Errorf("%q is not a level of back pressure", b)
+		return fmt.Errorf("invalid back pressure level %q", b)
 	}
 	*l = Level(i)
 	return nil
@@ -138,9 +138,9 @@ func (p Pressure) Reason() string {
 	}
 	switch r.Name {
 	case Disk:
-		return fmt.Sprintf("disk: %d bytes are free, %s begins below %d", r.Value, r.Level, limit)
+		return fmt.Sprintf("disk: %d bytes free, %s threshold is %d", r.Value, r.Level, limit)
 	case Memory:
-		return fmt.Sprintf("memory: %d bytes are in use, %s begins at %d", r.Value, r.Level, limit)
+		return fmt.Sprintf("memory: %d bytes in use, %s threshold is %d", r.Value, r.Level, limit)
 	}
-	return fmt.Sprintf("%s: %d, %s begins at %d", r.Name, r.Value, r.Level, limit)
+	return fmt.Sprintf("%s: %d, %s threshold is %d", r.Name, r.Value, r.Level, limit)
 }

@@ -45,9 +45,9 @@ func TestPressureIsThatOfTheWorstResource(t *testing.T) {
 		reason              string
 	}{
 		{5000, 1, 1, Normal, ""},
-		{1500, 1, 1, Medium, "disk: 1500 bytes are free, medium begins below 2000"},
-		{1500, 300, 1, High, "memory: 300 bytes are in use, high begins at 200"},
-		{5000, 1, 25, High, "queue: 25, high begins at 20"},
+		{1500, 1, 1, Medium, "disk: 1500 bytes free, medium threshold is 2000"},
+		{1500, 300, 1, High, "memory: 300 bytes in use, high threshold is 200"},
+		{5000, 1, 25, High, "queue: 25, high threshold is 20"},
 	} {
 		p := PressureOf(disk.Read(c.disk), memory.Read(c.memory), queue.Read(c.queue))
 		if p.Level != c.level {

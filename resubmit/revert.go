@@ -19,7 +19,7 @@ func (m *Manager) replaceReverted(s *State, d *Database, now time.Time) *Activat
 		}
 
 		if found := m.countVotes(s, d.Name, &c, now); found.steady || found.hasSteadyVote && found.failing == 0 {
-			reason := fmt.Sprintf("the server of copy %s was reverted to a snapshot", d.Active)
+			reason := fmt.Sprintf("the server hosting copy %s was reverted to a snapshot", d.Active)
 			return &Activation{Database: d.Name, From: d.Active, Activation: d.Activation, Copy: c.Name, Reason: reason}
 		}
 	}

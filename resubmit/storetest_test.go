@@ -249,7 +249,7 @@ func TestSharedCauseLeadsToNoFailover(t *testing.T) {
 			s.refuse(1, "anna", "bob")
 			sleep(time.Duration(seconds) * time.Second)
 			s.expect("a, dead: a")
-			if got := s.stuck(); !strings.Contains(got, "b: it has not stored the test message either") {
+			if got := s.stuck(); !strings.Contains(got, "b: has not stored the test message either") {
 				t.Errorf("stuck: %q", got)
 			}
 			s.change(func() { clear(s.results) })

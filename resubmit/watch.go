@@ -164,7 +164,7 @@ func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 	if err == nil {
 		w.setSuspects(suspects)
 	} else if !errors.Is(ctx.Err(), context.Canceled) {
-		w.Logger.Debug("cannot report the health of the copies to the leader, will retry", "error", err)
+		w.Logger.Debug("cannot report copy health to the leader, will retry", "error", err)
 	}
 }
 
@@ -234,9 +234,9 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 			p.since = begun
 		}
 		if p.known && err != nil && p.healthy {
-			w.Logger.Warn("copy does not answer", "address", p.addr, "error", err)
+			w.Logger.Warn("copy is not responding", "address", p.addr, "error", err)
 		} else if p.known && err == nil && !p.healthy {
-			w.Logger.Info("copy answers again", "address", p.addr)
+			w.Logger.Info("copy is responding again", "address", p.addr)
 		}
 		await.Signal(w.sendNow)
 	}

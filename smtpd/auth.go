@@ -44,7 +44,7 @@ func (p AuthPolicy) String() string { return authPolicies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (p *AuthPolicy) UnmarshalText(b []byte) error {
-	return parseChoice(p, b, authPolicies, "an AUTH policy; want off, may or required")
+	return parseChoice(p, b, authPolicies, "an AUTH policy; must be off, may or required")
 }
 
 const (
@@ -134,7 +134,7 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 	case !errors.Is(err, users.ErrDenied):
 		s.guesses.withdrawAttempt(attempt)
 		s.stats.countAuth(authAway)
-		s.log.Error("cannot check a password", "session", cl.session, "error", err)
+		s.log.Error("cannot verify password", "session", cl.session, "error", err)
 		return reply.AuthUnavailable.Reply()
 	}
 

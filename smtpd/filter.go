@@ -116,7 +116,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			if !mail.IsPermanent(err) && !errors.Is(err, errTooManyRecipients) {
 				return err // the client will try again, and the recipient may be acceptable then
 			}
-			s.srv.log.Warn("did not add a recipient that a milter has requested",
+			s.srv.log.Warn("cannot add recipient requested by milter",
 				"milter", changes.Filter, "session", s.client.session, "message", s.filter.ID(),
 				"recipient", addr.String(), "reason", err.Error())
 			refused = err
@@ -129,7 +129,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 	}
 
 	if removed && refused != nil && !added {
-		return fmt.Errorf("milter %s has replaced the recipients, but no new recipient is acceptable: %v",
+		return fmt.Errorf("milter %s replaced the recipients, but none of the new ones was accepted: %v",
 			changes.Filter, refused)
 	}
 	return nil

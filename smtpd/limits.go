@@ -174,7 +174,7 @@ func (s *Server) proxyFailed(from net.Addr, err error) {
 		return
 	}
 	s.stats.increment(&s.stats.ProxyErrors)
-	s.log.Warn("closed a connection without a valid PROXY header; check proxy-from of the listener",
+	s.log.Warn("closed a connection without a valid PROXY header; check the listener's proxy-from setting",
 		"remote", from.String(), "error", err)
 }
 

@@ -59,7 +59,7 @@ func (r Role) String() string { return roles[r] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (r *Role) UnmarshalText(b []byte) error {
-	return parseChoice(r, b, roles, "a role; want mx, submission or internal")
+	return parseChoice(r, b, roles, "a role; must be mx, submission or internal")
 }
 
 // TLSPolicy says whether clients can or must use TLS. The lowest version is TLS 1.2.
@@ -80,7 +80,7 @@ func (p TLSPolicy) String() string { return tlsPolicies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (p *TLSPolicy) UnmarshalText(b []byte) error {
-	return parseChoice(p, b, tlsPolicies, "a TLS policy; want off, may, required or implicit")
+	return parseChoice(p, b, tlsPolicies, "a TLS policy; must be off, may, required or implicit")
 }
 
 // parseChoice sets v to the position of text in names. The error for any other text ends with want.

@@ -78,7 +78,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	}
 	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &sub.Envelope, verdict)
 	if err != nil {
-		return nil, fmt.Errorf("apply the changes of mail filters to the envelope: %w", err)
+		return nil, fmt.Errorf("apply mail filter changes to the envelope: %w", err)
 	}
 	if verdict.Discarded != "" || !hasRecipients {
 		by := cmp.Or(verdict.Discarded, "all recipients removed")
@@ -98,8 +98,8 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.body8Bit)
 
 	if took := time.Since(ended); took > filterTimeMax {
-		return nil, fmt.Errorf("the mail filters took %v after the end of the message, "+
-			"so the client may have given up; it must send the message again", took)
+		return nil, fmt.Errorf("mail filters took %v after the end of the message, "+
+			"so the client may have timed out; it must resend the message", took)
 	}
 
 	aborted = false // from here on, only Commit decides on the message

@@ -189,7 +189,7 @@ func (s *Server) Close() error {
 	// before, because they start new ones.
 	s.serving.Wait()
 	if err := s.smtp.Shutdown(context.Background()); err != nil && err != smtp.ErrServerClosed {
-		s.log.Debug("cannot close SMTP listeners again", "error", err) // Serve has closed them
+		s.log.Debug("error closing SMTP listeners at shutdown", "error", err) // Serve has closed them
 	}
 	return nil
 }

@@ -154,7 +154,7 @@ func Each[T any](ctx context.Context, c *Client, path string, q url.Values, f fu
 		case err == io.EOF:
 			return nil
 		case err != nil:
-			return fmt.Errorf("read answer: %w", err)
+			return fmt.Errorf("read response: %w", err)
 		}
 		if err := f(item); err != nil {
 			return err
@@ -187,7 +187,7 @@ func decodeReply(body io.ReadCloser, err error, v any) error {
 	}
 	defer body.Close()
 	if err := json.NewDecoder(body).Decode(v); err != nil {
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("read response: %w", err)
 	}
 	return nil
 }
@@ -196,13 +196,13 @@ func decodeReply(body io.ReadCloser, err error, v any) error {
 func (c *Client) send(ctx context.Context, method, path string, q url.Values, body io.Reader, accept string) (io.ReadCloser, error) {
 	plainPath, err := url.PathUnescape(path)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 
 	u := url.URL{Scheme: "http", Host: "member", Path: plainPath, RawPath: path, RawQuery: q.Encode()}
 	r, err := http.NewRequestWithContext(ctx, method, u.String(), body)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 
 	r.Header.Set("Accept", accept)
@@ -217,8 +217,8 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	answer, err := c.http.Do(r)
 	if isCertificateRefused(err) {
 		return nil, Forbiddenf(
-			"%s refuses this certificate: it has expired, or this client is not enrolled or was removed; "+
-				"enroll it again with a token from: mailraft boundary token --role client", c.path)
+			"%s rejected this certificate: it has expired, or this client is not enrolled or was removed; re-enroll with a token from: "+
+				"mailraft boundary token --role client", c.path)
 	}
 	if err != nil && ctx.Err() == context.Canceled {
 		return nil, interruption{mayHaveChanged: method != http.MethodGet}

@@ -63,15 +63,15 @@ type Resends struct {
 func (d *Database) DescribeResends(c Copy, r Resends) string {
 	number := ""
 	if !r.Counting {
-		number = "now " + english.Plural(r.Deliveries, "message", "") + ", "
+		number = "(currently " + english.Plural(r.Deliveries, "message", "") + ") "
 	}
 	remedy := "see: mailraft database report --help"
 	if d.MayBeLive() {
 		declareLive := mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
 		remedy = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + remedy
 	}
-	return fmt.Sprintf("database %s: a failover to copy %s would send all mail in the Safety Net again, "+
-		"%sbecause it is not known which mail the copy has; %s", d.Name, c.Name, number, remedy)
+	return fmt.Sprintf("database %s: a failover to copy %s would resubmit the entire Safety Net %sbecause the copy's data-through time "+
+		"is unknown; %s", d.Name, c.Name, number, remedy)
 }
 
 // CopyHealth is the result of checks by a majority of the members.

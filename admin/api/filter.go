@@ -24,30 +24,30 @@ import (
 // requests. The flags of the command line and the OpenAPI document are made from these texts.
 var FilterHelp = map[string]string{
 	"id":           "queue `ID` of a message",
-	"message_id":   "`ID` in the Message-ID field",
-	"address":      "`ADDRESS` of the sender or a recipient, or @DOMAIN; * matches any text",
-	"sender":       "`ADDRESS` of the sender, @DOMAIN, or <> for the null reverse-path; * matches any text",
-	"recipient":    "`ADDRESS` of a recipient, or @DOMAIN; * matches any text",
-	"user":         "`NAME` with which the sender authenticated; * matches any text",
-	"client":       "`IP` address of the client; in the queue and the Safety Net also a network or user that \"status\" names",
-	"subject":      "whole `WORDS` that are all in the subject",
-	"words":        "`WORDS` that all occur in the sender, a recipient, the subject or the queue ID of a Postfix in front",
-	"database":     "`NAME` of a mailbox database",
-	"queue":        "`NAME` of the recipient's queue, as \"queue list\" shows it, or of a next hop, such as smtp://host:25",
-	"state":        "`STATE` of the message or a recipient, or several with commas",
-	"size":         "`MIN..MAX` size, such as 1MB.. or ..10KB",
+	"message_id":   "`ID` from the Message-ID header",
+	"address":      "sender or recipient `ADDRESS`, or @DOMAIN; * is a wildcard",
+	"sender":       "sender `ADDRESS`, @DOMAIN, or <> for the null sender; * is a wildcard",
+	"recipient":    "recipient `ADDRESS` or @DOMAIN; * is a wildcard",
+	"user":         "sender's login `NAME`; * is a wildcard",
+	"client":       "client `IP` address; for the queue and Safety Net, also a network or user shown by \"status\"",
+	"subject":      "whole `WORDS` that must all appear in the subject",
+	"words":        "`WORDS` that must all appear in the sender, a recipient, the subject or the upstream Postfix queue ID",
+	"database":     "mailbox database `NAME`",
+	"queue":        "recipient's queue `NAME`, as shown by \"queue list\", or a next hop such as smtp://host:25",
+	"state":        "message or recipient `STATE`, or a comma-separated list",
+	"size":         "size range `MIN..MAX`, such as 1MB.. or ..10KB",
 	"member":       "`NAME` of the primary or shadow server",
 	"request":      "`ID` of the resubmit request that created the message",
-	"reason_match": "`REGEXP` that matches the last reply or error of a recipient, or the reason of a quarantine",
-	"newer":        "arrived or happened at `TIME` or later",
-	"older":        "arrived or happened before `TIME`",
-	"start":        "delivered to a mailbox at `TIME` or later",
+	"reason_match": "`REGEXP` matching a recipient's last reply or error, or the quarantine reason",
+	"newer":        "arrived or occurred at or after `TIME`",
+	"older":        "arrived or occurred before `TIME`",
+	"start":        "delivered to a mailbox at or after `TIME`",
 	"end":          "delivered to a mailbox before `TIME`",
-	"kind":         "`KIND` of the event, or several with commas",
+	"kind":         "event `KIND`, or a comma-separated list",
 	"made_by":      "`NAME` of the administrator who made the change",
-	"object":       "`NAME` of an object, such as min-voters, m3 or DB1, or a kind of objects, such as parameter",
-	"after":        "happened after the event with this `INDEX`",
-	"limit":        "maximum number `N` of results",
+	"object":       "object `NAME`, such as min-voters, m3 or DB1, or an object type, such as parameter",
+	"after":        "occurred after the event with this `INDEX`",
+	"limit":        "at most `N` results",
 }
 
 // FilterNames are the filters for messages, in the queue, the Safety Net and the tracking records.
@@ -161,13 +161,13 @@ func (f *Filter) setField(name, text string) (err error) {
 	case "subject":
 		f.Subject = text
 		if !strings.ContainsFunc(text, isPartOfWord) {
-			err = BadRequestf("%q has no word; a search finds words of letters and digits", text)
+			err = BadRequestf("%q has no searchable words; use letters or digits", text)
 		}
 
 	case "words":
 		f.Words = text
 		if len(strings.Fields(text)) > wordsMax || strings.Count(text, "*") > wildcardsMax {
-			err = BadRequestf("a search can have at most %d words, and %d times *", wordsMax, wildcardsMax)
+			err = BadRequestf("a search is limited to %d words and %d wildcards", wordsMax, wildcardsMax)
 		}
 
 	case "client":
@@ -202,7 +202,7 @@ func (f *Filter) setField(name, text string) (err error) {
 	case "request":
 		f.Request, err = strconv.ParseUint(text, 10, 64)
 		if err != nil || f.Request == 0 {
-			err = BadRequestf("%q is not the ID of a resubmit request", text)
+			err = BadRequestf("%q is not a resubmit request ID", text)
 		}
 
 	case "reason_match":
@@ -226,7 +226,7 @@ func (f *Filter) setField(name, text string) (err error) {
 func checkAddress(text string) error {
 	needsNoDomain := text == "<>" || strings.EqualFold(text, "postmaster")
 	if !needsNoDomain && !strings.ContainsAny(text, "@*") {
-		return BadRequestf("%q is not a complete address; use NAME@DOMAIN, or @DOMAIN for all addresses of a domain", text)
+		return BadRequestf("%q is not a complete address; use NAME@DOMAIN, or @DOMAIN for a whole domain", text)
 	}
 	_, err := CompileAddress(text)
 	return err
@@ -289,7 +289,7 @@ func ParsePeriod(q url.Values, now mail.Time) (start, end mail.Time, err error) 
 func CompileAddress(s string) (*regexp.Regexp, error) {
 	switch {
 	case strings.Count(s, "*") > wildcardsMax:
-		return nil, errors.New("the pattern has too many *")
+		return nil, errors.New("the pattern has too many wildcards")
 	case s == "<>":
 		return regexp.Compile("^$")
 	case strings.HasPrefix(s, "@"):

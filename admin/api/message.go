@@ -108,11 +108,11 @@ func (e *Event) Describe() string {
 
 // eventMeanings explain the events that are stored without a text.
 var eventMeanings = map[EventName]string{
-	"HAREDIRECT":     "the primary server has sent it to a shadow server",
-	"HARECEIVE":      "the shadow server has it on disk",
-	"HAREDIRECTFAIL": "no member could become its shadow server",
-	"HADISCARD":      "the shadow server got the discard status, and will not deliver it",
-	"EXPIRE":         "its hold time in the Primary Safety Net is over",
+	"HAREDIRECT":     "sent from the primary server to a shadow server",
+	"HARECEIVE":      "written to disk on the shadow server",
+	"HAREDIRECTFAIL": "no shadow server was available",
+	"HADISCARD":      "the shadow server received the discard status and will not deliver it",
+	"EXPIRE":         "expired from the Primary Safety Net",
 }
 
 // EventName is the name of an event in message tracking.

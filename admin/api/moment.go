@@ -38,7 +38,7 @@ func (m *Moment) UnmarshalText(text []byte) error {
 		return nil
 	}
 	if err := m.at.UnmarshalText(text); err != nil {
-		return fmt.Errorf("time %q: want RFC 3339, such as 2026-03-01T12:00:00Z, or the time since then, such as 2h or 1d12h", text)
+		return fmt.Errorf("time %q: want RFC 3339, such as 2026-03-01T12:00:00Z, or an age, such as 2h or 1d12h", text)
 	}
 	return nil
 }

@@ -69,22 +69,22 @@ func (r *Replication) DescribeLoss(now mail.Time) string {
 	case !r.NeedsRepair():
 		return ""
 	case r.ExceptionsLossFrom <= now:
-		return "; in a failover, these users may miss mail that the Safety Net no longer has"
+		return "; in a failover, these users may lose mail that is no longer in the Safety Net"
 	}
-	return fmt.Sprintf("; in %s a failover would begin to lose mail of these users", formatRounded(r.ExceptionsLossFrom.Sub(now)))
+	return fmt.Sprintf("; in %s, a failover would start losing these users' mail", formatRounded(r.ExceptionsLossFrom.Sub(now)))
 }
 
 // DescribeExceptions returns the number of exceptions, and the names and times that are known.
 func DescribeExceptions(x *Exceptions) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "mailboxes that are behind the others: %d, of which disabled: %d", x.Count, x.Disabled)
+	fmt.Fprintf(&b, "mailboxes that are behind: %d (%d disabled)", x.Count, x.Disabled)
 	for _, m := range x.Named {
 		b.WriteString("; " + m.Mailbox)
 		if m.Disabled {
 			b.WriteString(" (disabled)")
 		}
 		if m.Through != 0 {
-			b.WriteString(" is complete up to " + m.Through.String())
+			b.WriteString(" is in sync as of " + m.Through.String())
 		}
 	}
 	return b.String()
@@ -93,18 +93,18 @@ func DescribeExceptions(x *Exceptions) string {
 // DescribeQuarantine returns the number of mailboxes with quarantined mail, the names that are known, and the remedy.
 func DescribeQuarantine(q *Quarantine) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "mailboxes with mail that may have been lost, and is quarantined: %d", q.Count)
+	fmt.Fprintf(&b, "mailboxes with possibly lost mail in quarantine: %d", q.Count)
 	for _, m := range q.Named {
 		fmt.Fprintf(&b, "; %s: %s", m.Mailbox, english.Plural(m.Messages, "message", ""))
 	}
-	b.WriteString(`; on either server, "mailraft dovecot quarantine" lists it, "mailraft dovecot recover USER" restores it, ` +
-		`and "mailraft dovecot accept-loss USER" says that the active server is right`)
+	b.WriteString(`; on either server, run "mailraft dovecot quarantine" to list it, "mailraft dovecot recover USER" to restore it, ` +
+		`or "mailraft dovecot accept-loss USER" to accept the loss`)
 	return b.String()
 }
 
 // DescribeUnreplicated returns the number of mailboxes that only one copy has, and the names that are known.
 func DescribeUnreplicated(u *Unreplicated) string {
-	return fmt.Sprintf("only copy %s has %s, disabled or not copied yet%s",
+	return fmt.Sprintf("only copy %s has %s (disabled or not yet replicated)%s",
 		u.Copy, english.Plural(u.Count, "mailbox", ""), mail.Prefix(": ", strings.Join(u.Named, ", ")))
 }
 
@@ -112,12 +112,12 @@ func DescribeUnreplicated(u *Unreplicated) string {
 func (r *Replication) Describe(now mail.Time) string {
 	switch behind := formatRounded(r.Behind.Std()); {
 	case r.LossFrom == 0:
-		return fmt.Sprintf("its replication has not been confirmed for %s; "+
-			"a failover would lose any missing mail that the Safety Net no longer has", behind)
+		return fmt.Sprintf("replication has not been confirmed for %s; "+
+			"a failover would lose any missing mail that is no longer in the Safety Net", behind)
 	case r.LossFrom <= now:
 		return fmt.Sprintf("it is %s behind; a failover may lose mail now", behind)
 	default:
-		return fmt.Sprintf("it is %s behind; in %s a failover would begin to lose mail", behind, formatRounded(r.LossFrom.Sub(now)))
+		return fmt.Sprintf("it is %s behind; in %s, a failover would start losing mail", behind, formatRounded(r.LossFrom.Sub(now)))
 	}
 }
 
@@ -137,10 +137,10 @@ const AllMailboxes = tables.AllMailboxes
 // DescribeFailures returns the number of failed mailboxes, and the names and errors that are known.
 func (r *Replication) DescribeFailures() string {
 	if len(r.Failed) == 1 && r.Failed[0].Mailbox == AllMailboxes {
-		return "the replication has failed: " + r.Failed[0].Error
+		return "replication failed: " + r.Failed[0].Error
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "the replication has failed for %d of its mailboxes", r.Failures)
+	fmt.Fprintf(&b, "replication failed for %s", english.Plural(r.Failures, "mailbox", ""))
 	for _, f := range r.Failed {
 		fmt.Fprintf(&b, "; %s: %s", f.Mailbox, f.Error)
 	}

@@ -80,7 +80,7 @@ func (f RequestFilter) DescribeIDs() string {
 // Verb returns what has happened to the selected mail, for texts.
 func (f RequestFilter) Verb() string {
 	if f.Returned {
-		return "returned"
+		return "bounced"
 	}
 	return "delivered"
 }
@@ -224,7 +224,7 @@ func (o *AddRequestOrder) UnmarshalJSON(data []byte) error {
 	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to", "unrestored"} {
 		list, isList := fields[name].([]any)
 		if fields[name] == "" || isList && len(list) == 0 {
-			return fmt.Errorf("%s is empty; give it a value, or leave it out", name)
+			return fmt.Errorf("%s is empty; specify a value or omit it", name)
 		}
 	}
 

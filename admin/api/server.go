@@ -51,7 +51,7 @@ func (s *Server) DescribeCopies() string {
 	case s.IsMirrorOff:
 		return "mirror off"
 	}
-	return strconv.Itoa(s.Uncopied) + " without a copy"
+	return strconv.Itoa(s.Uncopied) + " not mirrored"
 }
 
 // FindComparison returns the newest comparison of the servers of a database, or an empty one.

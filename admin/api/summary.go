@@ -31,7 +31,7 @@ func (st *Status) WriteSummary(w io.Writer) {
 	}
 
 	b := &st.Boundary
-	fmt.Fprintf(w, "\nBoundary %s is %s: %d of %d voters up, %d may fail\n", b.Name, st.Health, b.VotersUp, b.Voters, b.Tolerance)
+	fmt.Fprintf(w, "\nCluster %s is %s: %d of %d voters up, %d can fail\n", b.Name, st.Health, b.VotersUp, b.Voters, b.Tolerance)
 	for _, r := range slices.Concat(st.Reasons, st.Warnings) {
 		fmt.Fprintln(w, "  "+r)
 	}

@@ -79,10 +79,10 @@ type Tracked struct {
 // DescribeGaps returns a sentence for each reason why the result may lack messages that are newer than Next.
 func (t *Tracked) DescribeGaps() (gaps []string) {
 	if len(t.Unreachable) > 0 {
-		gaps = append(gaps, strings.Join(t.Unreachable, " and ")+" did not reply. Mail that no other member has recorded is missing.")
+		gaps = append(gaps, strings.Join(t.Unreachable, " and ")+" did not respond. Mail recorded only there is not shown.")
 	}
 	if t.NoSubjects {
-		gaps = append(gaps, "Subjects were not searched, because tracking-subjects is false.")
+		gaps = append(gaps, "Subjects were not searched because tracking-subjects is false.")
 	}
 	return gaps
 }

@@ -20,7 +20,7 @@ func TestAFilterThatFindsNothingIsRefused(t *testing.T) {
 		"newer=1d&older=2026-03-01":  "older: ",
 		"newer=3d&older=1d":          "",
 		"older=3d":                   "",
-		"subject=€":                  "has no word",
+		"subject=€":                  "has no searchable words",
 		"state=failed,expired":       "",
 		"sender=a@x&sender=b@x":      "takes one value",
 		"state=active&state=failed":  "",

@@ -73,7 +73,7 @@ func (a *access) protect(h http.Handler) http.Handler {
 		}
 
 		if r.Host != a.host {
-			refuse(w, http.StatusMisdirectedRequest, "Open the console at the address that it has printed: http://%s", a.host)
+			refuse(w, http.StatusMisdirectedRequest, "Use the URL printed by the console: http://%s", a.host)
 			return
 		}
 
@@ -89,7 +89,7 @@ func (a *access) protect(h http.Handler) http.Handler {
 
 		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
 			refuse(w, http.StatusForbidden,
-				"This browser has no access. Open the newest address that the console has printed; each one works once.")
+				"Access denied. Open the latest URL printed by the console; each one works only once.")
 			return
 		}
 
@@ -104,12 +104,12 @@ func (a *access) isBehindProxy() bool { return a.proxySecret != "" }
 func (a *access) serveProxy(w http.ResponseWriter, r *http.Request, h http.Handler) {
 	users := r.Header.Values(userHeader)
 	if len(users) != 1 || users[0] == "" {
-		refuse(w, http.StatusForbidden, "The reverse proxy must log the user in, and set the header %s to the name.", userHeader)
+		refuse(w, http.StatusForbidden, "The reverse proxy must authenticate the user and pass the username in the %s header.", userHeader)
 		return
 	}
 	isFromOtherPage := strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site") // cross-site or same-site
 	if isFromOtherPage && r.Header.Get("Sec-Fetch-Dest") != "document" {
-		refuse(w, http.StatusForbidden, "Other web pages can only link to the console.")
+		refuse(w, http.StatusForbidden, "Other sites can only link to the console.")
 		return
 	}
 	r = r.WithContext(api.WithUser(r.Context(), users[0]))
@@ -122,9 +122,9 @@ func (a *access) serveUnforged(w http.ResponseWriter, r *http.Request, h http.Ha
 	case r.Method == http.MethodGet, r.Method == http.MethodHead:
 		h.ServeHTTP(w, r)
 	case r.Header.Get("Origin") != origin:
-		refuse(w, http.StatusForbidden, "Nothing was changed: the request does not come from a page of %s.", origin)
+		refuse(w, http.StatusForbidden, "No changes made: the request did not originate from %s.", origin)
 	case !hmac.Equal([]byte(r.PostFormValue("token")), []byte(formToken(a.sessionOf(r)))):
-		refuse(w, http.StatusForbidden, "Nothing was changed: the form has no valid token. Reload the page, and try again.")
+		refuse(w, http.StatusForbidden, "No changes made: invalid form token. Reload the page and try again.")
 	default:
 		h.ServeHTTP(w, r)
 	}
@@ -160,7 +160,7 @@ func (a *access) enter(w http.ResponseWriter, key string) {
 
 	if !valid {
 		refuse(w, http.StatusForbidden,
-			"This address was used before. Open the newest one that the console has printed; each one works once.")
+			"This URL has already been used. Open the latest URL printed by the console; each one works only once.")
 		return
 	}
 

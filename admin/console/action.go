@@ -64,7 +64,7 @@ type planner func(*pageRequest) (*action, error)
 func (r *pageRequest) isPreview() bool { return r.Method != http.MethodPost }
 
 // errNoSuchPage is the reply for an operation that the console does not offer.
-var errNoSuchPage = api.NotFoundf("there is no such page")
+var errNoSuchPage = api.NotFoundf("page not found")
 
 // actions are the changes that the pages offer, by path.
 var actions = map[string]planner{
@@ -126,12 +126,12 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 		page := result{Mark: markOK, Title: "Done", Text: text, Back: back}
 		code := http.StatusOK
 		if err != nil {
-			page = result{Mark: markNo, Title: "Nothing was changed", Text: err.Error(), Back: back}
+			page = result{Mark: markNo, Title: "No changes made", Text: err.Error(), Back: back}
 			code = errorStatus(err)
 		}
 		if errors.Is(err, errResultUnknown) {
 			page.Mark = markWarn
-			page.Title = "The result is not known"
+			page.Title = "Result unknown"
 		}
 
 		if r.Header.Get("Accept") == "text/plain" {
@@ -150,7 +150,7 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 type result struct{ Mark, Title, Text, Back string }
 
 // errResultUnknown means that a member got an order, and has neither confirmed nor refused it.
-var errResultUnknown = errors.New("check whether the change was made before you repeat it")
+var errResultUnknown = errors.New("check whether the change took effect before retrying")
 
 // commitAction checks the form and makes the change. It returns a sentence about the result, and the page to return to.
 func (r *pageRequest) commitAction(plan planner) (text, back string, err error) {
@@ -158,7 +158,7 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 		return "", "/", err
 	}
 	if !r.MayRetry { // the member checks whether the role allows this particular change
-		return "", "/", api.Forbiddenf("nothing can be changed now: there is no quorum, or your certificate allows only reading")
+		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}
 
 	a, err := plan(r)
@@ -168,10 +168,10 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 
 	o := api.Order{By: r.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
 	if o.Reason == "" && !a.harmless {
-		return "", a.back, api.BadRequestf("the reason is missing")
+		return "", a.back, api.BadRequestf("a reason is required")
 	}
 	if len(o.Reason) > reasonMax {
-		return "", a.back, api.BadRequestf("the reason has more than %d bytes", reasonMax)
+		return "", a.back, api.BadRequestf("the reason is longer than %d bytes", reasonMax)
 	}
 
 	text, err = a.commit(o)
@@ -198,10 +198,10 @@ func (r *pageRequest) commitChange(path string, order anyOrder, done string) com
 		}
 		for _, item := range reply.Items {
 			if item.Reason != "" {
-				return "", api.Conflictf("nothing was changed: %s", item.Reason)
+				return "", api.Conflictf("no changes made: %s", item.Reason)
 			}
 		}
-		return "", api.Conflictf("nothing was changed")
+		return "", api.Conflictf("no changes made")
 	}
 }
 

@@ -40,9 +40,9 @@ func TestRedirectChangesAllPendingRecipients(t *testing.T) {
 
 func TestRefusedChangeIsNoSuccess(t *testing.T) {
 	c := startConsole(t)
-	c.member.set("POST /v1/queues/retry", api.Change{Items: []api.ChangeItem{{Reason: "no message waits for a later attempt"}}})
+	c.member.set("POST /v1/queues/retry", api.Change{Items: []api.ChangeItem{{Reason: "no deferred messages"}}})
 	code, text := c.post("/queues/retry", url.Values{"token": {c.token()}, "key": {"db/DB1"}}, nil)
-	if code != http.StatusConflict || !strings.Contains(text, "no message waits") {
+	if code != http.StatusConflict || !strings.Contains(text, "no deferred messages") {
 		t.Errorf("%d %s", code, text)
 	}
 }

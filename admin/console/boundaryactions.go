@@ -17,11 +17,11 @@ import (
 // throughOptions are the times up to which an administrator may say that a copy is complete. Mail that was
 // delivered after this time is sent to the copy again.
 var throughOptions = []option{
-	{"", "as its replication has reported"},
+	{"", "the time reported by replication"},
 	{"1h", "1 hour ago"},
 	{"12h", "12 hours ago"},
 	{"1d", "1 day ago"},
-	{"2d", "2 days ago: send everything again"},
+	{"2d", "2 days ago (resubmit everything)"},
 }
 
 // planActivation activates another copy of a database. The form contains the copy that was active in the preview,
@@ -30,7 +30,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 	name := r.PathValue("name")
 	d := r.Status.FindDatabase(name)
 	if d == nil {
-		return nil, api.NotFoundf("there is no database %s", name)
+		return nil, api.NotFoundf("database %s not found", name)
 	}
 
 	copy := r.FormValue("copy")
@@ -58,12 +58,12 @@ func (r *pageRequest) planActivation() (*action, error) {
 
 	a := &action{
 		Title:   fmt.Sprintf("Activate copy %s of %s", copy, name),
-		Text:    "Active now: copy " + d.Active,
+		Text:    "Currently active: copy " + d.Active,
 		Button:  "Activate copy " + copy,
-		Example: "the mailbox server gets a new disk",
+		Example: "replacing a disk in the mailbox server",
 		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
-			{Name: "through", Label: "Copy " + copy + " has all mail until", Value: through, Options: throughOptions},
+			{Name: "through", Label: "Copy " + copy + " is in sync as of", Value: through, Options: throughOptions},
 			{Name: "copy", Value: copy},
 			{Name: "from", Value: d.Active},
 			{Name: "from_activation", Value: strconv.FormatUint(d.Activation, 10)},
@@ -79,7 +79,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 	}
 	if target.IsDead() {
 		a.Danger = true
-		a.Note = fmt.Sprintf("Copy %s has failed. If you activate it, mail for %s waits until it works again.", copy, name)
+		a.Note = fmt.Sprintf("Copy %s has failed. If you activate it, mail for %s will be queued until it recovers.", copy, name)
 	}
 
 	path := "/v1/databases/" + url.PathEscape(name) + "/activate"
@@ -88,7 +88,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		done, err := send[api.Activation](r, path, order)
 		text := fmt.Sprintf("Copy %s of %s is active.", copy, name)
 		if done.Request != "" {
-			text += " Request " + done.Request + " sends the missing mail again."
+			text += " Request " + done.Request + " is resubmitting the missing mail."
 		}
 		return text, err
 	}
@@ -103,7 +103,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.Steps = append([]string{fmt.Sprintf("From now on, mail for %s goes to copy %s at %s.", name, copy, target.Addr)},
+	a.Steps = append([]string{fmt.Sprintf("New mail for %s will go to copy %s at %s.", name, copy, target.Addr)},
 		describeResending(r.moment, &planned)...)
 
 	coverage, err := r.recentCoverage()
@@ -121,14 +121,14 @@ func describeResending(m moment, planned *api.Activation) []string {
 	p := planned.Plan
 	if p == nil || p.Total.Sent == 0 {
 		return []string{
-			"Nothing is sent again, because the Safety Net has no deliveries since " + since + ".",
+			"Nothing will be resubmitted because the Safety Net has no deliveries since " + since + ".",
 			"The mailboxes were not checked for older mail.",
 		}
 	}
 	return []string{
-		fmt.Sprintf("%s since %s are sent to it again: %s, in %s.",
+		fmt.Sprintf("%s since %s will be resubmitted (%s, taking %s).",
 			countDeliveries(p.Total.Sent), since, formatBytes(p.Total.Bytes), formatAbout(p.Duration)),
-		"Mail that a mailbox has already may appear twice, unless its server recognizes duplicates.",
+		"Mail that is already in a mailbox may appear twice unless the server detects duplicates.",
 	}
 }
 
@@ -146,23 +146,23 @@ func (r *pageRequest) planMember() (*action, error) {
 		a.Example = "kernel update"
 		done = name + " is being drained."
 		a.Steps = []string{
-			name + " accepts no new mail. Clients use the other members.",
-			"The others take over the messages in its queue within seconds.",
-			"It stays a member, and accepts mail again when you return it to service.",
+			name + " will stop accepting mail. Clients will use the other members.",
+			"The other members will take over its queued messages within seconds.",
+			"It will remain a member, and will accept mail again when you return it to service.",
 		}
 		switch r.Status.Boundary.Tolerance { // how many more members may fail
 		case 0:
 			a.Danger = true
-			a.Note = "Another member is down already. If you also stop " + name + ", mail may stop until one of them is up."
+			a.Note = "Another member is already down. If you also stop " + name + ", mail flow may stop until one of them is back up."
 		case 1:
-			a.Note = "While " + name + " is stopped, no other member may fail."
+			a.Note = "While " + name + " is stopped, the cluster cannot tolerate another failure."
 		}
 	case ops.Undrain:
 		a.Title = "Return " + name + " to service"
 		a.Button = "Return to service"
-		a.Example = "the kernel is updated"
-		done = name + " accepts mail again."
-		a.Steps = []string{name + " accepts and delivers mail again."}
+		a.Example = "kernel update finished"
+		done = name + " is back in service."
+		a.Steps = []string{name + " will resume accepting and delivering mail."}
 	default:
 		return nil, errNoSuchPage
 	}

@@ -42,7 +42,7 @@ func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 		queue[i] = float64(n)
 	}
 
-	unit, factor := "a second", 1.0
+	unit, factor := "per second", 1.0
 	if r.IsQuiet() {
 		unit, factor = "in the last hour", r.Step.Std().Seconds()
 	}
@@ -60,7 +60,7 @@ func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 		drawRate("Accepted", "one", r.Accepted),
 		drawRate("Delivered", "two", r.Delivered),
 		drawRate("Deferred", "three", r.Deferred),
-		drawChart(m, r, faults, chart{Title: "Queue", Class: "four", Unit: "waiting"}, queue, 0),
+		drawChart(m, r, faults, chart{Title: "Queue", Class: "four", Unit: "queued"}, queue, 0),
 	}
 }
 
@@ -111,7 +111,7 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 
 	c.Values = strings.Join(numbers, " ")
 	c.Now = "–"
-	c.Label = c.Title + ", last hour: not known"
+	c.Label = c.Title + ", last hour: unknown"
 	if len(known) > 0 {
 		c.Now = formatRate(known[len(known)-1])
 		c.Label = fmt.Sprintf("%s, last hour: now %s, highest %s, lowest %s",

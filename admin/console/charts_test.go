@@ -9,7 +9,7 @@ import (
 func TestTheUnitOfChartsSuitsTheTraffic(t *testing.T) {
 	for want, accepted := range map[string][]float64{
 		"5 in the last hour": {api.RatesUnknown, 2.0 / 60, 3.0 / 60, 0},
-		"2.5 a second":       {api.RatesUnknown, 0, 2.5},
+		"2.5 per second":     {api.RatesUnknown, 0, 2.5},
 	} {
 		c := drawCharts(moment{clock: newClock(now)}, api.Rates{Step: 60_000, Accepted: accepted}, nil)[0]
 		if got := c.Now + " " + c.Unit; got != want {

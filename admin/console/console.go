@@ -247,9 +247,9 @@ type errorPage struct {
 }
 
 func describeError(err error) view {
-	p := errorPage{Title: "This page cannot be shown", Text: err.Error()}
+	p := errorPage{Title: "Cannot display this page", Text: err.Error()}
 	if errors.Is(err, api.ErrUnreachable) {
-		p.Title = "No member answers"
+		p.Title = "Cannot reach any member"
 		p.Unreachable = true
 	}
 	return view{Template: "error", Title: p.Title, Data: p}

@@ -115,7 +115,7 @@ func newFakeMember() *fakeMember {
 	request := api.Request{ID: "8", State: "running", RequestFilter: api.RequestFilter{Database: "DB1", End: now}, RequestCounts: api.RequestCounts{RequestTotal: api.RequestTotal{Matched: 10, Sent: 5, Delivered: 2}}}
 	return &fakeMember{asked: map[string]int{}, replies: map[string]any{
 		"GET /v1/status":                      newStatus(),
-		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 does not answer"}, {Time: now - 700_000, Object: "database", Name: "DB1", Text: "DB1 was activated on copy a"}}},
+		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 stopped responding"}, {Time: now - 700_000, Object: "database", Name: "DB1", Text: "DB1 was activated on copy a"}}},
 		"GET /v1/rates":                       api.Rates{Start: now - 3_600_000, Step: 60_000, Accepted: []float64{-1, 2, 4}, Delivered: []float64{-1, 2, 4}, Deferred: []float64{-1, 0, 0}, Queue: []int{-1, 3, 3}},
 		"GET /v1/safetynet":                   api.CoverageList{Items: []api.Coverage{{Database: "DB1", Deliveries: 30, Bytes: 3 << 20, Hours: hours, Missing: []api.MissingMail{{Copy: "b", Start: now - 1_800_000, Deliveries: 12}}}}},
 		"GET /v1/queues":                      api.List[api.Queue]{Items: []api.Queue{queue}},
@@ -237,23 +237,23 @@ func (c *testConsole) token() string {
 func TestPagesShowTheBoundary(t *testing.T) {
 	c := startConsole(t)
 	pages := map[string][]string{
-		"/":                              {"Mail flows.", "Is mail accepted?", "Member m3 does not answer", "partner.test", "connection refused", "1 may fail", "30 deliveries"},
+		"/":                              {"Mail flows.", "Is mail accepted?", "Member m3 stopped responding", "partner.test", "connection refused", "1 can fail", "30 deliveries"},
 		"/queues":                        {"DB1", "452 4.2.2 mailbox full", "Suspend…", "Retry now"},
 		"/queues?by=error":               {"452 4.2.2 mailbox full"},
-		"/messages":                      {"&lt;script&gt;alert(1)", "Waiting for retry"},
+		"/messages":                      {"&lt;script&gt;alert(1)", "Deferred"},
 		"/messages?q=anna@sender.test":   {"anna<wbr>@sender.test"},
-		"/messages?queue=db/DB1":         {"Only waiting messages"},
-		"/messages/" + testID.String():   {"Accepted by m1", "on the disks of m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min"},
-		"/databases":                     {"copy a is active", "12 deliveries again", "DB1 was activated on copy a"},
-		"/requests":                      {"Sending mail again", "running"},
+		"/messages?queue=db/DB1":         {"Showing only queued messages"},
+		"/messages/" + testID.String():   {"Accepted by m1", "to disk on m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min"},
+		"/databases":                     {"copy a active since", "<span>12 deliveries, ", "DB1 was activated on copy a"},
+		"/requests":                      {"Resubmitting mail", "running"},
 		"/requests/8":                    {"Request 8", "Cancel…"},
 		"/keys":                          {"Find a message"},
-		"/queues/suspend?key=db/DB1":     {"Suspend delivery to DB1", "3 messages wait there now", "mailraft queue suspend db/DB1"},
+		"/queues/suspend?key=db/DB1":     {"Suspend delivery to DB1", "3 messages are currently queued", "mailraft queue suspend db/DB1"},
 		"/databases/DB1/activate?copy=b": {"12 deliveries since", "mailraft database activate DB1 --copy b"},
-		"/members/m2/drain":              {"no other member may fail"},
+		"/members/m2/drain":              {"is stopped, the cluster cannot tolerate another failure"},
 		"/requests/new":                  {"Enter an address"},
-		"/requests/8/cancel":             {"5 deliveries that were found are not sent", "3 messages will be deleted"},
-		"/messages/" + testID.String() + "/resend": {"12 deliveries are sent again", "resubmit add " + testID.String()},
+		"/requests/8/cancel":             {"5 deliveries matched but will not be resubmitted", "3 messages will be deleted"},
+		"/messages/" + testID.String() + "/resend": {"12 deliveries will be resubmitted", "resubmit add " + testID.String()},
 	}
 	for _, path := range slices.Sorted(maps.Keys(pages)) {
 		code, text := c.get(c.base + path)
@@ -345,7 +345,7 @@ func TestNothingCanBeChangedWithoutAQuorum(t *testing.T) {
 	st.Member.Leader, st.Member.StateAge = 0, 75_000
 	c.member.set("GET /v1/status", st)
 	for {
-		if _, text := c.get(c.base + "/queues"); strings.Contains(text, "nothing can be changed") {
+		if _, text := c.get(c.base + "/queues"); strings.Contains(text, "changes are disabled") {
 			if strings.Contains(text, "Suspend…") {
 				t.Error("the page offers an action that cannot be committed")
 			}
@@ -388,9 +388,9 @@ func (c *testConsole) awaitRegion(path, id, want string, begin func()) {
 
 func TestOpenPagesShowThatTheQuorumWasLost(t *testing.T) {
 	for _, x := range []struct{ path, region, want string }{
-		{"/", "stale", "the last contact"},
-		{"/queues", "outdated", "This page shows the state of"},
-		{"/messages?queue=db/DB1", "outdated", "This page shows the state of"},
+		{"/", "stale", "(last contact)"},
+		{"/queues", "outdated", "This page shows the state as of"},
+		{"/messages?queue=db/DB1", "outdated", "This page shows the state as of"},
 	} {
 		t.Run(x.region, func(t *testing.T) {
 			t.Parallel()
@@ -408,7 +408,7 @@ func TestPageDoesNotDenyAChangeWhoseReplyWasLost(t *testing.T) {
 	form := url.Values{"token": {c.token()}, "key": {"db/DB1"}}
 	c.member.set("POST /v1/queues/retry", http.ErrAbortHandler)
 	_, page := c.post("/queues/retry", form, func(r *http.Request) { r.Header.Del("Accept") })
-	if !strings.Contains(page, "The result is not known") {
+	if !strings.Contains(page, "Result unknown") {
 		t.Errorf("the page does not say that the change may have been made:\n%s", page)
 	}
 }
@@ -444,7 +444,7 @@ func TestCookieAndPagesAreProtectedFromScriptsAndOtherSites(t *testing.T) {
 func TestPageSaysThatMoreMessagesWait(t *testing.T) {
 	c := startConsole(t)
 	c.member.set("GET /v1/messages", api.List[api.Message]{Items: []api.Message{newMessage()}, More: true})
-	if _, text := c.get(c.base + "/messages?queue=db/DB1"); !strings.Contains(text, "Only the first 50 waiting messages") {
+	if _, text := c.get(c.base + "/messages?queue=db/DB1"); !strings.Contains(text, "Showing only the first 50 queued messages") {
 		t.Errorf("the page seems to show all messages:\n%s", text)
 	}
 }
@@ -523,7 +523,7 @@ func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 func TestPageSaysWhenNoMemberAnswers(t *testing.T) {
 	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(filepath.Join(t.TempDir(), "none"))}})
 	code, text := c.get(c.base + "/")
-	if code != http.StatusServiceUnavailable || !strings.Contains(text, "No member answers") {
+	if code != http.StatusServiceUnavailable || !strings.Contains(text, "Cannot reach any member") {
 		t.Errorf("without a member: %d %s", code, text)
 	}
 }
@@ -562,7 +562,7 @@ func TestFirstStepsEndWithTheFirstMessage(t *testing.T) {
 		c.member.set("GET /v1/safetynet", api.CoverageList{})
 		c.member.set("GET /v1/rates", api.Rates{Accepted: x.accepted})
 		_, text := c.get(c.base + "/")
-		if got := strings.Contains(text, "First steps"); got != x.steps {
+		if got := strings.Contains(text, "Getting started"); got != x.steps {
 			t.Errorf("%s: the overview shows the first steps: %v", name, got)
 		}
 	}

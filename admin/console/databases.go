@@ -101,13 +101,13 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 
 		switch {
 		case m.Stopped || c.Health == nil: // Stopped: there is no leader, so the known health is old
-			l.Mark, l.Word = markNone, "Not known"
+			l.Mark, l.Word = markNone, "Unknown"
 		case c.IsDead():
 			l.Mark, l.Word = markNo, "Down for "+m.Age(c.Health.Since).Text
 		case len(l.Warnings) > 0:
-			l.Mark, l.Word = markWarn, "Answers"
+			l.Mark, l.Word = markWarn, "Responding"
 		default:
-			l.Mark, l.Word = markOK, "Answers"
+			l.Mark, l.Word = markOK, "Responding"
 		}
 
 		// For each passive copy, draw the deliveries that it may lack.

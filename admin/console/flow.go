@@ -97,7 +97,7 @@ func describeOutflow(out api.Outflow) flowRow {
 	row := flowRow{Mark: flowMarks[out.State], Text: formatFlow(out.Rate), state: out.State, rate: out.Rate}
 	row.Name, _ = destination(out.Queue)
 	if out.Rate == 0 && out.Waiting > 0 {
-		row.Text = formatCount(out.Waiting) + " waiting"
+		row.Text = formatCount(out.Waiting) + " queued"
 	}
 	if out.State == api.FlowSlow || out.State == api.FlowDown {
 		row.Why = out.Note
@@ -211,7 +211,7 @@ func (o *overview) DescribeQueue() []string {
 	if q.Deferred == 0 {
 		return nil
 	}
-	lines := []string{formatCount(q.Deferred) + " to be retried"}
+	lines := []string{formatCount(q.Deferred) + " deferred"}
 	if age := o.Age(q.Oldest); age != nil {
 		lines[0] += ","
 		lines = append(lines, "oldest "+age.Text)

@@ -148,10 +148,10 @@ func destination(queue mail.QueueKey) (name, kind string) {
 	case mail.QueueDatabase:
 		return name, "mailbox database"
 	case mail.QueueResubmit:
-		return name + ", sent again", "resubmissions"
+		return name + ", resubmitted", "resubmissions"
 	case mail.QueueRelay:
 		if name == anyMX {
-			return "Other domains", "by MX records"
+			return "Other domains", "via MX lookup"
 		}
 		name = strings.TrimPrefix(strings.TrimPrefix(name, "smtp://"), "smtps://")
 		return strings.TrimSuffix(name, ":"+smtpPort), "next hop"

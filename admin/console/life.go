@@ -62,7 +62,7 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 	case api.TrackReceive:
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(x.Detail.Helo, e.Text), "an unknown client"))
 		if len(x.Detail.Holders) > 0 {
-			text += fmt.Sprintf(" It was on the disks of %s before the client got its 250.", english.WordSeries(x.Detail.Holders, "and"))
+			text += fmt.Sprintf(" Written to disk on %s before the 250 reply.", english.WordSeries(x.Detail.Holders, "and"))
 		}
 		return lifeStep{Mark: markOK, Title: "Accepted by " + e.Member, Text: text}, true
 	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
@@ -74,13 +74,13 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 	case api.TrackDeliver:
 		return attempt(markOK, "Delivered"), true
 	case api.TrackSend:
-		return attempt(markOK, "Passed to the next server"), true
+		return attempt(markOK, "Relayed to the next hop"), true
 	case api.TrackDuplicate:
-		return attempt(markOK, "The mailbox had it already"), true
+		return attempt(markOK, "Already in the mailbox"), true
 	case api.TrackFail, api.TrackResubmitFail:
 		return attempt(markNo, "Not delivered"), true
 	case api.TrackTakeover:
-		return lifeStep{Mark: markOK, Title: "Another member has taken over" + who, Text: mail.Prefix("now delivered by ", e.Member)}, true
+		return lifeStep{Mark: markOK, Title: "Taken over by another member" + who, Text: mail.Prefix("now handled by ", e.Member)}, true
 	}
 
 	step, ok = otherSteps[e.Event]
@@ -91,15 +91,15 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 
 // otherSteps has the marks and titles of the other events that matter to administrators.
 var otherSteps = map[api.EventName]lifeStep{
-	api.TrackExpand:       {Mark: markNone, Title: "A group was expanded"},
-	api.TrackDSN:          {Mark: markOK, Title: "The sender was notified"},
+	api.TrackExpand:       {Mark: markNone, Title: "Group expanded"},
+	api.TrackDSN:          {Mark: markOK, Title: "Sender notified"},
 	api.TrackAdmin:        {Mark: markWarn, Title: "Changed by an administrator"},
 	api.TrackRedirect:     {Mark: markAgain, Title: "Redirected"},
-	api.TrackPoison:       {Mark: markNo, Title: "Set aside, because it has caused internal errors"},
-	api.TrackResubmit:     {Mark: markAgain, Title: "Created from the Safety Net, to send the mail again"},
+	api.TrackPoison:       {Mark: markNo, Title: "Suspended after causing internal errors"},
+	api.TrackResubmit:     {Mark: markAgain, Title: "Resubmitted from the Safety Net"},
 	api.TrackFilter:       {Mark: markNone, Title: "Changed by a mail filter"},
-	api.TrackQuarantine:   {Mark: markWarn, Title: "Put into quarantine by a mail filter"},
-	api.TrackDeliverStale: {Mark: markWarn, Title: "Delivered to a copy that was not active any more"},
+	api.TrackQuarantine:   {Mark: markWarn, Title: "Quarantined by a mail filter"},
+	api.TrackDeliverStale: {Mark: markWarn, Title: "Delivered to a copy that was no longer active"},
 }
 
 // describeFuture returns the next steps of a message. A finished message stays in the Safety Net for the hold time,
@@ -109,15 +109,15 @@ func describeFuture(m moment, x *api.Message, held bool) []lifeStep {
 	case !held:
 		return nil
 	case x.State == api.StateSafetyNet:
-		text := "Its hold time ends then."
+		text := "Its hold time expires."
 		if hasRecipient(x, api.StateDelivered) {
-			text += " Until then it can be sent again."
+			text += " It can be resubmitted until then."
 		}
 		return []lifeStep{{Mark: markNone, Later: true, Time: m.Minute(x.Detail.Expires), Title: "Will leave the Safety Net", Text: text}}
 	case x.NextAttempt > m.Now:
 		return []lifeStep{
 			{Mark: markNone, Later: true, Time: m.At(x.NextAttempt), Title: "Next attempt in " + formatSpan(x.NextAttempt.Sub(m.Now))},
-			{Mark: markNone, Later: true, Title: "Will be returned to the sender if no attempt succeeds"},
+			{Mark: markNone, Later: true, Title: "Will bounce if all attempts fail"},
 		}
 	}
 	return nil

@@ -31,7 +31,7 @@ const liveEvery = time.Second
 // logged.
 func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.Header.Get("Accept"), "text/html") { // a link on another site could repeat a search for ever
-		refuse(w, http.StatusNotAcceptable, "This address is only for the script of the console.")
+		refuse(w, http.StatusNotAcceptable, "This URL is only for the console's live updates.")
 		return
 	}
 
@@ -47,7 +47,7 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 			load = c.pages[pattern]
 		}
 		if err != nil || load == nil {
-			refuse(w, http.StatusNotFound, "There is no page %q.", text)
+			refuse(w, http.StatusNotFound, "Page %q not found.", text)
 			return
 		}
 	}

@@ -40,21 +40,21 @@ func (r *pageRequest) planQueue() (*action, error) {
 		a.Button = "Suspend"
 		a.Example = "maintenance on the mailbox server until 16:00"
 		a.Steps = []string{
-			"Nothing is delivered to " + name + " until you resume it.",
-			"Mail for it is still accepted." + r.describeWaiting(key),
-			"Meanwhile, no message is returned to its sender because of its age.",
+			"No mail will be delivered to " + name + " until you resume it.",
+			"New mail will still be accepted." + r.describeWaiting(key),
+			"Messages will not expire or bounce due to age while delivery is suspended.",
 		}
 		done = "Delivery to " + name + " is suspended."
 	case ops.Resume:
 		a.Title = "Resume delivery to " + name
 		a.Button = "Resume"
 		a.harmless = true
-		done = "Delivery to " + name + " is resumed."
+		done = "Delivery to " + name + " has resumed."
 	case ops.Retry:
-		a.Title = "Try again now"
+		a.Title = "Retry delivery now"
 		a.Button = "Retry now"
 		a.harmless = true
-		done = "The members try again now. The result appears in a moment."
+		done = "Retrying delivery. Results will appear shortly."
 	default:
 		return nil, errNoSuchPage
 	}
@@ -71,10 +71,10 @@ func (r *pageRequest) describeWaiting(key string) string {
 	}
 	for _, q := range list.Items {
 		if q.Name == key && q.Messages > 0 {
-			return " " + countOf(q.Messages, "message") + english.PluralWord(q.Messages, " waits", " wait") + " there now."
+			return " " + countOf(q.Messages, "message") + english.PluralWord(q.Messages, " is", " are") + " currently queued."
 		}
 	}
-	return " No message waits there now."
+	return " The queue is currently empty."
 }
 
 // completeMessageAction completes the action a with what all actions on one message share: the command, the API call,
@@ -92,21 +92,21 @@ func (r *pageRequest) completeMessageAction(a *action, op ops.Op, order api.Mess
 }
 
 func (r *pageRequest) planRetry() (*action, error) {
-	a := &action{Title: "Try this message again now", Button: "Retry now", harmless: true}
-	const done = "The message is tried again now. The result appears in a moment."
+	a := &action{Title: "Retry this message now", Button: "Retry now", harmless: true}
+	const done = "Retrying the message. The result will appear shortly."
 	return a, r.completeMessageAction(a, ops.Retry, api.MessageOrder{}, done)
 }
 
 func (r *pageRequest) planRedirect() (*action, error) {
 	to := r.FormValue("to")
 	a := &action{
-		Title:   "Deliver this message to another address",
+		Title:   "Redirect this message",
 		Button:  "Redirect",
-		Example: "the colleague has left",
+		Example: "recipient has left the company",
 		Fields:  []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}},
 	}
 	order := api.MessageOrder{To: to, All: true}
-	if err := r.completeMessageAction(a, ops.Redirect, order, "The message is redirected."); err != nil {
+	if err := r.completeMessageAction(a, ops.Redirect, order, "Message redirected."); err != nil {
 		return nil, err
 	}
 
@@ -118,26 +118,26 @@ func (r *pageRequest) planRedirect() (*action, error) {
 
 	old := doc.FirstRecipient
 	if doc.RecipientsTotal > 1 {
-		old = "the recipients who have not got it yet"
+		old = "the pending recipients"
 		a.Command += " --all"
 	}
 	a.Steps = []string{
-		cmp.Or(to, "The new recipient") + " gets the message instead of " + old + ".",
-		"The sender is not notified.",
+		cmp.Or(to, "The new recipient") + " will receive the message instead of " + old + ".",
+		"The sender will not be notified.",
 	}
 	return a, nil
 }
 
 func (r *pageRequest) planBounce() (*action, error) {
 	a := &action{
-		Title:   "Return this message to its sender",
-		Button:  "Return to sender",
-		Example: "the mailbox stays full",
+		Title:   "Bounce this message",
+		Button:  "Bounce",
+		Example: "mailbox is still full",
 		Danger:  true,
 		Note:    "This cannot be undone.",
 	}
 
-	if err := r.completeMessageAction(a, ops.Bounce, api.MessageOrder{}, "The message is returned to its sender."); err != nil {
+	if err := r.completeMessageAction(a, ops.Bounce, api.MessageOrder{}, "Message bounced."); err != nil {
 		return nil, err
 	}
 
@@ -146,11 +146,11 @@ func (r *pageRequest) planBounce() (*action, error) {
 		return nil, err
 	}
 
-	report := doc.Sender + " gets a report with the last reply."
+	report := doc.Sender + " will receive a bounce containing the last reply."
 	if doc.Sender == "" {
-		report = "No report is sent, because the message has no sender."
+		report = "No bounce will be sent because the message has a null sender."
 	}
-	a.Steps = []string{"There are no further attempts. Recipients without the message do not get it.", report}
+	a.Steps = []string{"Delivery attempts will stop. Pending recipients will not receive the message.", report}
 	return a, nil
 }
 
@@ -162,15 +162,15 @@ func (r *pageRequest) planResend() (*action, error) {
 	}
 
 	a := &action{
-		Title:   "Send this message again",
-		Example: "the user has deleted it by mistake",
+		Title:   "Resubmit this message",
+		Example: "user deleted it by mistake",
 		Command: mail.ShellCommand("mailraft resubmit add", doc.ID.String()),
 		back:    "/messages/" + doc.ID.String(),
 	}
 
 	var choices []option
 	if !r.members.isHelpdesk() {
-		choices = append(choices, option{Text: "all mailboxes that got it"})
+		choices = append(choices, option{Text: "all mailboxes that received it"})
 	}
 	for _, recipient := range doc.Detail.Recipients {
 		if recipient.State == api.StateDelivered {
@@ -178,7 +178,7 @@ func (r *pageRequest) planResend() (*action, error) {
 		}
 	}
 	if len(choices) == 0 {
-		return nil, api.Problemf(http.StatusUnprocessableEntity, "no mailbox got this message")
+		return nil, api.Problemf(http.StatusUnprocessableEntity, "this message was not delivered to any mailbox")
 	}
 
 	to := cmp.Or(r.FormValue("recipient"), choices[0].Value)
@@ -206,12 +206,12 @@ func (r *pageRequest) planRequest() (*action, error) {
 
 	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}, {"", "the oldest mail"}}
 	a := &action{
-		Title:   "Send mail again",
-		Text:    "Mail that was delivered, and that the Safety Net still has.",
-		Example: "the user has emptied the mailbox by mistake",
+		Title:   "Resubmit mail",
+		Text:    "Redeliver mail that is still in the Safety Net.",
+		Example: "user emptied the mailbox by mistake",
 		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS")) + mail.Prefix(" --start ", start),
 		Fields: []field{
-			{Name: "recipient", Label: "To the mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
+			{Name: "recipient", Label: "Mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
 			{Name: "start", Label: "Delivered since", Value: start, Options: starts},
 		},
 		back: "/requests",
@@ -223,12 +223,12 @@ func (r *pageRequest) planRequest() (*action, error) {
 // completeResubmission completes the action a, so that it adds a resubmit request. In a preview, which only shows the
 // dialog, it counts the deliveries with a dry run.
 func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder) error {
-	a.Button = "Send again"
+	a.Button = "Resubmit"
 	a.Fields = append(a.Fields, field{
 		Name:    "again",
-		Label:   "If the mailbox has a message, also in its folder for deleted mail",
+		Label:   "If a message is already in the mailbox (including Trash)",
 		Value:   r.FormValue("again"),
-		Options: []option{{"", "skip it"}, {"true", "store it once more"}},
+		Options: []option{{"", "skip it"}, {"true", "deliver a duplicate"}},
 	})
 	order.Again = r.FormValue("again") == "true"
 	if order.Again {
@@ -239,9 +239,9 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 		order.Order = o
 		added, err := send[api.AddedRequest](r, "/v1/requests", order)
 		if len(added.Warnings) > 0 {
-			return "Request " + added.ID + " was added, but " + strings.Join(added.Warnings, ". Also, ") + ".", err
+			return "Request " + added.ID + " was created, but " + strings.Join(added.Warnings, ". Also, ") + ".", err
 		}
-		return "Request " + added.ID + " sends the mail again.", err
+		return "Request " + added.ID + " is resubmitting the mail.", err
 	}
 
 	if !r.isPreview() {
@@ -255,14 +255,14 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	order.DryRun = true
 	planned, err := send[api.AddedRequest](r, "/v1/requests", order)
 	a.Note = mail.Prefix("Warning: ", strings.Join(planned.Warnings, ". Also, "))
-	a.Steps = []string{"Nothing matches, so nothing is sent."}
+	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
 		a.Steps = []string{
-			fmt.Sprintf("%s %s sent again, in %s.", deliveries, english.PluralWord(p.Total.Sent, "is", "are"), formatAbout(p.Duration)),
-			"Mail that the mailbox still has is skipped only if its server can be asked by IMAP, or recognizes duplicates itself.",
+			fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration)),
+			"Mail that is still in the mailbox is skipped only if the server can be checked over IMAP or detects duplicates itself.",
 		}
-		a.Button = "Send " + deliveries + " again"
+		a.Button = "Resubmit " + deliveries
 	}
 	return err
 }
@@ -280,26 +280,26 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 	done := "Request " + id
 	switch op {
 	case ops.Suspend:
-		a.Title = "Pause request " + id
-		a.Button = "Pause"
-		done += " is paused."
+		a.Title = "Suspend request " + id
+		a.Button = "Suspend"
+		done += " suspended."
 	case ops.Resume:
-		a.Title = "Continue request " + id
-		a.Button = "Continue"
-		done += " continues."
+		a.Title = "Resume request " + id
+		a.Button = "Resume"
+		done += " resumed."
 	case ops.Cancel:
 		a.Title = "Cancel request " + id
 		a.Button = "Cancel request"
 		a.Example = "the old copy is back"
 		a.Danger = true
-		done += " is cancelled."
+		done += " canceled."
 		t := doc.Total
 		a.Steps = []string{
-			countDeliveries(max(t.Matched-t.Sent, 0)) + " that were found are not sent.",
-			countDeliveries(max(t.Sent-t.Delivered-t.Failed, 0)) + " that are on their way are still delivered.",
+			countDeliveries(max(t.Matched-t.Sent, 0)) + " matched but will not be resubmitted.",
+			countDeliveries(max(t.Sent-t.Delivered-t.Failed, 0)) + " already in progress will continue.",
 		}
 		if doc.Database != "" {
-			a.Note = doc.Database + " may then be missing mail that was delivered since " + doc.Start.String() + "."
+			a.Note = doc.Database + " may be left without mail delivered since " + doc.Start.String() + "."
 		}
 
 		order := &api.ChangeRequestsOrder{Order: api.Order{DryRun: true}, IDs: []string{id}}

@@ -57,7 +57,7 @@ var results = []struct {
 	state api.State
 }{
 	{"All", ""},
-	{"Waiting", api.StatePending},
+	{"Queued", api.StatePending},
 	{"Delivered", api.StateDelivered},
 	{"Failed", api.StateFailed},
 	{"Rejected", api.StateRejected},
@@ -168,7 +168,7 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 	}
 	day, err := time.ParseInLocation(time.DateOnly, text, zone)
 	if err != nil {
-		return api.BadRequestf("%q is not a day such as 2026-12-18", text)
+		return api.BadRequestf("invalid date %q; use the format 2026-12-18", text)
 	}
 	q.Set("newer", mail.At(day).String())
 	q.Set("older", mail.At(day.AddDate(0, 0, 1)).String())
@@ -199,11 +199,11 @@ func describeMessage(m moment, x *api.Message) messageLine {
 	case hasRecipient(x, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Deleted"
 	case wasSentAgain(x, api.StatePending):
-		l.Mark, l.Word = markAgain, "Is being sent again"
+		l.Mark, l.Word = markAgain, "Resubmitting"
 	case hasRecipient(x, api.StateUndelivered), wasSentAgain(x, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
-		l.Mark, l.Word = markWarn, "Not delivered again"
+		l.Mark, l.Word = markWarn, "Not redelivered"
 	case x.Request != "", wasSentAgain(x, api.StateDelivered):
-		l.Mark, l.Word = markAgain, "Delivered, sent again"
+		l.Mark, l.Word = markAgain, "Delivered, resubmitted"
 	case hasRecipient(x, api.StateRelayed):
 		l.Mark, l.Word = markOK, "Relayed"
 	default:
@@ -215,12 +215,12 @@ func describeMessage(m moment, x *api.Message) messageLine {
 
 // activeStates has the marks and words for the states of a message that is not finished.
 var activeStates = map[api.State]struct{ mark, word string }{
-	api.StateReady:     {markNone, "Waiting"},
-	api.StateDeferred:  {markWarn, "Waiting for retry"},
+	api.StateReady:     {markNone, "Queued"},
+	api.StateDeferred:  {markWarn, "Deferred"},
 	api.StateSuspended: {markWarn, "Suspended"},
-	api.StatePoison:    {markNo, "Set aside"},
+	api.StatePoison:    {markNo, "Poison message"},
 	api.StateWaiting:   {markNo, "Content missing"},
-	api.StateExpanding: {markNone, "Group is expanded"},
+	api.StateExpanding: {markNone, "Expanding group"},
 }
 
 // hasRecipient reports whether a message has a recipient in a state.
@@ -317,7 +317,7 @@ func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
 	}
 
 	if found.More || len(found.Unreachable) > 0 {
-		return doc, false, api.NotFoundf("found no record of message %s, but the search was incomplete", id)
+		return doc, false, api.NotFoundf("no record of message %s, but the search was incomplete", id)
 	}
-	return doc, false, api.NotFoundf("there is no record of message %s: it was never accepted here, or tracking-hold-time is over", id)
+	return doc, false, api.NotFoundf("no record of message %s: it was never accepted here, or is older than tracking-hold-time", id)
 }

@@ -10,9 +10,9 @@ import (
 func TestOnlyACompleteSearchSaysThatNoMessageMatches(t *testing.T) {
 	c := startConsole(t)
 	for want, found := range map[string]api.Tracked{
-		"No message matches":         {},
-		"Continue the search":        {More: true, TimedOut: true, Next: testID},
-		"m2 did not reply":           {Unreachable: []string{"m2"}},
+		"No messages match":          {},
+		"Continue searching":         {More: true, TimedOut: true, Next: testID},
+		"m2 did not respond":         {Unreachable: []string{"m2"}},
 		"Subjects were not searched": {NoSubjects: true},
 	} {
 		c.member.set("GET /v1/tracking", found)
@@ -20,7 +20,7 @@ func TestOnlyACompleteSearchSaysThatNoMessageMatches(t *testing.T) {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page does not say %q", want)
 		}
-		if want != "No message matches" && strings.Contains(page, "No message") {
+		if want != "No messages match" && strings.Contains(page, "No message") {
 			t.Errorf("the page with %q also says that there is no message", want)
 		}
 		if found.More && !strings.Contains(page, "before="+testID.String()) {
@@ -32,9 +32,9 @@ func TestOnlyACompleteSearchSaysThatNoMessageMatches(t *testing.T) {
 func TestADeliveredMessageShowsTheResultOfItsResubmission(t *testing.T) {
 	for again, want := range map[api.State]string{
 		"":                   "Delivered",
-		api.StatePending:     "Is being sent again",
-		api.StateDelivered:   "Delivered, sent again",
-		api.StateUndelivered: "Not delivered again",
+		api.StatePending:     "Resubmitting",
+		api.StateDelivered:   "Delivered, resubmitted",
+		api.StateUndelivered: "Not redelivered",
 	} {
 		recipients := []api.Recipient{{State: api.StateDelivered, SentAgain: again}}
 		m := api.Message{State: api.StateSafetyNet, Detail: &api.MessageDetail{Recipients: recipients}}

@@ -160,7 +160,7 @@ func groupMembers(m moment, daily int64) (groups []memberGroup) {
 		g := memberGroup{Lines: describeMembers(m, s.Members, daily/int64(len(shards)))}
 		if len(shards) > 1 {
 			g.Title = fmt.Sprint("Shard ", s.Number)
-			g.Text = fmt.Sprintf("%d of %d up. These members store the mail of this shard.", len(s.Running), len(s.Members))
+			g.Text = fmt.Sprintf("%d of %d up. These members store this shard's mail.", len(s.Running), len(s.Members))
 		}
 		groups = append(groups, g)
 	}
@@ -169,7 +169,7 @@ func groupMembers(m moment, daily int64) (groups []memberGroup) {
 		if w.Witness && w.State != api.MemberRetired {
 			groups = append(groups, memberGroup{
 				Title: "Witness",
-				Text:  "It votes, and stores mail only while a member is missing.",
+				Text:  "Votes, and stores only mail that arrives while a member is unavailable.",
 				Lines: describeMembers(m, []*api.MemberInfo{&w}, daily),
 			})
 		}
@@ -208,7 +208,7 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 
 		switch {
 		case x.State == api.MemberDown && x.UnreachableFor != 0:
-			line.Mark, line.Word = markNo, "No contact"
+			line.Mark, line.Word = markNo, "Unreachable"
 		case x.State == api.MemberDown:
 			line.Mark, line.Word = markNo, "Down"
 		case x.State == api.MemberUp:
@@ -231,13 +231,13 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 func describeStored(m moment, x *api.MemberInfo) string {
 	switch {
 	case x.Witness:
-		return "only that of outages"
+		return "only mail from outages"
 	case x.State == api.MemberDown && x.Contact != 0:
 		return "nothing newer than " + m.At(x.Contact).Text
 	case x.Refill == nil:
 		return "unknown"
 	case x.Refill.Counting:
-		return "still counting the missing mail"
+		return "counting missing mail"
 	case x.Refill.Missing > 0 && x.Refill.RemainingTime > 0:
 		return fmt.Sprintf("all but %s, %s left", formatCount(int(x.Refill.Missing)), formatSpan(x.Refill.RemainingTime.Std()))
 	case x.Refill.Missing > 0:
@@ -291,9 +291,9 @@ func countVoters(st *api.Status) voters {
 	case b.VotersUp < v.Need:
 		v.May = "no quorum"
 	case b.Tolerance == 0:
-		v.May = "none may fail"
+		v.May = "none can fail"
 	default:
-		v.May = fmt.Sprintf("%d may fail", b.Tolerance)
+		v.May = fmt.Sprintf("%d can fail", b.Tolerance)
 	}
 	return v
 }

@@ -130,14 +130,14 @@ func TestHelpdeskSeesOnlyWhatItCanDo(t *testing.T) {
 	st.Actions = []api.Action{{Command: "systemctl restart mailraft"}}
 	c.member.set("GET /v1/status", st)
 	forbidden := []string{
-		"Databases", "Settings", "What to do", "<code>", "Drain", "Suspend…", "Redirect…", "Return to sender…", "Pause", "Cancel…",
+		"Databases", "Settings", "What to do", "<code>", "Drain", "Suspend…", "Redirect…", "Bounce…", ">Suspend<", "Cancel…",
 	}
 	for path, offered := range map[string]string{
-		"/":                            "Send mail again…",
+		"/":                            "Resubmit mail…",
 		"/queues":                      "Retry now",
 		"/messages/" + testID.String(): "Retry now",
-		"/requests":                    "Send mail again…",
-		"/requests/new":                "To the mailbox",
+		"/requests":                    "Resubmit mail…",
+		"/requests/new":                ">Mailbox<",
 		"/requests/8":                  "Request 8",
 		"/keys":                        "Find a message",
 	} {

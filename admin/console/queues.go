@@ -135,11 +135,11 @@ func describeNext(m moment, l *queueLine) string {
 	case m.Stopped || l.Messages == 0:
 		return "–"
 	case l.Suspended:
-		return "after it is resumed"
+		return "when resumed"
 	case l.Switchover != 0:
-		return "after the planned switch"
+		return "after the switchover"
 	case l.Since != nil:
-		return "as soon as it answers"
+		return "as soon as it responds"
 	case l.NextAttempt > m.Now:
 		return "in " + formatSpan(l.NextAttempt.Sub(m.Now))
 	}

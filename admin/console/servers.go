@@ -81,7 +81,7 @@ func judgeMailboxes(m moment, d *api.Database, s api.Server) api.Condition {
 	case m.Stopped: // there is no leader, so the state is old
 		return api.Condition{Value: markNone, Short: "unknown"}
 	case s.Active:
-		return api.Condition{Value: markDot, Short: "users are here"}
+		return api.Condition{Value: markDot, Short: "serving users"}
 	case s.Behind == nil:
 		return api.Condition{Value: markWarn, Short: "not seeded yet" + mail.Prefix(": ", d.FindCopy(s.Copy).Replication.DescribeSeeding())}
 	}
@@ -93,9 +93,9 @@ func judgeMailboxes(m moment, d *api.Database, s api.Server) api.Condition {
 	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", seeding: " + c.Replication.DescribeSeeding()}
 	case hasStopped || c.IsDead():
-		return api.Condition{Value: markWarn, Short: behind + ", not being copied"}
+		return api.Condition{Value: markWarn, Short: behind + ", not replicating"}
 	case c.Replication.Failures > 0:
-		return api.Condition{Value: markWarn, Short: behind + ", some are not copied"}
+		return api.Condition{Value: markWarn, Short: behind + ", some failed to sync"}
 	}
 	return api.Condition{Value: markOK, Short: behind}
 }

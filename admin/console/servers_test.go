@@ -24,7 +24,7 @@ func newSiteStatus() api.Status {
 
 func TestOverviewShowsTheServersToAllButAHelpdesk(t *testing.T) {
 	answers := []string{"Can users read their mail?</h2>", "Would a failover work now? Unknown. m2 does not report."}
-	servers := []string{"7 messages queued, 2 without a copy", "A certificate expires &lt;soon&gt;.", "no report for", "not seeded yet",
+	servers := []string{"7 messages queued, 2 not mirrored", "A certificate expires &lt;soon&gt;.", "no report for", "not seeded yet",
 		"3 of 5 mailboxes done", "such as Postfix mynetworks"}
 
 	for _, role := range []tables.Role{tables.RoleClient, tables.RoleReader, tables.RoleMonitor, tables.RoleHelpdesk} {

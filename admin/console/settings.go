@@ -30,9 +30,9 @@ var topics = []topic{
 		"failover-after", "host-failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
 	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule",
 		"notice-next-hop"}},
-	{Title: "Mail on several members", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",
+	{Title: "Redundancy", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",
 		"reject-message-on-shadow-failure", "shadow-heartbeat-frequency", "shadow-resubmit-time-span", "commit-timeout", "min-voters"}},
-	{Title: "Records and alerts"}, // the last topic has all other parameters, also those of a member with a newer version
+	{Title: "Tracking and alerts"}, // the last topic has all other parameters, also those of a member with a newer version
 }
 
 // setting is a parameter with its last change, which is empty if the events of the last year have none.
@@ -98,16 +98,17 @@ func (r *pageRequest) planSetting() (*action, error) {
 		Title:   "Change " + p.Name,
 		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
 		Fields:  []field{newValueField(p, value)},
-		Steps:   []string{"Nothing changes, because the value is " + next + " already."},
+		Steps:   []string{"The value is already " + next + ", so nothing will change."},
 		Button:  "Save",
-		Example: "ticket 4711",
+		Example: "ticket 1234",
 		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
 		Danger:  planned.NeedsConsent,
 		back:    "/settings",
 	}
 
 	if planned.Count > 0 {
-		a.Steps = []string{fmt.Sprintf("The value changes from %s to %s, on all members at once.", cmp.Or(change.From, "none"), next)}
+		a.Steps = []string{fmt.Sprintf("The value will change from %s to %s on all members immediately.",
+			cmp.Or(change.From, "none"), next)}
 	}
 	if len(planned.Warnings) > 0 {
 		a.Note = "Warning: " + strings.Join(planned.Warnings, ". Also, ") + "."
@@ -123,11 +124,11 @@ func (r *pageRequest) planSetting() (*action, error) {
 
 	a.commit = func(o api.Order) (string, error) {
 		if planned.NeedsConsent && !strings.EqualFold(order.Consent, a.Consent) {
-			return "", api.Conflictf("nothing was changed: to accept the loss, type %s", a.Consent)
+			return "", api.Conflictf("no changes made: to accept the loss, type %s", a.Consent)
 		}
 		order.Order = o
 		_, err := send[api.Change](r, "/v1/parameters", order)
-		return p.Name + " is " + next + " now.", err
+		return p.Name + " is now " + next + ".", err
 	}
 	return a, nil
 }
@@ -153,6 +154,6 @@ func (r *pageRequest) describeHoldTime(change api.ChangeItem) []string {
 	next, _ := mail.ParseDuration(change.To)
 	span := max(min(24*time.Hour, old, r.Now.Sub(r.Status.Boundary.Created)), time.Second) // that the sum covers
 	size := int64(float64(delivered) * next.Seconds() / span.Seconds())
-	return []string{fmt.Sprintf("%s of mail were delivered in %s. At this rate, the Safety Net will hold about %s.",
+	return []string{fmt.Sprintf("%s of mail was delivered in %s. At this rate, the Safety Net will hold about %s.",
 		formatBytes(delivered), formatSpan(span), formatBytes(size))}
 }

@@ -31,22 +31,22 @@ func findSteps(st *api.Status, seenMail bool) []step {
 
 	self := st.Self()
 	steps := []step{{
-		Title: "Create the boundary",
+		Title: "Create the cluster",
 		Done:  true,
 		Text:  fmt.Sprintf("%s is a member of “%s”.", st.Member.Name, st.Boundary.Name),
 	}, {
 		Title: "Add two more members",
 		Done:  st.Boundary.Opened,
-		Text: "Print a token on this host, then join on each of the other hosts, and paste the token when you are asked for it. " +
-			"It works twice, for one hour.",
+		Text: "Create a token on this host, then run the join command on each of the other hosts and paste the token when prompted. " +
+			"The token can be used twice and expires in one hour.",
 		Commands: []api.Action{
 			{Host: st.Member.Name, Command: "mailraft boundary token --max-uses 2"},
-			{Host: "each other host", Command: mail.ShellCommand("mailraft boundary join", cmp.Or(self.Address, "HOST:PORT"))},
+			{Host: "each new host", Command: mail.ShellCommand("mailraft boundary join", cmp.Or(self.Address, "HOST:PORT"))},
 		},
 	}, {
-		Title: "Define where mail goes",
+		Title: "Configure delivery",
 		Done:  len(st.Databases) > 0,
-		Text:  "Name your mailbox server, and the domain that it serves.",
+		Text:  "Add your mailbox server and the domain it serves.",
 		Commands: []api.Action{
 			{Host: "any member", Command: "mailraft database add DB1 --copy a=lmtp://mbx1.example.test:24"},
 			{Host: "any member", Command: "mailraft directory domain add example.test --database DB1 --any-mailbox"},
@@ -54,7 +54,7 @@ func findSteps(st *api.Status, seenMail bool) []step {
 	}, {
 		Title: "Send a test message",
 		Done:  seenMail,
-		Text:  "It appears here a second later, with the members that have stored it.",
+		Text:  "It will appear here shortly, along with the members that stored it.",
 		Commands: []api.Action{
 			{Host: "your computer", Command: mail.ShellCommand("swaks --server", smtpAddress(&self), "--to", "anna@example.test")},
 		},

@@ -20,14 +20,14 @@ import (
 
 // refusals has, for each check, the reason that follows "because" if the check fails.
 var refusals = map[api.CheckName]string{
-	api.CheckQuorum:    "it has no contact to a majority of the members",
+	api.CheckQuorum:    "it cannot reach a majority of the members",
 	api.CheckMember:    "the other members have marked it as down",
 	api.CheckDisk:      "its disk is full",
-	api.CheckPressure:  "its disk, its memory or its queue is nearly full",
+	api.CheckPressure:  "its disk, memory or queue is nearly full",
 	api.CheckInService: "it is being drained or shut down",
-	api.CheckVoter:     "it has no vote yet",
+	api.CheckVoter:     "it is not a voter yet",
 	api.CheckShadow:    "no other member can store its messages",
-	api.CheckHolders:   "no other member has room for its messages",
+	api.CheckHolders:   "no other member has space for its messages",
 }
 
 // judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
@@ -61,7 +61,7 @@ func (j *judgement) judgeAcceptance() {
 	if len(accepting)+len(refusing) == 0 && j.self.Witness {
 		j.add(problem{
 			critical:   true,
-			text:       "no member accepts mail",
+			text:       "no member is accepting mail",
 			acceptance: answerNo(unknownSince, sendersRetry),
 			remedies:   j.endDrains(),
 		})
@@ -74,8 +74,8 @@ func (j *judgement) endDrains() (remedies []remedy) {
 	for _, m := range j.Members {
 		isDrained := m.State == api.MemberDraining || m.State == api.MemberDrained
 		if isDrained && !m.Witness {
-			remedies = append(remedies, advise("End the drain of "+m.Name, "mailraft boundary undrain", m.Name).
-				withEffect("It accepts and delivers mail again."))
+			remedies = append(remedies, advise("Undrain "+m.Name, "mailraft boundary undrain", m.Name).
+				withEffect("It will resume accepting and delivering mail."))
 		}
 	}
 	return remedies
@@ -95,16 +95,16 @@ func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check,
 	}
 
 	why := cmp.Or(refusals[c.Name], c.Describe())
-	cause := fmt.Sprintf("%s does not, because %s.", member, why)
+	cause := fmt.Sprintf("%s is refusing it because %s.", member, why)
 	if m.Witness {
-		cause = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
+		cause = fmt.Sprintf("Witness %s cannot stand in for a member because %s.", member, why)
 	}
 
 	// Describe the effect on mail.
 	switch {
 	case len(accepting) == 0:
 		p.critical = true
-		p.headline = "No member accepts mail. " + cause
+		p.headline = "No member is accepting mail. " + cause
 		p.acceptance = answerNo(unknownSince, sendersRetry)
 		p.remedies = j.endDrains()
 	case m.Witness:
@@ -112,10 +112,11 @@ func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check,
 		p.headline = cause
 	default:
 		others := english.WordSeries(accepting, "and")
-		p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.",
-			member, why, others, english.PluralWord(len(accepting), "does", "do"))
-		p.acceptance = answerPartly("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
-			others, english.PluralWord(len(accepting), "accepts", "accept"), member))
+		p.headline = fmt.Sprintf("%s is not accepting mail because %s. %s %s still accepting mail.",
+			member, why, others, english.PluralWord(len(accepting), "is", "are"))
+		p.acceptance = answerPartly("not on "+member, unknownSince,
+			fmt.Sprintf("%s %s accepting mail. Senders that connect to %s will have to retry.",
+				others, english.PluralWord(len(accepting), "is", "are"), member))
 	}
 
 	// Add the remedy for the cause.
@@ -129,7 +130,7 @@ func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check,
 	case suffersFromOtherDisk && !p.critical:
 		return // the member with the full disk has a problem of its own, with the remedy
 	default:
-		p.remedies = append(p.remedies, advise("See more", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
+		p.remedies = append(p.remedies, advise("Show details", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
 	}
 	j.add(p)
 }

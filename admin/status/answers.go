@@ -16,7 +16,7 @@ import (
 // answer by a worse one (see judge.go).
 
 // singleDisk explains why the mail of a boundary with one member is not protected.
-const singleDisk = "Accepted mail is on a single disk, because the boundary has one member."
+const singleDisk = "Accepted mail is on a single disk because the cluster has only one member."
 
 // describeAnswers returns the answers that hold if nothing is wrong.
 func (j *judgement) describeAnswers() api.Answers {
@@ -29,7 +29,7 @@ func (j *judgement) describeAnswers() api.Answers {
 	a := api.Answers{
 		Accepted:  yes(j.describeAccepted()),
 		Delivered: yes(j.describeDelivered()),
-		Protected: yes(fmt.Sprintf("Every message is on at least %s. %d of %d members may fail.",
+		Protected: yes(fmt.Sprintf("Every message is on at least %s. The cluster can tolerate losing %d of %d members.",
 			english.Plural(b.Holders, "member", ""), b.Tolerance, b.Voters)),
 	}
 
@@ -41,7 +41,7 @@ func (j *judgement) describeAnswers() api.Answers {
 
 // describeHealthy returns the headline if nothing is wrong.
 func describeHealthy(st *api.Status) string {
-	text := "Mail flows. "
+	text := "Mail is flowing. "
 
 	// A drained member was taken out of service on purpose. That is no fault, but the headline mentions it.
 	isAnyDrained := false
@@ -54,11 +54,11 @@ func describeHealthy(st *api.Status) string {
 
 	switch n := st.Boundary.Tolerance; {
 	case n == 0 && isAnyDrained:
-		text += "No other member may fail. "
+		text += "The cluster cannot tolerate losing another member. "
 	case n == 1:
-		text += "Any one member may fail. "
+		text += "The cluster can tolerate losing any one member. "
 	case n > 1:
-		text += fmt.Sprintf("Any %d members may fail. ", n)
+		text += fmt.Sprintf("The cluster can tolerate losing any %d members. ", n)
 	}
 
 	return strings.TrimSpace(text + describeStorage(st))
@@ -80,7 +80,7 @@ func (j *judgement) describeAccepted() string {
 	if amount := describeAmount(rate, j.day.accepted, "message"); amount != "" {
 		return amount + ", " + where
 	}
-	return "Mail is accepted " + where
+	return "Accepting mail " + where
 }
 
 // findAccepting returns the names of the members that accept mail, and the members that should accept mail but refuse it.
@@ -141,15 +141,15 @@ func (j *judgement) describeDelivered() (text string) {
 	}
 	switch q := &j.Queue; {
 	case q.Messages == 0:
-		return text + "No message waits."
+		return text + "The queue is empty."
 	case q.Deferred == 0:
 		return text + countMessages(q.Messages, "is", "are") + " in the queue."
 	default:
-		return text + countMessages(q.Deferred, "waits", "wait") + " for another attempt."
+		return text + countMessages(q.Deferred, "is", "are") + " deferred."
 	}
 }
 
-// countMessages returns the subject and the verb of a sentence, such as "2 messages wait".
+// countMessages returns the subject and the verb of a sentence, such as "2 messages are".
 func countMessages(n int, singular, plural string) string {
 	return english.Plural(n, "message", "") + " " + english.PluralWord(n, singular, plural)
 }
@@ -158,7 +158,7 @@ func countMessages(n int, singular, plural string) string {
 func describeAmount(perSecond float64, lastDay uint64, noun string) string {
 	switch {
 	case perSecond >= api.BusyRate:
-		return formatRate(perSecond) + " " + english.PluralWord(2, noun, "") + " a second"
+		return formatRate(perSecond) + " " + english.PluralWord(2, noun, "") + " per second"
 	case lastDay > 0:
 		return humanize.Comma(int64(lastDay)) + " " + english.PluralWord(int(lastDay), noun, "") + " in 24 hours"
 	}

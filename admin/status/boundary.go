@@ -43,32 +43,33 @@ func (j *judgement) judgeDataLoss() {
 	// A backup has messages that were delivered after it was made. So a restored boundary waits until an administrator has
 	// looked at its queues.
 	if b.Restored.Suspended() {
-		text := "Nothing is delivered until you resume all queues, because the boundary was restored from a backup."
+		text := "The cluster was restored from a backup. Delivery is suspended until you resume all queues."
 		j.add(problem{
 			critical: true,
-			text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues",
+			text: fmt.Sprintf(
+				"restored from the backup taken at %s: delivery, activation and expiry are suspended until you resume all queues",
 				b.Restored.BackupTime),
 			headline: text,
 			delivery: answerNo(unknownSince, text),
-			remedies: []remedy{advise("Start to deliver", resumeAll)},
+			remedies: []remedy{advise("Resume delivery", resumeAll)},
 		})
 	}
 
 	// A rollback means that the members were started from older disk images. The warning stays until it is confirmed.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
 		j.warnWithKey("accepted mail may be missing",
-			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks",
+			fmt.Sprintf("mail accepted between %s and %s may be missing because a majority of the members restarted from outdated disks",
 				r.From, r.Until),
-			advise("If you have a newer disk, send its mail", "mailraft salvage DIR"),
-			advise("Otherwise end this warning", "mailraft boundary confirm-loss"))
+			advise("If you have a newer disk, salvage its mail", "mailraft salvage DIR"),
+			advise("Otherwise, dismiss this warning", "mailraft boundary confirm-loss"))
 	}
 
 	if b.Lost > 0 {
 		text := "no member has the content of " + english.Plural(b.Lost, "message", "")
 		j.add(problem{
-			key:      "the content of messages is lost",
+			key:      "message content has been lost",
 			text:     text,
-			headline: sentence(text + ", because the disks that had it were lost or damaged"),
+			headline: sentence(text + " because the disks that stored it were lost or corrupted"),
 			remedies: []remedy{salvageContent, listMessages(api.StateLost)},
 		})
 	}
@@ -77,12 +78,12 @@ func (j *judgement) judgeDataLoss() {
 // judgeRedundancy reports that an administrator has switched off the replication of new mail.
 func (j *judgement) judgeRedundancy() {
 	if !j.Boundary.Protected {
-		text := "Other members do not store new mail, because shadow-redundancy-enabled is false."
+		text := "New mail is not being replicated because shadow-redundancy-enabled is false."
 		j.add(problem{
 			text:       "UNPROTECTED: shadow-redundancy-enabled is false",
 			headline:   text,
 			protection: answerNo(unknownSince, text),
-			remedies:   []remedy{advise("Protect mail again", "mailraft config set shadow-redundancy-enabled=true")},
+			remedies:   []remedy{advise("Re-enable shadow redundancy", "mailraft config set shadow-redundancy-enabled=true")},
 		})
 	}
 }
@@ -92,8 +93,8 @@ func (j *judgement) judgeRedundancy() {
 func (j *judgement) judgeCA() {
 	b := &j.Boundary
 	isRotating := b.CARotationSince != 0
-	replaceCA := advise("Replace the CA", "mailraft boundary ca rotate")
-	showRotation := advise("See what the rotation waits for", "mailraft boundary ca show")
+	replaceCA := advise("Rotate the CA", "mailraft boundary ca rotate")
+	showRotation := advise("See what the rotation is waiting for", "mailraft boundary ca show")
 
 	// The thief of a member has the key of the CA, so the removal of that member is not enough.
 	if b.StolenMember != "" {
@@ -101,11 +102,11 @@ func (j *judgement) judgeCA() {
 		if isRotating {
 			next = showRotation
 		}
-		j.warn(fmt.Sprintf("the thief of %s can make certificates until the CA is replaced", b.StolenMember), next)
+		j.warn(fmt.Sprintf("whoever stole %s can issue certificates until the CA is rotated", b.StolenMember), next)
 	}
 
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
-		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
+		j.warn(fmt.Sprintf("the cluster CA and all certificates expire at %s", b.CAExpires), replaceCA)
 	}
 
 	for _, p := range j.peers {
@@ -113,7 +114,7 @@ func (j *judgement) judgeCA() {
 	}
 
 	if isRotating && j.now.Sub(b.CARotationSince) > rotationMax {
-		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", showRotation)
+		j.warn("CA rotation has not finished; the old CA is still trusted", showRotation)
 	}
 }
 
@@ -122,19 +123,19 @@ func (j *judgement) judgeCA() {
 // the client cannot connect, so only the status can tell.
 func (j *judgement) judgeClientCertificate(p tables.Peer) {
 	subject := "client " + p.Name
-	renew := advise("Use it once on its host, which renews it", "mailraft --addr HOST:PORT --identity DIR status")
+	renew := advise("Renew it by connecting once from the client's host", "mailraft --addr HOST:PORT --identity DIR status")
 	if p.Role == tables.RoleMailbox {
 		subject = "mailbox server " + p.Name
-		renew = advise("See why its service does not report", "journalctl -u mailraft-host")
+		renew = advise("See why its service is not reporting", "journalctl -u mailraft-host")
 	}
 
 	// The client got its present certificate when it joined, or when it last renewed it.
 	end := max(p.Joined, p.Renewed).Add(clientLife)
 	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
 	if j.now > end {
-		j.warn(subject+": its certificate has expired", advise("Remove it; if you need it, enroll it again", remove))
+		j.warn(subject+": certificate has expired", advise("Remove it, then re-enroll it if you still need it", remove))
 	} else if end.Sub(j.now) < certWarnTime {
-		j.warn(subject+": its certificate expires at "+end.String(), renew, advise("Or remove it", remove))
+		j.warn(subject+": certificate expires at "+end.String(), renew, advise("Or remove it", remove))
 	}
 }
 
@@ -143,7 +144,7 @@ func (j *judgement) judgeClientCertificate(p tables.Peer) {
 func (j *judgement) judgeImports() {
 	for _, r := range j.RefusedImports {
 		if j.now.Sub(r.At) < importRefusalMax {
-			key := "the import of " + r.Source + " changed nothing"
+			key := "import of " + r.Source + " was rejected"
 			j.warnWithKey(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
 		}
 	}

@@ -20,23 +20,24 @@ func (j *judgement) judgeClocks() {
 	checkClock := func(label, host string) []remedy {
 		return []remedy{
 			advise(label, "timedatectl").on(host),
-			advise("Synchronize it", "timedatectl set-ntp true").on(host).withEffect("mailraft notices it within seconds."),
+			advise("Enable time synchronization", "timedatectl set-ntp true").on(host).
+				withEffect("mailraft will detect the change within seconds."),
 		}
 	}
 
 	switch {
 	case len(leader.Progress) == 0: // the report of the leader is missing, so there are no measurements
-		j.warn(j.Member.Name + ": the leader does not reply to this member")
+		j.warn(j.Member.Name + ": no response from the leader")
 		return
 	case j.Boundary.VotersUp <= j.Boundary.Voters/2: // the leader cannot compare the clocks of a majority
 		return
 	case !leader.TimeTrusted:
 		j.add(problem{
 			critical: true,
-			text: "the clocks of a majority do not agree with the clock of the leader; " +
-				"until you set them, mail may expire too late, but not too early",
-			headline: "The clocks of the members do not agree. Mail flows, but may expire too late.",
-			remedies: checkClock("Compare the clocks of all members", anyHost),
+			text: "the leader's clock is out of sync with a majority of the members; " +
+				"until the clocks are corrected, mail may expire late, but never early",
+			headline: "The members' clocks are out of sync. Mail is flowing, but may expire late.",
+			remedies: checkClock("Compare the clocks on all members", anyHost),
 		})
 		return
 	}
@@ -46,10 +47,11 @@ func (j *judgement) judgeClocks() {
 		if m.Progress != nil && m.Progress.ClockOffset.Std() > clockOffsetMax {
 			offset := formatSpan(m.Progress.ClockOffset.Std())
 			j.add(problem{
-				key:      m.Name + ": its clock is wrong",
-				text:     fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", m.Name, offset),
-				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", m.Name, offset),
-				remedies: checkClock("Look at the clock of "+m.Name, hostOf(&m)),
+				key:  m.Name + ": clock is out of sync",
+				text: fmt.Sprintf("%s: clock differs by %s from the leader's and is being ignored", m.Name, offset),
+				headline: fmt.Sprintf("The clock on %s is off by %s. Mail is still flowing because the other clocks agree.",
+					m.Name, offset),
+				remedies: checkClock("Check the clock on "+m.Name, hostOf(&m)),
 			})
 		}
 	}
@@ -57,17 +59,17 @@ func (j *judgement) judgeClocks() {
 	// A wrong time server can move all clocks ahead at once, and mail would then expire early. So the time of the boundary
 	// follows a jump only after a delay, in which an administrator can correct the clocks.
 	if at := j.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
-		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail can then expire",
+		text := fmt.Sprintf("the clocks have jumped ahead by %s; cluster time will follow in %s, which may expire old mail",
 			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(j.now), 0)))
 		j.warnWithKey("the clocks have jumped ahead", text,
-			advise("Check the clocks, and correct the time server if they are wrong", "timedatectl"),
-			advise("If the clocks are right, follow them now", "mailraft boundary confirm-time"))
+			advise("Check the clocks, and fix the time server if they are wrong", "timedatectl"),
+			advise("If the clocks are correct, accept the new time now", "mailraft boundary confirm-time"))
 	}
 
 	// The time of the boundary cannot follow clocks that were set back.
 	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
-		j.warnWithKey("the time of the boundary is ahead",
-			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up",
+		j.warnWithKey("cluster time is ahead",
+			fmt.Sprintf("cluster time is %s ahead because the clocks were set back; it will run at half speed until they catch up",
 				mail.FormatDuration(ahead)))
 	}
 }

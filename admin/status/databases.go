@@ -23,7 +23,7 @@ import (
 // Each problem has a line for the list of reasons, a headline, and commands that help (see problem in judge.go).
 
 // waitingIsDelivered is the effect of a remedy that lets a destination get mail again.
-const waitingIsDelivered = "The waiting mail is delivered at once."
+const waitingIsDelivered = "Queued mail will be delivered immediately."
 
 // judgeDatabases reports the problems of all mailbox databases.
 func (j *judgement) judgeDatabases() {
@@ -55,14 +55,14 @@ func (j *judgement) judgeSwitchover(d *api.Database) {
 	}
 
 	left := formatSpan(deadline.Sub(j.now))
-	key := "database " + d.Name + ": a planned switch waits for the replication"
+	key := "database " + d.Name + ": switchover is waiting for replication"
 	j.add(problem{
 		key:              key,
-		text:             key + ", for at most " + left,
-		headline:         fmt.Sprintf("Mail and users of %s wait for a planned switch, for at most %s.", d.Name, left),
+		text:             key + "; timeout in " + left,
+		headline:         fmt.Sprintf("A switchover of %s is in progress. Deliveries and logins are delayed for up to %s.", d.Name, left),
 		stoppedDatabases: []string{d.Name},
 		stoppedSince:     unknownSince,
-		remedies: []remedy{advise("If the switch takes more than a few seconds, read the log of the service that synchronizes the copies",
+		remedies: []remedy{advise("If the switchover takes more than a few seconds, check the replication service's log",
 			"journalctl -u mailraft-host")},
 	})
 }
@@ -92,7 +92,7 @@ func (j *judgement) explainWaitingMail(d *api.Database) string {
 	case stuck.Database != "":
 		return stuck.Reason
 	case d.Suspended != nil: // the leader has given no reason, but the state shows this one
-		return "its activation is suspended"
+		return "automatic activation is suspended"
 	}
 	return ""
 }
@@ -101,9 +101,9 @@ func (j *judgement) explainWaitingMail(d *api.Database) string {
 func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 	active := d.ActiveCopy()
 	p := problem{
-		key:              "database " + d.Name + ": its mail waits",
+		key:              "database " + d.Name + ": delivery has stopped",
 		critical:         true,
-		text:             fmt.Sprintf("database %s: its mail waits: %s", d.Name, why),
+		text:             fmt.Sprintf("database %s: delivery has stopped: %s", d.Name, why),
 		stoppedDatabases: []string{d.Name},
 		stoppedSince:     active.Health.Since,
 		remedies:         restartServer(active, waitingIsDelivered),
@@ -111,31 +111,31 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 
 	switch {
 	case d.State() == api.DatabaseDead:
-		p.headline = fmt.Sprintf("%s gets no mail, because %s %s, and no other copy was activated.",
+		p.headline = fmt.Sprintf("%s is not receiving mail because %s %s, and no other copy has been activated.",
 			d.Name, serverOf(active), faultOf(active))
 		p.remedies = append(p.remedies, adviseOtherCopy(d)...)
 	case len(d.Copies) == 1:
-		p.headline = fmt.Sprintf("%s gets no mail, because its only server %s %s.", d.Name, serverOf(active), faultOf(active))
+		p.headline = fmt.Sprintf("%s is not receiving mail because its only server, %s, %s.", d.Name, serverOf(active), faultOf(active))
 	default: // all of several copies are dead
 		var places []string
-		verb := "answers"
+		verb := "is responding"
 		for _, c := range d.Copies {
 			places = append(places, c.Name+" on "+serverOf(c))
 			if storesNothing(c) {
-				verb = "stores mail"
+				verb = "can store mail"
 			}
 			if c.Name != d.Active {
-				p.remedies = append(p.remedies, restartServer(c, "Then this copy can be activated.")...)
+				p.remedies = append(p.remedies, restartServer(c, "This copy can then be activated.")...)
 			}
 		}
-		p.headline = fmt.Sprintf("%s gets no mail, because none of its copies %s: %s.",
+		p.headline = fmt.Sprintf("%s is not receiving mail because none of its copies %s: %s.",
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
 
 	if !j.isSuspended(d) {
 		p.remedies = append(p.remedies,
-			advise("If it takes longer than a day, keep the mail", "mailraft queue suspend", "db/"+d.Name).
-				withEffect("Suspended mail is not returned to its senders."))
+			advise("If the outage will last more than a day, suspend the queue", "mailraft queue suspend", "db/"+d.Name).
+				withEffect("Suspended mail does not bounce."))
 	}
 	j.add(p)
 }
@@ -145,8 +145,8 @@ func adviseOtherCopy(d *api.Database) []remedy {
 	for _, c := range d.Copies {
 		mayBeEmpty := c.Replication != nil && c.Replication.MayBeEmpty
 		if c.Name != d.Active && c.IsHealthy() && !mayBeEmpty {
-			return []remedy{advise("Or use copy "+c.Name, "mailraft database activate", d.Name, "--copy", c.Name).
-				withEffect("Mail that this copy lacks is sent again.")}
+			return []remedy{advise("Or activate copy "+c.Name, "mailraft database activate", d.Name, "--copy", c.Name).
+				withEffect("Mail missing from this copy will be resubmitted.")}
 		}
 	}
 	return nil
@@ -180,10 +180,10 @@ func (j *judgement) judgeFailoverCost(d *api.Database, c api.DatabaseCopy) {
 	}
 
 	j.add(problem{
-		key:  fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
+		key:  fmt.Sprintf("database %s: a failover to copy %s would resubmit all mail", d.Name, c.Name),
 		text: d.DescribeResends(c.Copy, *c.Resends),
 		headline: fmt.Sprintf(
-			"A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.",
+			"A failover of %s to copy %s would resubmit all mail in the Safety Net because the copy's data-through time is unknown.",
 			d.Name, c.Name),
 		remedies: adviseDeclaringLive(d, c),
 	})
@@ -195,14 +195,14 @@ func (j *judgement) reportDeadCopy(d *api.Database, c api.DatabaseCopy) {
 	which := "copy"
 	if c.Name == d.Active {
 		which = "active copy"
-		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(c), faultOf(c))
+		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, serverOf(c), faultOf(c))
 		p.stoppedDatabases = []string{d.Name}
 		p.stoppedSince = c.Health.Since
 		p.remedies = restartServer(c, waitingIsDelivered)
 	} else {
-		p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s runs on copy %s.",
+		p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s is running on copy %s.",
 			c.Name, d.Name, serverOf(c), faultOf(c), d.Name, d.Active)
-		p.remedies = restartServer(c, fmt.Sprintf("%s stays on copy %s until you activate another one.", d.Name, d.Active))
+		p.remedies = restartServer(c, fmt.Sprintf("%s will stay on copy %s until you activate another copy.", d.Name, d.Active))
 	}
 
 	subject := fmt.Sprintf("database %s: %s %s", d.Name, which, c.Name)
@@ -248,8 +248,8 @@ func (j *judgement) judgeActivation(d *api.Database) {
 		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
 		j.add(problem{
 			text:     "database " + d.Name + ": " + fault,
-			headline: d.Name + " would not fail over" + mail.Prefix(" to copy ", copyName) + " by itself, because " + fault + ".",
-			remedies: []remedy{advise("Allow automatic failover again", resume)},
+			headline: d.Name + " would not fail over" + mail.Prefix(" to copy ", copyName) + " on its own because " + fault + ".",
+			remedies: []remedy{advise("Re-enable automatic failover", resume)},
 		})
 	}
 
@@ -280,12 +280,12 @@ func restartServer(c api.DatabaseCopy, effect string) []remedy {
 	switch {
 	case storesNothing(c):
 		a := inspectStorage(c)
-		a.Effect += " The copy counts as failed until it stores a test message."
+		a.Effect += " The copy is considered failed until it stores a test message."
 		return []remedy{a}
 	case strings.HasPrefix(c.Addr, maildirScheme):
-		return []remedy{advise("See whether the disk of copy "+c.Name+" is mounted", "df -h", serverOf(c)).
+		return []remedy{advise("Check that the disk for copy "+c.Name+" is mounted", "df -h", serverOf(c)).
 			withEffect(effect)}
 	}
-	return []remedy{advise("Restart the mailbox server of copy "+c.Name+", for example Dovecot",
+	return []remedy{advise("Restart the mailbox server for copy "+c.Name+", such as Dovecot",
 		"systemctl restart dovecot").on(serverOf(c)).withEffect(effect)}
 }

@@ -22,14 +22,14 @@ func TestTheUnitOfTheAnswersSuitsTheTraffic(t *testing.T) {
 	for rate, want := range map[float64]string{
 		0:   "1,234 messages in 24 hours, on all 3 members.",
 		0.1: "1,234 messages in 24 hours, on all 3 members.",
-		2.5: "2.5 messages a second, on all 3 members.",
+		2.5: "2.5 messages per second, on all 3 members.",
 	} {
 		b.Reported = map[mail.MemberID]api.MemberReport{1: {AcceptRate: rate}, 2: {}, 3: {}}
 		if got := currentStatus(t, b).Answers.Accepted.Text; got != want {
 			t.Errorf("at %v a second: %q, want %q", rate, got, want)
 		}
 	}
-	if got, want := currentStatus(t, b).Answers.Delivered.Text, "1 delivery in 24 hours. No message waits."; got != want {
+	if got, want := currentStatus(t, b).Answers.Delivered.Text, "1 delivery in 24 hours. The queue is empty."; got != want {
 		t.Errorf("delivered: %q, want %q", got, want)
 	}
 }

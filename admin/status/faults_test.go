@@ -28,58 +28,58 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 	}{
 		{"a member was killed", func(b *admintest.Boundary) {
 			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
-		}, api.ValueWarn, "Member m3 is down. Mail still flows, but no other member may fail.", "mx3.test", "systemctl restart mailraft"},
+		}, api.ValueWarn, "Member m3 is down. Mail is still flowing, but the cluster cannot tolerate another failure.", "mx3.test", "systemctl restart mailraft"},
 		{"a disk is full", func(b *admintest.Boundary) {
 			b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB", Command: "df -h /var/lib/mailraft"},
-				{Name: "pressure", Resource: api.ResourceDisk, Reason: "back pressure is high: disk: 524288000 bytes are free, high begins below 1073741824", Command: listQueues}}
+				{Name: "pressure", Resource: api.ResourceDisk, Reason: "back pressure is high: disk: 524288000 bytes free, high threshold is 1073741824", Command: listQueues}}
 			b.Member.Pressure = api.Pressure{Level: api.PressureHigh, Resources: []api.Resource{{Name: "disk", Value: 500 << 20, Level: api.PressureHigh, Medium: 2 << 30, High: 1 << 30}}}
-		}, api.ValueWarn, "m1 accepts no mail, because its disk is full. m2 and m3 still do.", "mx1.test", showDisks},
+		}, api.ValueWarn, "m1 is not accepting mail because its disk is full. m2 and m3 are still accepting mail.", "mx1.test", showDisks},
 		{"the disk of another member is full", func(b *admintest.Boundary) {
 			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB"}}}
-		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", showDisks},
+		}, api.ValueWarn, "m2 is not accepting mail because its disk is full. m1 and m3 are still accepting mail.", "mx2.test", showDisks},
 		{"a mailbox server accepts connections, but hangs", func(b *admintest.Boundary) {
 			b.SetHealth("DB1", "a", true)
-			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}
-		}, api.ValueNo, "DB1 has accepted no mail for 20m: 451 4.4.2 no answer for 5m", "127.0.0.1", "systemctl restart dovecot"},
+			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no reply for 5m"}}
+		}, api.ValueNo, "DB1 has not accepted mail for 20m: 451 4.4.2 no reply for 5m", "127.0.0.1", "systemctl restart dovecot"},
 		{"the only mailbox server does not answer", func(b *admintest.Boundary) { b.SetHealth("DB1", "a", false) },
-			api.ValueNo, "DB1 gets no mail, because its only server 127.0.0.1 does not answer.", "127.0.0.1", "systemctl restart dovecot"},
+			api.ValueNo, "DB1 is not receiving mail because its only server, 127.0.0.1, is not responding.", "127.0.0.1", "systemctl restart dovecot"},
 		{"a certificate has expired", func(b *admintest.Boundary) {
 			b.Member.SMTPCerts = []api.Certificate{{File: "/etc/mailraft/mx.pem", NotBefore: b.Now.Add(-91 * day), NotAfter: b.Now.Add(-day)}}
-		}, api.ValueWarn, "The SMTP certificate of m1 has expired. Clients that check it send no mail.", "mx1.test", "certbot renew"},
+		}, api.ValueWarn, "The SMTP certificate on m1 has expired. Clients that verify it will not send mail.", "mx1.test", "certbot renew"},
 		{"the certificate of another member has expired", func(b *admintest.Boundary) {
 			m2 := api.MemberStatus{Name: "m2", SMTPCerts: []api.Certificate{{File: "/etc/mailraft/mx.pem", NotAfter: b.Now.Add(-day)}}}
 			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {MemberStatus: m2}}
-		}, api.ValueWarn, "The SMTP certificate of m2 has expired. Clients that check it send no mail.", "mx2.test", "certbot renew"},
+		}, api.ValueWarn, "The SMTP certificate on m2 has expired. Clients that verify it will not send mail.", "mx2.test", "certbot renew"},
 		{"a majority is lost", func(b *admintest.Boundary) {
 			b.Member.Leader, b.LeaderView.Progress, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
 			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
-		}, api.ValueNo, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.", "mx2.test", "systemctl restart mailraft"},
+		}, api.ValueNo, "m1 is not accepting mail and cannot reach m2 or m3. Mail is flowing only if they are working without it.", "mx2.test", "systemctl restart mailraft"},
 		{"a clock is wrong", func(b *admintest.Boundary) { b.LeaderView.Progress[1].ClockOffset = 3 * 24 * 3600 * 1000 },
-			api.ValueWarn, "The clock of m3 is wrong by 3d. Mail flows, because the other clocks agree.", "mx3.test", "timedatectl"},
+			api.ValueWarn, "The clock on m3 is off by 3d. Mail is still flowing because the other clocks agree.", "mx3.test", "timedatectl"},
 		{"a queue was suspended and forgotten", func(b *admintest.Boundary) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true, By: "anna", Reason: "storage upgrade"})
 			b.Pass(3 * day)
-		}, api.ValueNo, "The queue db/DB1 has been suspended for 3d by anna, and mail waits: storage upgrade.", "", "mailraft queue resume db/DB1"},
+		}, api.ValueNo, "Queue db/DB1 has been suspended for 3d by anna, delaying mail: storage upgrade.", "", "mailraft queue resume db/DB1"},
 		{"a stranger has chosen the name of a suspended queue", func(b *admintest.Boundary) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "relay/mx:[$(true)]", Suspend: true, By: "anna", Reason: "spam"})
 			b.Pass(3 * day)
-		}, api.ValueWarn, "The queue relay/mx:[$(true)] has been suspended for 3d by anna, and mail waits: spam.",
+		}, api.ValueWarn, "Queue relay/mx:[$(true)] has been suspended for 3d by anna, delaying mail: spam.",
 			"", "mailraft queue resume 'relay/mx:[$(true)]'"},
 		{"a next hop refuses mail", func(b *admintest.Boundary) {
 			b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay.example.org:25", Queue: "relay/smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
-		}, api.ValueWarn, "smtp://relay.example.org:25 has accepted no mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},
+		}, api.ValueWarn, "smtp://relay.example.org:25 has not accepted mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},
 		{"a database has no healthy copy", func(b *admintest.Boundary) {
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx1.test:24"}}})
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2.test:24"}}})
 			b.SetHealth("DB2", "a", false)
 			b.SetHealth("DB2", "b", false)
-		}, api.ValueWarn, "DB2 gets no mail, because none of its copies answers: a on mbx1.test and b on mbx2.test.", "mbx1.test", "systemctl restart dovecot"},
+		}, api.ValueWarn, "DB2 is not receiving mail because none of its copies is responding: a on mbx1.test and b on mbx2.test.", "mbx1.test", "systemctl restart dovecot"},
 		{"a disk is checked after damage", func(b *admintest.Boundary) { b.Member.Scrub.Urgent = true },
-			api.ValueWarn, "m1 has found damage on its disk, and is checking all its messages.", "mx1.test", "journalctl --dmesg --priority=err"},
+			api.ValueWarn, "m1 found corruption on its disk and is checking all its messages.", "mx1.test", "journalctl --dmesg --priority=err"},
 		{"a disk has damaged content", func(b *admintest.Boundary) {
 			b.Member.Refill = api.Refill{Damaged: 2, Repaired: 2}
 			b.Member.Scrub = api.Scrub{Damaged: 2, LastDamage: "content 12: wrong checksum", LastDamageTime: b.Now.Add(-time.Hour)}
-		}, api.ValueWarn, "The disk of m1 has damaged stored messages. Those found so far were replaced from other members.", "mx1.test", "journalctl --dmesg --priority=err"},
+		}, api.ValueWarn, "The disk on m1 has corrupted some messages. Those found so far have been restored from other members.", "mx1.test", "journalctl --dmesg --priority=err"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
 			b := admintest.New(t)
@@ -131,7 +131,7 @@ func TestEachProblemHasRemedy(t *testing.T) {
 func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	st := api.Status{Boundary: api.BoundaryInfo{Voters: 1, VotersUp: 0}, Checks: []api.Check{{Name: "quorum"}}}
 	judge(&st, facts{Params: params.Params{MinVoters: 3}})
-	if want := (api.Headline{Value: api.ValueNone, Text: "This boundary is being set up: 1 of 3 members has joined."}); st.Headline != want {
+	if want := (api.Headline{Value: api.ValueNone, Text: "This cluster is being set up: 1 of 3 members has joined."}); st.Headline != want {
 		t.Errorf("headline %+v, want %+v", st.Headline, want)
 	}
 	for _, a := range st.Answers.List() {
@@ -154,7 +154,7 @@ func TestOldStateIsNotReportedAsPresent(t *testing.T) {
 	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	st := currentStatus(t, b)
 	for _, text := range st.Reasons {
-		if text != "no quorum: there is no leader; the state of messages and databases is 1m old" && text != "m3: no answer for 1m15s" {
+		if text != "no quorum: there is no leader; message and database information is 1m old" && text != "m3: no response for 1m15s" {
 			t.Errorf("reason: %s", text)
 		}
 	}

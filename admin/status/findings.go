@@ -7,7 +7,7 @@ import (
 )
 
 // A site has two mailbox servers, each with Postfix, HAProxy and Dovecot. A service on each server tests these programs, and
-// reports each fault as a finding, such as "Postfix does not greet". servers.go turns the findings into problems of the status.
+// reports each fault as a finding, such as "Postfix is not responding". servers.go turns the findings into problems of the status.
 // This file shows them in three other places: beside each server in the console, as warnings before an administrator moves the
 // users to a server, and in the metrics.
 
@@ -29,33 +29,33 @@ func explainFindings(servers []api.Server) {
 // The arguments of w.Gauge are the name, the help text, the value, and pairs of a label and its value.
 func writeServers(w metric.Writer, st *api.Status) {
 	for _, s := range st.Servers {
-		w.Gauge("server_active", "1 for the server of a site that has the users.",
+		w.Gauge("server_active", "1 if this is the active server.",
 			metric.Bool(s.Active), "database", s.Database, "server", s.Name)
-		w.Gauge("server_silent", "1 if a server does not report, so that its programs are not watched.",
+		w.Gauge("server_silent", "1 if the server is not reporting, which leaves its services unmonitored.",
 			metric.Bool(s.Silent), "database", s.Database, "server", s.Name)
 
 		for part, c := range map[string]api.Condition{"postfix": s.Postfix, "haproxy": s.Proxy, "dovecot": s.Dovecot, "disk": s.Disk} {
 			if n, isKnown := answerNumbers[c.Value]; isKnown {
 				w.Gauge("server_condition",
-					"1 if a part of a server (postfix, haproxy, dovecot, disk) works, 0.5 if it needs attention, 0 if it fails.",
+					"Condition of a server component (postfix, haproxy, dovecot, disk): 1 working, 0.5 needs attention, 0 failed.",
 					n, "database", s.Database, "server", s.Name, "part", part)
 			}
 		}
 		for _, f := range s.Findings {
-			w.Gauge("server_finding", "1 for each fault of a server that no other fault explains, such as certificate-expired.",
+			w.Gauge("server_finding", "1 for each root-cause problem on a server, such as certificate-expired.",
 				1, "database", s.Database, "server", s.Name, "kind", string(f.Kind))
 		}
 
 		if s.DiskTotal > 0 {
-			w.Gauge("server_disk_free_bytes", "Free space on the disk with the mailboxes of a server.",
+			w.Gauge("server_disk_free_bytes", "Free space on the server's mail disk.",
 				float64(s.DiskFree), "database", s.Database, "server", s.Name)
-			w.Gauge("server_disk_total_bytes", "Size of the disk with the mailboxes of a server.",
+			w.Gauge("server_disk_total_bytes", "Size of the server's mail disk.",
 				float64(s.DiskTotal), "database", s.Database, "server", s.Name)
 		}
 		if s.HasPostfix && !s.Silent {
-			w.Gauge("server_postfix_messages", "Messages in the queue of a server's Postfix.",
+			w.Gauge("server_postfix_messages", "Messages in the server's Postfix queue.",
 				float64(s.Queued), "database", s.Database, "server", s.Name)
-			w.Gauge("server_postfix_uncopied_messages", "Messages in a server's Postfix that have no copy on the other server.",
+			w.Gauge("server_postfix_uncopied_messages", "Messages in the server's Postfix queue that are not mirrored to the other server.",
 				float64(s.Uncopied), "database", s.Database, "server", s.Name)
 		}
 	}
@@ -63,7 +63,7 @@ func writeServers(w metric.Writer, st *api.Status) {
 	// The servers also compare their settings and users. There is no metric before the first comparison.
 	for _, d := range st.Databases {
 		if c := st.FindComparison(d.Name); c.At != 0 {
-			w.Gauge("server_differences", "Differences between the servers of a site that no administrator has accepted.",
+			w.Gauge("server_differences", "Differences between the servers that an administrator has not accepted.",
 				float64(c.Count), "database", d.Name)
 		}
 	}

@@ -90,9 +90,9 @@ func TestMonitorLearnsTheFaultOfAServerWithoutItsDetails(t *testing.T) {
 		want  []string
 	}{
 		{fault: find("b", api.FindingCertificateExpiring), want: []string{"m2: a certificate expires soon"}},
-		{fault: find("b", api.FindingProxyDown), want: []string{"m2: HAProxy does not answer", "readable: Yes, but only through m1", "failover: No"}},
-		{fault: differ("a", 1, "user carl@example.org"), want: []string{"the servers of DB1 differ", "failover: Yes, but"}},
-		{fault: silenceSecondServer, want: []string{"m2: the server does not report", "failover: Unknown"}},
+		{fault: find("b", api.FindingProxyDown), want: []string{"m2: HAProxy is not responding", "readable: Yes, but only through m1", "failover: No"}},
+		{fault: differ("a", 1, "user carl@example.org"), want: []string{"the servers for DB1 differ", "failover: Yes, but"}},
+		{fault: silenceSecondServer, want: []string{"m2: server is not reporting", "failover: Unknown"}},
 	} {
 		b := admintest.NewSite(t)
 		tt.fault(b)

@@ -98,7 +98,7 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 	case st.Member.Leader == 0: // members deliver only while there is a leader
 		return api.FlowWaits, ""
 	case d != nil && d.Switchover > st.Now(): // the database is being moved to another server
-		return api.FlowWaits, "planned switch"
+		return api.FlowWaits, "switchover"
 	case f.State == api.FlowDown || f.State == api.FlowSlow: // as the members have reported
 		return f.State, f.Note
 	case d != nil && f.Rate == 0:

@@ -58,7 +58,7 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 		isPublicName := !isAddress && strings.Contains(name, ".")
 		isOurs := slices.ContainsFunc(r.Names, func(n string) bool { return strings.EqualFold(n, name) })
 		if isPublicName && !isOurs {
-			const format = "this is not the host %q; use its IP address, or add the name to http.names in the configuration"
+			const format = "unknown host name %q; use the IP address, or add the name to http.names in the configuration"
 			http.Error(w, fmt.Sprintf(format, name), http.StatusMisdirectedRequest)
 			return
 		}
@@ -116,7 +116,7 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 
 	mayBeStale := req.URL.Query().Has("last") && r.hasHadQuorum.Load()
 	if !isCurrent && !mayBeStale {
-		http.Error(w, "this member has no contact to a quorum; ask another member", http.StatusServiceUnavailable)
+		http.Error(w, "this member cannot reach a quorum; try another member", http.StatusServiceUnavailable)
 		return
 	}
 
@@ -129,9 +129,9 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 
 	switch {
 	case !ok || d.Copy(name) == nil:
-		http.Error(w, "there is no such database or copy", http.StatusNotFound)
+		http.Error(w, "no such database or copy", http.StatusNotFound)
 	case isClosing || isJustReplaced:
-		http.Error(w, "users are leaving this copy", http.StatusNotFound)
+		http.Error(w, "this copy is draining", http.StatusNotFound)
 	case d.Active != name:
 		http.Error(w, "another copy is active", http.StatusConflict)
 	default:

@@ -42,8 +42,8 @@ func TestHealth(t *testing.T) {
 		{"/readyz?verbose", []api.Check{{Name: "quorum", OK: true}, bad}, 503, "[+]quorum ok\n[-]disk 1 GiB free, below 2 GiB\n"},
 		{"/active/DB1/a", nil, 200, "ok\n"},
 		{"/active/DB1/b", nil, 409, "another copy is active\n"},
-		{"/active/DB1/c", nil, 404, "there is no such database or copy\n"},
-		{"/active/DB9/a", nil, 404, "there is no such database or copy\n"},
+		{"/active/DB1/c", nil, 404, "no such database or copy\n"},
+		{"/active/DB9/a", nil, 404, "no such database or copy\n"},
 		{"/v1/status", nil, 404, "404 page not found\n"},
 	} {
 		b.Checks = tt.checks

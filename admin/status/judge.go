@@ -124,7 +124,8 @@ func judge(st *api.Status, f facts) {
 		j.limitToOwnView()
 	case f.reports[st.Member.ID].RolledBack:
 		// The boundary only looks new, because this member has put its damaged state aside and waits for a fresh one.
-		text := st.Member.Name + " accepts and delivers no mail until it has the state again. Ask another member."
+		text := st.Member.Name +
+			" cannot accept or deliver mail until it has recovered the cluster state. Check the status on another member."
 		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
 		base = api.Answers{Accepted: notHere, Delivered: notHere, Protected: notHere}
 		j.add(problem{critical: true, text: text, acceptance: notHere, delivery: notHere, protection: notHere})

@@ -146,7 +146,7 @@ func TestSilentMemberIsNamed(t *testing.T) {
 	b := admintest.New(t)
 	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	st := currentStatus(t, b)
-	if !slices.Contains(st.Reasons, "m3: no answer for 1m15s") {
+	if !slices.Contains(st.Reasons, "m3: no response for 1m15s") {
 		t.Errorf("reasons: %q", st.Reasons)
 	}
 	if st.Boundary.VotersUp != 2 || st.Boundary.Tolerance != 0 {
@@ -156,9 +156,9 @@ func TestSilentMemberIsNamed(t *testing.T) {
 
 func TestNoticesAboutMembersAreReported(t *testing.T) {
 	b := admintest.New(t)
-	b.Member.Notices = []api.Notice{{Member: admintest.M3, Name: "m3", Text: "does not vote until it has caught up"}}
+	b.Member.Notices = []api.Notice{{Member: admintest.M3, Name: "m3", Text: "will not vote until it has caught up"}}
 	st := currentStatus(t, b)
-	if st.Health != "degraded" || !slices.Contains(st.Reasons, "m3: does not vote until it has caught up") {
+	if st.Health != "degraded" || !slices.Contains(st.Reasons, "m3: will not vote until it has caught up") {
 		t.Errorf("%s, reasons: %q", st.Health, st.Reasons)
 	}
 	if i := slices.IndexFunc(st.Members, func(m api.MemberInfo) bool { return m.ID == admintest.M3 }); len(st.Members[i].Notices) != 1 {
@@ -218,16 +218,16 @@ func TestDatabaseJudgement(t *testing.T) {
 		{"a copy is dead", func() { b.SetHealth("DB1", "b", false) }, "degraded", "copy b has been dead for 0s: connection refused"},
 		{"both are", func() { b.SetHealth("DB1", "a", false) }, "critical", "no copy is healthy"},
 		{"the active one", func() { b.SetHealth("DB1", "b", true) }, "degraded", "active copy a has been dead"},
-		{"and its activation is suspended", func() { stop("suspend-activation") }, "critical", "its activation is suspended"},
+		{"and automatic activation is suspended", func() { stop("suspend-activation") }, "critical", "stopped: automatic activation is suspended"},
 		{"the leader reports the reason", func() {
 			b.LeaderView.Stuck = []api.StuckDatabase{{Database: "DB1", Reason: "no other copy can be activated: b: dead"}}
 		}, "critical", "no other copy can be activated: b: dead"},
 		{"it waits", func() { b.LeaderView.Stuck[0].ActivationPending = true }, "degraded", "another copy will be activated: no"},
-		{"another database", func() { b.LeaderView.Stuck[0].Database = "DB2" }, "critical", "its activation is suspended"},
+		{"another database", func() { b.LeaderView.Stuck[0].Database = "DB2" }, "critical", "stopped: automatic activation is suspended"},
 		{"it is well", func() { b.SetHealth("DB1", "a", true) }, "degraded", "automatic activation is suspended: upgrade"},
 		{"a copy is suspended", func() { stop("resume-activation"); stop("suspend-activation", tables.Copy{Name: "b"}) }, "degraded", "automatic activation of copy b is suspended"},
 		{"resumed", func() { stop("resume-activation", tables.Copy{Name: "b"}) }, "healthy", ""},
-		{"no quorum for long", func() { b.Now = b.Now.Add(time.Hour); b.Must(command.KindTick, command.Tick{}) }, "degraded", "nothing in the Safety Net expires"},
+		{"no quorum for long", func() { b.Now = b.Now.Add(time.Hour); b.Must(command.KindTick, command.Tick{}) }, "degraded", "Safety Net expiry is paused"},
 		{"seen healthy since", func() { b.SetHealth("DB1", "a", true) }, "healthy", ""},
 	} {
 		tt.do()
@@ -246,7 +246,7 @@ func TestPartOfWaitingMailIsNotReportedAsAll(t *testing.T) {
 	if got, want := j.describeDelivered(), "At least 50,000 messages are in the queue."; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
-	if got, want := j.deliveredExcept(0, []string{"DB1"}).Text, "At least 50,000 messages for DB1 wait. All other mail is delivered."; got != want {
+	if got, want := j.deliveredExcept(0, []string{"DB1"}).Text, "At least 50,000 messages for DB1 are queued. All other mail is being delivered."; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

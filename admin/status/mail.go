@@ -36,14 +36,14 @@ const (
 
 // listMessages returns the command that shows the messages in a state.
 func listMessages(state api.State) remedy {
-	return advise("See which messages they are", "mailraft message list --state", string(state))
+	return advise("List the affected messages", "mailraft message list --state", string(state))
 }
 
 // seeWaiting is the first step for a destination that accepts no mail.
-var seeWaiting = advise("See how much mail waits, and the last reply", listQueues)
+var seeWaiting = advise("Check the queue size and last reply", listQueues)
 
 // salvageContent is the remedy for missing content.
-var salvageContent = advise("If an old disk can be read, send the content from there", "mailraft salvage DIR")
+var salvageContent = advise("If an old disk is readable, salvage the content from it", "mailraft salvage DIR")
 
 // judgeMail reports the problems that delay accepted mail, or that may lose it.
 func (j *judgement) judgeMail() {
@@ -65,7 +65,7 @@ func (j *judgement) judgeMail() {
 func (j *judgement) judgeRequests() {
 	for _, r := range j.Requests.Items {
 		for _, w := range r.Waiting {
-			p := problem{key: "resubmissions wait for " + w.Member, text: describeWait(r.ID, w)}
+			p := problem{key: "resubmissions are waiting for " + w.Member, text: describeWait(r.ID, w)}
 			if w.ContentMissing {
 				p.lastResort = j.giveUpAwaited()
 			}
@@ -78,9 +78,9 @@ func (j *judgement) judgeRequests() {
 // long outage a failover may still need the old mail, so the mail stays until the active copies are known to be healthy.
 func (j *judgement) judgeExpiryPause() {
 	if pause := j.SafetyNet.ExpiryPause; pause != nil {
-		j.warnWithKey("nothing in the Safety Net expires", fmt.Sprintf(
-			"nothing in the Safety Net expires: there was no quorum from %s to %s, "+
-				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
+		j.warnWithKey("Safety Net expiry is paused", fmt.Sprintf(
+			"Safety Net expiry is paused: there was no quorum from %s to %s, "+
+				"and the active copy of %s has not been healthy since; expiry will resume by %s",
 			pause.From, pause.Until, strings.Join(pause.Databases, ", "), pause.Ends))
 	}
 }
@@ -90,8 +90,8 @@ func (j *judgement) judgeExpiryPause() {
 func (j *judgement) giveUpAwaited() (remedies []remedy) {
 	for _, name := range j.awaitedMembers {
 		remedies = append(remedies,
-			advise("Only if the disk of "+name+" will never return, give it up", "mailraft boundary remove", name).
-				withEffect("Asks for consent. Mail that only this disk has then counts as lost."))
+			advise("Only if the disk in "+name+" is permanently lost, remove the member", "mailraft boundary remove", name).
+				withEffect("Requires confirmation. Mail stored only on that disk will be marked as lost."))
 	}
 	return remedies
 }
@@ -99,12 +99,13 @@ func (j *judgement) giveUpAwaited() (remedies []remedy) {
 // describeWait says what deliveries of a resubmit request wait for. A wait for content has no limit, so the text
 // also says how to end it.
 func describeWait(request string, w api.RequestWait) string {
-	text := fmt.Sprintf("request %s: %s for %s", request, english.Plural(w.Count, "delivery waits", "deliveries wait"), w.Member)
+	text := fmt.Sprintf("request %s: %s for %s", request,
+		english.Plural(w.Count, "delivery is waiting", "deliveries are waiting"), w.Member)
 	if !w.ContentMissing {
 		return text + ", which is down"
 	}
-	return text + ", because no running member has the content; if no disk with it will return, " +
-		"let the other deliveries finish, and then run: mailraft resubmit cancel " + request
+	return text + " because no running member has the content; if every disk that had it is permanently lost, " +
+		"let the other deliveries finish, then run: mailraft resubmit cancel " + request
 }
 
 // judgeDestinations reports destinations that have long accepted no mail from this member, and get none from other members
@@ -119,7 +120,7 @@ func (j *judgement) judgeDestinations() {
 			continue // judgeNotices has reported this server
 		}
 
-		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
+		text := fmt.Sprintf("%s has not accepted mail for %s", u.Name, j.formatAge(u.Since))
 		p := problem{
 			key:      unusableKey(j.Member.Name, u.Queue),
 			text:     j.Member.Name + ": " + text,
@@ -141,7 +142,7 @@ func (j *judgement) judgeDestinations() {
 				p.remedies = append(restartServer(active, waitingIsDelivered), p.remedies...)
 			}
 		} else if u.Queue.Kind() == mail.QueueRelay {
-			p.remedies = append(p.remedies, advise("When it accepts mail again, deliver at once", "mailraft queue retry", u.Name))
+			p.remedies = append(p.remedies, advise("Once it is accepting mail again, retry delivery", "mailraft queue retry", u.Name))
 		}
 		j.add(p)
 	}
@@ -149,7 +150,7 @@ func (j *judgement) judgeDestinations() {
 
 // unusableKey returns the key of the problem that a destination accepts no mail from a member.
 func unusableKey(member string, queue mail.QueueKey) string {
-	return member + ": no mail is accepted by " + cmp.Or(string(queue), "other domains")
+	return member + ": cannot deliver to " + cmp.Or(string(queue), "other domains")
 }
 
 // getsMail reports whether any member delivers to a destination at present.
@@ -179,7 +180,7 @@ func (j *judgement) judgeWaiting() {
 			key := unusableKey(m.Name, u.Queue)
 			saysTheSame := func(p problem) bool { return p.key == key || slices.Contains(p.stoppedDatabases, u.Queue.Database()) }
 			if !slices.ContainsFunc(j.problems, saysTheSame) {
-				text := fmt.Sprintf("%s: %s has accepted no mail from it for %s", m.Name, u.Name, j.formatAge(u.Since))
+				text := fmt.Sprintf("%s: %s has not accepted mail from this member for %s", m.Name, u.Name, j.formatAge(u.Since))
 				j.warnWithKey(key, text, seeWaiting)
 			}
 		}
@@ -220,9 +221,9 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 		waiting += j.waitingByDatabase[name]
 	}
 	names := english.WordSeries(databases, "and")
-	text := fmt.Sprintf("New mail for %s waits.", names)
+	text := fmt.Sprintf("New mail for %s will be queued.", names)
 	if waiting > 0 {
-		text = fmt.Sprintf("%s for %s %s.", english.Plural(waiting, "message", ""), names, english.PluralWord(waiting, "waits", "wait"))
+		text = fmt.Sprintf("%s for %s %s queued.", english.Plural(waiting, "message", ""), names, english.PluralWord(waiting, "is", "are"))
 		if j.Queue.Truncated {
 			text = "At least " + text
 		}
@@ -238,7 +239,7 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 		return !flows && !slices.Contains(databases, f.Queue.Name())
 	}
 	if !slices.ContainsFunc(j.Flow.Out, isDelayed) {
-		text += " All other mail is delivered."
+		text += " All other mail is being delivered."
 	}
 
 	if len(databases) > 2 { // the answer must be short, and its explanation lists the names
@@ -255,22 +256,22 @@ func (j *judgement) judgeQueue() {
 	until := j.Boundary.GraceUntil
 	needsGrace := q.Oldest != 0 && q.Oldest.Add(j.MessageExpirationTimeout) < until
 	if needsGrace {
-		j.warnWithKey("old mail gets more attempts",
-			fmt.Sprintf("queued mail has become too old during an outage or a jump of the time; it is tried until %s, and then returned", until),
-			advise("See which mail waits, and why", listQueues))
+		j.warnWithKey("expired mail is in its grace period",
+			fmt.Sprintf("queued mail expired during an outage or clock jump; it will be retried until %s, then bounced", until),
+			advise("See which mail is queued and why", listQueues))
 	}
 
 	// A message is poison if it has caused internal errors.
 	if q.Poison > 0 {
-		j.warnWithKey("messages are set aside as poison",
-			countMessages(q.Poison, "is", "are")+" set aside as poison", listMessages(api.StatePoison))
+		j.warnWithKey("messages are marked as poison",
+			countMessages(q.Poison, "is", "are")+" marked as poison", listMessages(api.StatePoison))
 	}
 
 	// Waiting counts only the messages that wait for their content, and not those that wait for another attempt.
 	if q.Waiting > 0 {
 		text := english.Plural(q.Waiting, "message", "") + " cannot be delivered: no running member has the content"
 		j.add(problem{
-			key:        "messages wait for their content",
+			key:        "messages are waiting for their content",
 			text:       text,
 			delivery:   answerDegraded(unknownSince, sentence(text)),
 			remedies:   []remedy{listMessages(api.StateWaiting), salvageContent},
@@ -280,7 +281,7 @@ func (j *judgement) judgeQueue() {
 
 	if q.Unrouted > 0 {
 		j.warnWithKey("messages have no destination",
-			countMessages(q.Unrouted, "waits", "wait")+" because a mailbox or domain is not in the directory any more",
+			countMessages(q.Unrouted, "is", "are")+" waiting because a mailbox or domain is no longer in the directory",
 			listMessages(api.StateUnrouted))
 	}
 
@@ -296,7 +297,7 @@ func (j *judgement) judgeUnprotectedMail() {
 		if n > 0 && j.Boundary.Protected {
 			text := english.Plural(n, "message", "") + " " + predicate
 			j.add(problem{
-				key:        "messages have the state " + string(state),
+				key:        "messages are in state " + string(state),
 				text:       text,
 				protection: answerDegraded(unknownSince, sentence(text)),
 				remedies:   []remedy{listMessages(state)},
@@ -315,7 +316,7 @@ func (j *judgement) judgeOverdueMail() {
 	q := &j.Queue
 	explainsDelay := func(p problem) bool { return p.delivery.Value != "" || len(p.stoppedDatabases) > 0 }
 	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, explainsDelay) {
-		text := fmt.Sprintf("no member delivers %s for mailbox databases, due for more than %s",
+		text := fmt.Sprintf("delivery of %s to mailbox databases is overdue by more than %s",
 			english.Plural(q.Overdue, "message", ""), mail.FormatDuration(overdueMax))
 		j.add(problem{
 			key:      "messages are overdue",
@@ -323,8 +324,8 @@ func (j *judgement) judgeOverdueMail() {
 			text:     text,
 			delivery: answerNo(unknownSince, sentence(text)),
 			remedies: []remedy{
-				advise("See which queues are late", listQueues),
-				advise("See what the members report", "journalctl -u mailraft -p warning"),
+				advise("See which queues are delayed", listQueues),
+				advise("Check the members' logs", "journalctl -u mailraft -p warning"),
 			},
 		})
 	}
@@ -348,24 +349,24 @@ func (j *judgement) judgeSuspensions() {
 	names := strings.Join(queues, " ")
 	resume := mail.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
-		text:     "queues are suspended, and their mail waits: " + names,
-		remedies: []remedy{advise("Deliver this mail again", resume).withEffect(waitingIsDelivered)},
+		text:     "queues are suspended: " + names,
+		remedies: []remedy{advise("Resume delivery", resume).withEffect(waitingIsDelivered)},
 	}
 
-	subject := "The queue " + names + " has"
+	subject := "Queue " + names + " has"
 	if len(queues) > 1 {
 		subject = fmt.Sprintf("%d queues have", len(queues))
 	}
 	if slices.Contains(queues, api.AllQueues) {
 		subject = "All queues have"
 		p.remedies[0].Command = resumeAll
-		p.delivery = answerNo(oldest.At, "All queues are suspended, and their mail waits.")
+		p.delivery = answerNo(oldest.At, "All queues are suspended.")
 	} else {
 		p.stoppedDatabases = databases
 		p.stoppedSince = oldest.At
 	}
 
-	p.headline = fmt.Sprintf("%s been suspended for %s%s, and mail waits%s.",
+	p.headline = fmt.Sprintf("%s been suspended for %s%s, delaying mail%s.",
 		subject, j.formatAge(oldest.At), mail.Prefix(" by ", oldest.By), mail.Prefix(": ", oldest.Reason))
 	j.add(p)
 }

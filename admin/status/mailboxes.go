@@ -69,10 +69,10 @@ func (s *stuckMailboxes) add(r *tables.Recipient, accepted mail.Time) {
 
 // describeStuck names the mailbox that has waited longest with its last reply, and then some of the other mailboxes.
 func (j *judgement) describeStuck(s stuckMailboxes) string {
-	text := fmt.Sprintf("mail for %s has waited for %s: %s", s.recipient, j.formatAge(s.accepted), s.reply.String())
+	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, j.formatAge(s.accepted), s.reply.String())
 
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(s.addresses)), func(address string) bool { return address == s.recipient })
-	return text + mail.Prefix("; mail also waits for ", listMailboxes(others))
+	return text + mail.Prefix("; mail is also deferred for ", listMailboxes(others))
 }
 
 // listMailboxes names the first addresses, and counts the others.
@@ -91,11 +91,11 @@ func (j *judgement) judgeStuckMailboxes() {
 
 	text := j.describeStuck(j.stuck)
 	j.add(problem{
-		key:      "mail waits for mailboxes",
+		key:      "mail is deferred for some mailboxes",
 		text:     text,
 		delivery: answerPartly("not to "+english.Plural(len(j.stuck.addresses), "mailbox", ""), j.stuck.accepted, sentence(text)),
 		remedies: []remedy{
-			advise("Repair the cause that the mailbox server logs, and then deliver at once",
+			advise("Fix the problem reported in the mailbox server's log, then retry delivery",
 				"mailraft message retry --recipient", j.stuck.recipient),
 			listMessages(api.StateDeferred),
 		},

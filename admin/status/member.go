@@ -52,8 +52,8 @@ func (j *judgement) judgeReports() {
 	// The leader delays resubmission, the sending of delivered mail once more, while any member is short of resources.
 	isReported := self.Pressure.Number() != 0 // if this member is short itself, judgePressure has said so
 	if reason := j.LeaderView.RequestDelayReason; reason != "" && !isReported {
-		j.warnWithKey("resubmission waits because of back pressure",
-			"resubmission waits because of back pressure: "+reason)
+		j.warnWithKey("resubmission is delayed by back pressure",
+			"resubmission is delayed by back pressure: "+reason)
 	}
 
 	for _, m := range j.Members {
@@ -73,17 +73,17 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 	j.judgeCertificates(m, host)
 
 	for _, fault := range m.Faults {
-		check := advise("Check the configuration of "+m.Name, "mailraft config check").on(host).withEffect("Names the file and the error.")
+		check := advise("Check the configuration on "+m.Name, "mailraft config check").on(host).withEffect("Shows the file and the error.")
 		j.warnForMember(m.Name, fault, check)
 	}
 
 	for _, milter := range m.Milters {
 		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
 			j.add(problem{
-				key: m.Name + ": milter " + milter.Name + " does not answer",
-				text: fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s",
+				key: m.Name + ": milter " + milter.Name + " is not responding",
+				text: fmt.Sprintf("%s: milter %s (%s) has been unavailable for %s, so %s: %s",
 					m.Name, milter.Name, milter.Address, formatSpan(milter.AwayFor.Std()), effect, milter.Error),
-				headline: fmt.Sprintf("The mail filter %s does not answer, and %s.", milter.Name, effect),
+				headline: fmt.Sprintf("Mail filter %s is not responding, so %s.", milter.Name, effect),
 			})
 		}
 	}
@@ -102,15 +102,15 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 // milterEffects has the consequence for mail while a milter (a mail filter) does not answer, by the configured
 // policy. The policy tempfail is missing, because the member then refuses mail, which judgeAcceptance reports.
 var milterEffects = map[string]string{
-	"accept":     "mail is accepted without it",
-	"quarantine": "mail is put into quarantine",
+	"accept":     "mail is being accepted without it",
+	"quarantine": "mail is being quarantined",
 }
 
 // judgeCertificates reports certificates that expire soon: the one with which the member talks to other
 // members, and those that it shows to SMTP clients.
 func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(j.now) < certWarnTime {
-		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter),
+		j.warn(fmt.Sprintf("%s: member certificate expires at %s", m.Name, m.CertNotAfter),
 			advise("See why "+m.Name+" could not renew it", "journalctl -u mailraft -p warning -g certificate").on(host))
 	}
 
@@ -123,19 +123,19 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		}
 
 		p := problem{
-			text:     fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
-			headline: fmt.Sprintf("The SMTP certificate of %s expires in %s.", m.Name, formatSpan(left)),
+			text:     fmt.Sprintf("%s: SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
+			headline: fmt.Sprintf("The SMTP certificate on %s expires in %s.", m.Name, formatSpan(left)),
 			remedies: []remedy{
 				advise("Renew the certificate, for example with certbot", "certbot renew").
-					on(host).withEffect("mailraft uses the new file by itself."),
-				advise("Or see which certificate it is", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(host),
+					on(host).withEffect("mailraft will load the new file automatically."),
+				advise("Or inspect the certificate", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(host),
 			},
 		}
 
 		if left <= 0 {
-			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
-			p.headline = fmt.Sprintf("The SMTP certificate of %s has expired. Clients that check it send no mail.", m.Name)
-			p.acceptance = answerDegraded(c.NotAfter, fmt.Sprintf("Clients that check certificates send no mail to %s.", m.Name))
+			p.text = fmt.Sprintf("%s: SMTP certificate %s expired at %s", m.Name, c.File, c.NotAfter)
+			p.headline = fmt.Sprintf("The SMTP certificate on %s has expired. Clients that verify it will not send mail.", m.Name)
+			p.acceptance = answerDegraded(c.NotAfter, fmt.Sprintf("Clients that verify certificates will not send mail to %s.", m.Name))
 		}
 		j.add(p)
 	}
@@ -154,30 +154,30 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	r := &m.Pressure.Resources[i]
 	amount := r.Amount(r.Value)
 	limit := r.Medium
-	effect := "resubmission waits"
+	effect := "resubmission is delayed"
 	if level == api.PressureHigh {
 		limit = r.High
-		effect = "no new mail is accepted"
+		effect = "new mail is being refused"
 	}
 
 	p := problem{
 		key:  fmt.Sprintf("%s: back pressure is %s: %s", m.Name, level, r.Name),
-		text: fmt.Sprintf("%s: back pressure is %s, %s: %s: %s", m.Name, level, effect, r.Name, amount),
+		text: fmt.Sprintf("%s: back pressure is %s, so %s: %s: %s", m.Name, level, effect, r.Name, amount),
 	}
 
 	switch r.Name {
 	case api.ResourceDisk:
-		p.text += fmt.Sprintf(" is free, %s begins below %s", level, r.Amount(limit))
-		p.headline = fmt.Sprintf("The disk of %s is nearly full: %s is free, and %s.", m.Name, amount, effect)
+		p.text += fmt.Sprintf(" free (%s threshold: %s)", level, r.Amount(limit))
+		p.headline = fmt.Sprintf("The disk on %s is nearly full (%s free), so %s.", m.Name, amount, effect)
 		p.remedies = j.freeDisk(host)
 	case api.ResourceMemory:
-		p.text += fmt.Sprintf(" is in use, %s begins at %s", level, r.Amount(limit))
-		p.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, amount, effect)
-		p.remedies = []remedy{advise("See which program needs the memory", "systemd-cgtop --order=memory").on(host)}
+		p.text += fmt.Sprintf(" in use (%s threshold: %s)", level, r.Amount(limit))
+		p.headline = fmt.Sprintf("%s is using %s of memory, so %s.", m.Name, amount, effect)
+		p.remedies = []remedy{advise("See what is using the memory", "systemd-cgtop --order=memory").on(host)}
 	default: // the length of the queue
-		p.text += fmt.Sprintf(", %s begins at %s", level, r.Amount(limit))
-		p.headline = fmt.Sprintf("The queue is too long: %s, and %s.", amount, effect)
-		p.remedies = []remedy{advise("See which destination the mail waits for", listQueues)}
+		p.text += fmt.Sprintf(" (%s threshold: %s)", level, r.Amount(limit))
+		p.headline = fmt.Sprintf("The queue is too long (%s), so %s.", amount, effect)
+		p.remedies = []remedy{advise("See which destination is backed up", listQueues)}
 	}
 	j.add(p)
 }
@@ -189,16 +189,16 @@ func (j *judgement) judgeFailedCheck(m *api.MemberStatus, host string) {
 		return
 	}
 
-	key := m.Name + ": it cannot check some of its messages for damage"
+	key := m.Name + ": cannot check some messages for corruption"
 	j.add(problem{
 		key:      key,
 		text:     key + ": " + m.Scrub.Error,
 		headline: m.Name + " cannot read some of its stored messages.",
 		protection: answerDegraded(unknownSince,
-			m.Name+" cannot read some messages. Do not erase the disk of another member until it can."),
+			m.Name+" cannot read some messages. Do not erase another member's disk until this is fixed."),
 		remedies: []remedy{
-			advise("See which files it cannot read, and remove the cause", "journalctl -u mailraft -g damage").
-				on(host).withEffect("The check is repeated by itself."),
+			advise("Find the unreadable files and fix the cause", "journalctl -u mailraft -g corrupt").
+				on(host).withEffect("The check will be retried automatically."),
 		},
 	})
 }
@@ -211,15 +211,15 @@ func (j *judgement) judgeUrgentCheck(m *api.MemberStatus, host string) {
 	}
 
 	j.add(problem{
-		text:     m.Name + ": it checks all its messages, because it has found damage; erase no other disk until that ends",
-		headline: m.Name + " has found damage on its disk, and is checking all its messages.",
+		text:     m.Name + ": found corruption and is checking all messages; do not erase any other disk until the check finishes",
+		headline: m.Name + " found corruption on its disk and is checking all its messages.",
 		protection: answerDegraded(m.Scrub.LastDamageTime,
-			"More messages may be damaged on "+m.Name+". Do not erase the disk of another member until the check ends."),
+			"More messages may be corrupt on "+m.Name+". Do not erase another member's disk until the check finishes."),
 		remedies: []remedy{findDiskErrors.on(host)},
 	})
 }
 
-var findDiskErrors = advise("Look for errors of the disk", "journalctl --dmesg --priority=err")
+var findDiskErrors = advise("Check for disk errors", "journalctl --dmesg --priority=err")
 
 // judgeDamage reports that the disk of a member has damaged stored content. The member replaces the
 // content from other members, but the disk may damage more. So the warning stays for damageTime.
@@ -232,22 +232,22 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 
 	// The counts of damage begin anew when the member starts. Content that was damaged before then counts as missing.
 	unrepaired = max(unrepaired, m.Refill.Missing)
-	state := "Those found so far were replaced from other members."
+	state := "Those found so far have been restored from other members."
 	var protection api.StatusAnswer
 	if unrepaired > 0 {
-		state = countMessages(int(unrepaired), "still has", "still have") + " to be replaced from other members."
-		protection = answerDegraded(m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
+		state = countMessages(int(unrepaired), "still needs", "still need") + " to be restored from other members."
+		protection = answerDegraded(m.Scrub.LastDamageTime, "The disk on "+m.Name+" has lost messages. "+state)
 	}
 
-	key := m.Name + ": its disk has damaged stored content"
+	key := m.Name + ": corrupt message content found on disk"
 	j.add(problem{
 		key:        key,
 		text:       key + ": " + m.Scrub.LastDamage,
-		headline:   fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
+		headline:   fmt.Sprintf("The disk on %s has corrupted some messages. %s", m.Name, state),
 		protection: protection,
 		remedies: []remedy{
 			findDiskErrors.on(host),
-			replaceMember("If there are any, replace the disk and the member", m.Name),
+			replaceMember("If you find any, replace the disk and the member", m.Name),
 		},
 	})
 }

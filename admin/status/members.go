@@ -37,12 +37,12 @@ const (
 
 // addMember returns the remedy for a boundary with too few members.
 func addMember(label string) remedy {
-	return advise(label, "mailraft boundary token").withEffect("Prints a token with which the next host joins.")
+	return advise(label, "mailraft boundary token").withEffect("Prints a join token for the next host.")
 }
 
 // replaceMember returns the remedy for a member whose disk is lost or unreliable.
 func replaceMember(label, member string) remedy {
-	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a token with which the new host joins.")
+	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a join token for the new host.")
 }
 
 // replaceHost returns the remedy for a lost member. If the member ran on one of two mailbox servers, its Dovecot is lost
@@ -53,7 +53,7 @@ func (j *judgement) replaceHost(label string, m *api.MemberInfo) remedy {
 		if lost >= 0 && len(s.servers) == 2 {
 			survivor := s.servers[1-lost]
 			return advise(label, "mailraft host replace NEW-ADDRESS").on(survivor.host).
-				withEffect("Prints a token with which the new server joins.")
+				withEffect("Prints a join token for the new server.")
 		}
 	}
 	return replaceMember(label, m.Name)
@@ -75,15 +75,15 @@ func (j *judgement) judgeSetup() api.Answers {
 	voters := j.Boundary.Voters
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.MinVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{
-		Accepted:  notYet(joined + ". SMTP opens when all of them have."),
-		Delivered: notYet("No mail was accepted yet."),
-		Protected: notYet("Mail is protected as soon as all members have joined."),
+		Accepted:  notYet(joined + ". SMTP will open once they have all joined."),
+		Delivered: notYet("No mail has been accepted yet."),
+		Protected: notYet("Mail will be protected once all members have joined."),
 	}
 
 	j.add(problem{
 		key:        "SMTP is not open yet",
 		text:       fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.MinVoters),
-		headline:   "This boundary is being set up: " + joined + ".",
+		headline:   "This cluster is being set up: " + joined + ".",
 		acceptance: a.Accepted,
 		delivery:   a.Delivered,
 		protection: a.Protected,
@@ -125,9 +125,9 @@ func (j *judgement) judgeQuorum() {
 	case b.Voters == 2:
 		// All voters are up, but the majority of two is two.
 		j.add(problem{
-			key:      "the failure of one voter stops the boundary",
-			text:     "with 2 voters, the failure of one stops the boundary",
-			headline: "Mail flows, but it stops if one of the 2 members fails.",
+			key:      "losing one voter would stop the cluster",
+			text:     "with 2 voters, losing either one would stop the cluster",
+			headline: "Mail is flowing, but will stop if either of the 2 members fails.",
 			remedies: []remedy{j.adviseAnotherVoter()},
 		})
 	}
@@ -159,7 +159,7 @@ func (j *judgement) judgeMinVoters() {
 func (j *judgement) adviseAnotherVoter() remedy {
 	if len(j.awaitedMembers) > 0 {
 		name := j.awaitedMembers[0]
-		return replaceMember("Let "+name+" join again, with its old content if its disk exists", name)
+		return replaceMember("Rejoin "+name+", with its old message content if the disk survived", name)
 	}
 	return addMember("Add another member")
 }
@@ -228,7 +228,7 @@ func (j *judgement) limitToOwnView() {
 		if p.acceptance.Value != api.ValueNo {
 			continue
 		}
-		p.headline = fmt.Sprintf("%s accepts no mail, and cannot reach %s. Mail flows only if they work without it.",
+		p.headline = fmt.Sprintf("%s is not accepting mail and cannot reach %s. Mail is flowing only if they are working without it.",
 			self, english.WordSeries(unanswered, "or"))
 		p.acceptance.Short = "Not on " + self
 		p.delivery.Short = "Not on " + self // counts only if the problem gives this answer a value
@@ -251,7 +251,7 @@ func (j *judgement) majorityLostSince(down []*api.MemberInfo, needed int) mail.T
 }
 
 // sendersRetry explains what happens to new mail while no member accepts it.
-const sendersRetry = "Senders keep their mail and try again later, so none is lost."
+const sendersRetry = "Senders will queue their mail and retry later, so none is lost."
 
 // describeNoQuorum returns the reason for the lack of a quorum. Without a leader, the member knows only
 // an old state of everything else.
@@ -262,7 +262,7 @@ func (j *judgement) describeNoQuorum() string {
 	}
 	text := "no quorum: there is no leader"
 	if age := j.Member.StateAge.Std(); age > 0 {
-		text += "; the state of messages and databases is " + formatSpan(age) + " old"
+		text += "; message and database information is " + formatSpan(age) + " old"
 	}
 	return text
 }
@@ -291,14 +291,14 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 		key:        "no quorum",
 		critical:   true,
 		text:       j.describeNoQuorum(),
-		headline:   fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.Member.Name, anyDown, howMany),
+		headline:   fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s for a quorum.", j.Member.Name, anyDown, howMany),
 		acceptance: answerNo(since, sendersRetry),
-		delivery:   answerNo(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
-		protection: answerDegraded(since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
+		delivery:   answerNo(since, "Accepted mail is queued on disk. Delivery will resume automatically once enough members are up."),
+		protection: answerDegraded(since, fmt.Sprintf("Accepted mail is stored on %d of %d members. Do not erase the disk on %s.",
 			b.Holders, b.Voters, anyDown)),
-		lastResort: []remedy{advise("Only if the disks of "+english.WordSeries(names, "and")+" are destroyed",
+		lastResort: []remedy{advise("Only if the disks in "+english.WordSeries(names, "and")+" are destroyed",
 			"mailraft boundary recover --help").
-			on(hostOf(&j.self)).withEffect("Explains how to continue without them.")},
+			on(hostOf(&j.self)).withEffect("Explains how to recover without them.")},
 	}
 
 	// Suggest as many restarts as are needed, and further ones as alternatives.
@@ -308,8 +308,8 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 		switch {
 		case j.isHeard(m): // it is running, so its remedy is about the network
 		case i < missing:
-			a.Label += ", or connect it again"
-			a.Effect = "Mail flows again in about a minute, or in seconds if all members are up."
+			a.Label += " or reconnect it"
+			a.Effect = "Mail will resume in about a minute, or within seconds if all members are up."
 		default:
 			a.Label = "Or restart " + m.Name
 			a.Effect = fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
@@ -332,11 +332,11 @@ func (j *judgement) reportNoLeader() {
 		key:      "no quorum",
 		critical: true,
 		text:     j.describeNoQuorum(),
-		headline: "Mail has stopped, because the members have no leader. " +
-			"An election takes seconds, or a minute if one of them was down for long.",
+		headline: "Mail has stopped because the cluster has no leader. " +
+			"An election takes seconds, or a minute if a member has been down for a long time.",
 		acceptance: answerNo(unknownSince, sendersRetry),
-		delivery:   answerNo(unknownSince, "Accepted mail waits on disk until there is a leader."),
-		remedies:   []remedy{advise("If it lasts longer, look for the reason", recentWarnings).on(hostOf(&j.self))},
+		delivery:   answerNo(unknownSince, "Accepted mail is queued on disk until a leader is elected."),
+		remedies:   []remedy{advise("If it takes longer, check the log", recentWarnings).on(hostOf(&j.self))},
 	})
 }
 
@@ -345,19 +345,19 @@ func (j *judgement) reportNoLeader() {
 func (j *judgement) reportCutOff() {
 	self := j.Member.Name
 
-	others := "The other members have a leader, and work without " + self + "."
+	others := "The other members have a leader and are running without " + self + "."
 	elsewhere := answerNo(unknownSince, others)
 	elsewhere.Short = "Not on " + self
-	advice := "The other members have one. Ask them whether mail flows."
+	advice := "The other members have a leader; check their status to see whether mail is flowing."
 	if working := j.findWorking(); len(working) > 0 {
 		elsewhere = answerPartly("not on "+self, unknownSince, others)
-		advice = "Mail flows on " + english.WordSeries(working, "and") + "."
+		advice = "Mail is flowing on " + english.WordSeries(working, "and") + "."
 	}
 
 	j.add(problem{
 		critical:   true,
-		text:       self + ": it has no contact to the leader",
-		headline:   self + " accepts no mail, because it has no contact to the leader. " + advice,
+		text:       self + ": cannot reach the leader",
+		headline:   self + " is not accepting mail because it cannot reach the leader. " + advice,
 		acceptance: elsewhere,
 		delivery:   elsewhere,
 		remedies:   []remedy{advise("Check its firewall", "nft list ruleset").on(hostOf(&j.self))},
@@ -385,22 +385,22 @@ func (j *judgement) reportVotersDown() {
 	}
 
 	// Describe the effect of another failure.
-	spare := "but no other member may fail"
+	spare := "but the cluster cannot tolerate another failure"
 	var risk string
 	switch {
 	case b.Tolerance > 0:
-		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
-		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
+		spare = fmt.Sprintf("and the cluster can tolerate losing %d more", b.Tolerance)
+		risk = fmt.Sprintf("The cluster can tolerate losing %d more.", b.Tolerance)
 	case len(j.shards) > 1: // each group of members stores only a part of the mail
-		risk = "If another one fails, some or all mail may have to wait."
+		risk = "If another member fails, some or all mail may be delayed."
 	default:
-		risk = "If another one fails, mail stops until one of them is back."
+		risk = "If another member fails, mail will stop until one of them is back."
 	}
 
 	// Say where mail is stored meanwhile. With mailbox servers that report, the headline may also have to say where the
 	// users are, so the details go into the answer instead.
-	headline := subject + state + " Mail still flows, " + spare + "."
-	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
+	headline := subject + state + " Mail is still flowing, " + spare + "."
+	protection := fmt.Sprintf("New mail is stored on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	if len(j.sites) > 0 {
 		protection += j.describeStandIns()
 	} else {
@@ -420,10 +420,10 @@ func (j *judgement) reportVotersDown() {
 	// A replacement gives up the old disk. If some mail is only on members that are down, that must be the last resort.
 	for _, m := range unheard {
 		if j.hasStrandedMail() {
-			p.lastResort = append(p.lastResort, j.replaceHost("Only if the disk of "+m.Name+" is destroyed, replace it", m).
-				withEffect("Asks for consent, because mail that only this disk has is then lost."))
+			p.lastResort = append(p.lastResort, j.replaceHost("Only if the disk in "+m.Name+" is destroyed, replace the member", m).
+				withEffect("Requires confirmation, because mail stored only on that disk will be lost."))
 		} else {
-			p.remedies = append(p.remedies, j.replaceHost("Or, if the disk of "+m.Name+" is lost, replace it", m))
+			p.remedies = append(p.remedies, j.replaceHost("Or, if the disk in "+m.Name+" is lost, replace the member", m))
 		}
 	}
 	j.add(p)
@@ -442,7 +442,7 @@ func (j *judgement) isHeard(m *api.MemberInfo) bool {
 // restartMember returns the remedy for a member that counts as down. If any member hears it, a restart does not help.
 func (j *judgement) restartMember(m *api.MemberInfo) remedy {
 	if j.isHeard(m) {
-		label := m.Name + " is running: check the network and the firewall between it and the other members"
+		label := m.Name + " is running; check the network and firewall between it and the other members"
 		return advise(label, recentWarnings).on(hostOf(m))
 	}
 
@@ -450,7 +450,7 @@ func (j *judgement) restartMember(m *api.MemberInfo) remedy {
 	if j.reports[j.Member.ID].IsStandalone { // the other members were probably started in the same way
 		command = "mailraft serve --config FILE"
 	}
-	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect("It catches up by itself.")
+	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect("It will catch up automatically.")
 }
 
 // judgeMembers reports members that do not reply, and passes on the warnings that members have worded themselves.
@@ -463,13 +463,13 @@ func (j *judgement) judgeMembers() {
 
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
 		if isDeadVoter && j.canDoWithout(m) {
-			j.warn(m.Name+" is down, but still counts for the quorum",
-				advise("If "+m.Name+" will not return, remove it", "mailraft boundary remove", m.Name))
+			j.warn(m.Name+" is down but still counts toward the quorum",
+				advise("If "+m.Name+" is not coming back, remove it", "mailraft boundary remove", m.Name))
 		}
 
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
-			j.warnWithKey(m.Name+": no answer",
-				m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
+			j.warnWithKey(m.Name+": no response",
+				m.Name+": no response for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
 		}
 	}
 }
@@ -512,7 +512,7 @@ func (j *judgement) judgeContacts() {
 				away = min(away, target.Uptime) // it was not reachable before its start
 			}
 			if away.Std() >= contactMax {
-				j.warn(from.Name + ": its connections to " + to.Name + " fail")
+				j.warn(from.Name + ": connections to " + to.Name + " are failing")
 			}
 		}
 	}

@@ -28,31 +28,32 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	q := r.scans.recentQueue(v)
 	st := r.collectStatus(ctx, v, q)
 
-	w.Gauge("health", "Health of the boundary: 0 healthy, 1 degraded, 2 critical.", float64(api.HealthCode(st.Health)))
-	w.Gauge("failure_tolerance", "Members that may fail, whichever they are, without stopping any mail.", float64(st.Boundary.Tolerance))
+	w.Gauge("health", "Cluster health: 0 healthy, 1 degraded, 2 critical.", float64(api.HealthCode(st.Health)))
+	w.Gauge("failure_tolerance", "Number of member failures that the cluster can tolerate, in the worst case, without stopping any mail.",
+		float64(st.Boundary.Tolerance))
 	for _, a := range st.Answers.List() {
 		if n, ok := answerNumbers[a.Value]; ok {
 			w.Gauge("answer",
-				"1 for yes, 0.5 for yes with an exception, 0 for no: Do the members accept mail (accepted)? Is mail for the "+
-					"mailbox databases delivered (delivered)? May another disk fail without loss of mail (protected)? A site behind "+
-					"Postfix has two more: Can users read their mail (readable)? Would a failover work now (failover)? "+
-					"Missing while the answer is not known.",
+				"Answer to a status question: 1 yes, 0.5 partly, 0 no. The questions are whether mail is being accepted (accepted), "+
+					"is being delivered to mailbox databases (delivered), and would survive another disk failure (protected). Behind "+
+					"Postfix, they also include whether users can read their mail (readable) and a failover would work now (failover). "+
+					"Absent if the answer is unknown.",
 				n, "question", a.Name)
 		}
 	}
 
 	w.Gauge("state_age_seconds",
-		"Age of the replicated state that this member knows. 0 while there is a leader. Otherwise, metrics from this "+
-			"state are missing.",
+		"Age of this member's replicated state, or 0 if there is a leader. Without a leader, metrics derived from that "+
+			"state are absent.",
 		st.Member.StateAge.Std().Seconds())
 	for _, check := range st.Checks {
-		w.Gauge("ready", "1 if the member meets this condition for accepting mail.",
+		w.Gauge("ready", "1 if the member passes this readiness check for accepting mail.",
 			metric.Bool(check.OK), "check", string(check.Name))
 	}
-	w.Gauge("time_trusted", "1 if the clocks of a majority agree.", metric.Bool(st.LeaderView.TimeTrusted))
-	w.Gauge("time_ahead_seconds", "How far the time of the boundary is ahead of the members' clocks.",
+	w.Gauge("time_trusted", "1 if a majority of the members' clocks agree.", metric.Bool(st.LeaderView.TimeTrusted))
+	w.Gauge("time_ahead_seconds", "How far cluster time is ahead of the members' clocks.",
 		st.LeaderView.TimeAhead.Std().Seconds())
-	w.Counter("log_dropped_lines_total", "Log lines that were dropped because the reader of the log had stalled.",
+	w.Counter("log_dropped_lines_total", "Log lines dropped because the log reader stalled.",
 		float64(logbuffer.Stderr.Dropped()))
 	writeMembers(w, st.Members)
 	writeMember(w, &st.Member)
@@ -80,9 +81,9 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	for _, m := range members {
 		states[m.State]++
 		if m.Progress != nil {
-			w.Gauge("raft_peer_applied_index", "Index up to which a member has applied the log, as measured by the leader.",
+			w.Gauge("raft_peer_applied_index", "Last log index applied by a member, as seen by the leader.",
 				float64(m.Progress.AppliedIndex), "peer", m.Name)
-			w.Gauge("clock_offset_seconds", "Difference between the clocks of a member and the leader.",
+			w.Gauge("clock_offset_seconds", "Offset between a member's clock and the leader's.",
 				m.Progress.ClockOffset.Std().Seconds(), "peer", m.Name)
 		}
 	}
@@ -94,7 +95,7 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 
 // writeMember writes the metrics about the member that replies.
 func writeMember(w metric.Writer, m *api.MemberStatus) {
-	w.Gauge("build_info", "Always 1. The labels have the versions.",
+	w.Gauge("build_info", "Always 1, labeled with the mailraft and Go versions.",
 		1, "version", m.Version, "go_version", runtime.Version())
 	w.Gauge("uptime_seconds", "Time since the member started.", m.Uptime.Std().Seconds())
 	w.Gauge("smtp_sessions", "Open SMTP sessions.", float64(m.Sessions))
@@ -104,19 +105,19 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 	}
 
 	w.Gauge("raft_is_leader", "1 on the leader.", metric.Bool(m.Leader == m.ID && m.ID != 0))
-	w.Gauge("raft_has_leader", "1 if the member knows a leader.", metric.Bool(m.Leader != 0))
+	w.Gauge("raft_has_leader", "1 if the member knows of a leader.", metric.Bool(m.Leader != 0))
 	w.Gauge("raft_term", "Raft term.", float64(m.Term))
-	w.Gauge("raft_commit_index", "Index up to which the member knows the log to be committed.", float64(m.CommitIndex))
-	w.Gauge("raft_applied_index", "Index up to which the member has applied the log.", float64(m.AppliedIndex))
+	w.Gauge("raft_commit_index", "Highest log index that the member knows to be committed.", float64(m.CommitIndex))
+	w.Gauge("raft_applied_index", "Last log index applied by the member.", float64(m.AppliedIndex))
 	w.Gauge("raft_lag_entries", "Log entries that the member has not applied yet.", float64(m.Lag))
 	w.Gauge("raft_log_bytes", "Size of the Raft log.", float64(m.LogBytes))
-	w.Gauge("lease_seconds", "Remaining time of the member's lease, 0 without a lease.", m.LeaseLeft.Std().Seconds())
+	w.Gauge("lease_seconds", "Time left on the member's lease, or 0 if it has none.", m.LeaseLeft.Std().Seconds())
 
-	w.Gauge("disk_free_bytes", "Free space on the disk of the data directory.", float64(m.DiskFree))
-	w.Gauge("disk_total_bytes", "Size of the disk of the data directory.", float64(m.DiskTotal))
-	w.Gauge("content_bytes", "Size of stored content.", float64(m.ContentBytes))
-	w.Gauge("content_segments", "Files with stored content.", float64(m.ContentSegments))
-	w.Gauge("content_missing", "Contents that messages need and the member lacks.", float64(m.Refill.Missing))
+	w.Gauge("disk_free_bytes", "Free space on the data directory's disk.", float64(m.DiskFree))
+	w.Gauge("disk_total_bytes", "Size of the data directory's disk.", float64(m.DiskTotal))
+	w.Gauge("content_bytes", "Size of stored message content.", float64(m.ContentBytes))
+	w.Gauge("content_segments", "Number of message content files.", float64(m.ContentSegments))
+	w.Gauge("content_missing", "Items of message content that are needed but missing from this member.", float64(m.Refill.Missing))
 	w.Gauge("state_bytes", "Size of the state tables.", float64(m.StateBytes))
 }
 
@@ -127,17 +128,17 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 			continue
 		}
 		w.Gauge("pressure_level",
-			"Level of back pressure: 0 normal, 1 medium (resubmission waits), 2 high (no new mail is accepted).",
+			"Back pressure level: 0 normal, 1 medium (resubmission delayed), 2 high (new mail refused).",
 			float64(slices.Index(api.PressureLevels, r.Level)), "resource", r.Name)
 		w.Gauge("pressure_value",
 			"Value that determines the level: free bytes (disk), used bytes (memory), active messages (queue).",
 			float64(r.Value), "resource", r.Name)
 		if r.HasLimit() {
 			for level, limit := range map[string]int64{api.PressureMedium: r.Medium, api.PressureHigh: r.High} {
-				w.Gauge("pressure_limit", "Limit at which a level of back pressure begins.",
+				w.Gauge("pressure_limit", "Threshold for a back pressure level.",
 					float64(limit), "resource", r.Name, "level", level)
 			}
-			w.Gauge("pressure_left", "Distance from the value to the next limit, 0 at the level high.",
+			w.Gauge("pressure_left", "Headroom before the next threshold, or 0 if the level is high.",
 				float64(r.Headroom), "resource", r.Name)
 		}
 	}
@@ -149,7 +150,7 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 	for _, d := range list {
 		states[d.State()]++
 		w.Gauge("database_activation", "Activation number of a database.", float64(d.Activation), "database", d.Name)
-		w.Gauge("activation_suspended", "1 if the automatic activation of a database is suspended.",
+		w.Gauge("activation_suspended", "1 if automatic activation is suspended for the database.",
 			metric.Bool(d.Suspended != nil), "database", d.Name)
 
 		quarantine := 0
@@ -157,23 +158,23 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 			quarantine = d.Quarantine.Count
 		}
 		w.Gauge("database_mailboxes_with_quarantined_mail",
-			"Mailboxes with mail that the replication keeps in quarantine until an administrator decides.",
+			"Mailboxes with mail quarantined by replication, pending an administrator's review.",
 			float64(quarantine), "database", d.Name)
 
 		for _, c := range d.Copies {
 			w.Gauge("copy_active", "1 for the active copy of a database.",
 				metric.Bool(c.Name == d.Active), "database", d.Name, "copy", c.Name)
 			if r := c.Replication; r != nil {
-				w.Gauge("copy_behind_seconds", "Time since a passive copy was last known to be complete.",
+				w.Gauge("copy_behind_seconds", "Time since a passive copy was last known to be in sync.",
 					r.Behind.Std().Seconds(), "database", d.Name, "copy", c.Name)
-				w.Gauge("copy_stale", "1 if a passive copy has stopped following the active one.",
+				w.Gauge("copy_stale", "1 if a passive copy is no longer keeping up with the active copy.",
 					metric.Bool(r.Stale), "database", d.Name, "copy", c.Name)
 				w.Gauge("copy_failed_mailboxes", "Mailboxes that could not be replicated to a passive copy.",
 					float64(r.Failures), "database", d.Name, "copy", c.Name)
 			}
 			if c.Health != nil {
 				w.Gauge("copy_healthy",
-					"1 if a majority of the members finds the copy healthy, 0 if it is dead. Missing while nothing is known.",
+					"1 if a majority of the members consider the copy healthy, 0 if it is dead. Absent if unknown.",
 					metric.Bool(c.Health.Healthy), "database", d.Name, "copy", c.Name)
 			}
 		}
@@ -189,11 +190,11 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 	// The loop covers all states, so that a state without requests is written as 0.
 	for s := tables.RequestRunning; s <= tables.RequestFailed; s++ {
 		w.Gauge("resubmit_requests",
-			"Resubmit requests, by state. Requests that ended are counted until request-retention is over.",
+			"Resubmit requests, by state. Finished requests are counted until request-retention expires.",
 			float64(r.States[s.String()]), "state", s.String())
 	}
 
-	w.Gauge("resubmit_incomplete", "Activations that could not restore mail which users may lack.", float64(r.Incomplete))
+	w.Gauge("resubmit_incomplete", "Activations that could not restore mail that users may be missing.", float64(r.Incomplete))
 
 	outcomes := map[string]int{"sent": 0, "delivered": 0, "failed": 0, "waiting": 0}
 	for _, request := range r.Items {
@@ -216,7 +217,7 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 func writeQueue(w metric.Writer, q *queueScan) {
 	for labels, sum := range q.sums {
 		w.Gauge("messages",
-			"Active messages. A message counts for each database with pending recipients. Mail for other servers has the "+
+			"Active messages, counted once for each database with pending recipients. Mail for other servers is listed under "+
 				"database none.",
 			float64(sum.messages), "state", labels.state, "database", labels.database)
 		w.Gauge("messages_bytes", "Size of active messages.",
@@ -227,9 +228,10 @@ func writeQueue(w metric.Writer, q *queueScan) {
 
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
 	w.Gauge("messages_few_holders", "Active messages that may be on too few members.", float64(q.total.FewHolders))
-	w.Gauge("messages_unavailable", "Active messages whose content no running member has.", float64(q.total.Waiting))
-	w.Gauge("mailboxes_stuck", "Mailboxes that defer mail older than two hours, and are not full.", float64(len(q.stuck.addresses)))
-	w.Gauge("mailboxes_full", "Full mailboxes that defer mail older than two hours.", float64(len(q.full.addresses)))
+	w.Gauge("messages_unavailable", "Active messages whose content is not available on any running member.", float64(q.total.Waiting))
+	w.Gauge("mailboxes_stuck", "Mailboxes with deferred mail that is more than two hours old, excluding full mailboxes.",
+		float64(len(q.stuck.addresses)))
+	w.Gauge("mailboxes_full", "Full mailboxes with deferred mail that is more than two hours old.", float64(len(q.full.addresses)))
 	w.Gauge("scan_truncated", "1 if there are more active messages than were counted for these metrics.",
 		metric.Bool(q.total.Truncated), "of", "queue")
 }
@@ -239,8 +241,8 @@ func writeDestinations(w metric.Writer, st *api.Status) {
 	for _, f := range st.Flow.Out {
 		hasFault := f.State == api.FlowDown || f.State == api.FlowSlow
 		w.Gauge("destination_down",
-			"1 if mail waits for a destination, and its server accepts none. Missing while no mail waits. All domains that "+
-				"are found by MX records are the destination relay/mx:.",
+			"1 if mail is queued for a destination that is not accepting any. Absent if no mail is queued. All domains "+
+				"routed by MX lookup share the destination relay/mx:.",
 			metric.Bool(hasFault && f.Rate <= 0), "queue", string(f.Queue))
 	}
 }
@@ -254,7 +256,7 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 	now := v.Tables.Applied().Time
 	for d := range v.Databases() {
 		w.Gauge("safetynet_deliveries",
-			"Deliveries in the Safety Net. Missing after the start of the member until they are counted.",
+			"Deliveries in the Safety Net. Absent after startup until they have been counted.",
 			float64(sums.Total(d.Name).Deliveries), "database", d.Name)
 		if oldest := sums.Oldest(v.Tables, d.Name); oldest != 0 {
 			w.Gauge("safetynet_oldest_seconds", "Age of the oldest delivery in the Safety Net.",
@@ -265,7 +267,7 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 
 // writeSafetyNet writes the reasons why the Safety Net may keep mail for longer than usual.
 func writeSafetyNet(w metric.Writer, n *api.SafetyNetInfo) {
-	w.Gauge("safetynet_expiry_paused", "1 if nothing in the Safety Net expires, because there was no quorum for a long time.",
+	w.Gauge("safetynet_expiry_paused", "1 if Safety Net expiry is paused after a long loss of quorum.",
 		metric.Bool(n.ExpiryPause != nil || n.PausedUntil != 0))
 	w.Gauge("safetynet_pins", "Open resubmit requests that need deliveries older than the hold time.", float64(len(n.Pins)))
 }

@@ -34,8 +34,8 @@ func ForMonitor(full api.Status) (st api.Status) {
 		return st
 	}
 
-	st.Headline.Text = fmt.Sprintf("The boundary has %s.", english.Plural(len(full.Reasons), "problem", ""))
-	st.Actions = []api.Action{{Label: "See the details on a member", Command: "sudo mailraft status"}}
+	st.Headline.Text = fmt.Sprintf("The cluster has %s.", english.Plural(len(full.Reasons), "problem", ""))
+	st.Actions = []api.Action{{Label: "For details, run this on a member", Command: "sudo mailraft status"}}
 	st.Reasons = append(st.Reasons, listServerFaults(&st)...)
 
 	// The short answers ("accepted: Yes") serve as reasons, too. If a server has a fault, list only the bad answers, because
@@ -53,7 +53,7 @@ func ForMonitor(full api.Status) (st api.Status) {
 func listServerFaults(st *api.Status) (reasons []string) {
 	for _, s := range st.Servers {
 		if s.Silent && st.Member.Leader != 0 { // without a leader, no server can report
-			reasons = append(reasons, s.Name+": the server does not report")
+			reasons = append(reasons, s.Name+": server is not reporting")
 		}
 		for _, f := range s.Findings {
 			reasons = append(reasons, s.Name+": "+describeFinding(f))
@@ -62,7 +62,7 @@ func listServerFaults(st *api.Status) (reasons []string) {
 
 	for _, d := range st.Databases {
 		if st.FindComparison(d.Name).Count > 0 {
-			reasons = append(reasons, "the servers of "+d.Name+" differ")
+			reasons = append(reasons, "the servers for "+d.Name+" differ")
 		}
 	}
 	return reasons

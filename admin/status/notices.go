@@ -69,16 +69,16 @@ func (j *judgement) judgeNotices() {
 		return
 	}
 
-	key := "notice-next-hop " + hop + " does not accept bounces"
+	key := "notice-next-hop " + hop + " is not accepting bounces"
 	j.add(problem{
 		key: key,
 		text: fmt.Sprintf("%s: %s for up to %s: %s",
-			key, english.Plural(n.count, "notice has waited", "notices have waited"), j.formatAge(n.oldest), n.reply.String()),
-		headline: "Bounces do not leave, because notice-next-hop " + hop + " does not accept them: " + n.reply.String(),
+			key, english.Plural(n.count, "DSN has been queued", "DSNs have been queued"), j.formatAge(n.oldest), n.reply.String()),
+		headline: "Bounces cannot be sent because notice-next-hop " + hop + " is not accepting them: " + n.reply.String(),
 		remedies: []remedy{
-			advise("Make that server accept mail from the members for any address, and then send the notices", "mailraft queue retry", hop),
-			advise("Or name another server", "mailraft config set notice-next-hop=smtp://HOST:PORT").
-				withEffect("The waiting notices go there."),
+			advise("Allow the members to relay to any address through that server, then retry delivery", "mailraft queue retry", hop),
+			advise("Or use another server", "mailraft config set notice-next-hop=smtp://HOST:PORT").
+				withEffect("Queued DSNs will be sent there."),
 		},
 	})
 }

@@ -21,13 +21,13 @@ func working(leader mail.MemberID) api.MemberReport {
 	return api.MemberReport{MemberStatus: api.MemberStatus{Leader: leader, LeaseLeft: 8_000, Uptime: 600_000}}
 }
 
-const askOthers = "m1 accepts no mail, because it has no contact to the leader. The other members have one. Ask them whether mail flows."
+const askOthers = "m1 is not accepting mail because it cannot reach the leader. The other members have a leader; check their status to see whether mail is flowing."
 
 // In each case m1 is asked, and some member accepts mail or may do so.
 func TestPartialFaultsAreNoStop(t *testing.T) {
 	const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
 	noLease := api.Check{Name: api.CheckQuorum, Reason: "no lease"}
-	const ownView = "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it."
+	const ownView = "m1 is not accepting mail and cannot reach m2 or m3. Mail is flowing only if they are working without it."
 	for _, c := range []struct {
 		name               string
 		do                 func(*admintest.Boundary)
@@ -44,7 +44,7 @@ func TestPartialFaultsAreNoStop(t *testing.T) {
 			b.Member.Leader = 0
 			b.Unreachable = map[mail.MemberID]mail.Duration{m3: 75_000}
 			b.Reported = byMember{m2: working(m3)}
-		}, "Yes, but not on m1", "m1 accepts no mail, because it has no contact to the leader. Mail flows on m2."},
+		}, "Yes, but not on m1", "m1 is not accepting mail because it cannot reach the leader. Mail is flowing on m2."},
 		{"m1 reaches only a follower that refuses mail", func(b *admintest.Boundary) {
 			b.Member.Leader = 0
 			b.Unreachable = map[mail.MemberID]mail.Duration{m3: 75_000}
@@ -58,21 +58,21 @@ func TestPartialFaultsAreNoStop(t *testing.T) {
 			leader.LeaderView = b.LeaderView
 			leader.Unreachable = map[mail.MemberID]mail.Duration{m1: 40_000, m3: 40_000}
 			b.Reported = byMember{m2: leader, m3: working(m2)}
-		}, "Yes", "m2: its connections to m1 fail."},
+		}, "Yes", "m2: connections to m1 are failing."},
 		{"m3 sends no report", func(b *admintest.Boundary) {
 			b.Reported = byMember{m1: {Unanswered: map[mail.MemberID]mail.Duration{m3: 40_000}}, m2: working(m1)}
-		}, "Yes", "m1: its connections to m3 fail."},
+		}, "Yes", "m1: connections to m3 are failing."},
 		{"only the mail of m2 waits", func(b *admintest.Boundary) {
 			r := working(m1)
 			r.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-time.Minute)}}
 			b.Reported = byMember{m2: r}
-		}, "Yes", "m2: DB1 has accepted no mail from it for 1m."},
+		}, "Yes", "m2: DB1 has not accepted mail from this member for 1m."},
 		{"only the mail of m1 has waited for long", func(b *admintest.Boundary) {
 			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-time.Hour)}}
 			r := working(m1)
 			r.Out = []api.Outflow{{Queue: "db/DB1", Rate: 3}}
 			b.Reported = byMember{m2: r}
-		}, "Yes", "m1: DB1 has accepted no mail from it for 1h."},
+		}, "Yes", "m1: DB1 has not accepted mail from this member for 1h."},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := admintest.New(t)
@@ -91,7 +91,7 @@ func TestPartialFaultsAreNoStop(t *testing.T) {
 func TestMemberThatStaysSilentDoesNotCountAsAccepting(t *testing.T) {
 	b := admintest.New(t)
 	b.Reported = byMember{admintest.M1: {Unanswered: map[mail.MemberID]mail.Duration{admintest.M3: 40_000}}}
-	if got, want := currentStatus(t, b).Answers.Accepted.Text, "Mail is accepted on m1 and m2."; got != want {
+	if got, want := currentStatus(t, b).Answers.Accepted.Text, "Accepting mail on m1 and m2."; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
@@ -124,9 +124,9 @@ func TestExpiringPeersAreReported(t *testing.T) {
 		got = append(got, stablePart(p.text)+" / "+p.remedies[len(p.remedies)-1].Command)
 	}
 	want := []string{
-		"client unused: its certificate expires at / mailraft boundary client remove unused",
-		"mailbox server mbx1: its certificate expires at / mailraft boundary client remove mbx1",
-		"client old: its certificate has expired / mailraft boundary client remove old",
+		"client unused: certificate expires at / mailraft boundary client remove unused",
+		"mailbox server mbx1: certificate expires at / mailraft boundary client remove mbx1",
+		"client old: certificate has expired / mailraft boundary client remove old",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

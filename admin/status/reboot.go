@@ -17,8 +17,8 @@ func (j *judgement) judgeRebootWait(s *site) {
 		return
 	}
 
-	key := fmt.Sprintf("users wait for the reboot of %s, because %s was impaired at its shutdown", active.Name, passive.Name)
-	text := key + "; a failover follows in " + formatSpan(s.rebootDeadline.Sub(j.now))
+	key := fmt.Sprintf("users are waiting for %s to reboot because %s was impaired when the reboot began", active.Name, passive.Name)
+	text := key + "; failing over in " + formatSpan(s.rebootDeadline.Sub(j.now))
 	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownSince, sentence(text))}
 
 	// Such a copy would not be activated after the wait either. It may be empty, or under maintenance.
@@ -26,9 +26,9 @@ func (j *judgement) judgeRebootWait(s *site) {
 	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
 	} else {
-		label := "To end the wait, move the users to " + passive.Name
+		label := "To stop waiting, move users to " + passive.Name
 		activate := advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force")
-		p.remedies = []remedy{activate.withEffect("They stay there until you move them back.")}
+		p.remedies = []remedy{activate.withEffect("They will stay there until you switch back.")}
 	}
 	j.add(p)
 }
@@ -44,12 +44,12 @@ func (j *judgement) judgeRevert(s *site) {
 	snapshot := active.revert.SnapshotAt.String()
 	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: j.answerReadable(s)}
 	if passive != nil && !passive.revert.IsPending && s.ratings[passive.Copy].Grade() != failover.Unusable {
-		label := "Once " + passive.Name + " works, move the users there"
+		label := "Once " + passive.Name + " is working, move users there"
 		p.remedies = append(p.remedies, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))
 	}
 
 	stay := advise("To stay on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy, "--data-through", snapshot)
-	p.remedies = append(p.remedies, stay.withEffect("Received mail is resubmitted from the Safety Net."))
+	p.remedies = append(p.remedies, stay.withEffect("Received mail will be resubmitted from the Safety Net."))
 	j.add(p)
 }
 
@@ -61,8 +61,8 @@ func (j *judgement) judgeFailback(s *site) {
 		return
 	}
 
-	key := fmt.Sprintf("users are on %s, and have not returned to %s since its shutdown", active.Name, designated.Name)
-	p := problem{key: key, text: key + ": " + cmp.Or(s.failbackObstacle, "They are about to return.")}
+	key := fmt.Sprintf("users are on %s and have not failed back to %s since it shut down", active.Name, designated.Name)
+	p := problem{key: key, text: key + ": " + cmp.Or(s.failbackObstacle, "Failback is about to start.")}
 	if s.ratings[designated.Copy].Grade() == failover.Ready {
 		p.remedies = append(p.remedies, advise("To move them now", "mailraft database activate", s.Name, "--copy", designated.Copy))
 	}

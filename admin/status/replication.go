@@ -22,7 +22,7 @@ import (
 // replicationLog is the command that shows the log of the service that synchronizes two Dovecot servers.
 const replicationLog = "journalctl -u mailraft-host"
 
-var repairReplication = advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there", replicationLog)
+var repairReplication = advise("Fix replication. For a Dovecot pair replicated by mailraft, check the log on those servers", replicationLog)
 
 // judgeReplication reports a passive copy that does not follow the active copy, as a whole or for some mailboxes.
 func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
@@ -35,9 +35,9 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	isExplained := j.serverFaultStopsReplication(d)
 	if r.Failures > 0 && !isExplained { // Failures counts the mailboxes that could not be replicated
 		j.add(problem{
-			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
+			key:      fmt.Sprintf("database %s: replication to copy %s has failed", d.Name, c.Name),
 			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(j.now)),
-			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
+			headline: fmt.Sprintf("Replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
 			remedies: []remedy{repairReplication},
 		})
 	}
@@ -74,23 +74,23 @@ func (j *judgement) reportStaleSubscriptions(d *api.Database, c api.DatabaseCopy
 // reportUnseededCopy reports a new or emptied copy that has not got all mailboxes yet.
 func (j *judgement) reportUnseededCopy(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not seeded yet", d.Name, c.Name)
+	key := fmt.Sprintf("database %s: copy %s is new or was wiped, and is not seeded yet", d.Name, c.Name)
 	j.add(problem{
 		key:      key,
 		text:     key + "; " + cmp.Or(r.DescribeSeeding(), fmt.Sprint("mailboxes left: ", r.Waiting+r.Failures)),
-		headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not seeded it yet.", d.Name, c.Name),
-		remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", replicationLog)},
+		headline: fmt.Sprintf("%s would not fail over to copy %s because the initial sync has not finished.", d.Name, c.Name),
+		remedies: []remedy{advise("Wait for the initial sync, or check the replication service's log", replicationLog)},
 	})
 }
 
 // reportFirstCopies reports single mailboxes that are being seeded, while the copy as a whole is ready.
 func (j *judgement) reportFirstCopies(d *api.Database, c api.DatabaseCopy) {
-	key := fmt.Sprintf("database %s: single mailboxes of copy %s are being seeded", d.Name, c.Name)
+	key := fmt.Sprintf("database %s: some mailboxes on copy %s are being seeded", d.Name, c.Name)
 	j.add(problem{
 		key:      key,
 		text:     key + "; " + c.Replication.DescribeSeeding(),
-		headline: fmt.Sprintf("In a failover of %s to copy %s, some users would miss their older mail.", d.Name, c.Name),
-		remedies: []remedy{advise("Wait, or see which mailboxes these are", "mailraft database show", d.Name)},
+		headline: fmt.Sprintf("If %s failed over to copy %s, some users would be missing their older mail.", d.Name, c.Name),
+		remedies: []remedy{advise("Wait, or list the affected mailboxes", "mailraft database show", d.Name)},
 	})
 }
 
@@ -104,16 +104,16 @@ func (j *judgement) judgeReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 		return
 	}
 
-	key := fmt.Sprintf("database %s: the replication to copy %s is slow", d.Name, c.Name)
+	key := fmt.Sprintf("database %s: replication to copy %s is slow", d.Name, c.Name)
 	text := key
 	if isCopyBehind {
 		text += ": " + r.Describe(j.now)
 	}
 	j.add(problem{
 		key:      key,
-		text:     fmt.Sprintf("%s; mailboxes that wait: %d%s", text, r.Waiting, r.DescribeLoss(j.now)),
-		headline: fmt.Sprintf("The replication of %s to copy %s does not keep up.", d.Name, c.Name),
-		remedies: []remedy{advise("If this lasts, check the load of both mailbox servers", "mailraft database show", d.Name)},
+		text:     fmt.Sprintf("%s; mailboxes waiting: %d%s", text, r.Waiting, r.DescribeLoss(j.now)),
+		headline: fmt.Sprintf("Replication of %s to copy %s is falling behind.", d.Name, c.Name),
+		remedies: []remedy{advise("If this persists, check the load on both mailbox servers", "mailraft database show", d.Name)},
 	})
 }
 
@@ -124,17 +124,17 @@ func (j *judgement) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 	p := problem{
 		key:      key,
 		text:     key + ": " + state,
-		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state),
+		headline: fmt.Sprintf("Copy %s of %s is not keeping up with the active copy: %s.", c.Name, d.Name, state),
 	}
 
-	show := advise("See how complete copy "+c.Name+" is", "mailraft database show", d.Name)
+	show := advise("See how far behind copy "+c.Name+" is", "mailraft database show", d.Name)
 	hasFailedOver := d.Request != "" // each activation creates a request that sends the missing mail
 	failedOverToNonLive := hasFailedOver && !d.ActiveCopy().Live
 	switch {
 	case c.Live && failedOverToNonLive:
 		// New mail goes to a server that does not share the storage of this copy.
-		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)
-		activate := advise("Activate copy "+c.Name+", and send it the mail that it lacks",
+		p.text += fmt.Sprintf("; a live copy only stays in sync with other live copies, and active copy %s is not live", d.Active)
+		activate := advise("Activate copy "+c.Name+" and resubmit the mail it is missing",
 			"mailraft database activate", d.Name, "--copy", c.Name)
 		p.remedies = append([]remedy{activate}, adviseDeclaringLive(d, d.ActiveCopy())...)
 	case c.Live:
@@ -161,13 +161,14 @@ func (j *judgement) judgeQuarantinedMail(d *api.Database) {
 		user = d.Quarantine.Named[0].Mailbox
 	}
 	j.add(problem{
-		key:      fmt.Sprintf("database %s: mail is quarantined", d.Name),
-		text:     fmt.Sprintf("database %s: %s", d.Name, api.DescribeQuarantine(d.Quarantine)),
-		headline: fmt.Sprintf("Mailboxes of %s may have lost mail. It is quarantined until you decide, and copying goes on.", d.Name),
+		key:  fmt.Sprintf("database %s: mail is quarantined", d.Name),
+		text: fmt.Sprintf("database %s: %s", d.Name, api.DescribeQuarantine(d.Quarantine)),
+		headline: fmt.Sprintf("Some mailboxes in %s may have lost messages. "+
+			"The messages are quarantined until you recover them or accept the loss. Quarantine alone does not suspend replication.", d.Name),
 		remedies: []remedy{
-			advise("List this mail, on either mailbox server", "mailraft dovecot quarantine"),
-			advise("If it was lost, restore it there", "mailraft dovecot recover", user),
-			advise("If it was deleted on purpose, say there that the active server is right", "mailraft dovecot accept-loss", user),
+			advise("List the quarantined mail on either mailbox server", "mailraft dovecot quarantine"),
+			advise("If it was lost, recover it on either server", "mailraft dovecot recover", user),
+			advise("If it was deleted on purpose, accept the loss on either server", "mailraft dovecot accept-loss", user),
 		},
 	})
 }
@@ -178,6 +179,6 @@ func adviseDeclaringLive(d *api.Database, c api.DatabaseCopy) []remedy {
 	if !d.MayBeLive() {
 		return nil
 	}
-	return []remedy{advise("Only if the storage of copy "+c.Name+" is shared or replicated synchronously",
+	return []remedy{advise("Only if the storage for copy "+c.Name+" is shared or replicated synchronously",
 		"mailraft database copy set", d.Name, c.Name, "--replication", "live")}
 }

@@ -59,128 +59,130 @@ const (
 
 var (
 	restartDovecot   = advise("Restart Dovecot", "systemctl restart dovecot")
-	renewCertificate = advise("Renew the certificate, and then let the programs read it", "systemctl reload postfix dovecot mailraft-host")
-	inspectDisk      = advise("See which disk it is, and make room", "df -h; df -i")
+	renewCertificate = advise("Renew the certificate, then reload the services", "systemctl reload postfix dovecot mailraft-host")
+	inspectDisk      = advise("Find the affected disk and free up space", "df -h; df -i")
 
 	repairUsers = []remedy{
-		advise("Start the database with the users, such as MariaDB, and let Dovecot connect to it",
+		advise("Start the user database, such as MariaDB, and reload Dovecot",
 			"systemctl restart mariadb && doveadm reload"),
-		advise("See why the users fail", "doveadm log errors"),
+		advise("Check Dovecot's error log", "doveadm log errors"),
 	}
 )
 
 // faults has the meaning of each kind of finding.
 var faults = map[api.FindingKind]fault{
 	api.FindingPostfixDown: {
-		text: "Postfix does not greet", part: postfixPart, condition: failing("does not greet"),
-		remedies: []remedy{advise("Restart Postfix", "systemctl restart postfix"), advise("If that does not last, see why", showWarnings)},
+		text: "Postfix is not responding", part: postfixPart, condition: failing("not responding"),
+		remedies: []remedy{advise("Restart Postfix", "systemctl restart postfix"), advise("If it fails again, see why", showWarnings)},
 	},
 	api.FindingPostfixDefers: {
-		text: "Postfix accepts no mail", part: postfixPart, condition: failing("accepts no mail"),
-		remedies: []remedy{advise("Find and repair the failed milter, table, key, SASL socket or disk", showWarnings)},
+		text: "Postfix is not accepting mail", part: postfixPart, condition: failing("refusing mail"),
+		remedies: []remedy{advise("Find and fix the failing milter, table, key, SASL socket or disk", showWarnings)},
 	},
 	api.FindingPostfixBypass: {
-		text: "Postfix no longer passes the mail for mailboxes to mailraft", part: postfixPart, condition: failing("passes mailraft by"),
-		remedies: []remedy{advise("Connect Postfix again", connectHost).withEffect("Mail programs lose their connections once.")},
+		text: "Postfix is bypassing mailraft for mailbox delivery", part: postfixPart, condition: failing("bypassing mailraft"),
+		remedies: []remedy{advise("Reconnect Postfix", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
 	api.FindingPostfixFallback: {
-		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: doubtful("has no fallback"),
-		remedies: []remedy{advise("Check myhostname, then fix the transport", connectHost).withEffect("Mail clients reconnect once.")},
+		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: doubtful("no fallback"),
+		remedies: []remedy{advise("Check myhostname, then fix the transport", connectHost).
+			withEffect("Mail clients will be disconnected once.")},
 	},
 	api.FindingPostfixBacklog: {
-		text: "mail for mailboxes piles up in Postfix", part: postfixPart, condition: doubtful("has a backlog"),
-		remedies: []remedy{advise("Let Postfix try again", "postqueue -f"), advise("See why the mail waits", "postqueue -p")},
+		text: "mailbox deliveries are piling up in Postfix", part: postfixPart, condition: doubtful("backlogged"),
+		remedies: []remedy{advise("Flush the Postfix queue", "postqueue -f"), advise("See why the mail is queued", "postqueue -p")},
 	},
 	api.FindingSpoolUncopied: {
-		text: "the mail that waits in Postfix gets no copy on the other server", part: postfixPart, condition: doubtful("has no copies"),
-		remedies: []remedy{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("See which mail waits", "postqueue -p")},
+		text: "the Postfix queue is not being mirrored to the other server", part: postfixPart, condition: doubtful("not mirrored"),
+		remedies: []remedy{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("List the queued mail", "postqueue -p")},
 	},
 	api.FindingSpoolStranded: {
-		text: "it has copies of mail that has waited in the Postfix of the other server",
-		remedies: []remedy{advise("If that server will not return soon, send this mail", "mailraft host takeover-queue").
-			withEffect("That server does not send it again.")},
+		text: "mail mirrored from the other server's Postfix queue is waiting for takeover",
+		remedies: []remedy{advise("If that server will not be back soon, take over its queue", "mailraft host takeover-queue").
+			withEffect("That server will not send this mail again.")},
 	},
 	api.FindingSpoolCloned: {
 		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
-		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail", "mailraft host takeover-queue --confirm send-stale").
+		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail",
+			"mailraft host takeover-queue --confirm send-stale").
 			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/operations/disaster-recovery.md.`)},
 	},
 	api.FindingProxyDown: {
-		text: "HAProxy does not answer", part: proxyPart, condition: failing("does not answer"),
+		text: "HAProxy is not responding", part: proxyPart, condition: failing("not responding"),
 		remedies: []remedy{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
 	},
 	api.FindingProxyMisleads: {
-		text: "HAProxy does not lead to the active Dovecot", part: proxyPart, condition: failing("misleads users"),
-		remedies: []remedy{advise("Connect HAProxy again", connectHost).withEffect("Mail programs lose their connections once.")},
+		text: "HAProxy is not routing to the active Dovecot", part: proxyPart, condition: failing("misrouting"),
+		remedies: []remedy{advise("Reconnect HAProxy", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
 	api.FindingDovecotSettings: {
-		text: "Dovecot lacks the settings of mailraft", part: dovecotPart, condition: failing("lacks our settings"),
-		remedies: []remedy{advise("Add the settings again", connectHost).withEffect("Mail programs lose their connections once.")},
+		text: "Dovecot is missing mailraft's settings", part: dovecotPart, condition: failing("settings missing"),
+		remedies: []remedy{advise("Restore the settings", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
 	findingDovecotDown: {
-		text: "Dovecot does not answer", part: dovecotPart, condition: failing("does not answer"),
+		text: "Dovecot is not responding", part: dovecotPart, condition: failing("not responding"),
 		remedies: []remedy{restartDovecot},
 	},
 	findingUsersFail: {
-		text: "Dovecot can serve no user", part: dovecotPart, condition: failing("serves no user"),
+		text: "Dovecot cannot serve any users", part: dovecotPart, condition: failing("cannot serve users"),
 		remedies: repairUsers,
 	},
 	api.FindingUserList: {
-		text: "Dovecot cannot list its users", part: dovecotPart, condition: failing("lists no users"),
+		text: "Dovecot cannot list its users", part: dovecotPart, condition: failing("cannot list users"),
 		remedies: repairUsers,
 	},
 	api.FindingLookupSlow: {
-		text: "Dovecot looks up its users too slowly", part: dovecotPart, condition: doubtful("is slow"),
-		remedies: []remedy{advise("See whether strangers guess passwords, or the user database hangs", "journalctl -n 50 -u dovecot")},
+		text: "Dovecot user lookups are too slow", part: dovecotPart, condition: doubtful("slow"),
+		remedies: []remedy{advise("Check for a brute-force attack or a hung user database", "journalctl -n 50 -u dovecot")},
 	},
 	api.FindingDovecotPort: {
-		text: "Dovecot does not greet", part: dovecotPart, condition: failing("does not greet"),
-		remedies: []remedy{restartDovecot, advise("If that does not help, see why", "doveadm log errors")},
+		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failing("no greeting"),
+		remedies: []remedy{restartDovecot, advise("If that does not help, check the log", "doveadm log errors")},
 	},
 	api.FindingUserReplication: {
-		text: "MariaDB does not replicate, so users and passwords may be stale",
+		text: "MariaDB is not replicating, so users and passwords may be stale",
 		remedies: []remedy{
 			advise("See why", `mariadb -e 'show all slaves status\G'`),
-			advise("Repair the cause, and then start the replication", "mariadb -e 'stop all slaves; start all slaves'"),
+			advise("Fix the cause, then restart replication", "mariadb -e 'stop all slaves; start all slaves'"),
 		},
 	},
 	api.FindingRehearsal: {
-		text: "the rehearsal with Dovecot has failed", part: dovecotPart, condition: doubtful("fails the rehearsal"),
+		text: "the Dovecot self-test failed", part: dovecotPart, condition: doubtful("self-test failed"),
 		remedies: []remedy{
-			advise("Repair the cause, and then repeat the rehearsal", reloadWatcher),
-			advise("Or write our files anew, which also rehearses", "mailraft dovecot setup"),
+			advise("Fix the cause, then rerun the self-test", reloadWatcher),
+			advise("Or regenerate mailraft's Dovecot configuration, which also reruns the self-test", "mailraft dovecot setup"),
 		},
 	},
 	api.FindingIMAPBroken: {
-		text: "IMAP fails the self-test", part: dovecotPart, condition: failing("cannot start IMAP"),
+		text: "the IMAP self-test failed", part: dovecotPart, condition: failing("cannot start IMAP"),
 		remedies: []remedy{advise("Fix the configuration or install the missing plugin, then test again",
 			"systemctl reload dovecot mailraft-host")},
 	},
 	api.FindingCertificateExpired:  {text: "a certificate is not valid", remedies: []remedy{renewCertificate}},
 	api.FindingCertificateExpiring: {text: "a certificate expires soon", remedies: []remedy{renewCertificate}},
 	api.FindingFirewallRestored: {
-		text: "the firewall table of mailraft was missing in nftables",
-		remedies: []remedy{advise("If this repeats, see when the table vanishes", "journalctl -u mailraft-host -g firewall").
-			withEffect("This warning ends by itself.")},
+		text: "mailraft's nftables table was missing",
+		remedies: []remedy{advise("If this happens again, check when the table disappeared", "journalctl -u mailraft-host -g firewall").
+			withEffect("This warning will clear automatically.")},
 	},
 	api.FindingFirewallMissing: {
-		text:     "the firewall table of mailraft is missing in nftables, so strangers can reach the inner ports",
-		remedies: []remedy{advise("Write the table again, and load it", "mailraft host firewall")},
+		text:     "mailraft's nftables table is missing; internal ports are exposed",
+		remedies: []remedy{advise("Regenerate and load the table", "mailraft host firewall")},
 	},
 	api.FindingDiskLow: {
-		text: "the disk with Dovecot's mailboxes is nearly full", part: diskPart, condition: doubtful("nearly full"),
+		text: "the Dovecot mail disk is nearly full", part: diskPart, condition: doubtful("nearly full"),
 		remedies: []remedy{inspectDisk},
 	},
 	api.FindingDiskUnusable: {
-		text: "the disk with Dovecot's mailboxes stores nothing", part: diskPart, condition: failing("stores nothing"),
-		remedies: []remedy{inspectDisk, advise("If it has room, look for errors of the disk", "journalctl -k -p warning")},
+		text: "cannot write to the Dovecot mail disk", part: diskPart, condition: failing("cannot write"),
+		remedies: []remedy{inspectDisk, advise("If it has free space, check for disk errors", "journalctl -k -p warning")},
 	},
 	api.FindingDiskMissing: {
-		text: "a disk with Dovecot's mailboxes is missing", part: diskPart, condition: failing("is missing"),
+		text: "a Dovecot mail disk is missing", part: diskPart, condition: failing("missing"),
 		remedies: []remedy{
 			advise("Mount the disk", "mount -a && systemctl restart dovecot").
-				withEffect("The mail that this server has got meanwhile is sent again."),
-			advise("Only if you have given up the disk, let mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
+				withEffect("Mail delivered to this server in the meantime will be resubmitted."),
+			advise("Only if the disk is permanently gone, make mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
 		},
 	},
 	api.FindingStateDisk: {text: "the replication state cannot be saved", remedies: []remedy{inspectDisk}},
@@ -190,7 +192,7 @@ var faults = map[api.FindingKind]fault{
 	},
 	api.FindingOutdated: {
 		text:     "files or running programs are out of date",
-		remedies: []remedy{advise("Renew them", "mailraft host reconfigure").withEffect("Mail programs may lose their connections once.")},
+		remedies: []remedy{advise("Update them", "mailraft host reconfigure").withEffect("Mail clients may be disconnected once.")},
 	},
 	api.FindingFilesDiffer: {
 		text: "configuration files differ from the other server's",
@@ -202,7 +204,7 @@ var faults = map[api.FindingKind]fault{
 		remedies: []remedy{advise("See why", "mailraft host compare")},
 	},
 	api.FindingUncompared: {
-		text:     "its settings and users cannot be compared with the other server",
+		text:     "settings and users cannot be compared with the other server's",
 		remedies: []remedy{advise("See why", "mailraft host compare")},
 	},
 }
@@ -212,7 +214,7 @@ func faultOfKind(kind api.FindingKind) fault {
 	if f, isKnown := faults[kind]; isKnown {
 		return f
 	}
-	return fault{text: string(kind), remedies: []remedy{advise("Read the log of the service", "journalctl -u mailraft-host")}}
+	return fault{text: string(kind), remedies: []remedy{advise("Check the service's log", "journalctl -u mailraft-host")}}
 }
 
 // judgeSites reports the problems of the servers. It must run before the other problems of the mail are added, because it
@@ -235,7 +237,7 @@ func (j *judgement) judgeSites() {
 
 // judgeSilence reports a server that sends no reports.
 func (j *judgement) judgeSilence(s *site, srv *server) {
-	key := srv.Name + ": the service mailraft-host does not report"
+	key := srv.Name + ": mailraft-host is not reporting"
 	switch {
 	case !srv.Silent:
 		// The server reports.
@@ -243,13 +245,13 @@ func (j *judgement) judgeSilence(s *site, srv *server) {
 		// The service reports through the member on its host, and that member is down, which is a problem of its own.
 	case srv.Reported == 0 && j.now.Sub(s.Since) <= failover.ServerSilenceMax:
 		// "host connect" has just added the database, and the service first completes its checks.
-		j.warnWithKey(key, srv.Name+": the service mailraft-host has not sent its first report yet",
-			advise("Look again in a minute", "mailraft status"))
+		j.warnWithKey(key, srv.Name+": mailraft-host has not sent its first report yet",
+			advise("Check again in a minute", "mailraft status"))
 	case srv.Reported == 0:
-		j.warnWithKey(key, srv.Name+": the service mailraft-host has never reported, so its Postfix, HAProxy and Dovecot are not watched",
+		j.warnWithKey(key, srv.Name+": mailraft-host has never reported, so Postfix, HAProxy and Dovecot are not being monitored",
 			advise("Connect this server", connectHost).on(srv.host))
 	default:
-		text := fmt.Sprintf("%s: the service mailraft-host has not reported for %s, so its Postfix, HAProxy and Dovecot are not watched",
+		text := fmt.Sprintf("%s: mailraft-host has not reported for %s, so Postfix, HAProxy and Dovecot are not being monitored",
 			srv.Name, j.formatAge(srv.Reported))
 		j.warnWithKey(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(srv.host))
 	}
@@ -262,10 +264,10 @@ func (j *judgement) judgeSyncSilence(s *site) {
 		return
 	}
 
-	key := "database " + s.Name + ": the synchronization does not report"
-	j.warnWithKey(key, fmt.Sprintf("%s; the mailboxes were last copied %s ago", key, j.formatAge(s.Reported)),
-		advise("Restart the service, on both servers", "systemctl restart mailraft-host"),
-		advise("If that does not help, read its log", "journalctl -u mailraft-host"))
+	key := "database " + s.Name + ": the replication service is not reporting"
+	j.warnWithKey(key, fmt.Sprintf("%s; mailboxes were last synced %s ago", key, j.formatAge(s.Reported)),
+		advise("Restart the service on both servers", "systemctl restart mailraft-host"),
+		advise("If that does not help, check its log", "journalctl -u mailraft-host"))
 }
 
 // listCauses returns the findings about a server that no other finding explains.
@@ -378,27 +380,28 @@ func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 			p.acceptance = answerPartly("not on "+srv.Name, unknownSince, "Senders must try "+english.WordSeries(others, "or")+".")
 		} else {
 			p.critical = true
-			p.acceptance = answerNo(unknownSince, "Postfix accepts mail on no server. "+sendersRetry)
+			p.acceptance = answerNo(unknownSince, "Postfix is not accepting mail on any server. "+sendersRetry)
 		}
 
 	case api.FindingPostfixBypass:
 		p.critical = true
 		p.protection = answerNo(unknownSince,
-			"The mail that "+srv.Name+" receives is stored on one disk, and a failover would not send it again.")
+			"Mail received by "+srv.Name+" is stored on only one disk, and would not be resubmitted after a failover.")
 		if !srv.Active {
 			p.delivery = answerPartly("not from "+srv.Name, unknownSince,
-				"The mail that "+srv.Name+" receives is stored where no user looks.")
+				"Mail received by "+srv.Name+" is stored where users cannot see it.")
 		}
 
 	case api.FindingPostfixBacklog:
-		p.delivery = answerDegraded(unknownSince, "Mail waits in Postfix on "+srv.Name+".")
+		p.delivery = answerDegraded(unknownSince, "Mail is queued in Postfix on "+srv.Name+".")
 
 	case api.FindingSpoolUncopied:
-		p.protection = answerPartly("not in Postfix", unknownSince, "Mail that waits in Postfix on "+srv.Name+" can be lost with its disk.")
+		p.protection = answerPartly("not in Postfix", unknownSince,
+			"Mail queued in Postfix on "+srv.Name+" could be lost if its disk fails.")
 
 	case api.FindingSpoolStranded, api.FindingSpoolCloned:
 		p.delivery = answerDegraded(unknownSince,
-			"The mail that has waited in the other Postfix is kept on "+srv.Name+", and is not sent yet.")
+			"Mail from the other server's Postfix queue is mirrored on "+srv.Name+", but has not been sent yet.")
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
 		p.mailAccess = j.answerReadable(s)
@@ -427,7 +430,7 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 	}
 
 	if s.find((*server).isActive).Has(api.FindingDiskMissing) {
-		p.delivery = answerDegraded(unknownSince, "New mail may be stored below the mount point, and will be sent again.")
+		p.delivery = answerDegraded(unknownSince, "New mail may be written underneath the mount point, and will be resubmitted.")
 	} else {
 		p.stoppedDatabases = []string{s.Name}
 		p.stoppedSince = p.mailAccess.Since
@@ -440,9 +443,9 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 		return srv.isPassive() && hasMailboxes && works
 	}
 	if other := s.find(canServe); other != nil {
-		label := "If no failover follows, move the users to " + other.Name
+		label := "If there is no automatic failover, move users to " + other.Name
 		activate := advise(label, "mailraft database activate", s.Name, "--copy", other.Copy, "--force")
-		p.remedies = append(p.remedies, activate.withEffect("Mail that this server lacks is sent again."))
+		p.remedies = append(p.remedies, activate.withEffect("Mail missing from that server will be resubmitted."))
 	}
 }
 
@@ -461,13 +464,13 @@ func (j *judgement) judgeDifferences(s *site) {
 	}
 
 	all := func(*server) bool { return true }
-	key := "the servers " + english.WordSeries(s.listNames(all), "and") + " differ"
+	key := "servers " + english.WordSeries(s.listNames(all), "and") + " differ"
 	j.add(problem{
 		key:      key,
 		text:     key + ": " + first,
 		headline: sentence(key),
-		remedies: []remedy{advise("See all differences, on either server", "mailraft host compare").
-			withEffect("Make the servers equal, or accept a difference with --accept NAME.")},
+		remedies: []remedy{advise("List all differences on either server", "mailraft host compare").
+			withEffect("Make the servers match, or accept a difference with --accept NAME.")},
 	})
 }
 
@@ -488,7 +491,7 @@ func (j *judgement) judgeFailoverReadiness(failover api.StatusAnswer) {
 	j.add(problem{
 		key:      fault,
 		text:     fault + ": " + failover.Text,
-		headline: "Mail flows, but " + fault + ".",
+		headline: "Mail is flowing, but " + fault + ".",
 		remedies: j.adviseForFailover(),
 	})
 }
@@ -496,10 +499,10 @@ func (j *judgement) judgeFailoverReadiness(failover api.StatusAnswer) {
 // adviseForFailover returns the remedies for those obstacles to a failover that are no problems of their own.
 func (j *judgement) adviseForFailover() (remedies []remedy) {
 	if j.Boundary.Tolerance == 0 {
-		remedies = append(remedies, advise("See whether a member is drained", "mailraft boundary members"))
+		remedies = append(remedies, advise("Check for drained members", "mailraft boundary members"))
 	}
 	for _, s := range j.sites {
-		remedies = append(remedies, advise("See the copies, and the mailboxes that are behind", "mailraft database show", s.Name))
+		remedies = append(remedies, advise("Check the copies and any mailboxes that are behind", "mailraft database show", s.Name))
 	}
 	return remedies
 }
@@ -508,10 +511,10 @@ func (j *judgement) adviseForFailover() (remedies []remedy) {
 // the result of listCauses. A server is Silent if it has no current report.
 func (srv *server) setConditions() {
 	// Begin with the condition that each part has without a finding.
-	usual := api.Condition{Value: api.ValueOK, Short: "works"}
+	usual := api.Condition{Value: api.ValueOK, Short: "ok"}
 	switch {
 	case srv.isLost():
-		usual = failing("is down")
+		usual = failing("down")
 	case srv.Silent:
 		usual = unknownCondition
 	}
@@ -523,7 +526,7 @@ func (srv *server) setConditions() {
 	if srv.DiskTotal == 0 {
 		srv.Disk = unknownCondition
 	} else {
-		srv.Disk.Short = "has room"
+		srv.Disk.Short = "ok"
 	}
 
 	// Each cause marks its part. A part that fails keeps the first reason.
@@ -542,6 +545,6 @@ func (srv *server) setConditions() {
 		}
 	}
 	if srv.servesNoUser() && srv.Dovecot.Value == api.ValueOK {
-		srv.Dovecot = failing("stores nothing") // the other reasons are findings
+		srv.Dovecot = failing("cannot store mail") // the other reasons are findings
 	}
 }

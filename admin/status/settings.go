@@ -13,7 +13,7 @@ import (
 // report the settings that should be the same everywhere, and this file compares them. A setting is either a single value, which
 // must be equal on all members, or a list, whose items every member must have.
 
-const settingsDiffer = "the members have different settings: "
+const settingsDiffer = "settings differ between members: "
 
 // membersByValue has, for each value of one setting, the names of the members that have this value.
 type membersByValue map[string][]string
@@ -43,7 +43,7 @@ func (j *judgement) judgeSettings() {
 
 	// The last step of an installation makes the settings equal.
 	if m := j.findUnconnectedServer(lists["relay-networks"]); m != nil {
-		j.warn("the installation is not finished: "+m.Name+" is not connected", advise("Connect this server", connectHost).on(hostOf(m)))
+		j.warn("installation is incomplete: "+m.Name+" is not connected", advise("Connect this server", connectHost).on(hostOf(m)))
 		return
 	}
 
@@ -101,7 +101,7 @@ func (j *judgement) judgeList(setting string, members membersByValue, compared [
 		hasItem := func(name string) bool { return slices.Contains(members[item], name) }
 		lacking := slices.DeleteFunc(slices.Clone(compared), hasItem)
 		if len(lacking) > 0 {
-			j.warn(settingsDiffer + setting + " lacks " + item + " on " + strings.Join(lacking, ", "))
+			j.warn(settingsDiffer + setting + " is missing " + item + " on " + strings.Join(lacking, ", "))
 		}
 	}
 }

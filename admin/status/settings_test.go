@@ -20,8 +20,8 @@ func TestDifferentSettings(t *testing.T) {
 	}{
 		{"equal", settings("1/s", "a"), settings("1/s", "a"), settings("1/s", "a"), nil},
 		{"a member reports none", settings("1/s", "a"), settings("1/s", "a"), api.MemberReport{}, nil},
-		{"a value", settings("1/s"), settings("2/s"), settings("1/s"), []string{"the members have different settings: rate is 1/s on m1, m3, and 2/s on m2"}},
-		{"an item", settings("1/s", "a", "b"), settings("1/s", "b"), settings("1/s", "b"), []string{"the members have different settings: networks lacks a on m2, m3"}},
+		{"a value", settings("1/s"), settings("2/s"), settings("1/s"), []string{"settings differ between members: rate is 1/s on m1, m3, and 2/s on m2"}},
+		{"an item", settings("1/s", "a", "b"), settings("1/s", "b"), settings("1/s", "b"), []string{"settings differ between members: networks is missing a on m2, m3"}},
 	} {
 		b := admintest.New(t)
 		b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: c.m1, admintest.M2: c.m2, admintest.M3: c.m3}

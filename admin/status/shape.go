@@ -43,7 +43,7 @@ func (j *judgement) judgeShards() {
 			p.text = fmt.Sprintf("shard %d has only %s", s.Number, s.Members[0].Name)
 			p.remedies = []remedy{addToShard("Add another member", s.Number)}
 		case len(filled) == 1 && len(s.Members) > 1:
-			p.text = fmt.Sprintf("older mail is only on %s, until a new member has copied it", filled[0].Name)
+			p.text = fmt.Sprintf("older mail is only on %s until a new member has copied it", filled[0].Name)
 		default:
 			continue
 		}
@@ -61,18 +61,18 @@ func (j *judgement) reportShardDown(s api.Shard) {
 	mayHaveMail := func(m *api.MemberInfo) bool { return isVoter(m.Role) && m.Drained == 0 }
 	mailWaitsForContent := j.Queue.Waiting > 0
 	if mailWaitsForContent || slices.ContainsFunc(s.Members, mayHaveMail) {
-		effect := "Its mail waits for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "its content") + "."
+		effect := "Its mail is waiting for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "missing message content") + "."
 		p.critical = true
 		p.headline = sentence(p.text) + " " + effect
 		p.delivery = answerPartly(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
-		p.protection = answerDegraded(unknownSince, fmt.Sprintf("Do not erase the disks of shard %d, which have its mail.", s.Number))
+		p.protection = answerDegraded(unknownSince, fmt.Sprintf("Do not erase the disks in shard %d; they hold its mail.", s.Number))
 	}
 
 	for _, m := range s.Members {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
 	if len(s.Members) == 0 {
-		p.remedies = []remedy{addToShard("Let its members join again, with their old content directories", s.Number)}
+		p.remedies = []remedy{addToShard("Rejoin its members with their old content directories", s.Number)}
 	}
 	j.add(p)
 }
@@ -123,7 +123,7 @@ func (j *judgement) judgeStranded() {
 	}
 
 	anyDown := english.WordSeries(down, "or")
-	warning := "Do not erase the disk of " + anyDown
+	warning := "Do not erase the disk on " + anyDown
 	for _, s := range j.shards {
 		lacking, isStranded := j.findStranded(s)
 		if !isStranded {
@@ -131,18 +131,18 @@ func (j *judgement) judgeStranded() {
 		}
 
 		messages := english.Plural(int(lacking.Refill.Unavailable), "message", "")
-		cause := fmt.Sprintf("%s lacks %s, and has found no copy on a running member.", lacking.Name, messages)
+		cause := fmt.Sprintf("%s is missing %s and cannot find a copy on any running member.", lacking.Name, messages)
 		p := problem{
 			critical:   true,
-			key:        "mail may be only on a member that is down",
-			text:       fmt.Sprintf("%s may be only on %s; do not erase that disk", messages, anyDown),
+			key:        "some mail may exist only on a member that is down",
+			text:       fmt.Sprintf("%s may exist only on %s; do not erase that disk", messages, anyDown),
 			headline:   warning + ", which is down. " + cause,
 			protection: answerDegraded(unknownSince, warning+". It may have the only copy of "+messages+"."),
 			remedies:   restarts,
 		}
 		// Undelivered counts the missing contents that may belong to queued messages, so it can exceed the queue.
 		if queued := min(int(lacking.Refill.Undelivered), j.Queue.Messages); queued > 0 {
-			p.delivery = answerDegraded(unknownSince, countMessages(queued, "waits", "wait")+" for content from "+anyDown+".")
+			p.delivery = answerDegraded(unknownSince, countMessages(queued, "is", "are")+" waiting for content from "+anyDown+".")
 		}
 		j.add(p)
 	}
@@ -183,7 +183,7 @@ func (j *judgement) findSmallWitnesses() (warnings []string) {
 		}
 		if hours, isKnown := j.estimateRoom(m.ID); isKnown && hours < j.SafetyNetHoldTime.Hours() {
 			warnings = append(warnings, fmt.Sprintf(
-				"The witness %s has room for only %s of mail. If %s is down for longer, new mail is refused.",
+				"Witness %s has space for only %s of mail. If %s is down for longer, new mail will be refused.",
 				m.Name, english.Plural(int(hours), "hour", ""), english.WordSeries(namesOf(j.shards[0].Members), "or")))
 		}
 	}
@@ -204,7 +204,8 @@ func (j *judgement) findCriticalLocations() (warnings []string) {
 		hasHalfOrMore := 2*voters[location] >= j.Boundary.Voters
 		if len(voters) > 1 && hasHalfOrMore {
 			warnings = append(warnings, fmt.Sprintf(
-				"If site %s fails, mail stops. Each site needs fewer than half of the voters; a witness at a third site counts.", location))
+				"If site %s fails, mail will stop. Each site should have fewer than half of the voters; a witness at a third site counts as a voter.",
+				location))
 		}
 	}
 	return warnings

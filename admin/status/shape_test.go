@@ -57,14 +57,14 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		lacks     string
 	}{{
 		name: "a pair and a witness", shape: pair, health: "healthy", tolerance: 1,
-		headline: "Mail flows. Any one member may fail. Every message is on m1 and m2.",
-		has:      []string{"Mail is accepted on m1 and m2."},
+		headline: "Mail is flowing. The cluster can tolerate losing any one member. Every message is on m1 and m2.",
+		has:      []string{"Accepting mail on m1 and m2."},
 	}, {
 		name: "one of the pair is down", shape: pair, health: "degraded",
 		do: func(b *admintest.Boundary) { b.Fail(2) },
-		headline: "Member m2 is down. Mail still flows, but no other member may fail. " +
+		headline: "Member m2 is down. Mail is still flowing, but the cluster cannot tolerate another failure. " +
 			"Some older mail is only on m1. New mail is also stored on the witness.",
-		has: []string{"If another one fails, mail stops", "boundary token --replace m2"},
+		has: []string{"If another member fails, mail will stop", "boundary token --replace m2"},
 	}, {
 		name: "one of the pair is down, and the other lacks queued mail", shape: pair, health: "critical",
 		do: func(b *admintest.Boundary) {
@@ -72,8 +72,8 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Fail(2)
 			b.Member.Refill = api.Refill{Missing: 3, Unavailable: 3, Undelivered: 1}
 		},
-		headline: "Do not erase the disk of m2, which is down. m1 lacks 3 messages, and has found no copy on a running member.",
-		has:      []string{"1 message waits for content from m2.", "Only if the disk of m2 is destroyed"},
+		headline: "Do not erase the disk on m2, which is down. m1 is missing 3 messages and cannot find a copy on any running member.",
+		has:      []string{"1 message is waiting for content from m2.", "Only if the disk in m2 is destroyed"},
 		lacks:    "only on m1",
 	}, {
 		name: "one of the pair is down, and the other lacks delivered mail", shape: pair, health: "critical",
@@ -92,7 +92,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			lacking.Refill = api.Refill{Missing: 1, Unavailable: 1}
 			b.Member.Refill, b.Reported = lacking.Refill, byMember{3: lacking}
 		},
-		has: []string{"Do not erase the disk of m2"},
+		has: []string{"Do not erase the disk on m2"},
 	}, {
 		name: "one of three is down, and another one has all mail", shape: []int{1, 1, 1}, health: "degraded",
 		do: func(b *admintest.Boundary) {
@@ -103,11 +103,11 @@ func TestStatusDescribesTheShape(t *testing.T) {
 	}, {
 		name: "the witness is down", shape: pair, health: "degraded",
 		do:       func(b *admintest.Boundary) { b.Fail(pairWitness) },
-		headline: "Member w1 is down. Mail still flows, but no other member may fail.",
+		headline: "Member w1 is down. Mail is still flowing, but the cluster cannot tolerate another failure.",
 	}, {
 		name: "one of the pair is drained", shape: pair, health: "healthy",
 		do:       func(b *admintest.Boundary) { b.Must(command.KindDrain, command.Drain{Member: 2}) },
-		headline: "Mail flows. Member m2 is draining. No other member may fail. Every message is on m1 and m2.",
+		headline: "Mail is flowing. Member m2 is draining. The cluster cannot tolerate losing another member. Every message is on m1 and m2.",
 	}, {
 		name: "one of three is drained", shape: []int{1, 1, 1}, health: "healthy", tolerance: 1,
 		do: func(b *admintest.Boundary) {
@@ -115,29 +115,29 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: 1, Index: b.Index}}})
 			b.Must(command.KindTakeover, command.MemberChange{Member: 2})
 		},
-		headline: "Mail flows. Member m2 is drained. Any one member may fail.",
+		headline: "Mail is flowing. Member m2 is drained. The cluster can tolerate losing any one member.",
 	}, {
 		name: "only one member of a shard can deliver its mail", shape: twoPairs, health: "healthy",
 		do:       func(b *admintest.Boundary) { b.Must(command.KindDrain, command.Drain{Member: 4}) },
-		headline: "Mail flows. Member m4 is draining. No other member may fail. Each member stores half of the mail.",
+		headline: "Mail is flowing. Member m4 is draining. The cluster cannot tolerate losing another member. Each member stores half of the mail.",
 	}, {
 		name: "a shard is drained for its removal", shape: twoPairs, health: "healthy", tolerance: 1,
 		do: func(b *admintest.Boundary) {
 			b.Must(command.KindDrain, command.Drain{Member: 3})
 			b.Must(command.KindDrain, command.Drain{Member: 4})
 		},
-		has: []string{"Member m3 is draining. Member m4 is draining. Any one member may fail."},
+		has: []string{"Member m3 is draining. Member m4 is draining. The cluster can tolerate losing any one member."},
 	}, {
 		name: "one of the pair is down, and the witness is full", shape: pair, health: "critical",
 		do: func(b *admintest.Boundary) {
 			b.Fail(2)
 			reportFull(b, pairWitness)
 		},
-		headline: "No member accepts mail. The witness w1 cannot stand in for a member, because its disk is full.",
+		headline: "No member is accepting mail. Witness w1 cannot stand in for a member because its disk is full.",
 	}, {
 		name: "two of three are full", shape: []int{1, 1, 1}, health: "critical",
 		do:  func(b *admintest.Boundary) { reportFull(b, 2, 3) },
-		has: []string{"No member accepts mail."},
+		has: []string{"No member is accepting mail."},
 	}, {
 		name: "one of the pair was replaced", shape: pair, health: "degraded",
 		do: func(b *admintest.Boundary) {
@@ -145,7 +145,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, Now: true})
 			b.Join(4, "m4")
 		},
-		has:   []string{"Older mail is only on m1, until a new member has copied it."},
+		has:   []string{"Older mail is only on m1 until a new member has copied it."},
 		lacks: "Every message is on",
 	}, {
 		name: "the new member has copied the mail", shape: pair, health: "healthy",
@@ -159,11 +159,11 @@ func TestStatusDescribesTheShape(t *testing.T) {
 	}, {
 		name: "the witness is small", shape: pair, health: "healthy", tolerance: 1,
 		do:  func(b *admintest.Boundary) { reportRoom(b, 5) },
-		has: []string{"The witness w1 has room for only 5 hours of mail. If m1 or m2 is down for longer, new mail is refused."},
+		has: []string{"Witness w1 has space for only 5 hours of mail. If m1 or m2 is down for longer, new mail will be refused."},
 	}, {
 		name: "the witness has room for one hold time", shape: pair, health: "healthy", tolerance: 1,
 		do:    func(b *admintest.Boundary) { reportRoom(b, 48) },
-		lacks: "room",
+		lacks: "has space for",
 	}, {
 		name: "retained mail doesn't make the witness look small", shape: pair, health: "healthy", tolerance: 1,
 		do: func(b *admintest.Boundary) {
@@ -173,7 +173,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Pass(24 * time.Hour)
 			b.Member.ContentBytes += b.Member.ContentBytes / 2
 		},
-		lacks: "room",
+		lacks: "has space for",
 	}, {
 		name: "retained mail fills a disk", shape: pair, health: "degraded",
 		do: func(b *admintest.Boundary) {
@@ -186,7 +186,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 	}, {
 		name: "the disk of the witness is full", shape: pair, health: "degraded",
 		do:       func(b *admintest.Boundary) { reportFull(b, pairWitness) },
-		headline: "The witness w1 cannot stand in for a member, because its disk is full.",
+		headline: "Witness w1 cannot stand in for a member because its disk is full.",
 		lacks:    "not on w1",
 	}, {
 		name: "the witness has other settings", shape: pair, health: "healthy", tolerance: 1,
@@ -204,7 +204,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Must(command.KindDrain, command.Drain{Member: 1})
 			b.Must(command.KindDrain, command.Drain{Member: 2})
 		},
-		headline: "No member accepts mail.",
+		headline: "No member is accepting mail.",
 		has:      []string{"mailraft boundary undrain m1", "mailraft boundary undrain m2"},
 	}, {
 		name: "a member that was down for long waits for the dead one", shape: pair, health: "critical",
@@ -213,7 +213,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: {}}
 			b.Unreachable = map[mail.MemberID]mail.Duration{2: 20_000}
 		},
-		has: []string{"or a minute if one of them was down for long"},
+		has: []string{"or a minute if a member has been down for a long time"},
 	}, {
 		name: "a member reaches only the witness, which follows the other one", shape: pair, health: "critical",
 		do: func(b *admintest.Boundary) {
@@ -225,22 +225,22 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		lacks:    "stopped",
 	}, {
 		name: "three shards", shape: threeShards, health: "healthy", tolerance: 1,
-		headline: "Mail flows. Any one member may fail. Each member stores a third of the mail.",
-		has:      []string{"Every message is on at least 2 members. 1 of 9 members may fail."},
+		headline: "Mail is flowing. The cluster can tolerate losing any one member. Each member stores a third of the mail.",
+		has:      []string{"Every message is on at least 2 members. The cluster can tolerate losing 1 of 9 members."},
 	}, {
 		name: "one of nine is down", shape: threeShards, health: "degraded", tolerance: 1,
 		do:       func(b *admintest.Boundary) { b.Fail(4) },
-		headline: "Member m4 is down. Mail still flows, and 1 more may fail.",
+		headline: "Member m4 is down. Mail is still flowing, and the cluster can tolerate losing 1 more.",
 	}, {
 		name: "a shard is down", shape: threeShards, health: "critical",
 		do:       func(b *admintest.Boundary) { b.Fail(4, 5, 6) },
-		headline: "No member of shard 2 is running. Its mail waits for m4, m5 or m6.",
+		headline: "No member of shard 2 is running. Its mail is waiting for m4, m5 or m6.",
 		has:      []string{"Yes, but not from shard 2", "Restart m4"},
 		lacks:    "boundary remove",
 	}, {
 		name: "one of two pairs is short", shape: twoPairs, health: "degraded",
 		do:    func(b *admintest.Boundary) { b.Fail(3) },
-		has:   []string{"only on m4. New mail is also stored on a member of another shard.", "mail may have to wait"},
+		has:   []string{"only on m4. New mail is also stored on a member of another shard.", "mail may be delayed"},
 		lacks: "boundary remove",
 	}, {
 		name: "a shard has one member", shape: []int{1, 1, 1, 2}, health: "degraded",
@@ -248,16 +248,16 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		has:      []string{"mailraft boundary token --shard 2"},
 	}, {
 		name: "five members", shape: []int{1, 1, 1, 1, 1}, health: "healthy", tolerance: 2,
-		headline: "Mail flows. Any 2 members may fail.",
+		headline: "Mail is flowing. The cluster can tolerate losing any 2 members.",
 		has:      []string{"Every message is on at least 3 members."},
 	}, {
 		name: "two sites", shape: []int{1, 1, 2, 2}, health: "healthy", tolerance: 1,
 		do:  func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1", "hall2") },
-		has: []string{"If site hall1 fails, mail stops.", "If site hall2 fails"},
+		has: []string{"If site hall1 fails, mail will stop.", "If site hall2 fails"},
 	}, {
 		name: "the witness shares a site", shape: pair, health: "healthy", tolerance: 1,
 		do:    func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1") },
-		has:   []string{"If site hall1 fails, mail stops."},
+		has:   []string{"If site hall1 fails, mail will stop."},
 		lacks: "hall2",
 	}, {
 		name: "three sites", shape: twoPairs, health: "healthy", tolerance: 1,

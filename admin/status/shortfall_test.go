@@ -100,7 +100,7 @@ func TestRefusedMailOfAFailoverIsReportedAfterItsExpiryUntilItIsDismissed(t *tes
 	b.Must(command.KindExpire, command.Limit{Rows: 64})
 	b.ReportServer("a", admintest.HealthyServer())
 	b.ReportServer("b", admintest.HealthyServer())
-	expectShortfall(t, b, "has left the Safety Net", "mailraft resubmit cancel 1")
+	expectShortfall(t, b, "is no longer in the Safety Net", "mailraft resubmit cancel 1")
 
 	b.Must(command.KindRequestChange, command.RequestChange{Op: ops.Cancel, Request: 1, Dismiss: true})
 	expectNoShortfall(t, b)
@@ -134,7 +134,7 @@ func TestUncopiedMailOfARenamedUserIsNamed(t *testing.T) {
 		if isCopied {
 			expectNoShortfall(t, b)
 		} else {
-			expectShortfall(t, b, "left out mail for ben@example.test", "--resubmit-to NEW_ADDRESS")
+			expectShortfall(t, b, "skipped mail for ben@example.test", "--resubmit-to NEW_ADDRESS")
 		}
 	}
 }

@@ -207,7 +207,7 @@ func (j *judgement) answerForSites(a *api.Answers) {
 func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
-		return answerUnknown(fmt.Sprintf("Copy %s is active, and its server does not report.", s.Active))
+		return answerUnknown(fmt.Sprintf("Copy %s is active, but its server is not reporting.", s.Active))
 	}
 
 	on := "on " + active.Name
@@ -219,9 +219,9 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 	case !j.hasLeader():
 		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
 	case doesNotAnswer(active.copy):
-		return answerNo(active.copy.Health.Since, "Dovecot "+on+" does not answer.")
+		return answerNo(active.copy.Health.Since, "Dovecot "+on+" is not responding.")
 	case active.Users == api.UsersFailed:
-		return answerNo(unknownSince, "Dovecot "+on+" can serve no user.")
+		return answerNo(unknownSince, "Dovecot "+on+" cannot serve any users.")
 	case active.Has(api.FindingIMAPBroken):
 		return answerNo(unknownSince, "IMAP sessions cannot start with the current configuration "+on+".")
 	case active.revert.IsPending:
@@ -229,23 +229,24 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 	case active.Has(api.FindingDiskMissing):
 		return answerPartly("not all", unknownSince, "A disk "+on+" is missing, so some users see empty mailboxes.")
 	case active.Has(api.FindingDovecotPort):
-		return answerPartly("not on all ports", unknownSince, "Dovecot "+on+" does not answer on some or all of its ports.")
+		return answerPartly("not on all ports", unknownSince, "Dovecot "+on+" is not responding on some or all of its ports.")
 	case len(proxies) == 0:
-		return answerNo(unknownSince, "No server leads mail programs to Dovecot "+on+".")
+		return answerNo(unknownSince, "No server is routing mail clients to Dovecot "+on+".")
 	case active.Silent:
-		return answerUnknown("Users are " + on + ", which does not report.")
+		return answerUnknown("Users are " + on + ", which is not reporting.")
 	case active.Has(api.FindingLookupSlow):
-		return answerPartly("logins are slow", unknownSince, "Dovecot "+on+" looks up its users too slowly, so new logins may fail.")
+		return answerPartly("logins are slow", unknownSince, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
 	case active.Has(api.FindingUserList):
-		return answerPartly("perhaps not all", unknownSince, "Dovecot "+on+" cannot list its users, and may serve only those in its cache.")
+		return answerPartly("possibly not all", unknownSince, "Dovecot "+on+" cannot list its users and may be serving only cached ones.")
 	case len(proxies) < len(s.servers):
-		return answerPartly("only through "+through, unknownSince, "Users are "+on+". Mail programs that connect to the other server fail.")
+		return answerPartly("only through "+through, unknownSince,
+			"Users are "+on+". Mail clients cannot connect through the other server.")
 	case active.Has(api.FindingCertificateExpired):
 		return answerPartly("with a warning", unknownSince,
-			"Users are "+on+", where a certificate is not valid. Mail programs may refuse it.")
+			"Users are "+on+", which has an invalid certificate. Mail clients may reject it.")
 	}
 
-	text := "Mail programs reach this Dovecot through " + through + "."
+	text := "Mail clients connect through " + through + "."
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, " + on, Text: text}
 }
 
@@ -259,7 +260,7 @@ func (j *judgement) answerFailover(s *site) api.StatusAnswer {
 	// The first case that applies gives the answer. The rating cannot know about the members, which only the status asks.
 	switch rating := s.ratings[passive.Copy]; {
 	case !j.hasLeader():
-		return answerNo(unknownSince, "A failover needs a quorum.")
+		return answerNo(unknownSince, "Failover requires a quorum.")
 	case passive.isLost():
 		return answerNo(unknownSince, passive.Name+" is down.")
 	case passive.copy.IsDead():
@@ -269,18 +270,20 @@ func (j *judgement) answerFailover(s *site) api.StatusAnswer {
 	case s.Suspended != nil || passive.copy.Suspended != nil:
 		return answerNo(unknownSince, "Automatic activation is suspended.")
 	case j.Boundary.Tolerance == 0: // the active server would take its member with it
-		return answerNo(unknownSince, "Mail would stop if a whole server failed, because no further member may fail.")
+		return answerNo(unknownSince,
+			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:
-		return answerUnknown(passive.Name + " does not report.")
+		return answerUnknown(passive.Name + " is not reporting.")
 	case rating.Grade() == failover.Impaired:
-		return answerDegraded(unknownSince, rating.Describe(passive.Name)+" In a reboot, users would wait for the active server.")
+		return answerDegraded(unknownSince,
+			rating.Describe(passive.Name)+" If the active server rebooted, users would have to wait for it.")
 	case len(rating) > 0:
 		return answerDegraded(unknownSince, rating.Describe(passive.Name))
 	case s.isSyncSilent || passive.copy.Replication.Stale:
 		return answerDegraded(unknownSince, "The mailboxes on "+passive.Name+" are far behind.")
 	}
 
-	text := fmt.Sprintf("%s would take over. Its mailboxes are %s behind, and the mail of that time would be sent again.",
+	text := fmt.Sprintf("%s would take over. Its mailboxes are %s behind, and mail from that period would be resubmitted.",
 		passive.Name, formatSpan(passive.Behind.Std()))
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, to " + passive.Name, Text: text}
 }

@@ -76,23 +76,23 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 	}{
 		{
 			name: "Postfix is stopped", faults: []siteFault{find("a", api.FindingPostfixDown, api.FindingPostfixBacklog)},
-			health: "degraded", reason: "m1: Postfix does not greet", remedy: "mx1.test systemctl restart postfix",
+			health: "degraded", reason: "m1: Postfix is not responding", remedy: "mx1.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "the second Postfix is stopped", faults: []siteFault{find("b", api.FindingPostfixDown)},
-			health: "degraded", reason: "m2: Postfix does not greet", remedy: "mx2.test systemctl restart postfix",
+			health: "degraded", reason: "m2: Postfix is not responding", remedy: "mx2.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the second milter is stopped", faults: []siteFault{find("b", api.FindingPostfixDefers, api.FindingPostfixBacklog)},
-			health: "degraded", reason: "m2: Postfix accepts no mail", remedy: "mx2.test journalctl",
+			health: "degraded", reason: "m2: Postfix is not accepting mail", remedy: "mx2.test journalctl",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the mail in Postfix gets no copies", faults: []siteFault{find("a", api.FindingSpoolUncopied)},
-			health: "degraded", reason: "m1: the mail that waits in Postfix gets no copy", remedy: "mx1.test journalctl",
+			health: "degraded", reason: "m1: the Postfix queue is not being mirrored", remedy: "mx1.test journalctl",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "copies of a lost spool are left", faults: []siteFault{find("b", api.FindingSpoolStranded)},
-			health: "degraded", reason: "m2: it has copies of mail", remedy: "mx2.test mailraft host takeover-queue",
+			health: "degraded", reason: "m2: mail mirrored from the other server", remedy: "mx2.test mailraft host takeover-queue",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "a repeated takeover was blocked", faults: []siteFault{find("b", api.FindingSpoolCloned)},
@@ -101,54 +101,54 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 		}, {
 			name:   "Postfix passes mailraft by",
 			faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
-			health: "critical", reason: "m2: Postfix no longer passes", remedy: "mx2.test mailraft host connect",
+			health: "critical", reason: "m2: Postfix is bypassing mailraft", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "HAProxy is stopped", faults: []siteFault{find("b", api.FindingProxyDown)},
-			health: "degraded", reason: "m2: HAProxy does not answer", remedy: "mx2.test systemctl restart mailraft-haproxy",
+			health: "degraded", reason: "m2: HAProxy is not responding", remedy: "mx2.test systemctl restart mailraft-haproxy",
 			readable: "Yes, but only through m1", failover: "No",
 		}, {
 			name:   "the active Dovecot is stopped",
 			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), find("b", api.FindingProxyMisleads), failReplication},
-			health: "critical", reason: "m1: Dovecot does not answer", remedy: "mx1.test systemctl restart dovecot",
+			health: "critical", reason: "m1: Dovecot is not responding", remedy: "mx1.test systemctl restart dovecot",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name:   "the passive Dovecot has lost our settings",
 			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), find("a", api.FindingUncompared), failReplication},
-			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "mx2.test mailraft host connect",
+			health: "degraded", reason: "m2: Dovecot is missing mailraft's settings", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name:   "the passive Dovecot was upgraded",
 			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings, api.FindingOutdated), failReplication},
-			health: "degraded", reason: "m2: Dovecot lacks the settings", remedy: "mx2.test mailraft host connect",
+			health: "degraded", reason: "m2: Dovecot is missing mailraft's settings", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the active user database is dead", faults: []siteFault{failUsers("a", api.FindingPostfixDefers), failReplication},
-			health: "critical", reason: "m1: Dovecot can serve no user", remedy: "mx1.test systemctl restart mariadb",
+			health: "critical", reason: "m1: Dovecot cannot serve any users", remedy: "mx1.test systemctl restart mariadb",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name: "a cache hides the dead user database", faults: []siteFault{find("a", api.FindingUserList), failReplication},
 			health: "critical", reason: "m1: Dovecot cannot list its users", remedy: "mx1.test systemctl restart mariadb",
-			readable: "Yes, but perhaps not all", failover: "Yes, but",
+			readable: "Yes, but possibly not all", failover: "Yes, but",
 		}, {
 			name: "the passive certificate has expired", faults: []siteFault{find("b", api.FindingCertificateExpired)},
 			health: "degraded", reason: "m2: a certificate is not valid", remedy: "mx2.test systemctl reload postfix dovecot",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the active disk is missing", faults: []siteFault{failUsers("a", api.FindingDiskMissing), failReplication},
-			health: "critical", reason: "m1: a disk with Dovecot's mailboxes is missing", remedy: "mx1.test mount -a",
+			health: "critical", reason: "m1: a Dovecot mail disk is missing", remedy: "mx1.test mount -a",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name: "a small passive disk is missing", faults: []siteFault{find("b", api.FindingDiskMissing), failReplication},
-			health: "degraded", reason: "m2: a disk with Dovecot's mailboxes is missing", remedy: "mx2.test mount -a",
+			health: "degraded", reason: "m2: a Dovecot mail disk is missing", remedy: "mx2.test mount -a",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the passive disk is full", faults: []siteFault{find("b", api.FindingDiskUnusable), failReplication},
-			health: "degraded", reason: "m2: the disk with Dovecot's mailboxes", remedy: "mx2.test df -h",
+			health: "degraded", reason: "m2: cannot write to the Dovecot mail disk", remedy: "mx2.test df -h",
 			readable: "Yes, on m1", failover: "No",
 		}, {
 			name: "the servers cannot reach each other", faults: []siteFault{find("a", api.FindingUncompared), find("b", api.FindingUncompared)},
-			health: "degraded", reason: "m1: its settings and users cannot be compared", remedy: "mx1.test mailraft host compare",
+			health: "degraded", reason: "m1: settings and users cannot be compared", remedy: "mx1.test mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "files differ", faults: []siteFault{find("a", api.FindingFilesDiffer), find("b", api.FindingFilesDiffer)},
@@ -156,15 +156,15 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name: "the servers differ", faults: []siteFault{differ("a", 0), differ("b", 3, "user carl@example.org")},
-			health: "degraded", reason: "the servers m1 and m2 differ: user carl@example.org, and 2 more", remedy: " mailraft host compare",
+			health: "degraded", reason: "servers m1 and m2 differ: user carl@example.org, and 2 more", remedy: " mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "a service is silent", faults: []siteFault{find("b", api.FindingDiskLow), silenceSecondServer},
-			health: "degraded", reason: "m2: the service mailraft-host has not reported", remedy: "mx2.test systemctl restart mailraft-host",
+			health: "degraded", reason: "m2: mailraft-host has not reported", remedy: "mx2.test systemctl restart mailraft-host",
 			readable: "Yes, on m1", failover: "Unknown",
 		}, {
 			name: "the mailboxes are not copied", faults: []siteFault{silenceReplication},
-			health: "degraded", reason: "database DB1: the synchronization", remedy: " systemctl restart mailraft-host",
+			health: "degraded", reason: "database DB1: the replication service", remedy: " systemctl restart mailraft-host",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
 			name: "a mailbox is behind", faults: []siteFault{leaveMailboxBehind},
@@ -289,7 +289,7 @@ func TestHeadlineSaysWhereUsersAreAfterAFailover(t *testing.T) {
 	stopDovecot("a")(b)
 	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
 
-	want := "Users are on m2 after a failover. m1: Dovecot does not answer."
+	want := "Users are on m2 after a failover. m1: Dovecot is not responding."
 	if got := currentStatus(t, b).Headline.Text; got != want {
 		t.Errorf("the headline is %q, want %q", got, want)
 	}

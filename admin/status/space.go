@@ -55,8 +55,8 @@ func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
 		who = "all senders except your users and listed networks"
 	}
 
-	key := m.Name + ": disk space is short, so mail from " + who + " is deferred"
-	headline := fmt.Sprintf("Disk space on %s is short, so mail from %s is deferred.", m.Name, who)
+	key := m.Name + ": disk space is low, so mail from " + who + " is being deferred"
+	headline := fmt.Sprintf("Disk space on %s is low, so mail from %s is being deferred.", m.Name, who)
 	j.add(problem{
 		key:        key,
 		text:       key + ": " + describeClients(deferred),
@@ -80,21 +80,21 @@ func describeClients(clients []tables.Stored) string {
 // then keeps that mail for the whole hold time. A shorter hold time would make room. It is not suggested, because all other
 // members would delete their delivered mail too, which a failover may need.
 func (j *judgement) freeWitness(witness *api.MemberInfo) []remedy {
-	remedies := []remedy{advise("Enlarge the disk of the witness, or delete other files", showDisks).on(hostOf(witness))}
+	remedies := []remedy{advise("Expand the witness's disk, or delete unrelated files", showDisks).on(hostOf(witness))}
 
 	// The witness may have the only copy of some mail. So suggest erasing its disk only if all other members lack nothing.
 	mayLackMail := func(m api.MemberInfo) bool { return m.ID != witness.ID && !j.reports[m.ID].HasAllMail() }
 	if !slices.ContainsFunc(j.Members, mayLackMail) {
-		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", witness.Name))
+		return append(remedies, replaceMember("Or rejoin it with an empty disk, since the other members have its mail", witness.Name))
 	}
 
 	// If too few disks have room, all new mail is refused. The administrator may prefer the risk of a single disk.
 	tooFewDisks := countStoring(j.Members) < j.Boundary.Holders
 	if j.RequiresShadow() && tooFewDisks {
 		remedies = append(remedies,
-			advise("Or accept mail on a single disk, until all members are back",
+			advise("Or accept mail on a single disk until all members are back",
 				"mailraft config set reject-message-on-shadow-failure=false").
-				withEffect("That mail is lost if this disk fails. Set it back afterwards."))
+				withEffect("That mail will be lost if the disk fails. Revert this setting afterward."))
 	}
 	return remedies
 }
@@ -104,14 +104,15 @@ const showDisks = "df -h --output=target,size,avail,iavail"
 
 // freeDisk returns the remedies for a full disk.
 func (j *judgement) freeDisk(host string) []remedy {
-	remedies := []remedy{advise("See how full the disk is, and delete what does not belong there", showDisks).
-		on(host).withEffect("Mail is accepted again within seconds.")}
+	remedies := []remedy{advise("Check disk usage and delete unrelated files", showDisks).
+		on(host).withEffect("Mail will be accepted again within seconds.")}
 
 	if len(j.largestClients) > 0 {
 		largest := j.largestClients[0].Client.Name
 		remedies = append(remedies,
-			advise("Or purge the delivered mail of the largest sender", "mailraft safetynet purge --client", largest).
-				withEffect("Shows how much it frees, and asks for consent. The largest senders are "+describeClients(j.largestClients)+"."))
+			advise("Or purge the largest sender's delivered mail", "mailraft safetynet purge --client", largest).
+				withEffect("Shows how much space would be freed and asks for confirmation. The largest senders are "+
+					describeClients(j.largestClients)+"."))
 	}
 
 	var retained []api.OutageRetention
@@ -121,10 +122,10 @@ func (j *judgement) freeDisk(host string) []remedy {
 	for _, kept := range retained {
 		remedies = append(remedies,
 			advise("Or purge the mail retained for an outage of "+kept.Database, "mailraft safetynet purge --retained", kept.Database).
-				withEffect("Asks for consent, because a restore may need this mail. A shorter hold time alone doesn't release it."))
+				withEffect("Requires confirmation, because a restore may need this mail. A shorter hold time alone doesn't release it."))
 	}
 
-	return append(remedies, advise("Or keep all delivered mail for a shorter time",
+	return append(remedies, advise("Or shorten the hold time for all delivered mail",
 		"mailraft config set safety-net-hold-time=1d").
-		withEffect("Deletes older mail, usually within a minute. It cannot be sent again then."))
+		withEffect("Deletes older mail, usually within a minute. That mail can no longer be resubmitted."))
 }

@@ -16,7 +16,7 @@ import (
 // To detect this, each member hashes its state at certain log entries, which are called marks (see member/statehash), and reports
 // its latest hashes. Only hashes at the same mark are compared, so a member that is slow or behind causes no alarm.
 
-const statesDiffer = "the members have different states"
+const statesDiffer = "member states have diverged"
 
 // judgeStates reports members whose state differs from that of the others.
 func (j *judgement) judgeStates() {
@@ -33,8 +33,8 @@ func (j *judgement) judgeStates() {
 	}
 	p := problem{
 		key:      statesDiffer,
-		text:     fmt.Sprintf("%s at log entry %d: %s", statesDiffer, mark.Index, strings.Join(parts, " against ")),
-		headline: "The members have different states, so they may treat the same mail differently.",
+		text:     fmt.Sprintf("%s at log entry %d: %s", statesDiffer, mark.Index, strings.Join(parts, " vs. ")),
+		headline: "Member states have diverged, so members may handle the same mail differently.",
 	}
 
 	// The largest group keeps its state. But if that group is no majority, the members that were not compared could still make
@@ -42,20 +42,20 @@ func (j *judgement) judgeStates() {
 	kept, differing := groups[0], slices.Concat(groups[1:]...)
 	hasMajority := len(kept) > len(j.Members)/2
 	if !hasMajority && compared < len(j.Members) {
-		p.remedies = []remedy{advise("When all members run, compare again to see which one differs", "mailraft state hash")}
+		p.remedies = []remedy{advise("Once all members are running, compare again to see which one differs", "mailraft state hash")}
 		j.add(p)
 		return
 	}
 
-	p.text = fmt.Sprintf("the state of %s differs from that of %s at log entry %d", joinNames(differing), joinNames(kept), mark.Index)
-	p.headline = fmt.Sprintf("The state of %s differs from that of %s, so they may treat the same mail differently.",
+	p.text = fmt.Sprintf("state on %s differs from %s at log entry %d", joinNames(differing), joinNames(kept), mark.Index)
+	p.headline = fmt.Sprintf("The state on %s differs from %s, so they may handle the same mail differently.",
 		joinNames(differing), joinNames(kept))
 
 	// The remedy is for one member at a time, so that the others keep their quorum.
 	first := differing[0]
 	p.remedies = []remedy{
-		advise("When all members run the same version, stop "+first.Name, "systemctl stop mailraft").on(hostOf(first)),
-		replaceMember("Then let it join again with an empty data directory, and keep the old one", first.Name),
+		advise("Once all members are running the same version, stop "+first.Name, "systemctl stop mailraft").on(hostOf(first)),
+		replaceMember("Then rejoin it with an empty data directory, keeping the old one", first.Name),
 	}
 	j.add(p)
 }

@@ -16,7 +16,7 @@ func TestStatusNamesTheMemberWhoseStateDiffers(t *testing.T) {
 	}
 	otherHistory := at(5, "b")
 	otherHistory.Mark.At++
-	m2Differs := []string{"the state of m2 differs from that of m1, m3 at log entry 5"}
+	m2Differs := []string{"state on m2 differs from m1, m3 at log entry 5"}
 	replaceM2 := []string{"systemctl stop mailraft", "mailraft boundary token --replace m2"}
 
 	for _, c := range []struct {
@@ -46,19 +46,19 @@ func TestStatusNamesTheMemberWhoseStateDiffers(t *testing.T) {
 		{
 			name: "the member that replies differs",
 			m1:   hashes{at(5, "b")}, m2: hashes{at(5, "a")}, m3: hashes{at(5, "a")},
-			reasons:  []string{"the state of m1 differs from that of m2, m3 at log entry 5"},
+			reasons:  []string{"state on m1 differs from m2, m3 at log entry 5"},
 			commands: []string{"systemctl stop mailraft", "mailraft boundary token --replace m1"},
 		},
 		{
 			name: "the deciding member has no hash",
 			m1:   hashes{at(5, "a")}, m2: hashes{at(5, "b")},
-			reasons:  []string{"the members have different states at log entry 5: m1 against m2"},
+			reasons:  []string{"member states have diverged at log entry 5: m1 vs. m2"},
 			commands: []string{"mailraft state hash"},
 		},
 		{
 			name: "all members differ",
 			m1:   hashes{at(5, "a")}, m2: hashes{at(5, "b")}, m3: hashes{at(5, "c")},
-			reasons: []string{"the state of m2, m3 differs from that of m1 at log entry 5"}, commands: replaceM2,
+			reasons: []string{"state on m2, m3 differs from m1 at log entry 5"}, commands: replaceM2,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

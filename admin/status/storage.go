@@ -19,7 +19,7 @@ import (
 // suspicionMin is for how long a copy must have stored nothing before it is reported without a refused test message.
 const suspicionMin = 30 * time.Second
 
-const faultStoresNothing = "answers, but stores nothing"
+const faultStoresNothing = "is up but cannot store mail"
 
 // judgeSuspectedCopy reports an active copy that defers all mail, but has not been declared dead. The evidence has three grades:
 //
@@ -41,8 +41,8 @@ func (j *judgement) judgeSuspectedCopy(d *api.Database) {
 	}
 
 	p := problem{
-		key: fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
-		text: fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s",
+		key: fmt.Sprintf("database %s: active copy %s is not storing mail", d.Name, d.Active),
+		text: fmt.Sprintf("database %s: active copy %s has not stored any mail for %s: %s",
 			d.Name, d.Active, j.formatAge(s.Since), s.Text),
 		stoppedSince: s.Since,
 		remedies:     []remedy{inspectStorage(active)},
@@ -50,30 +50,30 @@ func (j *judgement) judgeSuspectedCopy(d *api.Database) {
 
 	switch {
 	case s.TestRefused:
-		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
+		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, serverOf(active), faultStoresNothing)
 		p.stoppedDatabases = []string{d.Name}
 	case s.SeveralMailboxes:
-		p.headline = fmt.Sprintf("%s gets no mail, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
+		p.headline = fmt.Sprintf("%s is not receiving mail because %s %s.", d.Name, serverOf(active), faultStoresNothing)
 		p.critical = true // without a refused test message, no failover follows by itself
 		p.stoppedDatabases = []string{d.Name}
 		p.remedies = append(p.remedies, adviseOtherCopy(d)...)
 	default:
-		p.headline = fmt.Sprintf("%s refuses the mail for one mailbox of %s, and has stored no other mail since then.",
+		p.headline = fmt.Sprintf("%s refused mail for one mailbox in %s and has not stored any other mail since.",
 			serverOf(active), d.Name)
 		p.delivery = answerDegraded(s.Since, p.headline)
 	}
 
 	p.remedies = append(p.remedies,
-		advise("When the server is repaired, deliver at once", "mailraft queue retry", "db/"+d.Name))
+		advise("Once the server is fixed, retry delivery", "mailraft queue retry", "db/"+d.Name))
 
 	// A test message would have settled the matter, so help to make that test work.
 	switch {
 	case d.TestMailbox == "":
 		p.remedies = append(p.remedies,
-			advise("Name a mailbox for test messages, which no person uses", "mailraft database set", d.Name, "--test-mailbox", "ADDRESS").
-				withEffect("Such a server then counts as failed."))
+			advise("Set up a dedicated mailbox for test messages", "mailraft database set", d.Name, "--test-mailbox", "ADDRESS").
+				withEffect("A server that cannot store mail will then be marked as failed."))
 	case !s.TestRefused:
-		p.remedies = append(p.remedies, advise("See whether the test mailbox "+d.TestMailbox+" is missing or full",
+		p.remedies = append(p.remedies, advise("Check whether test mailbox "+d.TestMailbox+" is missing or full",
 			"journalctl -u mailraft -g 'test message'"))
 	}
 	j.add(p)
@@ -90,17 +90,17 @@ func faultOf(c api.DatabaseCopy) string {
 	if storesNothing(c) {
 		return faultStoresNothing
 	}
-	return "does not answer"
+	return "is not responding"
 }
 
 // inspectStorage returns the first step for a copy that answers, but stores nothing.
 func inspectStorage(c api.DatabaseCopy) remedy {
-	a := advise("See why copy "+c.Name+" stores nothing, for example with Dovecot", "doveadm log errors").
+	a := advise("See why copy "+c.Name+" cannot store mail, for example in Dovecot's log", "doveadm log errors").
 		on(serverOf(c)).withEffect("Its disk may be full or read-only.")
 
 	// A Maildir copy has no server. The members write into its directory themselves.
 	if strings.HasPrefix(c.Addr, maildirScheme) {
-		a.Label = "See whether the members may write to copy " + c.Name
+		a.Label = "Check that the members can write to copy " + c.Name
 		a.Host = anyHost
 		a.Command = mail.ShellCommand("ls -l", serverOf(c))
 	}

@@ -21,8 +21,8 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		headline  string
 		commands  []string
 	}{
-		{"for a moment", api.Suspicion{SeveralMailboxes: true}, suspicionMin / 2, "Yes", "Mail flows", nil},
-		{"one mailbox", api.Suspicion{}, suspicionMin, "Yes, but", "one mailbox of DB1", []string{"--test-mailbox"}},
+		{"for a moment", api.Suspicion{SeveralMailboxes: true}, suspicionMin / 2, "Yes", "Mail is flowing", nil},
+		{"one mailbox", api.Suspicion{}, suspicionMin, "Yes, but", "one mailbox in DB1", []string{"--test-mailbox"}},
 		{"several mailboxes", api.Suspicion{SeveralMailboxes: true}, suspicionMin, "No", faultStoresNothing, []string{"activate DB1 --copy b", "--test-mailbox"}},
 		{"the test message", api.Suspicion{TestRefused: true}, time.Second, "No", faultStoresNothing, nil},
 	} {

@@ -87,7 +87,7 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 	case strings.HasPrefix(active.Addr, "maildir:"): // it has no host that could fail
 		return ""
 	case failover.FindHostMember(v.Tables, d, *active) == nil:
-		return "no member is known to share the host of the active copy"
+		return "no member is known to run on the active copy's host"
 	case !slices.ContainsFunc(d.Copies, isInSync):
 		return "no passive copy is in sync"
 	}

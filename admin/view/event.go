@@ -45,7 +45,8 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 	}
 	if row.Omitted > 0 {
 		more := humanize.Comma(int64(row.Omitted))
-		add(tables.BoundaryEvent{}, more+" more objects were changed; the log of the member that received the command has all of them")
+		add(tables.BoundaryEvent{}, more+" more objects were changed; for the full list, "+
+			"see the log on the member that received the command")
 	}
 	return list
 }
@@ -54,15 +55,15 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 var nameTexts = map[tables.BoundaryEventKind]string{
 	tables.BoundaryLeader:        "Member %s became the leader",
 	tables.BoundaryMemberJoined:  "Member %s joined",
-	tables.BoundaryMemberDown:    "Member %s does not answer",
+	tables.BoundaryMemberDown:    "Member %s stopped responding",
 	tables.BoundaryMemberUp:      "Member %s is in service",
-	tables.BoundaryMemberAddress: "Member %s has another address",
-	tables.BoundaryMemberDrained: "Member %s is drained, and can be switched off",
-	tables.BoundaryCopyDown:      "Copy %s has failed",
+	tables.BoundaryMemberAddress: "Member %s changed its address",
+	tables.BoundaryMemberDrained: "Member %s is drained and can be shut down",
+	tables.BoundaryCopyDown:      "Copy %s failed",
 	tables.BoundaryCopyUp:        "Copy %s is healthy",
-	tables.BoundaryRequest:       "Request %s sends delivered mail again",
+	tables.BoundaryRequest:       "Resubmit request %s was created",
 	tables.BoundaryToken:         "A token for a %s was created",
-	tables.BoundaryRecovered:     "The boundary continued with member %s alone, after the others were lost",
+	tables.BoundaryRecovered:     "The cluster was recovered from member %s after the others were lost",
 }
 
 // describeEvent returns a sentence about an event. It does not repeat the administrator, the reason and
@@ -77,31 +78,31 @@ func describeEvent(e tables.BoundaryEvent) string {
 		return describeChange(e)
 	case tables.BoundaryOutage:
 		length := time.Duration(e.Count) * time.Second
-		return "Mail had stopped for up to " + mail.FormatDuration(length) + ", because there was no quorum"
+		return "Mail flow stopped for up to " + mail.FormatDuration(length) + " because there was no quorum"
 	case tables.BoundaryVoters:
 		return "The voting members are now " + e.To
 	case tables.BoundaryMemberLeft:
 		return fmt.Sprintf("Member %s was %s", e.Name, e.Action)
 	case tables.BoundaryClientJoined:
-		return fmt.Sprintf("Client %s got access", e.Name)
+		return fmt.Sprintf("Client %s enrolled", e.Name)
 	case tables.BoundaryTakeover:
-		return fmt.Sprintf("Other members took over the %s that %s had in its queue", english.Plural(int(e.Count), "message", ""), e.Name)
+		return fmt.Sprintf("Other members took over %s from %s's queue", english.Plural(int(e.Count), "message", ""), e.Name)
 	case tables.BoundaryActivate:
-		return fmt.Sprintf("%s was activated on copy %s; request %d sends the missing mail again", e.Name, e.To, e.Count)
+		return fmt.Sprintf("%s was activated on copy %s; request %d resubmits the missing mail", e.Name, e.To, e.Count)
 	case tables.BoundaryCA:
 		return rotationTexts[e.Action]
 	case tables.BoundaryRestored:
-		return "The boundary was restored from the backup of " + e.From
+		return "The cluster was restored from a backup taken at " + e.From
 	case tables.BoundaryRollback:
-		return "A majority of the members continued with older disks, so mail may be missing"
+		return "A majority of the members restarted with outdated data, so mail may be missing"
 	}
 	return string(e.Kind) // a newer version has stored the event
 }
 
 // rotationTexts describe the steps in which the certificate authority is replaced.
 var rotationTexts = map[ops.Op]string{
-	ops.Rotate: "Members begin to trust a new CA",
-	ops.Use:    "The new CA signs certificates",
+	ops.Rotate: "Members started trusting a new CA",
+	ops.Use:    "The new CA started signing certificates",
 	ops.Finish: "Members no longer trust the old CA",
 }
 
@@ -112,21 +113,21 @@ var changeTexts = map[ops.Op]string{
 	ops.Remove:        "was removed",
 	ops.Suspend:       "was suspended",
 	ops.Resume:        "was resumed",
-	ops.Retry:         "is tried again at once",
+	ops.Retry:         "was scheduled for immediate retry",
 	ops.Redirect:      "was redirected",
-	ops.Bounce:        "was returned to its sender",
+	ops.Bounce:        "was bounced",
 	ops.Cancel:        "was canceled",
-	ops.GiveUp:        "was given up",
+	ops.GiveUp:        "was declared lost",
 	ops.Forget:        "was forgotten",
-	ops.Shutdown:      "shuts down with its server",
-	ops.Boot:          "is back after the boot of its server",
+	ops.Shutdown:      "is shutting down with its server",
+	ops.Boot:          "is back after a reboot",
 	ops.Drain:         "is being drained",
-	ops.Undrain:       "is in service again",
+	ops.Undrain:       "was returned to service",
 	ops.Lead:          "was made the leader",
-	ops.Salvage:       "got the mail of an old data directory",
+	ops.Salvage:       "received salvaged mail from an old data directory",
 	ops.ConfirmLoss:   "no longer warns about missing mail",
-	ops.ConfirmTime:   "follows the clocks after their jump",
-	ops.FinishUpgrade: "can no longer go back to the previous version",
+	ops.ConfirmTime:   "accepted the clock jump",
+	ops.FinishUpgrade: "finished upgrading and can no longer be downgraded",
 }
 
 // describeChange returns a sentence such as "Domain example.org was added".

@@ -16,7 +16,7 @@ func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 	m, ok := v.Message(id)
 	if !ok {
 		return nil, api.NotFoundf(
-			"there is no message %s: it was never accepted here, or its hold time is over; "+
+			"message %s not found: it was never accepted here, or its hold time has expired; "+
 				"\"mailraft message track %s\" may have a record", id, id)
 	}
 	return m, nil

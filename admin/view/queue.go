@@ -28,11 +28,11 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	case !strings.Contains(name, "/"):
 		key = mail.QueueDatabase.Key(name)
 	case key.Kind() != mail.QueueDatabase && key.Kind() != mail.QueueResubmit:
-		return "", api.BadRequestf("queue %q: want db/NAME, resubmit/NAME or relay/NEXTHOP, as queue list shows it", name)
+		return "", api.BadRequestf("queue %q: want db/NAME, resubmit/NAME or relay/NEXTHOP, as shown by queue list", name)
 	}
 	d, ok := v.Database(key.Name())
 	if !ok {
-		return "", api.NotFoundf("there is no database %q", key.Name())
+		return "", api.NotFoundf("database %q not found", key.Name())
 	}
 	return key.Kind().Key(d.Name), nil
 }

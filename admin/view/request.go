@@ -57,7 +57,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 	isOfAdministrator := r.Activation == 0 && r.Parent == 0
 	if isOfAdministrator && r.State == tables.RequestCompleted && !hasMatched(v, r) {
 		doc.NoMatch = true
-		doc.StateReason = "the Safety Net had no such mail that was " + doc.Verb() + " in that time"
+		doc.StateReason = "the Safety Net had no matching mail " + doc.Verb() + " in that time range"
 	}
 
 	doc.Progress = requestProgress(v, r)
@@ -80,7 +80,7 @@ func FindRequest(v *tables.View, id string) (tables.Request, error) {
 	n, err := strconv.ParseUint(id, 10, 64)
 	r, ok := v.Request(n)
 	if err != nil || !ok {
-		return r, api.NotFoundf("there is no resubmit request %q: it never existed, or request-retention has passed since it ended", id)
+		return r, api.NotFoundf("resubmit request %q not found: it never existed, or ended more than request-retention ago", id)
 	}
 	return r, nil
 }

@@ -95,13 +95,13 @@ func (s *Selection) checkNames() (err error) {
 
 	if s.Database != "" {
 		if _, existed := s.view.LastActivation(s.Database); !existed { // the Safety Net may have the mail of a removed one
-			return api.NotFoundf("there is no database %q; for another queue, use the filter \"queue\"", s.Database)
+			return api.NotFoundf("database %q not found; for other queues, use the \"queue\" filter", s.Database)
 		}
 	}
 
 	isMember := func(id mail.MemberID) bool { return s.Names.Matches(id, s.Member) }
 	if s.Member != "" && !slices.ContainsFunc(slices.Collect(maps.Keys(s.Names)), isMember) {
-		return api.NotFoundf("there is no member %q", s.Member)
+		return api.NotFoundf("member %q not found", s.Member)
 	}
 	return nil
 }

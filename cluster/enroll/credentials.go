@@ -182,7 +182,7 @@ func CheckOwner(dir string) error {
 	hasOtherOwner := ok && int(stat.Uid) != os.Geteuid()
 	isShared := info.Mode().Perm()&0o077 != 0
 	if hasOtherOwner || isShared {
-		return fmt.Errorf("%s can be read by other users, or belongs to one", path)
+		return fmt.Errorf("%s is readable by other users or owned by another user", path)
 	}
 	return nil
 }

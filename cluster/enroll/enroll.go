@@ -60,8 +60,8 @@ func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response
 
 	conn, err := port.DialJoin(ctx, addr, token.Pin())
 	if errors.As(err, new(tls.RecordHeaderError)) {
-		return response, fmt.Errorf(`join at %s: this is no cluster port, but perhaps one for SMTP or HTTP; `+
-			`use an address that "mailraft boundary members" shows`, addr)
+		return response, fmt.Errorf(`join at %s: not a cluster port (possibly SMTP or HTTP); `+
+			`use an address listed by "mailraft boundary members"`, addr)
 	}
 	if err != nil {
 		return response, fmt.Errorf("join at %s: %w", addr, err)
@@ -78,7 +78,7 @@ func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response
 		return response, fmt.Errorf("join at %s: %s", addr, response.Error)
 	}
 	if pki.Pin(response.CA) != token.Pin() {
-		return response, fmt.Errorf("join at %s: the answer contains another CA than the one that was verified", addr)
+		return response, fmt.Errorf("join at %s: the CA in the response does not match the verified CA", addr)
 	}
 	return response, nil
 }
@@ -109,7 +109,7 @@ func readMessage(r io.Reader, v any) error {
 	}
 	size := binary.BigEndian.Uint32(n[:])
 	if size > sizeMax {
-		return fmt.Errorf("the message has %d bytes, but at most %d are allowed", size, sizeMax)
+		return fmt.Errorf("message too large: %d bytes, limit is %d", size, sizeMax)
 	}
 	b := make([]byte, size)
 	if _, err := io.ReadFull(r, b); err != nil {

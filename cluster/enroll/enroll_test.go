@@ -24,7 +24,7 @@ func TestJoinAtAnSMTPPortNamesTheRightPort(t *testing.T) {
 	}()
 
 	_, err = Ask(t.Context(), l.Addr().String(), pki.Token{}, Request{})
-	if err == nil || !strings.Contains(err.Error(), "this is no cluster port") {
+	if err == nil || !strings.Contains(err.Error(), "not a cluster port") {
 		t.Errorf("got %v", err)
 	}
 }

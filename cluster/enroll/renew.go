@@ -27,7 +27,7 @@ type Renewal struct {
 func NewRenewRequest(creds port.Credentials) (RenewRequest, error) {
 	key, ok := creds.Cert.PrivateKey.(crypto.Signer)
 	if !ok {
-		return RenewRequest{}, errors.New("the key cannot sign")
+		return RenewRequest{}, errors.New("key does not support signing")
 	}
 	csr, err := pki.RequestFor(key)
 	return RenewRequest{CSR: csr}, err

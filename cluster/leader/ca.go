@@ -24,7 +24,7 @@ func (d *duties) useNewCA(ctx context.Context) error {
 	}
 	a, err := d.propose(ctx, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
 	if err == nil && a.Refused == nil {
-		d.log.Info("all members trust the new CA, it signs from now on", "pin", b.Rotation.Pin)
+		d.log.Info("all members trust the new CA, now using it for signing", "pin", b.Rotation.Pin)
 	}
 	return err
 }

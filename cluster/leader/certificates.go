@@ -38,7 +38,7 @@ func (d *duties) removeLapsed(ctx context.Context) error {
 		if _, err := d.propose(ctx, command.KindPeer, removal); err != nil {
 			return err
 		}
-		d.log.Info("removed a client, because its certificate ended long ago", "name", peer.Name, "role", peer.Role)
+		d.log.Info("removed client with a long-expired certificate", "name", peer.Name, "role", peer.Role)
 	}
 
 	d.lastLapseScan = boot

@@ -63,7 +63,7 @@ func (d *duties) endRetired(ctx context.Context) error {
 			return err
 		}
 		if a.Refused == nil {
-			d.log.Info("former member is down, its messages are taken over", "member", m.Name, "id", m.ID)
+			d.log.Info("former member is down, taking over its messages", "member", m.Name, "id", m.ID)
 		}
 	}
 	return nil

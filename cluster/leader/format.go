@@ -44,7 +44,7 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 
 	a, err := d.propose(ctx, command.KindUseFormat, step)
 	if err == nil && a.Count > 0 {
-		d.log.Info("a newer format of log entries is used from now on, older versions cannot run any more", "format", format)
+		d.log.Info("log entry format upgraded, older mailraft versions can no longer run", "format", format)
 	}
 	return err
 }

@@ -110,7 +110,7 @@ func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 	for ctx.Err() == nil {
 		began, changed := time.Now(), d.state.Changed()
 		if err := d.runRound(ctx); err != nil && ctx.Err() == nil {
-			d.log.Debug("a duty failed, will retry", "error", err)
+			d.log.Debug("leader task failed, will retry", "error", err)
 		}
 
 		if d.node.Boot() >= d.busyUntil { // an idle boundary needs fewer rounds, until an entry brings new work

@@ -53,7 +53,7 @@ func (d *duties) declareDown(ctx context.Context) error {
 			continue // a newer term has begun, or the member was removed
 		}
 		d.downSince[id] = d.node.Boot()
-		d.log.Warn("member is down, its messages are taken over", "member", id)
+		d.log.Warn("member is down, taking over its messages", "member", id)
 	}
 	return nil
 }

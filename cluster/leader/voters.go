@@ -105,7 +105,7 @@ func (d *duties) reconcileMember(
 		}
 	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID):
 		if err = d.node.AddVoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
-			d.log.Info("member is a voter", "member", m.Name)
+			d.log.Info("member promoted to voter", "member", m.Name)
 		}
 	case string(s.Address) != m.Contact():
 		setAddress := d.node.AddVoter
@@ -127,7 +127,7 @@ func (d *duties) proposeChange(ctx context.Context, k command.Kind, body any) er
 	a, err := d.propose(ctx, k, body)
 	if err == nil && a.Refused != nil {
 		d.pauseUntil = d.node.Boot() + changePause
-		d.log.Warn("change of members refused, will retry", "reason", a.Refused.String())
+		d.log.Warn("membership change rejected, will retry", "reason", a.Refused.String())
 	}
 	return err
 }

@@ -70,13 +70,13 @@ func (c *clientConn) handle(f frame) error {
 		return nil
 	case frameAnswer, frameReply, frameFailure:
 	default:
-		return fmt.Errorf("%w: type %d instead of an answer", errFrame, f.kind)
+		return fmt.Errorf("%w: expected a response, got type %d", errFrame, f.kind)
 	}
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
 	p := c.pending[f.call]
 	if p == nil {
-		return fmt.Errorf("%w: answer to call %d, which is not pending", errFrame, f.call)
+		return fmt.Errorf("%w: unexpected response to call %d", errFrame, f.call)
 	}
 	delete(c.pending, f.call)
 	c.slots.Release(p.slots)

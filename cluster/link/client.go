@@ -144,7 +144,7 @@ func (c *Client) servePeer(addr string, p *peer, dialled chan struct{}) {
 		return
 	}
 	c.updatePeer(p, dialled, func() { p.pause = 0 })
-	c.logger.Debug("link connection ended", "address", addr, "reason", err)
+	c.logger.Debug("link connection closed", "address", addr, "reason", err)
 }
 
 // pauseAfter prevents connections to a peer for a while.

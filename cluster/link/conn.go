@@ -20,7 +20,7 @@ const (
 	readBufferSize = 64 << 10 // bytes
 )
 
-var errSilent = errors.New("no data received for too long")
+var errSilent = errors.New("timed out waiting for data")
 
 // side is one of the two ends of a connection.
 type side bool

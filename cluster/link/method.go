@@ -29,7 +29,7 @@ type KindHandler func(ctx context.Context, peer pki.Identity, body []byte) ([]by
 // several packages choose kinds.
 func (mux Mux) Add(kind byte, h KindHandler) {
 	if mux[kind] != nil {
-		panic(fmt.Sprintf("link: two handlers for requests of kind %#x", kind))
+		panic(fmt.Sprintf("link: duplicate handler for request kind %#x", kind))
 	}
 	mux[kind] = h
 }
@@ -79,7 +79,7 @@ func (m Method[Request, Reply]) Call(ctx context.Context, c Caller, addr string,
 		return empty, err
 	}
 	if err := json.Unmarshal(answer, &reply); err != nil {
-		return empty, fmt.Errorf("read the answer of %s: %w", addr, err)
+		return empty, fmt.Errorf("read response from %s: %w", addr, err)
 	}
 	return reply, nil
 }

@@ -82,7 +82,7 @@ func (s *serverConn) handle(f frame) error {
 		}
 		return s.startHandler(f)
 	}
-	return fmt.Errorf("%w: type %d from a caller", errFrame, f.kind)
+	return fmt.Errorf("%w: unexpected type %d from caller", errFrame, f.kind)
 }
 
 // startHandler runs the handler for a request. It returns an error, which ends the
@@ -97,7 +97,7 @@ func (s *serverConn) startHandler(f frame) error {
 	if isDuplicate || s.slotsUsed+slots > slotsMax {
 		s.callMu.Unlock()
 		cancel()
-		return fmt.Errorf("%w: too many calls at once, or a call number used twice", errFrame)
+		return fmt.Errorf("%w: too many concurrent calls or duplicate call number", errFrame)
 	}
 	s.running[f.call] = cancel
 	s.slotsUsed += slots
@@ -125,7 +125,7 @@ func withRemainingTime(ctx context.Context, ms uint32) (context.Context, context
 
 func (s *serverConn) sendAnswer(call uint64, answer []byte, err error) {
 	if err == nil && len(answer) > bodyMax {
-		err = fmt.Errorf("answer of %d bytes is too large", len(answer))
+		err = fmt.Errorf("response of %d bytes is too large", len(answer))
 	}
 	kind := byte(frameAnswer)
 	if err != nil {

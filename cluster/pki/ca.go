@@ -35,7 +35,7 @@ const (
 
 // Errors of the CA.
 var (
-	ErrSeal    = errors.New("cannot decrypt the CA key: the boundary secret is wrong, or the key is damaged")
+	ErrSeal    = errors.New("cannot decrypt the CA key: wrong cluster secret or corrupt key")
 	ErrRequest = errors.New("invalid certificate request or key")
 )
 
@@ -50,12 +50,12 @@ type CA struct {
 // NewCA creates the CA of a boundary. It is valid for CALife.
 func NewCA(boundary string, now time.Time) (*CA, error) {
 	if !isValidBoundary(boundary) {
-		return nil, fmt.Errorf("make CA: %w: boundary %q", ErrIdentity, boundary)
+		return nil, fmt.Errorf("create CA: %w: cluster %q", ErrIdentity, boundary)
 	}
 
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make CA key: %w", err)
+		return nil, fmt.Errorf("generate CA key: %w", err)
 	}
 
 	tmpl := &x509.Certificate{
@@ -71,7 +71,7 @@ func NewCA(boundary string, now time.Time) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make CA certificate: %w", err)
+		return nil, fmt.Errorf("create CA certificate: %w", err)
 	}
 	return newCA(der, key)
 }
@@ -85,7 +85,7 @@ func newCA(der []byte, key *ecdsa.PrivateKey) (*CA, error) {
 		return nil, fmt.Errorf("read CA certificate: %w", ErrIdentity)
 	}
 	if !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, errors.New("read CA: key and certificate do not belong together")
+		return nil, errors.New("read CA: key does not match certificate")
 	}
 	return &CA{cert: cert, key: key, id: cert.URIs[0].Host}, nil
 }
@@ -107,7 +107,7 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 		return nil, fmt.Errorf("issue certificate: %w", err)
 	}
 	if id.Boundary != c.id {
-		return nil, fmt.Errorf("issue certificate: %w: boundary %q, but the CA belongs to %q", ErrIdentity, id.Boundary, c.id)
+		return nil, fmt.Errorf("issue certificate: %w: cluster %q, but the CA belongs to %q", ErrIdentity, id.Boundary, c.id)
 	}
 	// Such a certificate would never be valid, not even after a wrong clock is corrected.
 	if !now.Before(c.cert.NotAfter) {
@@ -212,7 +212,7 @@ func OpenCA(certDER, sealed, secret []byte) (*CA, error) {
 
 func newCipher(secret []byte) (cipher.AEAD, error) {
 	if len(secret) < secretMin {
-		return nil, fmt.Errorf("CA key: the boundary secret has %d bytes, but needs at least %d", len(secret), secretMin)
+		return nil, fmt.Errorf("CA key: cluster secret is %d bytes, must be at least %d", len(secret), secretMin)
 	}
 	key, err := hkdf.Key(sha256.New, secret, nil, "mailraft CA key 1", 32)
 	if err != nil {

@@ -55,11 +55,11 @@ func (id Identity) uri() *url.URL {
 func (id Identity) check() error {
 	switch {
 	case !isValidBoundary(id.Boundary):
-		return fmt.Errorf("%w: boundary %q", ErrIdentity, id.Boundary)
+		return fmt.Errorf("%w: cluster %q", ErrIdentity, id.Boundary)
 	case id.Role != RoleMember && id.Role != RoleClient:
 		return fmt.Errorf("%w: role %q", ErrIdentity, id.Role)
 	case (id.Role == RoleMember) != (id.Member != 0):
-		return fmt.Errorf("%w: role %s with member id %s", ErrIdentity, id.Role, id.Member)
+		return fmt.Errorf("%w: role %s with member ID %s", ErrIdentity, id.Role, id.Member)
 	case !isValidName(id.Name):
 		return fmt.Errorf("%w: name %q", ErrIdentity, id.Name)
 	}

@@ -24,11 +24,11 @@ const requestMax = 4 << 10
 func NewRequest() (keyPEM, csrDER []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make key: %w", err)
+		return nil, nil, fmt.Errorf("generate key: %w", err)
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make key: %w", err)
+		return nil, nil, fmt.Errorf("generate key: %w", err)
 	}
 	if csrDER, err = RequestFor(key); err != nil {
 		return nil, nil, err
@@ -41,7 +41,7 @@ func NewRequest() (keyPEM, csrDER []byte, err error) {
 func RequestFor(key crypto.Signer) (csrDER []byte, err error) {
 	csrDER, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("make certificate request: %w", err)
+		return nil, fmt.Errorf("create certificate request: %w", err)
 	}
 	return csrDER, nil
 }
@@ -99,7 +99,7 @@ func PinMatches(cert *x509.Certificate, pin string) bool {
 func ParseKey(keyPEM []byte) (crypto.Signer, error) {
 	block, _ := pem.Decode(keyPEM)
 	if block == nil {
-		return nil, fmt.Errorf("%w: it contains no key", ErrRequest)
+		return nil, fmt.Errorf("%w: no key found", ErrRequest)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
@@ -107,7 +107,7 @@ func ParseKey(keyPEM []byte) (crypto.Signer, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, fmt.Errorf("%w: the key cannot sign", ErrRequest)
+		return nil, fmt.Errorf("%w: key does not support signing", ErrRequest)
 	}
 	return signer, nil
 }

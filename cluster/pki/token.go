@@ -25,8 +25,8 @@ const (
 // Errors of ParseToken. Both mean that the text was not copied correctly. Whether a token
 // is known and still valid is checked with the replicated state.
 var (
-	ErrToken     = errors.New("this is not a join token")
-	ErrTokenTypo = errors.New("the join token has a typing error: its checksum is wrong")
+	ErrToken     = errors.New("not a join token")
+	ErrTokenTypo = errors.New("join token checksum mismatch; check for typos")
 )
 
 // Token allows a new member or client to join. An operator copies it to the new host,
@@ -46,11 +46,11 @@ type Token struct {
 // NewToken creates a token for the CA with the given pin.
 func NewToken(pin string, rand io.Reader) (Token, error) {
 	if !isValidPin(pin) {
-		return Token{}, fmt.Errorf("make token: malformed pin %q", pin)
+		return Token{}, fmt.Errorf("create token: malformed pin %q", pin)
 	}
 	t := Token{pin: pin}
 	if _, err := io.ReadFull(rand, t.secret[:]); err != nil {
-		return Token{}, fmt.Errorf("make token: %w", err)
+		return Token{}, fmt.Errorf("create token: %w", err)
 	}
 	return t, nil
 }

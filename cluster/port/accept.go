@@ -69,7 +69,7 @@ func (p *Port) handshake(raw net.Conn, place *limit.Place) {
 		return
 	}
 	if err := p.assign(c); err != nil {
-		p.cfg.Logger.Warn("refused a connection on the cluster port",
+		p.cfg.Logger.Warn("rejected a connection on the cluster port",
 			"remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
 		c.Close()
 	}
@@ -112,10 +112,10 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	defer p.mu.Unlock()
 	q := p.queues[c.proto]
 	if q == nil {
-		return nil, fmt.Errorf("protocol %s is not available here now", c.proto)
+		return nil, fmt.Errorf("protocol %s is currently unavailable", c.proto)
 	}
 	if q.reserved >= waitingMax {
-		return nil, errors.New("too many connections are waiting")
+		return nil, errors.New("too many pending connections")
 	}
 	q.reserved++
 	return q, nil

@@ -15,7 +15,7 @@ import (
 
 // ErrRefused means that the peer has refused the connection after the TLS handshake. The
 // error contains its reason.
-var ErrRefused = errors.New("refused by the other side")
+var ErrRefused = errors.New("rejected by peer")
 
 // Conn is a TLS connection of the cluster port, with the identity of the peer.
 //
@@ -32,7 +32,7 @@ type Conn struct {
 	place    *limit.Place // its share of the limited connections for hosts that join; otherwise nil
 }
 
-var errNoProtocol = errors.New("the peer does not support this protocol, or has selected none")
+var errNoProtocol = errors.New("the peer does not support this protocol or did not select one")
 
 // newConn does the handshake of t, which is the client or the server of TLS on raw.
 func newConn(ctx context.Context, p *Port, raw net.Conn, t *tls.Conn) (*Conn, error) {

@@ -213,7 +213,7 @@ func (p *Port) addConn(c *Conn) error {
 		return net.ErrClosed
 	}
 	if c.peer.Role == pki.RoleClient && p.countConns(c) >= clientConnsMax {
-		return fmt.Errorf("%s has %d connections already", c.peer.Name, clientConnsMax)
+		return fmt.Errorf("%s already has %d connections", c.peer.Name, clientConnsMax)
 	}
 	p.conns[c] = struct{}{}
 	return nil

@@ -342,7 +342,7 @@ func TestProtocolWithoutListenerIsRefused(t *testing.T) {
 		t.Errorf("accept after close: %v", err)
 	}
 	_, err := dial(two, one, port.Raft)
-	if !errors.Is(err, port.ErrRefused) || !strings.Contains(err.Error(), "not available") {
+	if !errors.Is(err, port.ErrRefused) || !strings.Contains(err.Error(), "currently unavailable") {
 		t.Errorf("got error %v, want ErrRefused with the reason", err)
 	}
 	echo(t, one, port.Raft) // a new listener is allowed after the old one is closed

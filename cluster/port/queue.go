@@ -25,7 +25,7 @@ func (p *Port) Listener(proto string) net.Listener {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.queues[proto] != nil {
-		panic("port: second listener for " + proto)
+		panic("port: duplicate listener for " + proto)
 	}
 	if p.closed {
 		close(q.done)

@@ -30,10 +30,10 @@ var protocols = slices.Sorted(maps.Keys(roles))
 
 // Errors of the certificate check. The peer gets only a TLS alert.
 var (
-	ErrBoundary = errors.New("the certificate belongs to another boundary")
-	ErrRole     = errors.New("the role of the certificate does not allow this")
-	ErrPin      = errors.New("the member does not have the CA of the token; if the CA was replaced, create a new token")
-	ErrCA       = errors.New("the certificate is not signed by a current CA of this boundary; if the member was down while the CA was replaced, it must join again: mailraft boundary token --replace NAME")
+	ErrBoundary = errors.New("the certificate belongs to another cluster")
+	ErrRole     = errors.New("not permitted for this certificate's role")
+	ErrPin      = errors.New("the member's CA does not match the token; if the CA was rotated, create a new token")
+	ErrCA       = errors.New("the certificate is not signed by a current cluster CA; if the member was down during a CA rotation, it must rejoin: mailraft boundary token --replace NAME")
 )
 
 // serverConfig returns a configuration that reads the credentials in each handshake.
@@ -104,16 +104,16 @@ func withCA(creds Credentials) tls.Certificate {
 // expired, has the given usage, and has one of the roles.
 func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage x509.ExtKeyUsage, roles []pki.Role) (pki.Identity, error) {
 	if creds.CA == nil {
-		return pki.Identity{}, errors.New("this side has no CA certificate")
+		return pki.Identity{}, errors.New("no local CA certificate")
 	}
 
 	own, err := x509.ParseCertificate(creds.Cert.Certificate[0])
 	if err != nil {
-		return pki.Identity{}, fmt.Errorf("own certificate: %w", err)
+		return pki.Identity{}, fmt.Errorf("local certificate: %w", err)
 	}
 	self, err := pki.IdentityOf(own)
 	if err != nil {
-		return pki.Identity{}, fmt.Errorf("own certificate: %w", err)
+		return pki.Identity{}, fmt.Errorf("local certificate: %w", err)
 	}
 
 	id, err := verifyChain(cs.PeerCertificates, creds.CA, now, usage)
@@ -133,7 +133,7 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 // so one of the clocks must be wrong, and that should not disconnect a member.
 func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) (pki.Identity, error) {
 	if len(chain) == 0 {
-		return pki.Identity{}, errors.New("the peer has sent no certificate")
+		return pki.Identity{}, errors.New("the peer did not present a certificate")
 	}
 	leaf := chain[0]
 	if now.Before(leaf.NotBefore) {

@@ -157,7 +157,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	}
 	if err == nil && item.damaged { // also if a delivery has fetched it first
 		r.counts.Repaired++
-		r.Logger.Info("damaged content is intact again", "content", id.String(), "bytes", item.content.Size)
+		r.Logger.Info("repaired corrupt content", "content", id.String(), "bytes", item.content.Size)
 	}
 
 	// A lost content is not tried again until a member has found it; see fetchLost.

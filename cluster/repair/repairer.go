@@ -167,7 +167,7 @@ func (r *Repairer) Refetch(err error) {
 	if !errors.As(err, &d) || !r.Content.Forget(d) {
 		return
 	}
-	r.Logger.Error("stored content is damaged and will be fetched from another member", "error", err)
+	r.Logger.Error("stored content is corrupt and will be fetched from another member", "error", err)
 	r.fetchDamaged(d.ID)
 	r.scrub.recordDamage(err)
 }

@@ -116,7 +116,7 @@ func (r *Repairer) runScan() {
 //  4. With known damage the rest of the backlog stays unchecked, so completeTo stays 0.
 func (r *Repairer) scanSome() (more bool) {
 	if n := r.Content.Stats().Damages; n > r.scan.damages {
-		r.scrub.recordDamage(fmt.Errorf("%d damaged places in content segments", n-r.scan.damages))
+		r.scrub.recordDamage(fmt.Errorf("%d corrupt regions in content segments", n-r.scan.damages))
 		r.scan.damages = n
 		r.Rescan()
 	}
@@ -222,7 +222,7 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 	self := r.State.Settings().Member(r.Self)
 	wasStored := id.Index() <= r.startIndex && self != nil && self.Has(m)
 	if wasStored && !r.hasVanished.Swap(true) {
-		r.scrub.recordDamage(fmt.Errorf("the content of %s was stored here, and is missing", id))
+		r.scrub.recordDamage(fmt.Errorf("previously stored content of %s is missing", id))
 	}
 	return &missingContent{content: c.Content, message: id, active: m.Active(), holders: len(m.Holders)}
 }

@@ -213,7 +213,7 @@ func (s *scrub) readAll() {
 	s.r.Rescan()
 	s.updateRow(func(r *savedScrub) { r.Done = cluster.WallNow() })
 	if len(s.listUnchecked()) == 0 {
-		s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
+		s.r.Logger.Info("scrub pass complete", "pass", s.row().Pass, "bytes", s.row().Bytes)
 	}
 }
 
@@ -236,7 +236,7 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	s.mu.Unlock()
 
 	if isNewFailure {
-		s.r.Logger.Error("cannot check stored content for damage, will retry", "error", err)
+		s.r.Logger.Error("cannot check stored content for corruption, will retry", "error", err)
 		s.updateRow(func(r *savedScrub) { r.FoundDamage = true })
 	}
 	return next

@@ -72,7 +72,7 @@ func (r *Repairer) storeSupplied(m *tables.Message, from io.Reader) error {
 		return fmt.Errorf("store the content of %s: %w", m.ID, err)
 	}
 	if w.Size() != m.Content.Size || w.Sum() != m.Content.Sum {
-		return mail.Replyf(554, "5.6.0", "this is not the content of %s", m.ID)
+		return mail.Replyf(554, "5.6.0", "content does not match message %s", m.ID)
 	}
 	done := make(chan error, 1)
 	w.Commit(m.Content.NotAfter, func(err error) { done <- err })

@@ -27,7 +27,7 @@ import (
 // ErrNoMajority reports that too few voters have a content.
 var ErrNoMajority = errors.New("too few voters have the content")
 
-var errRefused = errors.New("too many voters have refused the content")
+var errRefused = errors.New("too many voters rejected the content")
 
 // NoMajority is the error of an upload that too few voters have confirmed. It
 // wraps ErrNoMajority and the cause. The content may stay on the disks of the
@@ -128,7 +128,7 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	}
 	defer b.free()
 	if _, err := u.own.Write(b.payload()); err != nil {
-		return fmt.Errorf("write to own disk: %w", err)
+		return fmt.Errorf("write to local disk: %w", err)
 	}
 
 	u.seal(notAfter)
@@ -182,7 +182,7 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		var recheck <-chan time.Time
 		switch {
 		case v.ownErr != nil:
-			return nil, fmt.Errorf("commit on own disk: %w", v.ownErr)
+			return nil, fmt.Errorf("commit to local disk: %w", v.ownErr)
 		case !v.stored: // wait for the own disk
 		case hasMajority && u.r.Enough(u.Holders()):
 			// The content is safe. Wait a little longer only if a peer may still fulfil Extra.

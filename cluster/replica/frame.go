@@ -54,7 +54,7 @@ const (
 )
 
 // ErrProtocol reports invalid or unexpected frames. The connection is closed.
-var ErrProtocol = errors.New("content protocol violated")
+var ErrProtocol = errors.New("content protocol violation")
 
 // frame is a frame of any kind. The kind determines which fields are used.
 type frame struct {

@@ -170,7 +170,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	case h.version != version:
 		err = fmt.Errorf("%w: peer has version %d, this member has %d", ErrProtocol, h.version, version)
 	case h.from != l.id || h.to != l.r.Self || h.role != role:
-		err = fmt.Errorf("%w: member %s answers at %s, expected %s", ErrProtocol, h.from, addr, l.id)
+		err = fmt.Errorf("%w: found member %s at %s, expected %s", ErrProtocol, h.from, addr, l.id)
 	case !l.r.matchesCertificate(raw, l.id):
 		err = fmt.Errorf("%w: the certificate at %s does not belong to member %s", ErrProtocol, addr, l.id)
 	case !stop(): // ctx has ended and closed the connection

@@ -112,7 +112,7 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	if c, ok := r.Disk.Stat(want.ID); ok {
 		r.endClaim(want.ID)
 		if c.Size != want.Size || c.Sum != want.Sum {
-			return fmt.Errorf("%w: the own content has another size or checksum", ErrExists)
+			return fmt.Errorf("%w: local content has a different size or checksum", ErrExists)
 		}
 		return nil
 	}
@@ -171,7 +171,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 	}
 
 	if len(errs) == 0 {
-		return nil, fmt.Errorf("at %d peers: %w", len(peers), ErrNotFound)
+		return nil, fmt.Errorf("tried %d peers: %w", len(peers), ErrNotFound)
 	}
 	return nil, errors.Join(errs...)
 }
@@ -316,7 +316,7 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 	if sink == nil {
 		s, err := r.Disk.Create(want.ID)
 		if err != nil {
-			return nil, diskError{fmt.Errorf("create content on own disk: %w", err)}
+			return nil, diskError{fmt.Errorf("create content on local disk: %w", err)}
 		}
 		sink = s
 	}
@@ -325,7 +325,7 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 		return sink, errMismatch
 	}
 	if _, err := sink.Write(f.data); err != nil {
-		return sink, diskError{fmt.Errorf("write to own disk: %w", err)}
+		return sink, diskError{fmt.Errorf("write to local disk: %w", err)}
 	}
 	return sink, nil
 }

@@ -372,5 +372,5 @@ func TestCloseEndsUploadsAndPulls(t *testing.T) {
 
 func ExampleNoMajority() {
 	fmt.Println(&NoMajority{Missing: []Missing{{Name: "b.example.com", Why: ErrFull}}})
-	// Output: too few voters have the content; missing: b.example.com (too little free space for content)
+	// Output: too few voters have the content; missing: b.example.com (not enough free space for content)
 }

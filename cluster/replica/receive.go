@@ -45,7 +45,7 @@ func (r *Replica) Serve(l net.Listener) {
 // many.
 func (r *Replica) startConn(c net.Conn) {
 	if !r.conns.TryAcquire(1) {
-		r.log.Warn("too many content connections, closing a new one", "limit", r.ConnectsMax)
+		r.log.Warn("too many content connections, rejecting new connection", "limit", r.ConnectsMax)
 		c.Close()
 		return
 	}
@@ -55,7 +55,7 @@ func (r *Replica) startConn(c net.Conn) {
 		defer stop()
 		defer c.Close()
 		if err := r.serveConn(c); err != nil && r.ctx.Err() == nil {
-			r.log.Info("content connection ended", "remote", c.RemoteAddr(), "error", err)
+			r.log.Info("content connection closed", "remote", c.RemoteAddr(), "error", err)
 		}
 	})
 	if !started {
@@ -86,7 +86,7 @@ func (r *Replica) serveConn(raw net.Conn) error {
 	case h.to != r.Self:
 		return fmt.Errorf("%w: peer expected member %s here", ErrProtocol, h.to)
 	case !r.matchesCertificate(raw, h.from):
-		return fmt.Errorf("%w: the certificate of the peer does not belong to member %s", ErrProtocol, h.from)
+		return fmt.Errorf("%w: peer certificate does not belong to member %s", ErrProtocol, h.from)
 	case h.role == roleUpload:
 		return r.receiveUploads(conn, dec, h.from)
 	case h.role == rolePull:
@@ -173,7 +173,7 @@ func (rc *receiver) readFrames(dec *decoder) error {
 func (rc *receiver) handleFrame(f frame) error {
 	u, isOpen := rc.open[f.id]
 	if isOpen && (f.kind == kindBegin || f.kind == kindPut) {
-		return fmt.Errorf("%w: content %s is sent twice at once", ErrProtocol, f.id)
+		return fmt.Errorf("%w: upload of content %s is already in progress", ErrProtocol, f.id)
 	}
 
 	switch f.kind {
@@ -319,7 +319,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 
 	c := mail.Content{ID: last.id, Size: sink.Size(), Sum: sink.Sum()}
 	if c.Size != last.size || c.Sum != last.sum {
-		rc.r.log.Error("content from a peer has a wrong size or checksum", "content", last.id, "peer", rc.from)
+		rc.r.log.Error("size or checksum mismatch in content from a peer", "content", last.id, "peer", rc.from)
 		rc.dropUpload(last.id, sink)
 		rc.sendNack(last.id, reasonMismatch)
 		return

@@ -64,7 +64,7 @@ func (rs *resends) run(i int) {
 	defer cancel()
 	defer context.AfterFunc(rs.u.r.ctx, cancel)()
 	if err := rs.u.resend(ctx, i); err != nil {
-		rs.u.r.log.Debug("cannot send content again", "content", rs.u.id, "error", err)
+		rs.u.r.log.Debug("cannot resend content", "content", rs.u.id, "error", err)
 		await.Sleep(ctx, 100*time.Millisecond) // the peer is probably still busy with an earlier attempt
 	}
 	rs.u.mu.Lock()
@@ -86,7 +86,7 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 
 	src, err := u.r.Disk.Open(u.id)
 	if err != nil {
-		return fmt.Errorf("open own content: %w", err)
+		return fmt.Errorf("open local content: %w", err)
 	}
 	defer src.Close()
 
@@ -129,7 +129,7 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 			t.sess.sendControl(frame{kind: kindEnd, id: u.id, size: c.Size, sum: c.Sum, notAfter: c.NotAfter})
 			return nil
 		case err != nil:
-			return fmt.Errorf("read own content: %w", err)
+			return fmt.Errorf("read local content: %w", err)
 		}
 	}
 	return nil

@@ -23,7 +23,7 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 			return fmt.Errorf("read pull: %w", err)
 		}
 		if f.kind != kindPull {
-			return fmt.Errorf("%w: frame of kind %d instead of a pull", ErrProtocol, f.kind)
+			return fmt.Errorf("%w: expected a pull, got frame of kind %d", ErrProtocol, f.kind)
 		}
 
 		want := mail.Content{ID: f.id, Size: f.size, Sum: f.sum}
@@ -52,7 +52,7 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	defer src.Close()
 	c := src.Content()
 	if c.Size != want.Size || c.Sum != want.Sum {
-		return diskError{fmt.Errorf("%w: the stored content has another size or checksum", ErrNotFound)}
+		return diskError{fmt.Errorf("%w: stored content has a different size or checksum", ErrNotFound)}
 	}
 
 	b := newLargeBuffer()

@@ -356,7 +356,7 @@ func (s *session) readAnswers() error {
 				t.upload.recordAnswer(t, f)
 			}
 		default:
-			return fmt.Errorf("%w: frame of kind %d instead of an answer", ErrProtocol, f.kind)
+			return fmt.Errorf("%w: expected a response, got frame of kind %d", ErrProtocol, f.kind)
 		}
 	}
 }

@@ -73,9 +73,9 @@ var (
 	errNotConnected = errors.New("not connected")
 	errTooSlow      = errors.New("too slow")
 	errBusy         = errors.New("busy")
-	errMismatch     = errors.New("size or checksum differs")
+	errMismatch     = errors.New("size or checksum mismatch")
 	errPeerDisk     = errors.New("disk error")
-	errNoAnswer     = errors.New("no answer")
+	errNoAnswer     = errors.New("no response")
 	errAborted      = errors.New("upload aborted")
 )
 
@@ -151,7 +151,7 @@ func (u *Upload) Write(p []byte) (int, error) {
 // checkOpen returns an error if the upload has failed or is finished.
 func (u *Upload) checkOpen() error {
 	if u.finished {
-		return errors.Join(u.err, fmt.Errorf("content %s: upload is finished", u.id))
+		return errors.Join(u.err, fmt.Errorf("content %s: upload already finished", u.id))
 	}
 	return u.err
 }
@@ -191,7 +191,7 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 	u.buf = nil
 	defer b.free()
 	if _, err := u.own.Write(b.payload()); err != nil {
-		return fmt.Errorf("write to own disk: %w", err)
+		return fmt.Errorf("write to local disk: %w", err)
 	}
 	if !u.begun {
 		u.begun = true

@@ -68,7 +68,7 @@ func (s *stream) acceptConns() {
 func (s *stream) prepare(c *acceptedConn) {
 	c.SetDeadline(time.Now().Add(greetingTimeout))
 	if err := s.greeter.Accepted(c.Conn); err != nil {
-		s.logger.Debug("no raft connection", "remote", c.RemoteAddr(), "reason", err)
+		s.logger.Debug("raft connection not established", "remote", c.RemoteAddr(), "reason", err)
 		c.Close()
 		return
 	}

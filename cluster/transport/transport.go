@@ -87,7 +87,7 @@ func (t *Transport) TimeoutNow(
 		*resp = a.TimeoutNowResponse
 		return a.err
 	case <-time.After(transferTimeout):
-		return fmt.Errorf("leadership transfer: no answer from %s within %s", target, transferTimeout)
+		return fmt.Errorf("leadership transfer: no response from %s within %s", target, transferTimeout)
 	}
 }
 

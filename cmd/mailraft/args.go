@@ -78,12 +78,12 @@ func (a *arrangement) explainUnknown(word string) error {
 	names := suggestCommands(a.app.Commands, a.words, word)
 	if len(names) == 0 {
 		group := strings.Join(append([]string{a.app.Name}, a.words...), " ")
-		return usageError("there is no command %q; see: %s --help", unknown, group)
+		return usageError("unknown command %q; see: %s --help", unknown, group)
 	}
 	for i, name := range names {
 		names[i] = a.app.Name + " " + name
 	}
-	return usageError("there is no command %q; use: %s", unknown, strings.Join(names, ", or "))
+	return usageError("unknown command %q; try: %s", unknown, strings.Join(names, ", or "))
 }
 
 // addFlag adds a flag, and also the next argument if that is the value of the flag. Before the name of the command is
@@ -96,12 +96,12 @@ func (a *arrangement) addFlag(arg string) error {
 	}
 
 	if flag == nil && name == "config" && a.asksMember() {
-		return usageError("this command has no --config; to choose a member, use --socket, or: export MAILRAFT_CONFIG=FILE")
+		return usageError("this command does not accept --config; select a member with --socket, or run: export MAILRAFT_CONFIG=FILE")
 	}
 	if flag == nil && len(a.subcommands) > 0 {
 		flag = findFlag(memberFlags(), name)
 		if flag == nil && !slices.Contains([]string{"help", "h", "version", "v"}, name) {
-			return usageError("flag %s must follow the name of its command", arg)
+			return usageError("flag %s must come after the command name", arg)
 		}
 	}
 
@@ -115,7 +115,7 @@ func (a *arrangement) addFlag(arg string) error {
 		value = "true"
 	case len(a.unread) == 0 || a.isOwnFlag(a.unread[0]):
 		// With an unset variable, "--reason $WHY --dry-run" would make the change.
-		return usageError("%s needs a value", arg)
+		return usageError("%s requires a value", arg)
 	default:
 		value = a.nextArgument()
 		a.flags = append(a.flags, value)
@@ -142,9 +142,9 @@ func (a *arrangement) recordValue(flag cli.Flag, value string) error {
 	_, isClearable := flag.(clearable)
 	switch {
 	case isBlank(value) && !isClearable:
-		return usageError("--%s is empty", name)
+		return usageError("--%s must not be empty", name)
 	case isRepeated && !isList && value != earlier:
-		return usageError("--%s takes one value, but has %q and %q; see: %s %s --help",
+		return usageError("--%s takes a single value, but got %q and %q; see: %s %s --help",
 			name, earlier, value, a.app.Name, strings.Join(a.words, " "))
 	}
 	return nil
@@ -191,7 +191,7 @@ func (a arity) check(c *cli.Context) error {
 	case c.NArg() > a.most:
 		return usageError("unexpected argument %q; see: %s --help", c.Args().Get(a.most), c.Command.HelpName)
 	case !a.allowsEmpty && slices.ContainsFunc(c.Args().Slice(), isBlank):
-		return usageError("an argument is empty; see: %s --help", c.Command.HelpName)
+		return usageError("arguments must not be empty; see: %s --help", c.Command.HelpName)
 	}
 	return nil
 }

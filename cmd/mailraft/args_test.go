@@ -100,7 +100,7 @@ func checkArguments(t *testing.T, name string, c *cli.Command) {
 		cancel() // a command that accepts the arguments must do nothing
 		var out strings.Builder
 		run(ctx, append(args, arguments...), strings.NewReader(""), &out, &out)
-		if !strings.Contains(out.String(), want) && !strings.Contains(out.String(), "needs Linux") {
+		if !strings.Contains(out.String(), want) && !strings.Contains(out.String(), "requires Linux") {
 			t.Errorf("%q: got %q, want %q", arguments, out.String(), want)
 		}
 	}
@@ -108,7 +108,7 @@ func checkArguments(t *testing.T, name string, c *cli.Command) {
 	// An empty value restores the default of a parameter, and the arguments of a program are its own business.
 	takesValues := name == "config set"
 	if count := len(strings.Fields(c.ArgsUsage)); count > 0 && !takesValues {
-		expectRefusal("an argument is empty", append(slices.Repeat([]string{"x"}, count-1), "")...)
+		expectRefusal("arguments must not be empty", append(slices.Repeat([]string{"x"}, count-1), "")...)
 	}
 	if isList := strings.Contains(c.ArgsUsage, "…") || strings.Contains(c.ArgsUsage, "..."); !isList {
 		expectRefusal("unexpected argument", "a", "b", "c", "d")

@@ -14,37 +14,37 @@ import (
 // boundaryCommand manages who belongs to the boundary. Its subcommands add and remove members, and give remote command
 // lines access.
 func boundaryCommand() *cli.Command {
-	return newGroup("boundary", "manage members and the access of other hosts",
-		newQuery("members", "list the members", noArguments, listMembers),
+	return newGroup("boundary", "manage cluster membership and remote access",
+		newQuery("members", "list cluster members", noArguments, listMembers),
 		boundaryRatesCommand(),
 		boundaryEventsCommand(),
 		boundaryInitCommand(),
 		boundaryTokenCommand(),
-		newQuery("tokens", "list the tokens that can be used", noArguments, listTokens),
-		newChange("revoke ID", "make a token invalid; hosts that have joined with it keep their access",
+		newQuery("tokens", "list valid join tokens", noArguments, listTokens),
+		newChange("revoke ID", "revoke a join token; hosts that already used it keep their access",
 			oneArgument, func(s *session) error {
 				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.Order{})
 			}),
 		boundaryJoinCommand(),
-		memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others",
-			nowFlag("two other members that can accept mail")),
-		memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
-		memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
-			nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
-			boolFlag("compromised", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
-			boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
-			confirmFlag("member", "content is lost that only this member has, or mail stays on a single disk")),
-		memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
-			requiredFlag("address", "cluster address `HOST:PORT` at which the other member answers")),
-		hide(newQuery("former", "list members that were removed or replaced", noArguments, listFormerMembers)),
-		hide(newChange("transfer-leader [NAME]", "make another member the leader", optionalArgument, transferLeader)),
+		memberChange(ops.Drain, "stop accepting mail on a member and hand over its messages to the other members",
+			nowFlag("two other members to be ready to accept mail")),
+		memberChange(ops.Undrain, "return a drained member to service and cancel any pending removal"),
+		memberChange(ops.Remove, "permanently remove a member, draining it first if it is running",
+			nowFlag("the drain or the message content comparison; the other members take over once the member's lease expires"),
+			boolFlag("compromised", "like --now, but also revoke all tokens and all clients with the client role; rotate the CA afterward"),
+			boolFlag("dead", "remove the member only if it is down"),
+			confirmFlag("member", "message content stored only on this member will be lost, or mail will be left on a single disk")),
+		memberChange(ops.Set, "give this member the new address of a member it cannot reach",
+			requiredFlag("address", "the other member's new cluster address, as `HOST:PORT`")),
+		hide(newQuery("former", "list removed and replaced members", noArguments, listFormerMembers)),
+		hide(newChange("transfer-leader [NAME]", "transfer leadership to another member", optionalArgument, transferLeader)),
 		boundaryTurnCommand(),
 		newChange("finish-upgrade",
-			"use the format of the new version now instead of after a week; the old version cannot run afterwards",
+			"switch to the new data format now instead of after a week; you cannot downgrade afterward",
 			noArguments, sendEmptyOrder("/v1/upgrade/finish")),
-		newChange("confirm-loss", "end the warning that mail may be missing after all members were restored from disk images",
+		newChange("confirm-loss", "clear the warning about possible mail loss after restoring all members from disk images",
 			noArguments, sendEmptyOrder("/v1/rollback/confirm")),
-		newChange("confirm-time", "follow the clocks at once after they have jumped ahead; the time can never be set back",
+		newChange("confirm-time", "accept a forward clock jump immediately; cluster time can never be set back",
 			noArguments, sendEmptyOrder("/v1/time/confirm")),
 		boundaryRecoverCommand(),
 		boundaryReinstateCommand(),
@@ -56,18 +56,18 @@ func boundaryCommand() *cli.Command {
 
 // boundaryTokenCommand creates a token: a short-lived secret with which a new host gets its certificate from a member.
 func boundaryTokenCommand() *cli.Command {
-	return newChange("token", "create a token that lets another host join",
+	return newChange("token", "create a join token for another host",
 		noArguments, createToken,
 		stringFlag("replace",
-			"`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
-		confirmFlag("replaced member", "mail is lost that only its disk has"),
-		presetFlag("role", "member", "`ROLE` of the new host: member, client (command line), "+
-			"reader (command line without changes), helpdesk (search, retry, send a user's mail again), "+
-			"monitor (only status, check and metrics) or mailbox (only database report)"),
+			"`NAME` of a member that lost its disk and is rejoining with an empty one; the other members take over its old messages"),
+		confirmFlag("member being replaced", "mail stored only on its disk will be lost"),
+		presetFlag("role", "member", "`ROLE` of the new host: member, client (full CLI access), "+
+			"reader (read-only CLI access), helpdesk (search, retry and resubmit a user's mail), "+
+			"monitor (status, check and metrics only) or mailbox (database report only)"),
 		&cli.IntFlag{Name: "shard", DefaultText: "1",
-			Usage: "shard `N` of the new member; required if there are several, which is experimental"},
-		boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),
-		&cli.IntFlag{Name: "max-uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
+			Usage: "add the new member to shard `N`; required with multiple shards (experimental)"},
+		boolFlag("witness", "add the new member as a witness, which votes but stores mail only while another member is unavailable"),
+		&cli.IntFlag{Name: "max-uses", Value: 1, Usage: "allow up to `N` hosts to use the token"},
 		presetFlag("ttl", "1h", "`TIME` until the token expires"))
 }
 
@@ -99,7 +99,7 @@ func createToken(s *session) error {
 // that joins again, or "" for a new host.
 func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
-		w.println("dry run: no token was created")
+		w.println("dry run: no token created")
 		printMissingContent(w, token.Unstored)
 		return
 	}
@@ -110,16 +110,16 @@ func printToken(w screen, token api.Token, replaced string) {
 		command = "mailraft boundary enroll"
 	}
 	if replaced != "" {
-		w.printf("%s\n\nWith this token, %s can join again within %s, with an empty data directory. From then on, its old data directory is rejected.\n",
+		w.printf("%s\n\nThis token lets %s rejoin with an empty data directory within %s. Once it rejoins, its old data directory will be rejected.\n",
 			token.Token, replaced, life)
 	} else {
-		w.printf("%s\n\nThe token can be used %s within %s.\n", token.Token, countTimes(token.Uses), life)
+		w.printf("%s\n\nThis token can be used %s and expires in %s.\n", token.Token, countTimes(token.Uses), life)
 	}
 
-	w.printf("It is shown only once. Run this on the other host, and paste the token:\n\n  %s\n",
+	w.printf("The token will not be shown again. Run this command on the other host and paste the token when prompted:\n\n  %s\n",
 		mail.ShellCommand(command, cmp.Or(token.Address, "HOST:PORT")))
 	if token.Role == api.TokenMailbox {
-		w.println("\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
+		w.println("\nFor a Dovecot pair, paste it at the \"mailraft dovecot setup\" prompt instead.")
 	}
 }
 

@@ -18,11 +18,11 @@ func boundaryCACommand() *cli.Command {
 			},
 			own...)
 	}
-	return newGroup("ca", "show or replace the certificate authority",
-		newQuery("show", "show the CA and the progress of its replacement", noArguments, showCA),
-		change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
-		change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
-			nowFlag("members that are behind; they must join again")),
+	return newGroup("ca", "show or rotate the certificate authority (CA)",
+		newQuery("show", "show the CA and its rotation status", noArguments, showCA),
+		change(ops.Rotate, "create a new CA; members renew their certificates once they all trust it"),
+		change(ops.Finish, "stop trusting the old CA once all members have renewed their certificates",
+			nowFlag("lagging members; they will have to rejoin")),
 	)
 }
 
@@ -33,14 +33,14 @@ func showCA(s *session) error {
 	}
 
 	return printDocument(s, ca, ca.Pin, func(w screen) {
-		w.printf("CA %s signs certificates, and is valid until %s\n", ca.Pin, formatTime(ca.Expires))
+		w.printf("signing CA: %s, valid until %s\n", ca.Pin, formatTime(ca.Expires))
 		switch r := ca.Rotation; {
 		case r == nil:
-			w.println("it is not being replaced")
+			w.println("no rotation in progress")
 		case r.NewCASigns:
-			w.printf("it replaces %s, which is trusted until you run: mailraft boundary ca finish\n", r.PreviousPin)
+			w.printf("the previous CA %s remains trusted until you run: mailraft boundary ca finish\n", r.PreviousPin)
 		default:
-			w.printf("%s replaces it as soon as all members trust it\n", r.Pin)
+			w.printf("the new CA %s will take over once all members trust it\n", r.Pin)
 		}
 
 		w.println()
@@ -49,7 +49,7 @@ func showCA(s *session) error {
 		for _, m := range ca.Members {
 			note := ""
 			if m.Behind {
-				note = "the next step waits for it"
+				note = "blocking the next step"
 			}
 			t.addRow(m.Name, truncateText(orDash(m.TrustedCA), pinShown), truncateText(orDash(m.SigningCA), pinShown), note)
 		}

@@ -26,7 +26,7 @@ import (
 func newClient(c *cli.Context) (*api.Client, error) {
 	addr := cmp.Or(c.String("addr"), os.Getenv("MAILRAFT_ADDR"))
 	if c.String("addr") != "" && c.String("socket") != "" {
-		return nil, usageError("--addr and --socket exclude each other")
+		return nil, usageError("--addr and --socket are mutually exclusive")
 	}
 
 	if addr == "" || c.String("socket") != "" {
@@ -42,7 +42,7 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	}
 	dial, err := boundary.DialAPI(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("there is no certificate in %s; get one with: %s", dir, mail.ShellCommand("mailraft boundary enroll", addrs[0]))
+		err = fmt.Errorf("no client certificate in %s; to get one, run: %s", dir, mail.ShellCommand("mailraft boundary enroll", addrs[0]))
 		return nil, exit{exitNotAllowed, err}
 	}
 	if errors.Is(err, boundary.ErrExpired) {
@@ -83,7 +83,7 @@ func identityDir(c *cli.Context) (string, error) {
 	}
 	dir, err := os.UserConfigDir()
 	if err != nil {
-		return "", fmt.Errorf("find the directory of the certificate: %w; set --identity DIR", err)
+		return "", fmt.Errorf("cannot locate the certificate directory: %w; specify --identity DIR", err)
 	}
 	return filepath.Join(dir, "mailraft"), nil
 }
@@ -92,16 +92,16 @@ func identityDir(c *cli.Context) (string, error) {
 func boundaryEnrollCommand() *cli.Command {
 	host, _ := os.Hostname()
 	return newCommand("enroll HOST:PORT",
-		"get a certificate for the command line on this host, for use with --addr\n"+joinDescription,
+		"get a client certificate so you can use --addr from this host\n"+joinDescription,
 		expect(oneArgument, enroll),
 		tokenFlag,
 		&cli.StringFlag{
 			Name:        "name",
 			Value:       currentUser() + "@" + host,
 			DefaultText: "USER@HOST",
-			Usage:       "`NAME` that is recorded with your changes",
+			Usage:       "`NAME` to record with your changes",
 		},
-		stringFlag("identity", "`DIR` for the certificate"))
+		stringFlag("identity", "`DIR` to store the certificate in"))
 }
 
 func enroll(s *session) error {
@@ -116,22 +116,22 @@ func enroll(s *session) error {
 	if err := boundary.Enroll(s.ctx, dir, s.String("name"), s.argument, token); err != nil {
 		return err
 	}
-	s.printf("%s has access. The certificate is in %s, and is renewed automatically while it is used. For example:\n\n"+
-		"  export MAILRAFT_ADDR=%s     # instead of --addr in each command\n  mailraft status\n  mailraft console\n",
+	s.printf("Enrolled %s. The certificate is in %s and renews automatically as long as you keep using it. To get started:\n\n"+
+		"  export MAILRAFT_ADDR=%s     # or pass --addr to every command\n  mailraft status\n  mailraft console\n",
 		s.String("name"), dir, s.argument)
 	return nil
 }
 
 // boundaryClientCommand lists clients of the API and ends their access.
 func boundaryClientCommand() *cli.Command {
-	return newGroup("client", "list command line clients, or end their access",
-		newQuery("list", "list command line clients that have access", noArguments, listClients),
-		newChange("remove NAME", "end the access of a command line client immediately; it needs a new token to return",
+	return newGroup("client", "list CLI clients or revoke their access",
+		newQuery("list", "list enrolled CLI clients", noArguments, listClients),
+		newChange("remove NAME", "revoke a CLI client's access immediately; it will need a new token to enroll again",
 			oneArgument, func(s *session) error {
 				order := api.PeerOrder{Stolen: s.Bool("compromised")}
 				return s.sendChange(apiPath("clients", s.argument, "remove"), nil, &order)
 			},
-			boolFlag("compromised", "if it has the role client, also remove all tokens and all other clients of this role")),
+			boolFlag("compromised", "if it has the client role, also revoke all tokens and all other clients with that role")),
 	)
 }
 

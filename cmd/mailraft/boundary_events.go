@@ -14,8 +14,8 @@ import (
 // failed, and who changed what.
 func boundaryEventsCommand() *cli.Command {
 	return newQuery("events",
-		"list what happened to the boundary, and what administrators changed\n"+
-			"Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n"+
+		"list cluster events and administrative changes\n"+
+			"Events are kept for a year. If members or database copies are flapping, only the most recent of those events are kept.\n"+
 			example("mailraft boundary events --kind change --made-by anna --newer-than 30d"),
 		noArguments, listBoundaryEvents, newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)...)
 }

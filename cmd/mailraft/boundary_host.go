@@ -27,7 +27,7 @@ func (s *setup) describeHost(draft *config.Draft) error {
 	lacksHostname := isNew && was.Hostname == ""
 	system, err := os.Hostname()
 	if err != nil {
-		return fmt.Errorf("find the name of this host: %w", err)
+		return fmt.Errorf("get hostname: %w", err)
 	}
 
 	hostname := s.Hostname
@@ -45,7 +45,7 @@ func (s *setup) describeHost(draft *config.Draft) error {
 	}
 	if withPort, _ := netip.ParseAddrPort(address); address != "" && !withPort.IsValid() {
 		if _, err := netip.ParseAddr(address); err != nil {
-			return usageError("--address %s: want an IP address, such as 192.0.2.11 or 192.0.2.11:8025", address)
+			return usageError("--address %s: expected an IP address, such as 192.0.2.11 or 192.0.2.11:8025", address)
 		}
 		_, port, _ := net.SplitHostPort(was.Cluster.Listen)
 		address = net.JoinHostPort(address, cmp.Or(port, defaultClusterPort))
@@ -89,8 +89,8 @@ func (s *setup) findFullName(system string) (string, error) {
 		return system, nil
 	}
 	return s.ask(question{
-		problem: fmt.Sprintf("This host is called %q, without a domain. Strict servers refuse mail from such a name.", system),
-		prompt:  "Full name, such as mx1.example.org",
+		problem: fmt.Sprintf("The hostname %q is not fully qualified, so strict mail servers will reject mail from it.", system),
+		prompt:  "Fully qualified hostname, such as mx1.example.org",
 		flag:    "--hostname NAME",
 		isValid: hasDomain,
 	})
@@ -105,7 +105,7 @@ func (s *setup) findAddress() (string, error) {
 	}
 
 	if len(all) == 0 {
-		return "", errors.New("this host has no address that other members could use; configure its network first")
+		return "", errors.New("this host has no IP address that other members can reach; configure the network first")
 	}
 	if len(all) == 1 {
 		return all[0], nil
@@ -120,8 +120,8 @@ func (s *setup) findAddress() (string, error) {
 	}
 
 	return s.ask(question{
-		problem: "This host has several addresses: " + strings.Join(all, ", ") + ".",
-		prompt:  "Address that the other members use",
+		problem: "This host has multiple addresses: " + strings.Join(all, ", ") + ".",
+		prompt:  "Address for cluster traffic",
 		preset:  preset,
 		flag:    "--address ADDRESS",
 		isValid: func(address string) bool { return slices.Contains(all, address) },
@@ -133,7 +133,7 @@ func (s *setup) findAddress() (string, error) {
 func listAddresses() ([]string, error) {
 	interfaces, err := net.InterfaceAddrs()
 	if err != nil {
-		return nil, fmt.Errorf("list the addresses of this host: %w", err)
+		return nil, fmt.Errorf("list network addresses: %w", err)
 	}
 
 	var v4, v6 []string
@@ -166,7 +166,7 @@ type question struct {
 // ask repeats the question until the answer is valid. Without a terminal, it returns an error that names the flag.
 func (s *session) ask(q question) (string, error) {
 	if !isTerminal(s.App.Reader) {
-		return "", usageError("%s Add %s", q.problem, q.flag)
+		return "", usageError("%s Specify %s", q.problem, q.flag)
 	}
 	s.errs.println(q.problem)
 	if q.preset != "" {

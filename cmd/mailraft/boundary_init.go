@@ -14,11 +14,11 @@ import (
 // systemd, it also starts the member and prints how the other hosts join.
 func boundaryInitCommand() *cli.Command {
 	return newCommand("init",
-		"create a boundary with this host as its first member\n"+setupDescription,
+		"create a cluster with this host as its first member\n"+setupDescription,
 		expect(noArguments, initBoundary),
-		append(setupFlags(), presetFlag("name", usualBoundaryName, "`NAME` of the boundary"),
-			boolFlag("with-witness", "invite one member and a witness, instead of two members"),
-			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated"))...)
+		append(setupFlags(), presetFlag("name", usualBoundaryName, "cluster `NAME`"),
+			boolFlag("with-witness", "create join tokens for one member and a witness instead of two members"),
+			listFlag("set", "initial parameter setting, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
 const usualBoundaryName = "mailraft"
@@ -57,8 +57,8 @@ func (s *setup) found(name string) (st api.Status, err error) {
 		}
 
 		tokenCommand := mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket)
-		s.printf("boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\n"+
-			"then create a token for the other members; for a witness, add --witness:\n\n  %s\n",
+		s.printf("Created cluster %s (%s) with member %s (queue database ID %s).\nStart the member:\n\n  %s\n\n"+
+			"Then create a join token for the other members (add --witness for a witness):\n\n  %s\n",
 			name, id.Boundary, id.Name, id.ID, s.startCommand(), tokenCommand)
 		return nil
 	})
@@ -76,7 +76,7 @@ func (s *setup) inviteMembers(st api.Status) error {
 		return nil
 	}
 
-	invitations := []invitation{{hosts: "the two other hosts", order: api.TokenOrder{Uses: 2}}}
+	invitations := []invitation{{hosts: "the other two hosts", order: api.TokenOrder{Uses: 2}}}
 	if s.Bool("with-witness") {
 		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", order: api.TokenOrder{Witness: true}}}
 	}
@@ -84,9 +84,9 @@ func (s *setup) inviteMembers(st api.Status) error {
 	for _, invited := range invitations {
 		t, err := post[api.Token](s.session, "/v1/tokens", nil, &invited.order)
 		if err != nil {
-			return fmt.Errorf("the boundary was created, but not the token for %s; repeat this command: %w", invited.hosts, err)
+			return fmt.Errorf("cluster created, but cannot create a token for %s: %w; run this command again", invited.hosts, err)
 		}
-		s.printf("Run this command on %s. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n\n",
+		s.printf("Run this command on %s and paste the token below when prompted (valid for %s):\n\n  %s\n\n%s\n\n",
 			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
 	}
 	return nil

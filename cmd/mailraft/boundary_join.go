@@ -15,13 +15,13 @@ import (
 
 // joinDescription explains the argument and the input of the commands that call
 // readToken.
-const joinDescription = "HOST:PORT is the cluster port of any member. You are asked for the token, or it is read from standard input."
+const joinDescription = "HOST:PORT is any member's cluster address. The command prompts for the token or reads it from standard input."
 
 // boundaryJoinCommand adds this host to an existing boundary. The host needs an empty data directory, and proves its
 // right to join with a token from "boundary token".
 func boundaryJoinCommand() *cli.Command {
 	return newCommand("join HOST:PORT",
-		"make this host a member of a boundary\n"+joinDescription+"\n"+setupDescription,
+		"join this host to an existing cluster\n"+joinDescription+"\n"+setupDescription,
 		expect(oneArgument, joinBoundary), append(setupFlags(), tokenFlag)...)
 }
 
@@ -54,7 +54,7 @@ func (s *setup) join() (st api.Status, err error) {
 		if err != nil {
 			return err
 		}
-		s.printf("%s has joined boundary %s (queue database id %s). Start it:\n\n  %s\n",
+		s.printf("%s joined cluster %s (queue database ID %s). Start the member:\n\n  %s\n",
 			id.Name, id.Boundary, id.ID, s.startCommand())
 		return nil
 	})
@@ -74,7 +74,7 @@ func (s *setup) checkJoined(st api.Status, peer string) error {
 	if !s.isMember || len(st.Members) > 1 {
 		return nil
 	}
-	return fmt.Errorf("this host has not joined the boundary of %s, because it is the only member of another one, which \"mailraft boundary init\" has created. To join, run these commands, and repeat this one:\n\n  systemctl stop %s\n  %s",
+	return fmt.Errorf("cannot join the cluster at %s: this host is already the only member of another cluster, created by \"mailraft boundary init\". Run these commands, then try again:\n\n  systemctl stop %s\n  %s",
 		peer, config.ServiceName, mail.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
 }
 
@@ -84,7 +84,7 @@ var tokenFlag = &cli.StringFlag{Name: "token", Value: "-", Hidden: true, Action:
 // rejectToken rejects a token on the command line, because all users of the host can read that.
 func rejectToken(_ *cli.Context, token string) error {
 	if token != "-" {
-		return usageError("a token must not be an argument, because every user of this host can read it. Leave --token out, and paste the token when you are asked for it. Create a new token for the next host")
+		return usageError("do not pass a token on the command line, where any local user can read it. Omit --token and paste the token when prompted. Create a new token for the next host")
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func rejectToken(_ *cli.Context, token string) error {
 func (s *session) readToken() (string, error) {
 	token, err := readSecret(s.Context, "Token: ")
 	if err != nil {
-		return "", fmt.Errorf("read the token: %w", err)
+		return "", fmt.Errorf("read token: %w", err)
 	}
 	return strings.TrimSpace(token), nil
 }

@@ -33,7 +33,7 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &order)
 			hasBegun := err == nil && takesTime && !s.isDryRun
 			if hasBegun && s.output == outputTable {
-				s.println("this continues in the background; see: mailraft boundary members")
+				s.println("continuing in the background; see: mailraft boundary members")
 			}
 			return err
 		},
@@ -47,17 +47,17 @@ func transferLeader(s *session) error {
 	}
 	return printDocument(s, l, l.Member, func(w screen) {
 		if l.DryRun {
-			w.println("dry run: the leader has not changed")
+			w.println("dry run: leader not changed")
 			return
 		}
-		w.println(l.Member + " leads")
+		w.println(l.Member + " is now the leader")
 	})
 }
 
 func listFormerMembers(s *session) error {
 	return printList(s, "/v1/members/former", nil, listing[api.Former]{
 		noun:   "former member",
-		header: "member\thow\tsince\tqueue database id\tby\treason",
+		header: "member\tcause\tsince\tqueue database id\tby\treason",
 		id:     func(f api.Former) any { return f.ID },
 		row: func(now mail.Time, f api.Former) cells {
 			return cells{f.Name, f.Cause, formatAge(now, f.At), f.ID, orDash(f.By), truncateText(f.Reason, 60)}
@@ -73,20 +73,20 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	notes := slices.Clone(m.Notices)
 	switch {
 	case m.Leaving:
-		notes = append(notes, "is being removed")
+		notes = append(notes, "being removed")
 	case m.Drained != 0:
 		notes = append(notes, "drained "+formatAge(now, m.Drained)+" ago")
 	}
 
 	if m.JoinedFrom != "" && now.Sub(m.Joined) < joinNoteTime {
-		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token of %s",
-			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
+		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token created by %s",
+			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown administrator")))
 	}
 	if m.RemainingMessages > 0 {
 		notes = append(notes, countItems(m.RemainingMessages, "message")+" left")
 	}
 	if m.Gap != nil {
-		notes = append(notes, "lost its Safety Net from before "+formatTime(m.Gap.Until))
+		notes = append(notes, "lost Safety Net mail delivered before "+formatTime(m.Gap.Until))
 	}
 	if m.Refill != nil && m.Refill.IsPending() {
 		notes = append(notes, refillText(*m.Refill))
@@ -101,9 +101,9 @@ func refillText(r api.Refill) string {
 	if r.Counting {
 		least = "at least "
 	}
-	text := fmt.Sprintf("fetching the content of %s%s (%s)", least, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
+	text := fmt.Sprintf("fetching content for %s%s (%s)", least, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
 	if r.Unavailable > 0 {
-		text += fmt.Sprintf(", %s of them could not be fetched yet", formatCount(r.Unavailable))
+		text += fmt.Sprintf(", %s not yet available", formatCount(r.Unavailable))
 	}
 	if r.RemainingTime > 0 {
 		text += ", about " + shortDuration(r.RemainingTime.Std()) + " left"

@@ -18,15 +18,15 @@ import (
 // command shows what is at risk, and acts only with --confirm. Package recovery does the work.
 func boundaryRecoverCommand() *cli.Command {
 	return newCommand("recover",
-		"continue with this member alone, after a majority of the voters was lost permanently\n"+
-			`Stop the member first. The command shows what may be lost, and changes nothing without --confirm.
-If several members have survived, run it on each with --dry-run. `+
-			`Continue with the member whose log ends at the highest term, then at the highest entry.
-All other members must join again, including those that have survived. docs/operations/disaster-recovery.md describes all steps.`,
+		"rebuild the cluster from this member after permanently losing a majority of the voters\n"+
+			`Stop the member first. The command shows what may be lost and makes no changes without --confirm.
+If more than one member survived, run it with --dry-run on each. `+
+			`Choose the member whose log ends at the highest term, or at the highest entry if the terms are equal.
+All other members must rejoin, including any that survived. See docs/operations/disaster-recovery.md for the full procedure.`,
 		withMemberConfig(recoverBoundary),
 		append(changeFlags(), configFlag(),
-			confirmFlag("boundary", "the mail and the changes are lost that this member lacks"),
-			forceFlag("a program answers at the address of a lost member; you also need --confirm"),
+			confirmFlag("cluster", "any mail and changes missing from this member will be lost"),
+			forceFlag("something responds at a lost member's address; also requires --confirm"),
 			outputFlag(outputTable, outputJSON))...)
 }
 
@@ -52,14 +52,14 @@ func recoverBoundary(s *session, cfg config.Config) error {
 	case r.Done:
 		directories := "empty data directories"
 		if r.Elsewhere > 0 {
-			directories = "data directories that have only their old content/"
+			directories = "data directories containing only their old content/"
 		}
-		s.errs.printf("%s is now the only member of the boundary. Start it:\n\n  %s\n\n"+
-			"then create a token for each of the other members, which join again with %s:\n\n"+
+		s.errs.printf("%s is now the only member of the cluster. Start it:\n\n  %s\n\n"+
+			"Then create a token for each of the other members, which must rejoin with %s:\n\n"+
 			"  %s\n",
 			r.Member, s.startCommand(), directories, mail.ShellCommand("mailraft boundary token --replace NAME --socket", cfg.Socket))
 	case s.isDryRun:
-		s.errs.println("dry run: nothing was changed")
+		s.errs.println("dry run: no changes made")
 	case err != nil:
 		return exit{exitNotAllowed, err}
 	}
@@ -82,32 +82,32 @@ const missingShown = 10
 // is known about the lost members. The generation of a boundary rises with each recovery.
 func printRecovery(w screen, r recovery.Recovery) {
 	if r.Done && len(r.Lost) == 0 {
-		w.printf("Boundary %s was recovered with %s before; it has generation %d\n", r.Name, r.Member, r.Generation)
+		w.printf("Cluster %s has already been recovered from %s (generation %d)\n", r.Name, r.Member, r.Generation)
 		return
 	}
 
-	w.printf("Boundary %s, generation %d, according to the disk of %s\n\n", r.Name, r.Generation, r.Member)
+	w.printf("Cluster %s, generation %d, as stored on %s\n\n", r.Name, r.Generation, r.Member)
 	t := newTable(w, "")
 	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime)
 	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime)
 	t.addFieldf("committed at least up to", "entry %d", r.CertainIndex)
 	uncertainEntries := countItems(int(r.LastIndex-r.CertainIndex), "entry")
-	t.addRow("perhaps not committed", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
+	t.addRow("possibly uncommitted", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
 	t.addFieldf("messages", "%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active))
 	missing := countItems(len(r.Unstored), "message")
-	t.addFieldf("content missing here", "%s (%s), %s undelivered",
+	t.addFieldf("content missing locally", "%s (%s), %s undelivered",
 		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount))
 	t.Flush()
 
 	w.println()
-	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
+	t = newTable(w, "lost member\tvoter\taddress\tmessages\tlast report\tqueue database id\tnote")
 	for _, lost := range r.Lost {
 		voter, note := "no", ""
 		if lost.Voter {
 			voter = "yes"
 		}
 		if lost.Answers {
-			note = "A PROGRAM ANSWERS at this address: is the member really lost?"
+			note = "STILL RESPONDING at this address: is the member really lost?"
 		}
 		messages := fmt.Sprintf("%s (%s)", countItems(lost.Active, "message"), formatSize(lost.ActiveBytes))
 		lastReport := fmt.Sprintf("entry %d, content up to entry %d", lost.CommitIndex, lost.CompleteIndex)
@@ -126,7 +126,7 @@ func printMissingContent(w screen, messages []api.Unstored) {
 	if len(messages) == 0 {
 		return
 	}
-	w.println("\nThe content of these messages may be lost permanently (-o json lists all of them):")
+	w.println("\nThe content of these messages may be permanently lost (use -o json for the full list):")
 	t := newTable(w, "queue id\tsize\tsender\tstate")
 	for _, u := range messages[:min(len(messages), missingShown)] {
 		state := "Safety Net"

@@ -14,23 +14,23 @@ import (
 // that decision if it was a mistake.
 func boundaryReinstateCommand() *cli.Command {
 	return newCommand("reinstate",
-		"use the data of a member again that was put out of use\n"+
-			`Use this if the member stopped or waits by mistake, `+
-			`for example because another one was recovered although it was not needed.
-Stop this member and the recovered one first. Otherwise this member finds out again that the boundary continues without it.`,
+		"reinstate a data directory that its member marked as unusable\n"+
+			`Use this if the member has stopped or is waiting because of a mistake, `+
+			`such as an unnecessary recovery on another member.
+Stop this member and the recovered member first. Otherwise, this one will again detect that the cluster has moved on without it.`,
 		withMemberConfig(func(s *session, cfg config.Config) error {
 			reasons, err := datadir.Reinstate(cfg.Dir)
 			if err != nil {
 				return err
 			}
 			if len(reasons) == 0 {
-				return errors.New("nothing was changed: this data directory is not out of use")
+				return errors.New("this data directory is not marked as unusable; no changes made")
 			}
 
 			for _, reason := range reasons {
-				s.println("was out of use:", localizeSentence(reason))
+				s.println("was marked as unusable:", localizeSentence(reason))
 			}
-			s.printf("The data can be used again. Start the member:\n\n  %s\n", s.startCommand())
+			s.printf("Data directory reinstated. Start the member:\n\n  %s\n", s.startCommand())
 			return nil
 		}),
 		configFlag())

@@ -27,15 +27,15 @@ import (
 // This file has the steps that "boundary init" and "boundary join" share: complete the configuration file, check the
 // ports, create the member's data as the right user, and start the service. The user can repeat an interrupted command.
 
-const setupDescription = "With systemd, run it as root: it also starts the service, which opens the cluster port and, except on a witness, the SMTP port. It finds the name and the address of this host, and writes them to the configuration file. If the command is interrupted, repeat it."
+const setupDescription = "The command detects this host's name and address and saves them in the configuration file. On a systemd host, run it as root: it also starts the service, which listens on the cluster port and (except on a witness) the SMTP port. If the command is interrupted, run it again."
 
 func setupFlags() []cli.Flag {
 	return []cli.Flag{
 		configFlag(),
-		stringFlag("address", "IP `ADDRESS` of this host for the other members, with or without a port; required in scripts if it has several"),
+		stringFlag("address", "IP `ADDRESS` for cluster traffic, with an optional port; required in scripts if the host has several"),
 		stringFlag("hostname",
-			"full `NAME` of this host in SMTP, such as mx1.example.org; required in scripts if the system knows only a short one"),
-		stringFlag("smtp-listen", "`HOST:PORT` for mail, if another mail server keeps port 25"),
+			"fully qualified host `NAME` for SMTP, such as mx1.example.org; required in scripts if the system hostname has no domain"),
+		stringFlag("smtp-listen", "`HOST:PORT` to listen on for SMTP, if another mail server uses port 25"),
 	}
 }
 
@@ -60,7 +60,7 @@ func newSetup(s *session) *setup {
 func (s *setup) prepare() error {
 	draft, err := config.LoadDraft(s.configPath())
 	if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("%w\nInstall the package, or write a file with the line dir = \"/PATH/FOR/DATA\", and name it with --config", err)
+		err = fmt.Errorf("%w\nInstall the package, or create a file containing dir = \"/PATH/FOR/DATA\" and pass it with --config", err)
 	}
 	if err != nil {
 		return configurationError(err)
@@ -146,10 +146,10 @@ func (s *setup) explainMailServer(addr string) error {
 	if name == "postfix" { // a stopped Postfix would keep the mail of cron and of Dovecot's rules for ever
 		stop = postfix.FreePortsCommand
 	} else if isUnit {
-		stop = mail.ShellCommand("systemctl disable --now", name) + ", and give cron and Dovecot another sendmail"
+		stop = mail.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
 	}
-	return fmt.Errorf(`%s already listens on %s. Nothing was changed. Do one of these, and repeat the command:
-- To let mailraft receive the mail instead: %s
+	return fmt.Errorf(`%s is already listening on %s. No changes made. Do one of the following, then run the command again:
+- To receive mail with mailraft instead: %s
 - To keep both: add --smtp-listen %s`, cmp.Or(name, "another program"), addr, stop, free)
 }
 
@@ -192,7 +192,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	return err
 }
 
-var errInterrupted = errors.New("interrupted; repeat the command")
+var errInterrupted = errors.New("interrupted; run the command again")
 
 // startTime is how long the service may need until it answers.
 const startTime = time.Minute
@@ -207,7 +207,7 @@ func (s *setup) startService() (st api.Status, err error) {
 		return st, errInterrupted
 	}
 	if err != nil {
-		return st, fmt.Errorf("start the service: %w", err)
+		return st, fmt.Errorf("start service: %w", err)
 	}
 
 	s.client = api.NewClient(s.cfg.Socket)
@@ -223,7 +223,7 @@ func (s *setup) startService() (st api.Status, err error) {
 			return st, errInterrupted
 		}
 	}
-	return st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, config.ServiceName)
+	return st, fmt.Errorf("the service started but is not ready: %w\nsee: journalctl -u %s", err, config.ServiceName)
 }
 
 // findCheck returns a check of the status. If the status lacks the check, the result is not OK.
@@ -240,15 +240,15 @@ func findCheck(st api.Status, name api.CheckName) api.Check {
 func (s *setup) printMembership(st api.Status) {
 	isOwnWitness := func(m api.MemberInfo) bool { return m.Name == s.cfg.Name && m.Witness }
 	if slices.ContainsFunc(st.Members, isOwnWitness) {
-		s.printf("%s is the witness of boundary %s, and its service is running.\n"+
-			"Open now: %s for the other members, and no port for mail.\n\n", s.cfg.Name, st.Boundary.Name, s.cfg.Cluster.Advertise)
+		s.printf("%s is the witness of cluster %s, and its service is running.\n"+
+			"Listening on %s for cluster traffic. No SMTP port is open.\n\n", s.cfg.Name, st.Boundary.Name, s.cfg.Cluster.Advertise)
 		return
 	}
 	smtp := s.cfg.SMTP.MX()
 	if host, port, _ := net.SplitHostPort(smtp); host == "" {
 		smtp = "port " + port
 	}
-	s.printf("%s is a member of boundary %s, and its service is running.\nOpen now: %s for mail, and %s for the other members.\n\n",
+	s.printf("%s is a member of cluster %s, and its service is running.\nListening on %s for SMTP and %s for cluster traffic.\n\n",
 		s.cfg.Name, st.Boundary.Name, smtp, s.cfg.Cluster.Advertise)
 }
 
@@ -256,9 +256,9 @@ func (s *setup) printMembership(st api.Status) {
 func (s *setup) printNextStep(st api.Status, peer string) {
 	if check := findCheck(st, api.CheckVoters); !check.OK {
 		s.printf(
-			"The boundary accepts no mail yet: %s. Run this on the next host:\n\n  %s\n",
+			"The cluster is not accepting mail yet: %s. Run this on the next host:\n\n  %s\n",
 			check.Reason, mail.ShellCommand("mailraft boundary join", peer))
 	} else if len(st.Databases) == 0 {
-		s.printf("The boundary is complete. Tell it where your mailboxes are:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
+		s.printf("The cluster is ready. Next, add your mailbox server:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
 	}
 }

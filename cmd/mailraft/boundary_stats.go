@@ -15,10 +15,10 @@ import (
 
 // boundaryRatesCommand shows the mail traffic of all members over time, for administrators without a monitoring system.
 func boundaryRatesCommand() *cli.Command {
-	last := presetFlag("last", "24h", "`TIME` until now, at most 7d")
+	last := presetFlag("last", "24h", "length of `TIME` to report on, up to 7d")
 	return newCommand("stats",
 		"show how much mail was accepted, delivered, deferred and rejected\n"+
-			"All members are counted together. Rejected are refused recipients and messages, deferred are failed attempts for a recipient.",
+			"Counts cover the whole cluster. REJECTED counts rejected recipients and messages; DEFERRED counts failed attempts per recipient.",
 		askMember(noArguments, showRates),
 		slices.Concat([]cli.Flag{last}, connectionFlags(), []cli.Flag{outputFlag(outputTable, outputJSON)})...)
 }
@@ -26,7 +26,7 @@ func boundaryRatesCommand() *cli.Command {
 func showRates(s *session) error {
 	last, err := mail.ParseDuration(s.String("last"))
 	if err != nil || last <= 0 || last > api.RatesMinutesMax*time.Minute {
-		return usageError("--last %q: want a time up to 7d, such as 12h", s.String("last"))
+		return usageError("--last %q: expected a duration of up to 7d, such as 12h", s.String("last"))
 	}
 	minutes := int(math.Ceil(last.Minutes()))
 	r, err := get[api.Rates](s, "/v1/rates", url.Values{"minutes": {strconv.Itoa(minutes)}})
@@ -59,7 +59,7 @@ func printRates(w screen, r api.Rates) {
 	t.addRow(row...)
 	t.Flush()
 
-	w.printf("each line has the mail of %s\n", mail.FormatDuration(step))
+	w.printf("each row covers %s\n", mail.FormatDuration(step))
 }
 
 // formatKnown formats a number. A negative one is unknown.

@@ -254,7 +254,7 @@ func (b *testBoundary) Reports(context.Context) api.Reports {
 		s.Refill = api.Refill{Missing: 1, Unavailable: 1}
 	}
 	if b.faulty.Load() {
-		s.Faults = []string{"SMTP listener 192.0.2.11:25 will offer no TLS after a restart: private key does not match public key"}
+		s.Faults = []string{"SMTP listener 192.0.2.11:25 will not offer TLS after a restart: private key does not match public key"}
 	}
 	return api.Reports{Self: m1, ByMember: map[mail.MemberID]api.MemberReport{m1: {MemberStatus: s, LeaderView: leader}}}
 }
@@ -262,7 +262,7 @@ func (b *testBoundary) Reports(context.Context) api.Reports {
 // Check reports that the servers of accepts-all.test accept every recipient.
 func (b *testBoundary) Check(_ context.Context, server, _ string) error {
 	if strings.Contains(server, "accepts-all.test") {
-		return fmt.Errorf("%s cannot be asked whether recipients exist, because it accepts every address", server)
+		return fmt.Errorf("cannot verify recipients with %s: it accepts every address", server)
 	}
 	return nil
 }

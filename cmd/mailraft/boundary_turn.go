@@ -17,9 +17,9 @@ import (
 // accept no mail if its members restarted together. Each host therefore waits for its turn before it restarts.
 func boundaryTurnCommand() *cli.Command {
 	return hide(newQuery("await-turn",
-		"wait until this member can be restarted while the others accept mail\n"+
-			"You can run this on all members at the same time, because each gets a turn of its own. If the others cannot accept mail alone, it takes its turn after ten minutes. Without a quorum, it does not wait.\n"+
-			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n"+
+		"wait until this member can restart without interrupting mail flow\n"+
+			"Members take turns, so you can run this on all of them at once. If the others cannot accept mail without this member, it takes its turn after ten minutes anyway. If there is no quorum, it does not wait for a turn.\n"+
+			"Exits with status 1 if another member fails during the wait or has failed in the last day. In that case, do not restart this member.\n"+
 			example("mailraft boundary await-turn && systemctl restart mailraft"),
 		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
 }
@@ -40,7 +40,7 @@ const (
 )
 
 var errNoTurn = errors.New(
-	"another member has stopped or accepts no mail, so this one must not be restarted now; see: mailraft status")
+	"do not restart this member now: another member is down or not accepting mail; see: mailraft status")
 
 // awaitTurn returns nil when the member whose status it gets may be restarted.
 //

@@ -49,7 +49,7 @@ func requireLinux(group *cli.Command, system string) *cli.Command {
 	}
 	for _, c := range group.Subcommands {
 		c.Action = func(*cli.Context) error {
-			return usageError(`"%s %s" needs Linux; run it on the mail server`, group.Name, c.Name)
+			return usageError(`"%s %s" requires Linux; run it on the mail server`, group.Name, c.Name)
 		}
 	}
 	return group

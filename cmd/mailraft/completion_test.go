@@ -20,7 +20,7 @@ func TestCompletionScript(t *testing.T) {
 	if !ok {
 		t.Fatalf("%s has no end of the table", path)
 	}
-	text := "# Completion for bash. The table is made by: go test ./cmd/mailraft -run TestCompletionScript -rewrite\ndeclare -gA _mailraft_words=(\n" +
+	text := "# Bash completion for mailraft. To regenerate the table: go test ./cmd/mailraft -run TestCompletionScript -rewrite\ndeclare -gA _mailraft_words=(\n" +
 		listCompletions("mailraft", listCommands(), nil) + ")\n" + function
 	switch {
 	case text == string(old):

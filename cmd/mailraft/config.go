@@ -17,29 +17,29 @@ import (
 // configCommand manages both kinds of settings: the parameters, which Raft replicates to all members, and the
 // configuration file of this host. The subcommands for the file need no running member.
 func configCommand() *cli.Command {
-	consent := confirmFlag("boundary", "a shorter time deletes or returns mail at once")
+	consent := confirmFlag("cluster", "shortening a time limit will immediately delete or bounce mail")
 	return newGroup("config",
-		"manage the shared parameters, and check the file of this host\n"+
-			"Parameters are the same on all members, and take effect at once: see show and set.\n"+
-			"The configuration file belongs to one member, and you edit it yourself: see check and dkim-record.",
-		newQuery("show [NAME…]", "show parameters, which all members share", anyArguments, showConfig),
+		"manage cluster parameters and check the local configuration\n"+
+			"Parameters apply to all members and take effect immediately; see show and set.\n"+
+			"Each member also has its own configuration file, which you edit by hand; see check and dkim-record.",
+		newQuery("show [NAME…]", "show cluster-wide parameters", anyArguments, showConfig),
 		newChange("set NAME=VALUE…",
 			"set parameters; NAME= restores the default\n"+
-				"If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
+				"If any value is invalid, no changes are made. Exchange Server names and values are also accepted, such as SafetyNetHoldTime=2.00:00:00.",
 			someValues, setConfig, consent),
 		hide(newChange("preset exchange",
-			"set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
+			"apply the Exchange Server defaults, except for reject-message-on-shadow-failure",
 			oneArgument, func(s *session) error {
 				return s.sendParameters(api.ParameterOrder{Preset: s.argument})
 			},
 			consent)),
 		newChange("test-alert",
 			"send a test alert to alert-address and alert-command, and print the replies\n"+
-				"The member that you ask sends it, with the present status. Exit code: 1 if an alert cannot be sent.",
+				"The alert is sent by the member you connect to and contains the current status. Exits with status 1 if an alert cannot be sent.",
 			noArguments, testAlert),
-		newCommand("check", "check a member's configuration file, and the files that it names",
+		newCommand("check", "check a member's configuration file and the files it references",
 			withMemberConfig(checkConfig), configFlag()),
-		newCommand("dkim-record", "print the DNS record for the DKIM key of a member's configuration file",
+		newCommand("dkim-record", "print the DNS record for a member's configured DKIM key",
 			withMemberConfig(printDKIMRecord), configFlag()),
 	)
 }
@@ -58,7 +58,7 @@ func checkConfig(s *session, cfg config.Config) error {
 func printDKIMRecord(s *session, cfg config.Config) error {
 	key, err := cfg.SigningKey()
 	if err == nil && key == nil {
-		err = errors.New("the configuration has no [[deliver.dkim]]")
+		err = errors.New("no [[deliver.dkim]] section in the configuration file")
 	}
 	if err != nil {
 		return configurationError(err)
@@ -78,7 +78,7 @@ func showConfig(s *session) error {
 	}
 	return printList(s, "/v1/parameters", url.Values{"name": names}, listing[api.Parameter]{
 		noun:   "parameter",
-		header: "parameter\tvalue\tdefault\texchange\tmeaning",
+		header: "parameter\tvalue\tdefault\texchange\tdescription",
 		id:     func(p api.Parameter) any { return p.Name + "=" + p.Value },
 		row: func(_ mail.Time, p api.Parameter) cells {
 			value := p.Value
@@ -140,10 +140,10 @@ func parseSettings(args []string) (map[string]string, error) {
 	for _, a := range args {
 		name, value, ok := strings.Cut(a, "=")
 		if !ok || name == "" {
-			return nil, usageError("%q: want NAME=VALUE", a)
+			return nil, usageError("%q: expected NAME=VALUE", a)
 		}
 		if _, ok := set[name]; ok {
-			return nil, usageError("parameter %s is given twice", name)
+			return nil, usageError("parameter %s is specified more than once", name)
 		}
 		set[name] = value
 	}

@@ -19,22 +19,22 @@ import (
 // service, it leaves the login to the site's reverse proxy.
 func consoleCommand() *cli.Command {
 	return newCommand("console",
-		"see and control the boundary in a browser\n"+
-			"It prints an address for your browser, and runs until Ctrl-C. Each address works once; then it prints the next one.\n"+
-			"The pages have your rights. Only this computer can open them. If a member dies, the console continues with another one.\n"+
-			"To use it on your own computer, run it there with --addr. It also works through a tunnel to the host of a member:\n"+
+		"monitor and manage the cluster in a browser\n"+
+			"Prints a URL to open in your browser and runs until you press Ctrl-C. Each URL works once, after which a new one is printed.\n"+
+			"The console runs with your permissions and accepts only local connections. If a member fails, it switches to another one.\n"+
+			"To use it from your workstation, run it there with --addr, or open an SSH tunnel to a member:\n"+
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
 		askMember(noArguments, runConsole),
 		append([]cli.Flag{
-			intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one"),
-			stringFlag("proxy-socket", "listen on a Unix socket at `PATH` instead, for a reverse proxy with HTTPS that logs users in, "+
-				"and names them in the header Remote-User; all of them have the role of the certificate"),
+			intFlag("port", "loopback `PORT` to listen on; default: any free port"),
+			stringFlag("proxy-socket", "listen on a Unix socket at `PATH` instead, behind an HTTPS reverse proxy that authenticates users "+
+				"and sets the Remote-User header; all users get the client certificate's role"),
 		}, connectionFlags()...)...)
 }
 
 func runConsole(s *session) error {
 	if s.IsSet("proxy-socket") && s.client.IsLocal() {
-		return usageError("--proxy-socket requires --addr and a certificate, because the member's socket gives every user all rights")
+		return usageError("--proxy-socket requires --addr and a client certificate; the member's socket would give every user full access")
 	}
 	open, err := memberOpener(s)
 	if err != nil {

@@ -76,7 +76,7 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 				}
 			}
 			if invalid != nil {
-				log.Error("the new configuration is invalid, the old one stays in use", "error", invalid)
+				log.Error("new configuration is invalid, keeping the previous one", "error", invalid)
 			}
 		}
 	}
@@ -108,7 +108,7 @@ func (d daemon) reportReady() {
 	select {
 	case <-d.ready:
 	case <-time.After(readyTime):
-		d.log.Warn("started, but accepts no mail yet, because too few members are running; see: mailraft status")
+		d.log.Warn("started but not accepting mail yet: too few members are running; see: mailraft status")
 	}
 	d.notify("READY=1")
 }

@@ -19,19 +19,19 @@ func databaseCommand() *cli.Command {
 		"`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
 	address := stringFlag("address", "new `ADDRESS`, such as lmtp://mbx1:24")
 	verify := boolFlag("verify",
-		"ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
+		"verify unlisted recipients with the active copy, for all of the database's domains")
 	testMailbox := clearableFlag("test-mailbox",
-		"`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it")
+		"`ADDRESS` of a dedicated mailbox for test messages, sent when a copy appears unable to store mail; '' clears it")
 
 	commands := []*cli.Command{
 		newChange("add NAME",
-			"add a database; its first copy becomes the active one\n"+
+			"add a database and activate its first copy\n"+
 				"--replication and --replication-slack apply to all copies. "+
-				"If there are several, set their other properties with \"database copy set\".\n"+
+				"With multiple copies, use \"database copy set\" for their other settings.\n"+
 				example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
 			oneArgument, addDatabase, copyFlags(copies, verify, testMailbox)...),
 		newChange("set NAME",
-			"set the test mailbox, or whether the server is asked about recipients\n"+
+			"configure a database's test mailbox or recipient verification\n"+
 				example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
 			oneArgument, setDatabase, verify, testMailbox),
 		newQuery("list", "list databases and their copies",
@@ -40,33 +40,33 @@ func databaseCommand() *cli.Command {
 			}),
 		newQuery("show NAME", "show a database and the health of its copies", oneArgument, showDatabase),
 		verifyDatabaseCommand(),
-		newChange("remove NAME", "remove a database that no domain and no mailbox uses",
+		newChange("remove NAME", "remove a database that is not used by any domain or mailbox",
 			oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove) }),
-		newGroup("copy", "add, change or remove copies of a database",
+		newGroup("copy", "add, change or remove database copies",
 			newChange("add DATABASE COPY=ADDRESS", "add a copy", arity{least: 2, most: 3}, addCopy, copyFlags()...),
-			newChange("set DATABASE COPY", "change the given properties of a copy",
+			newChange("set DATABASE COPY", "change a copy's settings",
 				arity{least: 2, most: 2}, setCopy, copyFlags(address)...),
-			newChange("remove DATABASE COPY…", "remove copies that are not active",
+			newChange("remove DATABASE COPY…", "remove passive copies",
 				arity{least: 2, most: math.MaxInt}, removeCopies,
-				confirmFlag("database", "mailboxes are given up that only these copies have")),
+				confirmFlag("database", "mailboxes that exist only on these copies will be lost")),
 		),
 	}
 	return newGroup("database", "manage mailbox databases, their copies and failover", append(commands, activationCommands()...)...)
 }
 
-const dataThroughUsage = "the copy has all mail delivered before `TIME`, such as 2026-03-01T12:00:00Z, or 2h for two hours ago"
+const dataThroughUsage = "`TIME` up to which the copy has all delivered mail, such as 2026-03-01T12:00:00Z, or 2h for two hours ago"
 
 // copyFlags returns the own flags of a command, followed by those that describe one copy.
 func copyFlags(own ...cli.Flag) []cli.Flag {
 	return append(own,
-		clearableFlag("imap", "`ADDRESS` at which members ask the copy which mail it has, such as imaps://mbx1; \"\" removes it"),
-		clearableFlag("site", "`SITE` of the copy"),
-		stringFlag("lag", "replay lag of the copy: `TIME`, at most 14d"),
-		intFlag("preference", "activation preference `N`; the lowest is activated first"),
+		clearableFlag("imap", "IMAP `ADDRESS` for checking which messages the copy has, such as imaps://mbx1; \"\" clears it"),
+		clearableFlag("site", "`SITE` where the copy is located"),
+		stringFlag("lag", "replay lag `TIME`, up to 14d"),
+		intFlag("preference", "activation preference `N`; lower values are activated first"),
 		stringFlag("replication-slack",
-			"safety margin `TIME` for mail that may not have been replicated; 0 uses the parameter replication-slack"),
+			"extra `TIME` to allow for mail that may not have been replicated; 0 uses the replication-slack parameter"),
 		stringFlag("data-through", dataThroughUsage),
-		stringFlag("replication", "`MODE`: live if the copy has all mail while it is healthy, otherwise none"),
+		stringFlag("replication", "replication `MODE`: live if the copy is always in sync while healthy, otherwise none"),
 	)
 }
 
@@ -88,7 +88,7 @@ func fillCopy(s *session, c *api.Copy) (err error) {
 		case "live", "none":
 			c.Live = s.String("replication") == "live"
 		default:
-			err = fmt.Errorf("replication %q: want live or none", s.String("replication"))
+			err = fmt.Errorf("replication %q: expected live or none", s.String("replication"))
 		}
 	}
 	if err != nil {
@@ -116,7 +116,7 @@ func (s *session) parseTime(name string) (mail.Time, error) {
 func readCopy(s *session, text string) (api.Copy, error) {
 	name, addr, _ := strings.Cut(text, "=")
 	if name == "" || addr == "" {
-		return api.Copy{}, usageError("copy %q: want NAME=ADDRESS, such as a=lmtp://host:24", text)
+		return api.Copy{}, usageError("copy %q: expected NAME=ADDRESS, such as a=lmtp://host:24", text)
 	}
 	c := api.Copy{Name: name, Addr: addr}
 	err := fillCopy(s, &c)
@@ -136,7 +136,7 @@ func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
 
 func setDatabase(s *session) error {
 	if !s.IsSet("verify") && !s.IsSet("test-mailbox") {
-		return usageError("want --test-mailbox ADDRESS, --verify or --verify=false")
+		return usageError("specify --test-mailbox ADDRESS, --verify or --verify=false")
 	}
 	return changeDatabase(s, ops.Set)
 }
@@ -252,19 +252,19 @@ func showDatabase(s *session) error {
 	}
 
 	d := one.Item
-	s.printf("%s: activation %d of copy %s, %s ago\n",
-		d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
+	s.printf("%s: copy %s activated %s ago (activation %d)\n",
+		d.Name, orDash(d.Active), formatAge(one.Time, d.Since), d.Activation)
 	if d.Request != "" {
-		s.printf("missing mail was requested at the activation; see: mailraft resubmit show %s\n", d.Request)
+		s.printf("the activation created a resubmit request for missing mail; see: mailraft resubmit show %s\n", d.Request)
 	}
 	if d.Verify {
-		s.println("the active copy is asked whether recipients exist that the directory does not list")
+		s.println("unlisted recipients are verified with the active copy")
 	}
 	if d.TestMailbox != "" {
-		s.printf("if a copy seems to store no mail, a test message is sent to %s\n", d.TestMailbox)
+		s.printf("a test message is sent to %s if a copy appears unable to store mail\n", d.TestMailbox)
 	}
 	if d.Designated != "" {
-		s.printf("the users return to the designated copy %s when it is ready; see: mailraft status\n", d.Designated)
+		s.printf("users will fail back to designated copy %s when it is ready; see: mailraft status\n", d.Designated)
 	}
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
@@ -275,7 +275,7 @@ func showDatabase(s *session) error {
 
 	for _, c := range d.Copies {
 		if c.IMAP != "" {
-			s.printf("copy %s is asked at %s which mail it has\n", c.Name, c.IMAP)
+			s.printf("copy %s is checked for existing messages at %s\n", c.Name, c.IMAP)
 		}
 		if c.Suspended != nil {
 			s.printf("automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))

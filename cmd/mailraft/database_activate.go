@@ -20,7 +20,7 @@ func activateCopy(s *session) error {
 	case back != "":
 		return changeHost(s, back, ops.Return)
 	case s.NArg() == 0 || s.String("copy") == "":
-		return usageError("name a database and --copy, or use --away-from or --back-to")
+		return usageError("specify a database and --copy, or use --away-from or --back-to")
 	}
 
 	o := api.ActivateOrder{Copy: s.String("copy"), Force: s.Bool("force")}
@@ -41,10 +41,10 @@ func activateCopy(s *session) error {
 // database could not be moved, so that a script does not stop the server.
 func changeHost(s *session, host string, op ops.Op) error {
 	if s.NArg() > 0 || s.String("copy") != "" {
-		return usageError("a host applies to all its databases; omit the database and --copy")
+		return usageError("specifying a host selects all of its databases; omit the database and --copy")
 	}
 	if s.IsSet("data-through") {
-		return usageError("--data-through describes one copy; use it with a database and --copy")
+		return usageError("--data-through applies to a single copy; specify a database and --copy")
 	}
 	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, &api.HostOrder{Force: s.Bool("force")})
 	if err != nil {
@@ -61,16 +61,16 @@ func changeHost(s *session, host string, op ops.Op) error {
 func printActivation(w screen, a *api.Activation) {
 	switch {
 	case a.IsDesignation && a.DryRun:
-		w.printf("dry run: copy %s of %s is already active, and would become the designated copy\n", a.Copy, a.Database)
+		w.printf("dry run: copy %s of %s is already active and would become the designated copy\n", a.Copy, a.Database)
 		return
 	case a.IsDesignation:
-		w.printf("%s: copy %s is already active, and is now the designated copy\n", a.Database, a.Copy)
+		w.printf("%s: copy %s is already active and is now the designated copy\n", a.Database, a.Copy)
 		return
 	}
 
-	w.printf("%s: copy %s, activation %d, replaces copy %s, activation %d\n",
+	w.printf("%s: copy %s (activation %d) replaces copy %s (activation %d)\n",
 		a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
-	w.printf("mail delivered from %s to %s is sent again: %s\n",
+	w.printf("mail delivered from %s to %s will be resubmitted: %s\n",
 		formatTime(a.Start), formatTime(a.End), localizeSentence(a.StartReason))
 	if !a.DryRun {
 		printRequestAdded(w, a.Request)
@@ -80,5 +80,5 @@ func printActivation(w screen, a *api.Activation) {
 		w.println()
 		printNeeded(w, a.Plan)
 	}
-	w.println("dry run: nothing was activated")
+	w.println("dry run: no copy activated")
 }

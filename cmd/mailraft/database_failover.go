@@ -13,44 +13,44 @@ import (
 // the other copies are (so that a failover sends less mail again), and show the history of activations.
 func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
-	hostFlag := stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")
+	hostFlag := stringFlag("host", "`HOST` that the databases were moved away from; does not move them back")
 	dataThrough := stringFlag("data-through", dataThroughUsage)
 	requiredDataThrough := requiredFlag("data-through", dataThroughUsage)
 	return []*cli.Command{
 		newChange("activate [DATABASE]",
-			"activate another copy, and send it the mail that it lacks\n"+
-				"Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n"+
-				"If that time is unknown, everything in the Safety Net is sent again.\n"+
-				"If mailraft synchronizes two Dovecots and the active one runs, the users' sessions end first, and their last changes are copied.\n"+
-				"After you have restored the active copy from a backup, activate it again with --data-through.\n"+
-				"After a reboot, users return to the copy that you have activated last.\n"+
-				"--dry-run shows how much would be sent, from which time, and why.\n"+
+			"activate another copy and resubmit any mail it is missing\n"+
+				"Resubmission starts from when the copy was last known to be in sync (its data-through time), minus its replay lag and replication slack.\n"+
+				"If that time is unknown, everything in the Safety Net is resubmitted.\n"+
+				"In a Dovecot pair whose active server is running, users are first disconnected and their latest changes are replicated.\n"+
+				"After restoring the active copy from a backup, activate it again with --data-through.\n"+
+				"After a reboot, users fail back to the copy you last activated.\n"+
+				"Use --dry-run to see how much mail would be resubmitted, starting when, and why.\n"+
 				example("mailraft database activate DB1 --copy b --dry-run"),
 			optionalArgument, activateCopy,
 			stringFlag("copy", "`NAME` of the copy"),
 			dataThrough,
 			stringFlag("away-from",
-				"move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
-			stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
-			boolFlag("force", "continue even if the service of a Dovecot pair cannot copy the last changes of some or all users")),
+				"move all databases off mailbox server `HOST` and suspend automatic activation there until they are moved back"),
+			stringFlag("back-to", "move databases back to `HOST` after a switchover or failover"),
+			boolFlag("force", "continue even if a Dovecot pair cannot replicate the latest changes for some or all users")),
 		hide(newChange("report DATABASE",
-			"record up to which time a copy is complete\n"+
-				"Call this from the program that replicates the mailboxes, with the time at which its run began.\n"+
-				"A failover then sends less mail again. A copy never counts as more complete than its source.\n"+
-				"If the database has only two copies, --copy and --from may be left out.\n"+
+			"record when a copy was last in sync\n"+
+				"Call this from your mailbox replication job, passing the time the run started.\n"+
+				"This reduces the amount of mail resubmitted after a failover. A copy is never considered more current than its source.\n"+
+				"If the database has only two copies, --copy and --from are optional.\n"+
 				example("mailraft database report DB1 --copy b --from a --data-through 2026-03-01T09:00:00Z"),
 			oneArgument, reportCopy,
-			stringFlag("copy", "`NAME` of the copy that was filled"),
-			stringFlag("from", "`NAME` of the copy that it was filled from"),
+			stringFlag("copy", "`NAME` of the destination copy"),
+			stringFlag("from", "`NAME` of the source copy"),
 			requiredDataThrough)),
-		newChange("suspend-activation DATABASE", "suspend the automatic activation of another copy when the active one fails",
+		newChange("suspend-activation DATABASE", "suspend automatic activation (failover) for a database or copy",
 			oneArgument, suspendActivation, copyFlag),
-		newChange("resume-activation [DATABASE]", "resume the automatic activation of copies",
+		newChange("resume-activation [DATABASE]", "resume automatic activation",
 			optionalArgument, resumeActivation, copyFlag, hostFlag),
 		newQuery("history DATABASE",
-			"list the events of a database, with the reasoning of each activation\n"+
-				"Use it to find out why a failover has sent mail again from a certain time.\n"+
-				"It is short for: boundary events --database DATABASE",
+			"list a database's events, with an explanation of each activation\n"+
+				"Use this to find out how a failover chose the start time for resubmission.\n"+
+				"Shorthand for: boundary events --database DATABASE",
 			oneArgument, databaseHistory),
 	}
 }
@@ -85,7 +85,7 @@ func resumeActivation(s *session) error {
 		return changeHost(s, host, ops.Resume)
 	}
 	if s.NArg() == 0 {
-		return usageError("name a database, or use --host")
+		return usageError("specify a database or --host")
 	}
 	return changeActivation(s, ops.ResumeActivation)
 }

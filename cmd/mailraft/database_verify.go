@@ -14,17 +14,17 @@ import (
 // a member can ask each mailbox whether it still has these messages, and send the missing ones again.
 func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
-		stringFlag("copy", "`NAME` of the copy; default: the active one"),
-		stringFlag("recipient", "only the mailbox with this `ADDRESS`"),
-		stringFlag("start", "only mail delivered at `TIME` or later, such as "+momentForms),
-		boolFlag("restore", "send the mail again that is not found; only for the active copy"),
+		stringFlag("copy", "`NAME` of the copy; default: the active copy"),
+		stringFlag("recipient", "check only the mailbox with this `ADDRESS`"),
+		stringFlag("start", "check only mail delivered at or after `TIME`, such as "+momentForms),
+		boolFlag("restore", "resubmit missing messages (active copy only)"),
 		reasonFlag,
 		outputFlag(outputTable, outputLines),
 	}
 	return newCommand("verify NAME",
-		"check whether the mailboxes have the mail in the Safety Net\n"+
-			"The copy must be a Maildir, or have an IMAP address. Nothing is changed without --restore.\n"+
-			"The exit code is 1 if a message is not found, or if a mailbox cannot be read.\n"+
+		"check mailboxes against the Safety Net for missing messages\n"+
+			"The copy must be a Maildir or have an IMAP address. No changes are made without --restore.\n"+
+			"Exits with status 1 if a message is not found or a mailbox cannot be read.\n"+
 			example("mailraft database verify DB1 --copy b --start 6h"),
 		askMember(oneArgument, verifyDatabase), append(flags, connectionFlags()...)...)
 }
@@ -60,7 +60,7 @@ func verifyDatabase(s *session) error {
 	d := one.Item
 	name := cmp.Or(s.String("copy"), d.Active)
 	if s.Bool("restore") && name != d.Active {
-		return usageError("--restore: only the active copy %s gets mail; to fill copy %s, repair its replication or activate it",
+		return usageError("--restore works only on the active copy (%s); to update copy %s, fix its replication or activate it",
 			d.Active, name)
 	}
 
@@ -69,7 +69,7 @@ func verifyDatabase(s *session) error {
 		return err
 	}
 	if v.mailboxes == 0 && s.IsSet("recipient") {
-		return api.NotFoundf("nothing was checked, because the Safety Net has no such delivery to %s in %s",
+		return api.NotFoundf("nothing to check: the Safety Net has no matching deliveries to %s in %s",
 			s.String("recipient"), d.Name)
 	}
 
@@ -86,10 +86,10 @@ func verifyDatabase(s *session) error {
 			return err
 		}
 	case name == d.Active:
-		out.println("To send these messages again, add --restore.")
+		out.println("To resubmit these messages, add --restore.")
 	default:
 		// The time of the first missing message is no value for --data-through, because mail that was not checked may be older.
-		out.println("To fill this copy, let its replication catch up. Or activate it, and then add --restore.")
+		out.println("To update this copy, wait for replication to catch up, or activate it and rerun with --restore.")
 	}
 
 	if v.notFound > 0 || v.unreadable > 0 {
@@ -125,7 +125,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 		case c.Error != "":
 			s.printf("%s: not checked: %s\n", c.Mailbox, c.Error)
 		case len(c.NotFound) > 0:
-			s.printf("%s: %s of %s not found, the oldest is %s\n",
+			s.printf("%s: %s of %s not found, oldest: %s\n",
 				c.Mailbox, formatCount(len(c.NotFound)), countItems(c.Delivered, "message"), c.NotFound[0].ID)
 		}
 		return nil
@@ -138,15 +138,15 @@ func printVerdict(w screen, v verdict, database, copy string) {
 	w.printf("Copy %s of %s, %s: %s present, %s deleted by users, %s not found.\n",
 		copy, database, mailboxes, countItems(v.present, "message"), formatCount(v.deleted), formatCount(v.notFound))
 	if v.unreadable > 0 {
-		w.printf("Nothing is known about %s, which could not be read.\n",
-			countItems(v.unreadable+v.remaining, "further mailbox"))
+		w.printf("Could not read or check %s.\n",
+			countItems(v.unreadable+v.remaining, "other mailbox"))
 	}
-	w.println("Only mail in the Safety Net was checked, and only its header.")
+	w.println("Only messages in the Safety Net were checked, and only their headers.")
 	if v.notFound > 0 {
-		w.printf("The messages that were not found were delivered from %s to %s.\n",
+		w.printf("The missing messages were delivered between %s and %s.\n",
 			formatTime(v.first), formatTime(v.last))
-		w.println("They need not be lost: mail that a rule has discarded or only forwarded, " +
-			"or that a user has deleted for good, is not found either.")
+		w.println("They are not necessarily lost. A rule may have discarded or redirected them, " +
+			"or a user may have permanently deleted them.")
 	}
 }
 

@@ -30,8 +30,8 @@ const (
 // one thing after the other. A ledger records each accepted message, and is compared with the mailboxes at the end.
 func demoCommand() *cli.Command {
 	return newCommand("demo",
-		"break a boundary on this host, and count lost mail\n"+
-			"It starts three members, kills the leader, wipes a disk, and fails over a mailbox database.",
+		"inject failures into a local cluster and check for lost mail\n"+
+			"Starts three members, kills the leader, wipes a disk and fails over a mailbox database.",
 		expect(noArguments, func(s *session) error {
 			ctx, cancel := context.WithTimeout(s.ctx, demoTimeout)
 			defer cancel()
@@ -64,7 +64,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	}
 
 	began := time.Now()
-	fmt.Fprintf(out, "Starting three members on this host, in %s …\n", dir)
+	fmt.Fprintf(out, "Starting a local three-member cluster in %s …\n", dir)
 	b, err := loopback.Start(ctx, loopback.Options{Dir: dir, Members: 3, Domain: "example.test", Params: devParams})
 	if err != nil {
 		return err
@@ -72,7 +72,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	defer func() {
 		b.Stop()
 		if err != nil {
-			fmt.Fprintf(out, "Logs and data are still in %s.\n", dir)
+			fmt.Fprintf(out, "Logs and data were kept in %s.\n", dir)
 		} else {
 			err = os.RemoveAll(dir)
 		}
@@ -81,7 +81,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	d := &demo{out: out, bar: isTerminal(out), cluster: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
 	var addresses []string
 	for _, m := range b.Members {
-		addresses = append(addresses, m.Name+" accepts mail on "+m.SMTP)
+		addresses = append(addresses, m.Name+" listening on "+m.SMTP)
 	}
 	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), strings.Join(addresses, ", "))
 
@@ -96,7 +96,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 
 // sendMail sends all messages. Meanwhile, it kills and restarts the leader.
 func (d *demo) sendMail(ctx context.Context) error {
-	fmt.Fprintf(d.out, "Sending %d messages of 1 KB to 5 MB to all members, and killing the leader meanwhile.\n", demoMessages)
+	fmt.Fprintf(d.out, "Sending %d messages (1 KB to 5 MB) across all members and killing the leader partway through.\n", demoMessages)
 	sender := &ledger.Sender{
 		Ledger:    d.ledger,
 		From:      "sender@example.org",
@@ -166,7 +166,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 		return err
 	}
 
-	const reason = "demo: the leader must have undelivered mail when it is killed"
+	const reason = "demo: build up a queue before killing the leader"
 	if _, err := d.cluster.CLI(ctx, "queue", "suspend", "db/DB1", "--reason", reason); err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := victim.Signal(syscall.SIGKILL); err != nil {
 		return err
 	}
-	d.printLine("  kill -9 %s, the leader", victim.Name)
+	d.printLine("  kill -9 %s (the leader)", victim.Name)
 
 	if err := d.waitLeader(ctx, killed); err != nil {
 		return err
@@ -199,12 +199,12 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.cluster.Ready(ctx); err != nil { // the next test needs all three members
 		return err
 	}
-	d.printLine("  %s is running again, and its old messages stay with the others", victim.Name)
+	d.printLine("  %s restarted; the other members keep the messages they took over", victim.Name)
 	return nil
 }
 
 func (d *demo) waitAccepted(ctx context.Context, n int) error {
-	return waitUntil(ctx, "for accepted mail", func() (bool, error) { return d.ledger.Accepted() >= n, nil })
+	return waitUntil(ctx, "for mail to be accepted", func() (bool, error) { return d.ledger.Accepted() >= n, nil })
 }
 
 func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
@@ -214,7 +214,7 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 			return false, nil
 		}
 		d.leader = time.Since(killed)
-		d.printLine("  %s leads after %s", l.Name, formatSeconds(d.leader))
+		d.printLine("  %s elected leader after %s", l.Name, formatSeconds(d.leader))
 		return true, nil
 	})
 }
@@ -240,7 +240,7 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 	}
 
 	d.takeover = time.Since(killed)
-	d.printLine("  the others have taken over its %d messages after %s", owned, formatSeconds(d.takeover))
+	d.printLine("  the other members took over the old leader's %d messages after %s", owned, formatSeconds(d.takeover))
 	return nil
 }
 
@@ -254,13 +254,13 @@ func (d *demo) wipeMember(ctx context.Context) error {
 		victim = d.cluster.Members[0]
 	}
 
-	d.printLine("  the disk of %s is wiped", victim.Name)
+	d.printLine("  wiping %s's disk", victim.Name)
 	began := time.Now()
 	if err := d.cluster.Replace(ctx, victim); err != nil {
 		return err
 	}
 
-	return waitUntil(ctx, "until "+victim.Name+" has all content", func() (bool, error) {
+	return waitUntil(ctx, "for "+victim.Name+" to fetch all message content", func() (bool, error) {
 		if victim.Ready(ctx) != nil { // it still replays log entries about the member that it replaces
 			return false, nil
 		}
@@ -273,7 +273,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 			if m.Name == victim.Name && isReadyVoter(&m) {
 				d.refill = time.Since(began)
 				size := mail.FormatSize(s.Member.ContentBytes >> 20 << 20) // whole MiB
-				d.printLine("  %s has joined again, has all %s of mail, and is a voter after %s",
+				d.printLine("  %s rejoined, fetched all %s of mail and became a voter after %s",
 					victim.Name, size, formatSeconds(d.refill))
 				return true, nil
 			}
@@ -291,7 +291,7 @@ func (d *demo) printResult() error {
 
 	fmt.Fprintln(d.out)
 	w := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(w, "accepted\tin copy b\tlost\tdamaged\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall mail resent\t")
+	fmt.Fprintln(w, "accepted\tin copy b\tlost\tcorrupt\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall resubmitted\t")
 	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n",
 		audit.Accepted, audit.Delivered, len(audit.Lost), len(audit.Damaged), audit.Duplicates,
 		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill),
@@ -306,7 +306,7 @@ func (d *demo) printResult() error {
 	case audit.Accepted < demoMessages:
 		return fmt.Errorf("only %d of %d messages were accepted in time", audit.Accepted, demoMessages)
 	}
-	fmt.Fprintln(d.out, "\nNo mail was lost. To try it yourself, replace \"demo\" in your command by: dev --dir ~/mailraft-dev")
+	fmt.Fprintln(d.out, "\nNo mail was lost. To try it yourself, replace \"demo\" in your command with: dev --dir ~/mailraft-dev")
 	return nil
 }
 

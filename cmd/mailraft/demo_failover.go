@@ -25,7 +25,7 @@ func (d *demo) copyDir(name string) string { return filepath.Join(d.mail, "DB1",
 func (d *demo) copyDatabase(ctx context.Context) error {
 	through := time.Now()
 	if err := os.CopyFS(d.copyDir("b"), os.DirFS(d.copyDir("a"))); err != nil {
-		return fmt.Errorf("copy the database: %w", err)
+		return fmt.Errorf("copy database: %w", err)
 	}
 	_, err := d.cluster.CLI(ctx, "database", "copy", "add", "DB1", "b=maildir:"+d.copyDir("b"),
 		"--data-through", through.UTC().Format(time.RFC3339Nano), "--replication-slack", demoSlack)
@@ -33,7 +33,7 @@ func (d *demo) copyDatabase(ctx context.Context) error {
 		return err
 	}
 	a, err := d.ledger.Audit(d.copyDir("b"))
-	d.printLine("  DB1 has a second copy now, with %d messages; new mail is not replicated to it", a.Delivered)
+	d.printLine("  added copy b of DB1 with %d messages; new mail is not replicated to it", a.Delivered)
 	return err
 }
 
@@ -56,9 +56,9 @@ func (d *demo) failDatabase(ctx context.Context) error {
 		return err
 	}
 	died := time.Now()
-	d.printLine("\nThe disk of copy a fails. Copy b lacks %d messages.", len(behind.Lost))
+	d.printLine("\nSimulating a disk failure on copy a. Copy b is missing %d messages.", len(behind.Lost))
 	var db api.One[api.Database]
-	err = waitUntil(ctx, "until copy b is active", func() (bool, error) {
+	err = waitUntil(ctx, "for copy b to become active", func() (bool, error) {
 		err := d.cluster.Get(ctx, "/v1/databases/DB1", &db)
 		return db.Item.Active == "b", err
 	})
@@ -66,7 +66,7 @@ func (d *demo) failDatabase(ctx context.Context) error {
 		return err
 	}
 	d.activated = time.Since(died)
-	d.printLine("  the Active Manager has activated copy b after %s, and requested the missing mail",
+	d.printLine("  Active Manager activated copy b after %s and requested the missing mail",
 		formatSeconds(d.activated))
 	var request api.OneRequest
 	err = waitUntil(ctx, "for the resubmit request", func() (bool, error) {
@@ -81,14 +81,14 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	}
 	d.complete = time.Since(died)
 
-	d.printLine("  request %s is %s: %d messages sent again, %d of them discarded because b already had them",
+	d.printLine("  request %s is %s: %d messages resubmitted, %d of them discarded as duplicates",
 		request.ID, request.State, request.Total.Sent, request.Total.Duplicates)
 	return nil
 }
 
 // waitDelivered waits until a copy has all accepted messages.
 func (d *demo) waitDelivered(ctx context.Context, name string) error {
-	return waitUntil(ctx, "until all mail is in copy "+name, func() (bool, error) {
+	return waitUntil(ctx, "for all mail to reach copy "+name, func() (bool, error) {
 		a, err := d.ledger.Audit(d.copyDir(name))
 		return len(a.Lost) == 0, err
 	})

@@ -24,29 +24,29 @@ var devParams = map[string]string{"shadow-resubmit-time-span": "5s", "failover-a
 // mailraft and scripts can test against it. Package loopback starts the processes.
 func devCommand() *cli.Command {
 	return newCommand("dev",
-		"run a complete boundary on this host, for experiments\n"+
-			"The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n"+
+		"run a complete local cluster for testing\n"+
+			"The members listen on the loopback interface until SIGINT or SIGTERM. Mail for any address in the domain is delivered to\n"+
 			"Maildirs in DIR/mail/DB1/a. Copy b of that database stays empty until a failover.\n"+
-			"If you start it again with the same DIR, it continues with the old data.",
+			"Run it again with the same DIR to reuse the existing data.",
 		expect(noArguments, runDev),
 		requiredFlag("dir", "`DIR` for data, mail and logs"),
-		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
-		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided (experimental)"},
-		boolFlag("witness", "run a witness too"),
-		boolFlag("frontend", "run a front end too, on the port after those of the members"),
+		&cli.IntFlag{Name: "members", Value: 3, Usage: "run `N` members, not counting the witness"},
+		&cli.IntFlag{Name: "shards", Value: 1, Usage: "divide the members into `N` shards (experimental)"},
+		boolFlag("witness", "also run a witness"),
+		boolFlag("frontend", "also run a frontend, on the next port after the members' SMTP ports"),
 		&cli.IntFlag{
 			Name:  "smtp-port",
 			Value: 2525,
-			Usage: "SMTP `PORT` of the first member; the others use the following ports",
+			Usage: "SMTP `PORT` of the first member; the others use consecutive ports",
 		},
-		presetFlag("domain", "example.test", "`DOMAIN` for which mail is accepted"),
+		presetFlag("domain", "example.test", "`DOMAIN` to accept mail for"),
 		outputFlag(outputTable, outputJSON))
 }
 
 func runDev(s *session) error {
 	n, shards := s.Int("members"), s.Int("shards")
 	if shards < 1 || n < shards || n%shards != 0 {
-		return usageError("--members %d: want a multiple of the number of shards, %d", n, shards)
+		return usageError("--members %d: must be a multiple of the number of shards (%d)", n, shards)
 	}
 
 	dir, err := filepath.Abs(s.String("dir"))
@@ -109,7 +109,7 @@ func runDev(s *session) error {
 func reportEnd(ctx context.Context, w screen, m *loopback.Member) {
 	<-m.Done()
 	if ctx.Err() == nil {
-		w.printf("%s has ended; its log is %s. To start it again, run in another terminal:\n  %s\n",
+		w.printf("%s exited; see its log at %s. To restart it, run this in another terminal:\n  %s\n",
 			m.Name, m.LogFile(), mail.ShellCommand("mailraft serve --config", m.Config))
 	}
 }
@@ -136,7 +136,7 @@ func describeDev(w io.Writer, dir string, d loopback.Description) error {
 		addServer(m.Name, m)
 	}
 	if d.FrontEnd != nil {
-		addServer("front end", *d.FrontEnd)
+		addServer("frontend", *d.FrontEnd)
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -145,13 +145,13 @@ func describeDev(w io.Writer, dir string, d loopback.Description) error {
 	_, err := fmt.Fprintf(w, `
 In another terminal:  %s && . ./env
 Send a message:       echo 'Subject: Hello' | curl -sS -T - smtp://%s --mail-rcpt alice@%s
-See its life:         mailraft message show --state all
-Send it again:        mailraft resubmit add --database DB1 --allow-duplicates --watch
+Show its history:     mailraft message show --state all
+Resubmit it:          mailraft resubmit add --database DB1 --allow-duplicates --watch
 Fail over to copy b:  mailraft database activate DB1 --copy b
 See the mail arrive:  grep -r Subject mail
 
-These commands ask m1. If you kill it, give them the --socket of another member.
-Ctrl-C stops the boundary.
+These commands connect to m1. If you kill it, use --socket to select another member.
+Press Ctrl-C to stop the cluster.
 `, mail.ShellCommand("cd", dir), d.Members[0].SMTP, d.Domain)
 	return err
 }

@@ -22,10 +22,10 @@ func directoryCommand() *cli.Command {
 		objectCommand(mailboxKind()),
 		objectCommand(groupKind()),
 		objectCommand(nextHopKind()),
-		newQuery("resolve ADDRESS…|-", "show where mail for addresses would be delivered", someArguments, resolveAddresses),
+		newQuery("resolve ADDRESS…|-", "show where mail to the given addresses would be delivered", someArguments, resolveAddresses),
 		newChange("flush-cache ADDRESS…|-",
-			"discard the remembered answers of mailbox servers about recipients\n"+
-				"If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
+			"clear cached recipient verification results\n"+
+				"In a verified domain, the recipient is checked with the mailbox server again the next time mail arrives for it.",
 			someArguments, forgetRecipients),
 		directoryExportCommand(),
 		directoryImportCommand(),
@@ -56,14 +56,14 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 			"add a "+kind.list.noun+"\n"+
 				example("mailraft directory "+kind.name+" add "+kind.example),
 			oneArgument, put(ops.Add), kind.flags...),
-		newChange("set "+kind.argument, "change the given properties of a "+kind.list.noun,
+		newChange("set "+kind.argument, "change the settings of a "+kind.list.noun,
 			oneArgument, put(ops.Set),
-			slices.Concat(kind.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...),
-		newQuery("list ["+kind.argument+"]", "list "+kind.plural+", or only the given one",
+			slices.Concat(kind.flags, []cli.Flag{forceFlag("some addresses would stop receiving mail")})...),
+		newQuery("list ["+kind.argument+"]", "list "+kind.plural+", or show just one",
 			optionalArgument, func(s *session) error { return listObjects(s, kind) }, limitFlag("")),
 		newChange("remove "+kind.argument+"…|-", "remove "+kind.plural,
 			someArguments, func(s *session) error { return removeObjects(s, ops.Object(kind.name)) },
-			forceFlag("they are in use")),
+			forceFlag("they are still in use")),
 	)
 }
 
@@ -126,15 +126,15 @@ func domainKind() objectKind[api.Domain] {
 		api:      "domains",
 		argument: "DOMAIN",
 		example:  "example.org --database DB1 --any-mailbox",
-		usage:    "A domain has its mailboxes here, or a next hop to another mail system. The domain * is the default route for all other domains.",
+		usage:    "A domain either has local mailboxes or is relayed to a next hop. The domain * is the default route for all others.",
 		flags: []cli.Flag{
 			clearableFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
-			boolFlag("verify", "ask the mailbox server or next hop whether a recipient exists that the directory does not list"),
-			boolFlag("has-list", "relay only the mail for recipients that the directory lists, as a backup MX should"),
-			clearableFlag("delimiters", "`CHARACTERS` that separate a user from a detail, such as +-, or none; + if not set"),
+			boolFlag("verify", "verify unlisted recipients with the mailbox server or next hop"),
+			boolFlag("has-list", "relay mail only for recipients listed in the directory, as a backup MX should"),
+			clearableFlag("delimiters", "recipient delimiter `CHARACTERS`, such as +-, or none; default: +"),
 			stringFlag("next-hop",
-				"`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
+				"`URL` to relay to: smtp://HOST:PORT, mx: for the recipient domain's MX records, or mx:DOMAIN for another domain's"),
 		},
 		put: func(s *session, o *api.DirectoryOrder, d api.Domain) error {
 			if d.Name == "" {
@@ -157,7 +157,7 @@ func domainKind() objectKind[api.Domain] {
 
 			hasMailboxes := s.IsSet("database") || s.Bool("any-mailbox")
 			if s.IsSet("next-hop") && hasMailboxes {
-				return usageError("--next-hop is for domains of other mail systems, and cannot be combined with --database or --any-mailbox")
+				return usageError("--next-hop is for relay domains and cannot be combined with --database or --any-mailbox")
 			}
 
 			o.Domains = []api.Domain{d}
@@ -191,9 +191,9 @@ func mailboxKind() objectKind[api.Mailbox] {
 		argument: "ADDRESS",
 		example:  "anna@example.org --database DB1 --alias a.smith@example.org",
 		flags: []cli.Flag{
-			clearableFlag("database", "`NAME` of the mailbox database, if not that of the domain"),
+			clearableFlag("database", "`NAME` of the mailbox database; default: the domain's database"),
 			listFlag("alias", "`ADDRESS` of an alias; can be repeated; \"set\" replaces all aliases"),
-			listFlag("add-alias", "`ADDRESS` of an additional alias"),
+			listFlag("add-alias", "`ADDRESS` of an alias to add"),
 			listFlag("remove-alias", "`ADDRESS` of an alias to remove"),
 		},
 		put: func(s *session, o *api.DirectoryOrder, m api.Mailbox) error {
@@ -219,13 +219,13 @@ func groupKind() objectKind[api.AddressGroup] {
 		plural:   "distribution groups",
 		api:      "groups",
 		argument: "ADDRESS",
-		usage: "A group that contains its own address keeps the mail in that mailbox. The group *@DOMAIN is a catch-all. " +
+		usage: "If a group includes its own address, mail is also delivered to that mailbox. The group *@DOMAIN is a catch-all. " +
 			"If its only member is *@OTHER, DOMAIN is an alias domain of OTHER.",
 		example: "sales@example.org --member anna@example.org --member bob@example.org",
 		flags: []cli.Flag{
 			listFlag("member",
-				"`ADDRESS` of a member, which may be a mailbox, a group or an external address; can be repeated; \"set\" replaces all members"),
-			listFlag("add-member", "`ADDRESS` of an additional member"),
+				"`ADDRESS` of a member (a mailbox, group or external address); can be repeated; \"set\" replaces all members"),
+			listFlag("add-member", "`ADDRESS` of a member to add"),
 			listFlag("remove-member", "`ADDRESS` of a member to remove"),
 		},
 		put: func(s *session, o *api.DirectoryOrder, g api.AddressGroup) error {
@@ -296,13 +296,13 @@ func resolveAddresses(s *session) error {
 func describeAnswers(now mail.Time, a *api.ServerAnswers) string {
 	switch {
 	case a.Refused != 0:
-		return fmt.Sprintf("known for %s, refused for %s: %s", formatAge(now, a.Since), formatAge(now, a.Refused), a.Refusal)
+		return fmt.Sprintf("known for %s, rejected for %s: %s", formatAge(now, a.Since), formatAge(now, a.Refused), a.Refusal)
 	case a.Since != 0:
 		return fmt.Sprintf("known for %s", formatAge(now, a.Since))
 	case a.LastTime != 0:
-		return fmt.Sprintf("asked %s ago: %s", formatAge(now, a.LastTime), a.Last)
+		return fmt.Sprintf("checked %s ago: %s", formatAge(now, a.LastTime), a.Last)
 	}
-	return "not asked yet"
+	return "not checked yet"
 }
 
 func forgetRecipients(s *session) error {

@@ -14,7 +14,7 @@ import (
 // directoryExportCommand writes the parameters, databases, domains and addresses as one JSON document. An administrator can keep
 // or edit the document, and load it again with "directory import".
 func directoryExportCommand() *cli.Command {
-	return newQuery("export [FILE|-]", "write the parameters, the databases and the directory to a file",
+	return newQuery("export [FILE|-]", "export parameters, databases and the directory to a file",
 		optionalArgument, exportDirectory)
 }
 

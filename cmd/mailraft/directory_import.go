@@ -19,31 +19,31 @@ import (
 // table of Postfix. The command parses the file, and the member decides what to add, change and remove.
 func directoryImportCommand() *cli.Command {
 	return newChange("import FILE|-",
-		"add, change and remove addresses or settings so that they match a file\n"+
-			"The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, "+
+		"add, update and remove addresses or settings to match a file\n"+
+			"The file can be a Postfix recipient table (relay_recipient_maps, virtual_mailbox_maps), a virtual alias table, "+
 			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n"+
-			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. "+
-			"An import that would remove more than 5 % of its addresses, or move many, changes nothing without --force.\n"+
-			"The output of \"directory export\" can also change routes and parameters, so it needs a name that ends in .json, or --format json. "+
-			"The import names what that file lacks, and --prune removes it.\n"+
+			"Reimporting a file removes addresses that are no longer in it, but keeps those added manually or by another import. "+
+			"An import that would remove more than 5% of its addresses, or move many of them, requires --force.\n"+
+			"The output of \"directory export\" can also change routes and parameters, so it requires a .json extension or --format json. "+
+			"Objects missing from that file are reported; use --prune to remove them.\n"+
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
 		oneArgument, importFile,
-		stringFlag("format", "`FORMAT` of the file: "+strings.Join(addressfile.Formats(), ", ")+
-			" or json, if its name and content are not clear"),
-		stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
-		stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
-		boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as programs and addresses in other domains"),
+		stringFlag("format", "file `FORMAT`: "+strings.Join(addressfile.Formats(), ", ")+
+			" or json; default: detected from the file's name and content"),
+		stringFlag("database", "`NAME` of the database for new mailboxes; default: the domain's database"),
+		stringFlag("domain", "`DOMAIN` to append to unqualified names, such as those in /etc/aliases"),
+		boolFlag("skip-unsupported", "skip unsupported entries, such as commands and addresses in other domains"),
 		stringFlag("source",
-			"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
-		boolFlag("prune", "remove what the output of \"directory export\" lacks"),
-		confirmFlag("boundary", "a shorter time deletes or returns mail at once"),
-		forceFlag("many addresses would be removed or moved, a copy would get another address, or settings of others would be replaced"))
+			"`NAME` that identifies this address list in later imports; default: the file name"),
+		boolFlag("prune", "when importing \"directory export\" output, remove objects that are not in the file"),
+		confirmFlag("cluster", "shortening a time limit will immediately delete or bounce mail"),
+		forceFlag("the import would remove or move many addresses, change a copy's address, or overwrite settings made by others"))
 }
 
 const noLDIF = `mailraft does not import LDIF, because the same entry means different things in different directories.
-If your recipients are in LDAP, keep your Postfix in front of mailraft. There are two other ways:
-  Ask the mailbox server, which does not know your aliases: mailraft directory domain set DOMAIN --verify
-  Export a virtual table, which cannot restrict who sends to a group: mailraft directory import virtual`
+If your recipients are in LDAP, keep Postfix in front of mailraft, or use one of these alternatives:
+  Verify recipients with the mailbox server (does not cover aliases): mailraft directory domain set DOMAIN --verify
+  Export a virtual alias table (cannot restrict who may send to a group): mailraft directory import virtual`
 
 func importFile(s *session) error {
 	name := s.argument
@@ -84,7 +84,7 @@ func importFile(s *session) error {
 
 	if order.Source == "" {
 		if name == "-" {
-			return usageError("standard input has no name; use --source NAME")
+			return usageError("--source NAME is required when reading from standard input")
 		}
 		order.Source = filepath.Base(name)
 	}
@@ -95,7 +95,7 @@ func importFile(s *session) error {
 // with their lines.
 func importAddresses(s *session, name, format string, content []byte, order api.ImportOrder) error {
 	if !slices.Contains(addressfile.Formats(), format) {
-		return usageError("%s: the format is not clear; use --format with one of %s",
+		return usageError("%s: cannot determine the file format; use --format with one of %s",
 			name, strings.Join(addressfile.Formats(), ", "))
 	}
 
@@ -106,7 +106,7 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 	})
 
 	for _, p := range file.Skipped {
-		s.printWarnings(fmt.Sprintf("%s: %v; left out", name, p))
+		s.printWarnings(fmt.Sprintf("%s: %v; skipped", name, p))
 	}
 	for _, p := range file.Warnings {
 		s.printWarnings(fmt.Sprintf("%s: %v", name, p))
@@ -126,7 +126,7 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 	if errors.As(err, &p) && !p.Forceable {
 		file.Problems = append(file.Problems, locateProblems(file, p)...)
 	}
-	return exit{exitConfig, newFileError(name, "nothing was changed:", file.Problems)}
+	return exit{exitConfig, newFileError(name, "no changes made:", file.Problems)}
 }
 
 // explainProblems adds the lines of the file to an error of the boundary.
@@ -135,9 +135,9 @@ func explainProblems(name string, file *addressfile.File, err error) error {
 	if !errors.As(err, &p) || len(p.Objects) == 0 {
 		return err
 	}
-	result := "nothing was changed:"
+	result := "no changes made:"
 	if p.Forceable {
-		result = "nothing was changed; to import the file anyway, use --force:"
+		result = "no changes made; to import the file anyway, use --force:"
 	}
 	return newFileError(name, result, locateProblems(file, p))
 }

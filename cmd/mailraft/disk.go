@@ -10,11 +10,11 @@ import (
 
 // diskCommand checks the files of a member without starting it, for example after a disk error or a power failure.
 func diskCommand() *cli.Command {
-	return newGroup("disk", "look for damage in a data directory",
+	return newGroup("disk", "check a data directory for corruption",
 		newCommand("check",
-			"check the data directory of a stopped member for damage, without changing it",
+			"check a stopped member's data directory for corruption (read-only)",
 			expect(noArguments, checkDisk),
-			requiredFlag("dir", "data `DIR` of the member")),
+			requiredFlag("dir", "the member's data `DIR`")),
 	)
 }
 
@@ -25,9 +25,9 @@ func checkDisk(s *session) error {
 		return err
 	}
 	if found > 0 {
-		return fmt.Errorf("%s: found damage in %s. "+
-			"Start the member: while the other members work, it repairs its content, its log and its state. "+
-			"If it cannot, or if its identity is damaged, it must join again: mailraft boundary token --replace NAME",
+		return fmt.Errorf("%s: found corruption in %s. Start the member: as long as the other members are working, "+
+			"it will repair its message content, log and state. If that fails, or if its identity is corrupt, "+
+			"it must rejoin the cluster: mailraft boundary token --replace NAME",
 			dir, countItems(found, "place"))
 	}
 	s.println(dir + ": ok")

@@ -19,9 +19,10 @@ import (
 // These commands decide about mail that has vanished on the active server of a pair, and that the other server still has.
 
 func dovecotQuarantineCommand() *cli.Command {
-	help := "list the mailboxes that are suspended or have quarantined mail, or the messages of one\n" +
-		"If messages vanish on the active server without a deletion, the other server keeps them until you decide. " +
-		"It also lists the mailboxes of removed users. Run it on either server.\n\n" +
+	help := "list mailboxes with quarantined mail or suspended replication, or one user's quarantined messages\n" +
+		"When messages disappear from the active server without being deleted, " +
+		"the passive server quarantines them until you recover them or accept the loss. " +
+		"Mailboxes of removed users are also listed. Run this on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
 	return newCommand("quarantine [USER]", help, controlService(optionalArgument, func(c *cli.Context, service pair.Control) error {
 		if c.Args().Present() {
@@ -36,30 +37,31 @@ func dovecotQuarantineCommand() *cli.Command {
 }
 
 func dovecotRecoverCommand() *cli.Command {
-	help := "give users the mail that was quarantined, or that only the passive server has\n" +
-		`Run it on either server, for the mailboxes that "mailraft status" names. ` +
-		"The messages return to their folders, and a suspended mailbox is copied again. It deletes no mail.\n\n" +
+	help := "restore mail that is quarantined or exists only on the passive server\n" +
+		"Run this on either server for the mailboxes reported by \"mailraft status\". " +
+		"Messages are restored to their original folders, and replication resumes if it was suspended. " +
+		"No mail is deleted.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
 	return newCommand("recover USER...", help, controlService(someArguments, recoverMail),
-		boolFlag("accepted", `recover the mail whose loss "mailraft dovecot accept-loss" has accepted`), dovecotConfigFlag)
+		boolFlag("accepted", "recover mail previously written off with \"mailraft dovecot accept-loss\""), dovecotConfigFlag)
 }
 
 func dovecotAcceptCommand() *cli.Command {
-	help := "declare that the active server is right about a mailbox\n" +
-		"Run it on either server. It ends the warning or the suspension. " +
-		"The mail that the user does not have is kept for 30 days. Without --confirm, it only counts that mail.\n\n" +
+	help := "accept the loss of a mailbox's missing messages\n" +
+		"Run this on either server to clear the warning and resume replication if it was suspended. " +
+		"The missing messages are kept for 30 days. Without --confirm, the command only counts them.\n\n" +
 		example("mailraft dovecot accept-loss --confirm anna@example.org anna@example.org")
 	return newCommand("accept-loss USER", help, controlService(oneArgument, acceptLoss),
-		confirmFlag("user", "the mail is deleted after 30 days"), dovecotConfigFlag)
+		confirmFlag("user", "the missing messages will be deleted after 30 days"), dovecotConfigFlag)
 }
 
 func dovecotCleanedCommand() *cli.Command {
-	help := "declare the folders whose files a job of yours deletes, or list them\n" +
-		"A message that vanishes from such a folder of any user counts as deleted, and causes no warning. " +
-		"Run it on either server.\n\n" +
+	help := "list or add folders that are purged externally (for example, by cron)\n" +
+		"Messages that disappear from these folders, in any mailbox, are treated as deleted and don't trigger a warning. " +
+		"Run this on either server.\n\n" +
 		example("mailraft dovecot purged-folders Junk")
 	return newCommand("purged-folders [FOLDER...]", help, controlService(anyArguments, declareCleaned),
-		boolFlag("remove", "take the declaration of these folders back"), dovecotConfigFlag)
+		boolFlag("remove", "remove the given folders from the list"), dovecotConfigFlag)
 }
 
 // controlService returns an action that needs the synchronization of the pair.
@@ -74,19 +76,19 @@ func controlService(arguments arity, run func(*cli.Context, pair.Control) error)
 }
 
 func printWaiting(c *cli.Context) {
-	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", site.Service)
+	fmt.Fprintf(c.App.ErrWriter, "Waiting for %s to run its next sync.\n", site.Service)
 }
 
 func printAffectedMailboxes(c *cli.Context, mailboxes []pair.AffectedMailbox) error {
 	if len(mailboxes) == 0 {
-		fmt.Fprintln(c.App.Writer, "No mailbox is suspended or has quarantined mail.")
+		fmt.Fprintln(c.App.Writer, "No mailboxes have quarantined mail or suspended replication.")
 		return nil
 	}
 
 	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "MAILBOX\tCOPYING\tQUARANTINED\tACCEPTED")
+	fmt.Fprintln(table, "MAILBOX\tREPLICATION\tQUARANTINED\tACCEPTED")
 	for _, m := range mailboxes {
-		copying := "goes on"
+		copying := "running"
 		if m.IsSuspended {
 			copying = "suspended"
 		}
@@ -155,14 +157,15 @@ func acceptLoss(c *cli.Context, service pair.Control) error {
 			return err
 		}
 		missing := slices.DeleteFunc(messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
-		return fmt.Errorf("the mailbox %s on the active server lacks %d messages, which would be deleted after 30 days; to see them, run: %s; "+
-			"to accept their loss, run: %s", user, len(missing), mail.ShellCommand("mailraft dovecot quarantine", user),
+		return fmt.Errorf("mailbox %s is missing %d messages on the active server, which would be deleted after 30 days; "+
+			"to list them, run: %s; to accept the loss, run: %s", user, len(missing),
+			mail.ShellCommand("mailraft dovecot quarantine", user),
 			mail.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
 	}
 
 	count, err := service.Accept(c.Context, user)
 	if err == nil {
-		fmt.Fprintf(c.App.Writer, "%s: messages that are kept for 30 days: %d\n", user, count)
+		fmt.Fprintf(c.App.Writer, "%s: messages kept for 30 days: %d\n", user, count)
 	}
 	return err
 }
@@ -182,6 +185,6 @@ func declareCleaned(c *cli.Context, service pair.Control) error {
 	if len(folders) == 0 {
 		folders = []string{"none"}
 	}
-	fmt.Fprintf(c.App.Writer, "Folders in which vanished messages count as deleted: %s\n", strings.Join(folders, ", "))
+	fmt.Fprintf(c.App.Writer, "Externally purged folders: %s\n", strings.Join(folders, ", "))
 	return nil
 }

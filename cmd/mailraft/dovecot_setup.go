@@ -16,37 +16,38 @@ import (
 // dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
 // failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
 func dovecotSetupCommand() *cli.Command {
-	return newCommand("setup", "add the settings for a failover to the Dovecot of this host\n"+
-		"It opens a port for LMTP, keeps deleted mail in the folder Expunged, "+
-		"and discards repeated deliveries that a mailbox has. "+
-		"It keeps your settings, shows each change, reloads Dovecot, and rehearses a delivery to a temporary mailbox. "+
-		"You can run it again: the settings of Dovecot keep their values "+
-		"if you leave out their flags, but --peer needs all flags of the pair again.\n"+
-		"Behind Postfix, use \"host init\" instead. "+
-		"For another pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. "+
-		"There it asks for the secret that the second server has printed, and for a token of the role mailbox.\n"+
+	return newCommand("setup", "configure the local Dovecot for failover\n"+
+		"Opens an LMTP port, keeps deleted mail in the Expunged folder, "+
+		"and discards redeliveries of messages already in the mailbox. Your own settings are preserved. "+
+		"The command shows each change, reloads Dovecot, and runs a self-test against a temporary mailbox. "+
+		"If you run it again, Dovecot settings whose flags you omit are left unchanged, "+
+		"but with --peer you must repeat all of the pair's flags.\n"+
+		"Behind Postfix, use \"host init\" instead. For any other pair, run this with --doveadm-port on the second server, "+
+		"then with --peer on the first. The first server prompts for the secret printed by the second, "+
+		"and for a token with the mailbox role.\n"+
 		example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),
 		setUpDovecot,
-		&cli.IntFlag{Name: "lmtp-port", DefaultText: "24", Usage: "`PORT` on which the members deliver mail"},
+		&cli.IntFlag{Name: "lmtp-port", DefaultText: "24", Usage: "LMTP `PORT` that members deliver to"},
 		&cli.IntFlag{
 			Name:        "doveadm-port",
 			DefaultText: "none",
-			Usage:       "`PORT` for the other server of a pair, which also uses the next port; with --peer, the peer's is the default; 0 closes it",
+			Usage: "`PORT` the other server of a pair connects to (the next port is also used); " +
+				"defaults to the peer's port with --peer; 0 disables it",
 		},
-		clearableFlag("listen", "IP `ADDRESS` of these ports; default: Dovecot's setting listen"),
+		clearableFlag("listen", "IP `ADDRESS` to bind these ports to; default: Dovecot's listen setting"),
 		&cli.IntFlag{
 			Name:        "keep-deleted-days",
 			DefaultText: "7",
-			Usage:       "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time",
+			Usage:       "number of `DAYS` to keep mail in Expunged; must be more than twice safety-net-hold-time",
 		},
-		confirmFlag("folders (Expunged, public, or both with a comma)",
-			"Dovecot deletes old mail in a folder Expunged that users have already, or that a pair does not copy public folders"),
-		stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; lets this server synchronize the pair"),
-		stringFlag("database", "`NAME` of the database about which the service reports"),
+		confirmFlag("folders (Expunged, public, or both, comma-separated)",
+			"Dovecot will delete old mail from users' existing Expunged folders, or that public folders won't be replicated"),
+		stringFlag("peer", "`HOST:PORT` of doveadm on the other server; makes this server run replication for the pair"),
+		stringFlag("database", "`NAME` of the database to report replication progress for"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-		stringFlag("addr", "`HOST:PORT` of the members' cluster ports, separated by commas"),
-		presetFlag("identity", install.SyncIdentityDir, "`DIR` for the certificate of the service"),
+		stringFlag("addr", "members' cluster addresses, as a comma-separated list of `HOST:PORT`"),
+		presetFlag("identity", install.SyncIdentityDir, "`DIR` for the replication service's certificate"),
 		boolFlag("dry-run", "show the changes without making them"),
 		dovecotConfigFlag,
 	)
@@ -90,11 +91,11 @@ func readSyncFlags(c *cli.Context) (*site.Sync, error) {
 	}
 	for _, name := range append(required, "identity") {
 		if c.String(name) == "" {
-			return nil, usageError("the service needs --peer, --database, --copy, --peer-copy and --addr, but --%s is missing", name)
+			return nil, usageError("replication requires --peer, --database, --copy, --peer-copy and --addr, but --%s is missing", name)
 		}
 	}
 	if _, _, err := net.SplitHostPort(c.String("peer")); err != nil {
-		return nil, usageError("--peer: %w; want HOST:PORT", err)
+		return nil, usageError("--peer: %w; expected HOST:PORT", err)
 	}
 
 	return &site.Sync{

@@ -23,16 +23,18 @@ import (
 // dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
 // reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
-	help := "keep two Dovecot servers synchronized, remove duplicates, and report to the boundary\n" +
-		"\"host serve\" runs it on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
+	help := "replicate mailboxes between two Dovecot servers, remove duplicates, and report progress to the cluster\n" +
+		"\"host serve\" runs this on one of the two servers. " +
+		"It keeps running if the cluster or the other server is unreachable.\n\n" +
 		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
 	return hide(newCommand("sync", help, noArguments.guard(syncDovecot), append([]cli.Flag{
-		stringFlag("peer", "`HOST:PORT` of doveadm on the other server; - runs that server's commands from standard input"),
-		stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
+		stringFlag("peer", "`HOST:PORT` of doveadm on the other server, or - to run that server's commands from standard input"),
+		stringFlag("database",
+			"`NAME` of the database to report progress for; if omitted, nothing is reported and this server is treated as active"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-		&cli.DurationFlag{Name: "interval", Value: 4 * time.Second, Usage: "`TIME` from the start of one round to the next"},
-		boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
+		&cli.DurationFlag{Name: "interval", Value: 4 * time.Second, Usage: "`TIME` between the starts of consecutive sync rounds"},
+		boolFlag("once", "check every mailbox with Dovecot once and exit; the exit code is 0 only if all syncs and reports succeed"),
 		dovecotConfigFlag,
 	}, connectionFlags()...)...))
 }
@@ -59,15 +61,15 @@ func syncDovecot(c *cli.Context) error {
 	namesCopies := c.String("copy") != "" && c.String("peer-copy") != ""
 	switch {
 	case peer == "":
-		return usageError("name the other server with --peer HOST:PORT")
+		return usageError("specify the other server with --peer HOST:PORT")
 	case peer == "-":
 		return servePeer(c)
 	case invalid != nil:
-		return usageError("--peer: %w; want HOST:PORT", invalid)
+		return usageError("--peer: %w; expected HOST:PORT", invalid)
 	case c.String("database") != "" && !namesCopies:
 		return usageError("--database requires --copy and --peer-copy")
 	case c.Duration("interval") <= 0:
-		return usageError("--interval must be more than 0")
+		return usageError("--interval must be greater than 0")
 	}
 
 	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}

@@ -101,10 +101,11 @@ func explainError(err error) string {
 	case errors.As(err, &p) && p.Enhanced != "":
 		return fmt.Sprintf("%s (%d %s)", p.Text, p.Code, p.Enhanced)
 	case errors.Is(err, fs.ErrPermission) && errors.Is(err, api.ErrUnreachable):
-		return err.Error() + "\ntry sudo; without it, members of the group " + api.MonitorGroup + " may run status and check"
+		return err.Error() + "\ntry sudo; users in the group " + api.MonitorGroup + " can run status and check without it"
 	case errors.Is(err, api.ErrUnreachable):
-		return err.Error() + "\nif this host is a member, start it: systemctl start mailraft, or mailraft serve without the package; " +
-			"for a member on another host, add --addr HOST:PORT; if its socket is elsewhere, set MAILRAFT_SOCKET"
+		return err.Error() + "\n" +
+			"if this host is a member, start it: systemctl start mailraft (or \"mailraft serve\" if you didn't install the " +
+			"package); for a remote member, add --addr HOST:PORT; for a different socket path, set MAILRAFT_SOCKET"
 	default:
 		return err.Error()
 	}

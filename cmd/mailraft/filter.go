@@ -117,6 +117,6 @@ func (s *session) limitTable(q url.Values) {
 // It is no error, because an address may contain "*".
 func (s *session) warnOfPattern(name string, values ...string) {
 	if strings.Contains(strings.Join(values, ""), "*") {
-		s.printWarnings("--" + name + " takes one complete address here; * matches only itself")
+		s.printWarnings("--" + name + " requires a full address here; * is not treated as a wildcard")
 	}
 }

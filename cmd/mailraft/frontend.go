@@ -11,8 +11,8 @@ import (
 // frontendCommand runs a front end, which passes the connections of SMTP clients to the members.
 func frontendCommand() *cli.Command {
 	return newCommand("frontend",
-		"run a front end, which passes SMTP connections to the members\n"+
-			"It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration, and interrupts no session.\n"+
+		"run a frontend that proxies SMTP connections to the members\n"+
+			"Runs until SIGINT or SIGTERM. SIGHUP reloads the configuration without interrupting sessions.\n"+
 			example("mailraft frontend --config /etc/mailraft-frontend/frontend.toml"),
 		expect(noArguments, runFrontend),
 		&cli.StringFlag{Name: "config", Usage: "configuration `FILE`", TakesFile: true, Required: true})

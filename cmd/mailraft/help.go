@@ -9,18 +9,18 @@ Usage: mailraft COMMAND [FLAG…] [ARGUMENT…]
        mailraft --version
 
 Everyday commands:
-   status	see whether mail flows, and what to do if not
-   console	see and control everything in a browser
-   queue list	see where mail waits, and why
-   queue retry	try to deliver deferred mail now
-   message list	list the messages that wait
-   message track	find out what became of a message
-   resubmit add	send delivered mail again, to restore a mailbox
-   database activate	switch to another mailbox server
-   host compare	see how the two servers behind Postfix differ
-   dovecot quarantine	see mail that has vanished from the active Dovecot
-   directory mailbox add	add an address, if no Postfix is in front
-   boundary events	see what happened, and who changed what
+   status	check mail flow and get suggested fixes
+   console	manage the cluster in a browser
+   queue list	show where mail is queued and why
+   queue retry	retry deferred mail now
+   message list	list queued messages
+   message track	find out what happened to a message
+   resubmit add	resubmit delivered mail to restore a mailbox
+   database activate	switch over to another mailbox server
+   host compare	compare the two servers behind Postfix
+   dovecot quarantine	list mail missing from the active Dovecot
+   directory mailbox add	add an address (when not behind Postfix)
+   boundary events	show cluster events and who changed what
 
 All commands, by topic:
 {{range .VisibleCategories}}

@@ -44,7 +44,7 @@ func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
 
 func TestCommandsOfAMailServerNeedLinux(t *testing.T) {
 	for _, c := range requireLinux(hostCommand(), "darwin").Subcommands {
-		if err := c.Action(nil); err == nil || !strings.Contains(err.Error(), "needs Linux") {
+		if err := c.Action(nil); err == nil || !strings.Contains(err.Error(), "requires Linux") {
 			t.Errorf("host %s: got %v", c.Name, err)
 		}
 	}

@@ -19,121 +19,128 @@ import (
 
 // hostCommand groups the commands for a server that has Postfix, Dovecot and a member. Package mailhost does the work.
 func hostCommand() *cli.Command {
-	dryRun := boolFlag("dry-run", "check, and show the changes without making them")
-	verbose := boolFlag("verbose", "show each step, and each changed line")
-	consent := confirmFlag("dangers, separated by commas", "they remain; a refusal names the value")
+	dryRun := boolFlag("dry-run", "run the checks and show the changes without making them")
+	verbose := boolFlag("verbose", "show every step and changed line")
+	consent := confirmFlag("risk given in the error message", "it remains unresolved; separate multiple names with commas")
 
-	return newGroup("host", "join the Postfix, the Dovecot and the member of this host",
+	return newGroup("host", "set up and manage Postfix and Dovecot integration",
 		newCommand("init ADDRESS",
-			"begin to install two servers and a witness, on the server that has the mail\n"+
-				"ADDRESS is the IP address of the second server. The command lists all that is in the way. Then it creates the boundary, "+
-				"and prints a token for each other host. It does not change Postfix or Dovecot. If the tokens have expired, repeat it.\n\n"+
+			"start installing two servers and a witness, from your existing mail server\n"+
+				"ADDRESS is the second server's IP address. The command reports any problems that block the installation, "+
+				"then creates the cluster and prints a join token for each of the other hosts. It doesn't change Postfix or Dovecot. "+
+				"If the tokens expire, run it again.\n\n"+
 				example("mailraft host init 192.0.2.12"),
 			onHostWithAddress(install.Init), consent, dryRun, verbose),
 		newCommand("join",
-			"make this host the witness or the second server\n"+
-				"It asks for a token of \"host init\" or \"host replace\", or reads it from standard input. "+
-				"On a server, it also sets up Dovecot, and does what \"host connect\" does.\n\n"+
+			"join the cluster as the witness or the second server\n"+
+				"Prompts for a token from \"host init\" or \"host replace\", or reads it from standard input. On a mail server, "+
+				"it also sets up Dovecot and runs the steps of \"host connect\".\n\n"+
 				example("mailraft host join"),
 			onHost(install.Join), consent, dryRun, verbose, tokenFlag),
 		newCommand("replace ADDRESS",
-			"give up the other server, and prepare this one for a new server\n"+
-				"ADDRESS is the IP address of the new server, which may be that of the lost one. The command changes the firewall, HAProxy, "+
-				"Postfix, and the secret of the pair unless that is your doveadm_password. It prints a token for \"host join\". "+
-				"Mail programs lose their connections once.\n\n"+
+			"permanently remove the other server and prepare for its replacement\n"+
+				"ADDRESS is the new server's IP address, which can be the same as the old one's. The command updates the firewall, "+
+				"HAProxy and Postfix, changes the pair's shared secret (unless it is your own doveadm_password), "+
+				"and prints a token for \"host join\". Mail clients are disconnected once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
 			onHostWithAddress(install.Replace), consent, dryRun, verbose),
 		newCommand("firewall",
-			"close the ports that only members may use\n"+
-				"It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports, "+
-				"which also keeps local users away from them. "+
-				"Your own rules stay. Run it again after a member has got another address.\n\n"+
+			"restrict access to internal ports\n"+
+				"Adds an nftables table that protects the member's ports, LMTP, doveadm and Dovecot's relocated ports, "+
+				"including from local users. Your own rules are left in place. Run it again whenever a member's address changes.\n\n"+
 				example("mailraft host firewall --allow 192.0.2.50"),
 			onHost(install.Protect),
-			listFlag("allow", "`ADDRESS` or network of your monitoring, which may use the HTTP port"), consent, dryRun, verbose),
+			listFlag("allow", "`ADDRESS` or network allowed to access the HTTP port for monitoring"), consent, dryRun, verbose),
 		newCommand("connect",
-			"let mail and mail programs reach the active Dovecot\n"+
-				"Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 "+
-				"and ManageSieve. It restarts the member, Postfix and Dovecot, and starts a service that checks them. "+
-				"It finishes what \"host init\" has begun, and restores settings that were lost.\n\n"+
+			"route deliveries and mail clients to the active Dovecot\n"+
+				"Configures Postfix to deliver to mailboxes through the cluster, and puts a dedicated HAProxy instance on the IMAP, "+
+				"POP3 and ManageSieve ports. Restarts the member, Postfix and Dovecot, and starts a watchdog to monitor them. "+
+				"Run it to complete the installation started by \"host init\", or to restore lost settings.\n\n"+
 				example("mailraft host connect --dry-run"),
 			onHost(install.Connect), consent, dryRun, verbose),
 		newCommand("reconfigure",
-			"bring mailraft's files for Dovecot, HAProxy and nftables up to date\n"+
-				"The package runs it in each update, also on a host that only \"dovecot setup\" has prepared. It uses the saved settings, "+
-				"and keeps the old files of a program that rejects the new ones. Mail programs may lose their connections once.\n\n"+
+			"regenerate mailraft's Dovecot, HAProxy and nftables configuration\n"+
+				"Runs automatically on every package upgrade, including on hosts configured only with \"dovecot setup\". "+
+				"It uses the saved settings. If a service rejects its new files, the old ones are kept. "+
+				"Mail clients may be disconnected once.\n\n"+
 				example("mailraft host reconfigure"),
 			expect(noArguments, func(s *session) error { return install.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
 			dovecotConfigFlag),
 		hostCompareCommand(),
 		newCommand("is-active",
-			"exit with 0 only if this is the active server\n"+
+			"exit with status 0 only if this is the active server\n"+
 				"Put it in front of a cron job so that both servers can share a crontab. Any local user can run it. "+
-				"It exits silently with 1 on the passive server and during a switchover. If it can't tell, it prints the reason and "+
+				"It exits silently with status 1 on the passive server and during a switchover. If it can't tell, it prints the reason and "+
 				"exits with 69 (member down), 75 (no quorum) or 78 (host not connected).\n\n"+
 				example("mailraft host is-active"),
 			noArguments.guard(checkActive)),
 		hostPullConfigCommand(),
 		newCommand("takeover-queue",
-			"send the mail that has waited in the Postfix of the other server\n"+
-				"Run it if that server will not return soon. If it returns nevertheless, it does not send this mail again. "+
-				"Copies that may be stale need consent, and the command then says how old they are.\n\n"+
+			"take over and deliver the other server's Postfix queue\n"+
+				"Use this if the other server won't be back soon. If it does come back, it won't resend these messages. "+
+				"If the queue mirror may be stale, the command reports its age and requires --confirm.\n\n"+
 				example("mailraft host takeover-queue"),
 			onHost(install.TakeOver),
-			confirmFlag("choice, send-stale or discard-copies", "copies that may be stale are sent or deleted")),
+			confirmFlag("action (send-stale or discard-copies)", "possibly stale mirrored messages will be sent or deleted")),
 		newCommand("queue-mirror on|off",
-			"turn the copying of the mail that waits in Postfix on or off\n"+
-				"It is on after the installation. If it is off on either server, neither sends copies to the other.\n\n"+
+			"enable or disable mirroring of the Postfix queue\n"+
+				"Mirroring is on by default. Turning it off on either server stops it in both directions.\n\n"+
 				example("mailraft host queue-mirror off"),
 			surviveHangup(oneArgument.guard(setMirror))),
 		newCommand("disconnect",
-			"go back to one server without mailraft\n"+
-				"Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. "+
-				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n"+
+			"revert to a single server without mailraft\n"+
+				"Run this on the passive server first, where it stops all mail services, and then on the active server. "+
+				"It waits for the queues to empty and the servers to sync before it stops mailraft. No mail is deleted.\n\n"+
 				example("mailraft host disconnect"),
 			onHost(install.Disconnect),
-			confirmFlag("member", "this host goes on alone at once, without mail that waits elsewhere"), verbose),
+			confirmFlag("member", "this host immediately becomes a standalone server, without any mail still held elsewhere"), verbose),
 		hide(newCommand("reconcile-queue",
-			"move the mail aside that the other server has taken over\n"+
-				"It runs at boot as mailraft-fence.service, before Postfix, and waits at most 30 seconds for the other server.\n\n"+
+			"set aside queued mail that the other server has taken over\n"+
+				"Runs at boot as mailraft-fence.service, before Postfix starts, and waits up to 30 seconds for the other server.\n\n"+
 				example("mailraft host reconcile-queue"),
 			expect(noArguments, func(s *session) error { return service.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("hand-over",
-			"move the users to the other server, if that is ready and this host is shutting down\n"+
-				"It runs when mailraft-handover.service stops, and takes at most 30 seconds. At any other time it does nothing.\n\n"+
+			"switch over to the other server at shutdown, if it is ready\n"+
+				"Runs when mailraft-handover.service stops, and takes up to 30 seconds. "+
+				"It does nothing unless this host is shutting down.\n\n"+
 				example("mailraft host hand-over"),
 			askMember(noArguments, func(s *session) error {
 				s.client.Administrator = "mailraft-handover.service"
 				return service.HandOver(s.ctx, service.Options{Member: s.client, Logger: newLogger("host", "info", false)})
 			}))),
-		hide(newCommand("serve",
-			"run the service of a mailbox server\n"+
-				"Both servers of a pair run it as mailraft-host.service. It serves the link between them, and synchronizes the mailboxes. "+
-				"After \"host connect\", it also tries Postfix, HAProxy, Dovecot and the disk, "+
-				"and loads our table of the firewall if that is missing. SIGHUP runs all checks at once.\n\n"+
-				example("mailraft host serve"),
-			noArguments.guard(serveHost), dovecotConfigFlag,
-			&cli.DurationFlag{Name: "interval", Value: time.Minute, Usage: "`TIME` between two checks; slower ones take multiples of it"},
-			&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` after which a dead server's Postfix counts as lost"})),
+		hide(hostServeCommand()),
 	)
+}
+
+func hostServeCommand() *cli.Command {
+	return newCommand("serve",
+		"run the replication service and watchdog\n"+
+			"Runs as mailraft-host.service on both servers of a pair, "+
+			"where it maintains the link between them and replicates mailboxes. After \"host connect\", "+
+			"it also monitors Postfix, HAProxy, Dovecot and the disk, and reloads mailraft's nftables table if it is missing. "+
+			"SIGHUP runs all checks immediately.\n\n"+
+			example("mailraft host serve"),
+		noArguments.guard(serveHost), dovecotConfigFlag,
+		&cli.DurationFlag{Name: "interval", Value: time.Minute, Usage: "`TIME` between checks; slow checks run at multiples of it"},
+		&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` until a failed server's Postfix is deemed lost"})
 }
 
 func hostCompareCommand() *cli.Command {
 	return newCommand("compare",
 		"show the differences between the two servers\n"+
-			"It compares the settings of Postfix and Dovecot, the users with the quotas that Dovecot enforces, "+
-			"and the names in the certificates. "+
+			"Compares Postfix and Dovecot settings, users and their Dovecot quotas, and certificate names. "+
 			"It also compares Postfix maps, Dovecot password files, global Sieve scripts, Rspamd and OpenDKIM configuration, "+
 			"and DKIM keys, but not data in SQL or LDAP. Add or exclude paths in /etc/mailraft/compare-paths. "+
-			"The exit code is 0 only if each difference is accepted.\n\n"+
-			"With --try, it asks for a password, or reads it from standard input. It then shows for both servers the logins at "+
-			"Dovecot and at submission, whether LMTP accepts the address, the quota, and the active Sieve script. "+
-			"It stores neither mail nor the password. The exit code is 0 only if all steps work alike.\n\n"+
+			"The exit code is 0 only if every difference has been accepted.\n\n"+
+			"With --try, it prompts for a password or reads one from standard input, "+
+			"then tests the account on both servers: Dovecot and submission logins, LMTP recipient acceptance, "+
+			"quota and active Sieve script. No mail is stored, and the password isn't saved. "+
+			"The exit code is 0 only if every step succeeds with the same result on both.\n\n"+
 			example("mailraft host compare --accept 'Postfix relayhost'"),
 		onHost(install.Compare),
-		listFlag("accept", "`NAME` of a difference that both servers ignore until one of its values changes"),
-		boolFlag("accept-all", "accept all differences that the servers have now"),
-		stringFlag("try", "`USER` whose real account is tried on both servers, instead of comparing the settings"))
+		listFlag("accept", "`NAME` of a difference to ignore on both servers until either value changes"),
+		boolFlag("accept-all", "accept all current differences"),
+		stringFlag("try", "existing `USER` account to test on both servers instead of comparing settings"))
 }
 
 func checkActive(c *cli.Context) error {
@@ -155,7 +162,7 @@ func hostPullConfigCommand() *cli.Command {
 			"It never deletes files, and never copies main.cf, master.cf or Dovecot settings.\n\n"+
 			example("mailraft host pull-config /etc/postfix/virtual"),
 		surviveHangup(askMember(anyArguments, pull)),
-		confirmFlag("source server (its address)", "local files are overwritten without a prompt"),
+		confirmFlag("source server", "local files will be overwritten without a prompt; use the server's address"),
 		boolFlag("dry-run", "list the files without copying them"))
 }
 

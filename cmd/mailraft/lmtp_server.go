@@ -16,13 +16,13 @@ import (
 // over between two of them, without a mailbox server such as Dovecot.
 func mailboxCommand() *cli.Command {
 	return newCommand("lmtp-server",
-		"run a small mailbox server that stores mail in Maildirs\n"+
-			"The server is a copy of a mailbox database, with the address lmtp://ADDR.\n"+
-			"There is no authentication: only members must be able to connect to ADDR.\n"+
-			"To add the address of a user, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
+		"run a minimal LMTP server that delivers to Maildirs\n"+
+			"Use it as a database copy, with the address lmtp://ADDR.\n"+
+			"There is no authentication, so make sure that only members can connect to ADDR.\n"+
+			"To add a user's address, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
 		noArguments.guard(serveMailbox),
-		presetFlag("listen", "127.0.0.1:2424", "`ADDR` on which the server listens"),
-		requiredFlag("dir", "`DIR` with a Maildir for each mailbox; missing ones are created"))
+		presetFlag("listen", "127.0.0.1:2424", "`ADDR` to listen on"),
+		requiredFlag("dir", "`DIR` containing one Maildir per mailbox; Maildirs are created as needed"))
 }
 
 func serveMailbox(c *cli.Context) error {
@@ -44,7 +44,7 @@ func serveMailbox(c *cli.Context) error {
 	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Logger: log})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()
-	log.Info("serving Maildirs by LMTP", "address", l.Addr().String(), "dir", dir)
+	log.Info("serving Maildirs over LMTP", "address", l.Addr().String(), "dir", dir)
 
 	<-c.Context.Done()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)

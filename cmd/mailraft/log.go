@@ -41,7 +41,7 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 	})
 
 	logbuffer.Stderr.Use(func(lines int) {
-		log.Error("log lines were dropped, because the reader of the log had stalled", "lines", lines)
+		log.Error("dropped log lines because the log reader stalled", "lines", lines)
 	})
 	files.SetStateLogger(log.Warn)
 	return log

@@ -87,13 +87,13 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		OnUsageError:              wrapUsageError,
 		Action:                    showGroupHelp,
 		CustomAppHelpTemplate:     helpTemplate,
-		Description: `Flags can be placed before or after the arguments of a command. Tables are made
-for people: programs should use -o json or jsonl. "man mailraft" also describes
-the commands for scripts, such as check for Nagios.
+		Description: `Flags can go before or after a command's arguments. In scripts, use -o json or
+jsonl instead of parsing tables. "man mailraft" also covers commands intended
+for scripts, such as check for Nagios.
 
 Exit codes: 0 success, 1 failure, 64 invalid arguments, 66 not found,
 69 no member reachable, 75 no quorum (try again), 77 not allowed, 78 invalid
-configuration. Of status: 0 healthy, 1 degraded, 2 critical, 3 unknown.`,
+configuration. For status: 0 healthy, 1 degraded, 2 critical, 3 unknown.`,
 	}
 	for _, c := range app.Commands {
 		prepareCommand(c)

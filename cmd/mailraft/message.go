@@ -20,30 +20,30 @@ import (
 // messageCommand lets an administrator look at single messages and intervene in their delivery. A message is either in the
 // queue or, after its delivery, in the Safety Net, which keeps it for some time so that it can be sent again.
 func messageCommand() *cli.Command {
-	raw := boolFlag("raw", "print the content as it is stored, without the fields that are added at delivery")
-	remove := messageChange(ops.Remove, "remove messages for all pending recipients, without a notice to the sender")
+	raw := boolFlag("raw", "print the message as stored, without the headers added at delivery")
+	remove := messageChange(ops.Remove, "remove messages for all pending recipients without notifying the sender")
 	remove.Aliases = []string{"delete"}
 
-	return newGroup("message", "manage single messages, in the queue and in the Safety Net",
+	return newGroup("message", "manage individual messages in the queue and the Safety Net",
 		newQuery("list [ID…|-]",
 			"list messages\n"+
-				"Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n"+
+				"Only undelivered messages are listed unless you specify IDs, --state, --message-id, --request, --start or --end.\n"+
 				example("mailraft message list --state deferred --older-than 1h"),
 			anyArguments, listMessages, filterFlags()...),
 		newQuery("show [ID…|-]", "show the recipients, servers, history and expiry of stored messages",
 			anyArguments, showMessages, filterFlags()...),
-		newQuery("cat ID", "print the content of a message as it is delivered", oneArgument, catMessage, raw),
+		newQuery("cat ID", "print a message in the form in which it is delivered", oneArgument, catMessage, raw),
 		trackCommand(),
 		messageExportCommand(),
-		messageChange(ops.Retry, "try to deliver messages now"),
-		messageChange(ops.Suspend, "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
-		messageChange(ops.Resume, "resume the delivery of messages that are suspended or set aside as poison"),
-		messageChange(ops.Bounce, "return messages to their senders, for all pending recipients",
+		messageChange(ops.Retry, "retry delivery of messages now"),
+		messageChange(ops.Suspend, "suspend delivery of messages; attempts in progress continue, and suspended messages do not expire"),
+		messageChange(ops.Resume, "resume delivery of suspended or poison messages"),
+		messageChange(ops.Bounce, "bounce messages for all pending recipients",
 			stringFlag("text",
-				"explanation that the sender gets; without it, the notice says only that an administrator has returned the message")),
-		messageChange(ops.Redirect, "deliver messages to another database or address, for the pending recipients that the filter selects",
-			stringFlag("to-database", "`NAME` of another mailbox database that has the same mailboxes"),
-			stringFlag("to", "`ADDRESS` of one mailbox, or of a recipient in another mail system")),
+				"explanation to include in the bounce; by default, it only says that an administrator returned the message")),
+		messageChange(ops.Redirect, "redirect messages to another database or address, for pending recipients that match the filter",
+			stringFlag("to-database", "`NAME` of another database with the same mailboxes"),
+			stringFlag("to", "`ADDRESS` of a single mailbox or an external recipient")),
 		remove,
 	)
 }
@@ -117,7 +117,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	case len(finished.Items) == 0:
 		return
 	}
-	s.printf("not shown: %s; to see delivered mail too, add: --state all\n", text)
+	s.printf("not shown: %s; to include delivered mail, add: --state all\n", text)
 }
 
 // senderText returns the address of a sender, or "<>" for the null reverse-path.
@@ -129,7 +129,7 @@ func showMessages(s *session) error {
 	case err != nil:
 		return err
 	case len(q) == 0:
-		return usageError("no message is selected; give an id or a filter; see: %s --help", s.Command.HelpName)
+		return usageError("no messages selected; specify an ID or a filter; see: %s --help", s.Command.HelpName)
 	case len(q) == 1 && len(q["id"]) == 1:
 		m, err := get[api.OneMessage](s, apiPath("messages", q.Get("id")), nil)
 		if err != nil {
@@ -162,7 +162,7 @@ func printMessage(w screen, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "")
 	line, linef := t.addField, t.addFieldf
-	line("Id", m.ID)
+	line("ID", m.ID)
 	line("State", m.State)
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
@@ -171,7 +171,7 @@ func printMessage(w screen, m *api.Message) {
 	linef("Size", "%s (%d bytes)", formatSize(m.Size), m.Size)
 	from := orDash(detail.Client) + mail.Prefix(", authenticated as ", detail.User)
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
-	line("Earlier id", detail.ForwardedID)
+	line("Previous ID", detail.ForwardedID)
 	line("Finished", m.Finished)
 	line("Primary", primaryText(m))
 	line("Shadow", shadowText(m))
@@ -181,7 +181,7 @@ func printMessage(w screen, m *api.Message) {
 	case m.Request != "":
 		linef("Resubmits", "%s, for request %s", m.Origin, m.Request)
 	case !m.Origin.IsZero():
-		line("Notice about", m.Origin)
+		line("DSN for", m.Origin)
 	}
 	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id)
@@ -209,7 +209,7 @@ func printMessage(w screen, m *api.Message) {
 	events := newTable(w, eventHeader)
 	for _, e := range detail.Events {
 		if repeatsReply(e, detail.Recipients) {
-			e.Text = "reply above"
+			e.Text = "see reply above"
 		}
 		events.addRow(eventRow(0, e)...)
 	}
@@ -220,11 +220,11 @@ func printMessage(w screen, m *api.Message) {
 func primaryText(m *api.Message) string {
 	switch {
 	case m.State != api.StateSafetyNet:
-		return m.Primary + " must deliver it"
+		return m.Primary + " is responsible for delivery"
 	case m.Detail.ShadowOnly:
 		return m.Primary + " no longer has it in the Primary Safety Net"
 	}
-	return m.Primary + " keeps it in the Primary Safety Net"
+	return m.Primary + " retains it in the Primary Safety Net"
 }
 
 // shadowText says what the shadow server does with a message now.
@@ -235,22 +235,22 @@ func shadowText(m *api.Message) string {
 	case m.State != api.StateSafetyNet:
 		return m.Shadow + " takes over if " + m.Primary + " fails"
 	case m.Acknowledged:
-		return m.Shadow + " got the discard status, and keeps it in the Shadow Safety Net"
+		return m.Shadow + " received the discard status and retains it in the Shadow Safety Net"
 	case m.Detail.ShadowOnly:
-		return m.Shadow + " never got the discard status, and so keeps it longer"
+		return m.Shadow + " never received the discard status and retains it longer as a result"
 	}
-	return m.Shadow + " keeps it, and moves it to the Shadow Safety Net when it gets the discard status"
+	return m.Shadow + " will move it to the Shadow Safety Net on receiving the discard status"
 }
 
 // expiryText says when a message expires, and what happens then.
 func expiryText(m *api.Message) string {
 	switch {
 	case m.Detail.Expires.IsZero():
-		return "not while it is suspended"
+		return "not while suspended"
 	case m.State == api.StateSafetyNet:
-		return formatTime(m.Detail.Expires) + ", when its hold time in the Safety Net ends"
+		return formatTime(m.Detail.Expires) + ", when its Safety Net hold time ends"
 	}
-	return formatTime(m.Detail.Expires) + ", when pending recipients fail"
+	return formatTime(m.Detail.Expires) + ", when delivery to any pending recipients fails"
 }
 
 // repeatsReply reports whether the text of an event is a reply that the table of recipients already shows.
@@ -320,7 +320,7 @@ func parseIDs(texts []string) (ids []mail.ID, err error) {
 	for _, text := range texts {
 		id, err := mail.ParseID(text)
 		if err != nil {
-			return nil, usageError(`%w; "mailraft message list -o id" prints ids`, err)
+			return nil, usageError("%w; use \"mailraft message list -o id\" to list IDs", err)
 		}
 		ids = append(ids, id)
 	}

@@ -16,10 +16,11 @@ import (
 // from the queue.
 func messageExportCommand() *cli.Command {
 	return newQuery("export [ID…|-]",
-		"write messages to files\n"+
-			"ID.eml has the content of a message as it is delivered, and ID.json its envelope, recipients and history.\nThe messages stay in the queue. Suspend them first if they must not change meanwhile.",
+		"export messages to files\n"+
+			"ID.eml contains the message as it is delivered, and ID.json contains its envelope, recipients and history.\n"+
+			"The messages stay in the queue. Suspend them first if they must not change during the export.",
 		anyArguments, exportMessages,
-		filterFlags(allMessagesFlag(), presetFlag("dir", ".", "`DIR` for the files; it is created if it is missing"))...)
+		filterFlags(allMessagesFlag(), presetFlag("dir", ".", "output `DIR`, created if necessary"))...)
 }
 
 func exportMessages(s *session) error {

@@ -8,7 +8,7 @@ import (
 
 // momentForms are the forms of a time that flags such as --start accept. The API knows only times with a zone and
 // relative times, so the command line converts the other forms: only it knows the time zone of the user.
-const momentForms = "2h for two hours ago, 13:50, today, yesterday, friday or 2026-12-21 in your time zone, or 2026-12-21T13:50:00+01:00"
+const momentForms = "2h (two hours ago), 13:50, today, yesterday, friday, 2026-12-21 (all in local time) or 2026-12-21T13:50:00+01:00"
 
 // parseMoment parses the value of a flag that is a time. See momentForms.
 func (s *session) parseMoment(name string) (api.Moment, error) {
@@ -19,7 +19,7 @@ func (s *session) parseMoment(name string) (api.Moment, error) {
 	}
 	m, err := api.ParseLocalMoment(text, time.Now(), edge)
 	if err != nil {
-		return m, usageError("--%s: time %q: want a form such as %s", name, text, momentForms)
+		return m, usageError("--%s: invalid time %q: expected a value such as %s", name, text, momentForms)
 	}
 	return m, nil
 }

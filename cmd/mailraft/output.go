@@ -108,11 +108,11 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 
 	more := ""
 	if doc.More {
-		more = "; there are more, use --limit N to show them"
+		more = "; use --limit N to show more"
 	}
 	w.println(countItems(len(doc.Items), l.noun) + more)
 	if len(doc.Unreachable) > 0 {
-		w.printf("%s did not reply; %s may be missing\n",
+		w.printf("%s did not respond; %s may be missing\n",
 			strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
 	}
 }
@@ -152,7 +152,7 @@ func (s *session) sendChange(route string, q url.Values, order anyOrder) error {
 	}
 	for _, item := range c.Items {
 		if c.Count == 0 && item.Action == ops.Skip {
-			return fmt.Errorf("nothing was changed: %s %s: %s", item.Kind, item.Name, item.Reason)
+			return fmt.Errorf("no changes made: %s %s: %s", item.Kind, item.Name, item.Reason)
 		}
 	}
 	return nil

@@ -16,20 +16,21 @@ import (
 // destination: a mailbox database or another mail system.
 func queueCommand() *cli.Command {
 	by := presetFlag("by", "destination", "`KEY` to group by: "+ops.List(api.Groupings()))
-	ages := boolFlag("ages", "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes")
+	ages := boolFlag("ages", "count each group's recipients by message age; for example, the 15m column covers 5 to 15 minutes")
 	return newGroup("queue",
 		"manage pending mail by destination\n"+
-			"Name a queue as \"queue list\" shows it, such as db/DB1 or relay/smtp://host:25, or by its database.\n"+
+			"Specify a queue by the name shown in \"queue list\", such as db/DB1 or relay/smtp://host:25, "+
+			"or by its database name.\n"+
 			example("mailraft queue suspend DB1 --reason upgrade"),
 		newQuery("list [QUEUE…|-]",
-			"list destinations with pending mail, and suspended destinations\n"+
-				"With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n"+
-				"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n"+
+			"list destinations that have pending mail or are suspended\n"+
+				"With --ages or a different --by key, prints totals for each group, largest first.\n"+
+				"Errors that differ only in addresses, times, numbers or IDs are grouped together.\n"+
 				example("mailraft queue list --by error"),
 			anyArguments, listQueues, filterFlags(by, ages)...),
-		queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
-		queueChange(ops.Resume, "resume deliveries to suspended destinations"),
-		queueChange(ops.Retry, "try to deliver deferred messages now"),
+		queueChange(ops.Suspend, "suspend delivery to destinations; new mail is still accepted and does not expire while suspended"),
+		queueChange(ops.Resume, "resume delivery to suspended destinations"),
+		queueChange(ops.Retry, "retry deferred messages now"),
 	)
 }
 
@@ -55,7 +56,7 @@ func listQueues(s *session) error {
 					last = "suspended: " + queue.Reason
 				}
 			case queue.Switchover != 0:
-				state, last = "waiting", "a planned switch waits for the replication"
+				state, last = "waiting", "switchover is waiting for replication"
 				queue.NextAttempt = max(queue.NextAttempt, queue.Switchover)
 			}
 			return slices.Concat(cells{queue.Name, state}, groupRow(now, queue.QueueGroup), cells{joinLines(last)})
@@ -141,7 +142,7 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 func (s *session) checkSelection(selected bool) error {
 	switch {
 	case !selected && !s.Bool("all"):
-		return usageError("nothing is selected; use --all to select everything; see: %s --help", s.Command.HelpName)
+		return usageError("nothing selected; use --all to select everything; see: %s --help", s.Command.HelpName)
 	case selected && s.Bool("all"):
 		return usageError("--all cannot be combined with a selection")
 	}

@@ -36,7 +36,8 @@ const watchInterval = time.Second
 func watchRequest(s *session, id string) error {
 	request, err := followRequest(s, id)
 	if err != nil && s.ctx.Err() != nil {
-		return fmt.Errorf("interrupted, but request %s goes on; to cancel it: %s", id, mail.ShellCommand("mailraft resubmit cancel", id))
+		return fmt.Errorf("interrupted, but request %s is still open; to cancel it: %s",
+			id, mail.ShellCommand("mailraft resubmit cancel", id))
 	}
 
 	if err == nil && s.output != outputLines {
@@ -109,7 +110,7 @@ func progressText(request *api.OneRequest) string {
 		text += " (" + findingsText(request) + ")"
 	}
 	if n := request.CountLeftOut(); n > 0 {
-		text += fmt.Sprintf(", %s left out", formatCount(n))
+		text += fmt.Sprintf(", %s skipped", formatCount(n))
 	}
 	if total.Failed > 0 {
 		text += fmt.Sprintf(", %s failed", formatCount(total.Failed))
@@ -128,7 +129,7 @@ func progressText(request *api.OneRequest) string {
 func findingsText(request *api.OneRequest) string {
 	c := &request.Total
 	if request.Again && c.Duplicates == 0 {
-		return formatCount(c.Delivered) + " stored without asking the mailbox"
+		return formatCount(c.Delivered) + " stored without a duplicate check"
 	}
 
 	var parts []string
@@ -136,7 +137,7 @@ func findingsText(request *api.OneRequest) string {
 		parts = append(parts, formatCount(c.Missing)+" stored", formatCount(c.Duplicates)+" already in the mailbox")
 	}
 	if c.Unchecked() > 0 {
-		parts = append(parts, formatCount(c.Unchecked())+" without asking the mailbox")
+		parts = append(parts, formatCount(c.Unchecked())+" not checked for duplicates")
 	}
 	return strings.Join(parts, ", ")
 }
@@ -148,7 +149,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	line("State", stateText(&request.Request))
 	line("Selection", filterText(request.RequestFilter))
 	if request.Returned {
-		line("Returned", intervalText(request.RequestFilter))
+		line("Bounced", intervalText(request.RequestFilter))
 	} else {
 		line("Delivered", intervalText(request.RequestFilter))
 	}
@@ -156,14 +157,14 @@ func printRequest(w screen, request *api.OneRequest) {
 	line("Created by", originText(&request.Request))
 	linef("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
 	line("Ended", request.Ended)
-	line("Correlation id", request.CorrelationID)
+	line("Correlation ID", request.CorrelationID)
 	if request.Again {
-		line("Again", "mail is stored even if the mailbox has it")
+		line("Duplicates", "mail is stored even if it is already in the mailbox")
 	}
 	if request.Rate > 0 {
 		linef("Rate", "at most %d/s", request.Rate)
 	}
-	line("Does not wait for", strings.Join(request.Unresponsive, " "))
+	line("Not waiting for", strings.Join(request.Unresponsive, " "))
 	line("Progress", progressText(request))
 	t.Flush()
 
@@ -217,7 +218,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 
 	if len(c.LeftOut) > 0 {
 		w.println()
-		t := newTable(w, "left out\treason")
+		t := newTable(w, "skipped\treason")
 		for _, x := range c.LeftOut {
 			t.addRow(formatCount(x.Count), string(x.Reason)+mail.Prefix(": ", leftOutTexts[x.Reason]))
 		}
@@ -228,7 +229,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		w.printf("to send this mail to its owner: %s\n", api.AdviseAlias(a))
 	}
 	if c.Failed > 0 {
-		w.println("\nto see the mail that has failed: mailraft message list --state undelivered")
+		w.println("\nto list failed messages: mailraft message list --state undelivered")
 	}
 
 	for i, g := range c.Gaps {
@@ -241,22 +242,22 @@ func printCounts(w screen, c *api.RequestCounts) {
 
 // leftOutTexts explain the reasons for which recipients are left out.
 var leftOutTexts = map[api.LeftOutReason]string{
-	api.LeftOutAlready:  "this request sends the message for another delivery to the same mailbox",
-	api.LeftOutUnderway: "another request is sending the message",
-	api.LeftOutMoved:    "the mailbox is in another database now",
-	api.LeftOutGone:     "the mailbox does not exist any more",
-	api.LeftOutOutside:  "the recipient is not a mailbox of this boundary",
-	api.LeftOutAlias:    "the address is an alias now, which may lead to another person",
+	api.LeftOutAlready:  "this request already resubmits the message to the same mailbox",
+	api.LeftOutUnderway: "another request is resubmitting the message",
+	api.LeftOutMoved:    "the mailbox has moved to another database",
+	api.LeftOutGone:     "the mailbox no longer exists",
+	api.LeftOutOutside:  "the recipient is not a mailbox in this cluster",
+	api.LeftOutAlias:    "the address is now an alias and may belong to someone else",
 }
 
 // gapText describes a period of time whose mail cannot be sent again.
 func gapText(g api.RequestGap) string {
-	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", primary safety net of ", g.Member)
+	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", Primary Safety Net on ", g.Member)
 	if g.Count > 0 {
-		return text + fmt.Sprintf(": no member has the content of %s", countItems(g.Count, "delivery"))
+		return text + fmt.Sprintf(": no member has the message content for %s", countItems(g.Count, "delivery"))
 	}
 	if g.Purged {
-		return text + ": an administrator has purged some mail of this time; see: mailraft boundary events --object message"
+		return text + ": an administrator purged some mail from this period; see: mailraft boundary events --object message"
 	}
 	return text + ": no longer in the Safety Net"
 }
@@ -285,11 +286,11 @@ func printNeeded(w screen, p *api.Plan) {
 
 	w.printf("\n%s to send, %s in total", countItems(p.Total.Messages, "message"), formatSize(p.Total.Bytes))
 	if t := p.Duration.Std(); t >= time.Second {
-		w.printf("; this takes at least %s at %d/s", shortDuration(t), p.Rate)
+		w.printf("; this will take at least %s at %d/s", shortDuration(t), p.Rate)
 	}
 	w.println()
 	if p.Partial {
-		w.println("there are more: the search stopped because it took too long")
+		w.println("results are incomplete: the search timed out")
 	}
 }
 
@@ -297,7 +298,7 @@ func printNeeded(w screen, p *api.Plan) {
 func waitingText(x api.RequestWait) string {
 	text := fmt.Sprintf("%s must wait for %s", countItems(x.Count, "delivery"), x.Member)
 	if x.ContentMissing {
-		return text + ", because no other member is known to have the content"
+		return text + " because no other member is known to have the message content"
 	}
-	return text + ", which is down, or until its shadow servers send them after unresponsive-primary-timeout"
+	return text + " to come back up, or for its shadow servers to take over after unresponsive-primary-timeout"
 }

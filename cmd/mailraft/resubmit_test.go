@@ -34,7 +34,7 @@ func TestInterruptedWatchSaysHowToCancelTheRequest(t *testing.T) {
 	if code := run(ctx, args, nil, interrupter(cancel), &errs); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	if want := "request 1 goes on; to cancel it: mailraft resubmit cancel 1"; !strings.Contains(errs.String(), want) {
+	if want := "request 1 is still open; to cancel it: mailraft resubmit cancel 1"; !strings.Contains(errs.String(), want) {
 		t.Errorf("got %q, want %q", errs.String(), want)
 	}
 }

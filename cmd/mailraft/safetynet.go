@@ -12,21 +12,22 @@ import (
 // safetynetCommand shows the Safety Net, and purges mail from it. It answers how much a failover would send, and how
 // much disk space the mail needs.
 func safetynetCommand() *cli.Command {
-	disk := boolFlag("disk", "show the disk space on each member; this reads all messages")
-	hours := boolFlag("hours", "show the deliveries of each hour")
-	consent := confirmFlag("boundary", "this mail cannot be sent again")
+	disk := boolFlag("disk", "show disk usage per member; this scans all messages")
+	hours := boolFlag("hours", "show deliveries per hour")
+	consent := confirmFlag("cluster", "this mail can no longer be resubmitted")
 	retained := stringFlag("retained", "only mail kept past its hold time because of an outage of the database `NAME`")
 	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), retained, consent)
-	return newGroup("safetynet", "show or purge delivered mail that can be sent again",
+	return newGroup("safetynet", "show or purge delivered mail retained for resubmission",
 		newQuery("summary",
-			"show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now\n"+
-				"SIZE is the amount of mail that is sent again. DISK counts content only once, even if it belongs to several databases.\n"+
-				"PROJECTED is the space needed for a full hold time at the rate of the last hour.\n"+
+			"show how much mail is in the Safety Net, and how much would be resubmitted to each passive copy if it were "+
+				"activated now\n"+
+				"SIZE is the amount of mail to resubmit. DISK counts message content only once, even if several databases share it.\n"+
+				"PROJECTED is the space needed for a full hold time at the last hour's delivery rate.\n"+
 				"To list the messages, use \"mailraft message list --start TIME\".",
 			noArguments, summarizeSafetyNet, disk, hours),
 		newChange("purge",
-			"delete the delivered mail of a client or sender now, to free disk space\n"+
-				"Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --confirm.\n"+
+			"delete a client's or sender's mail from the Safety Net now to free disk space\n"+
+				"Mail that is still queued or needed by a resubmit request is kept. Nothing is changed without --confirm.\n"+
 				example("mailraft safetynet purge --client 192.0.2.0/24 --dry-run"),
 			noArguments, purgeMail, purgeFlags...),
 	)
@@ -65,15 +66,15 @@ func summarizeSafetyNet(s *session) error {
 	}
 	return printDocument(s, list, strings.Join(names, "\n"), func(w screen) {
 		if list.Counting {
-			w.println("this member was started a moment ago, and is still counting the deliveries in the Safety Net; try again in a minute")
-			w.println(`if "mailraft status" says that its log or state is damaged, ask another member`)
+			w.println("this member has just started and is still counting the deliveries in the Safety Net; try again in a minute")
+			w.println("if \"mailraft status\" reports that its log or state is corrupt, query another member")
 			return
 		}
 
 		printTable(w, list)
-		w.printf("the hold time is %s\n", list.HoldTime)
+		w.printf("hold time: %s\n", list.HoldTime)
 		for _, g := range list.Gaps {
-			w.printf("%s has lost its Primary Safety Net from before %s; other members have this mail\n",
+			w.printf("%s has lost the mail in its Primary Safety Net from before %s; other members still have it\n",
 				g.Member, formatTime(g.Until))
 		}
 	})
@@ -82,7 +83,7 @@ func summarizeSafetyNet(s *session) error {
 // printCoverage prints a row for each passive copy, which is a mailbox server that could take over. Only the first row of a
 // database has its totals.
 func printCoverage(w screen, list api.CoverageList) {
-	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\twould get\tsize\tdelivered since\tin")
+	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\tto resubmit\tsize\tdelivered since\tduration")
 	for _, c := range list.Items {
 		totals := cells{c.Database, c.Deliveries, formatSize(c.Bytes)}
 		for _, m := range c.Missing {
@@ -109,7 +110,7 @@ func printDiskUsage(w screen, list api.CoverageList) {
 	}
 	t.Flush()
 	if projected > 0 {
-		w.printf("at the rate of the last hour, the content will occupy %s on the disk of each member; shards divide this\n",
+		w.printf("at the last hour's rate, message content will use %s of disk space per member (less with multiple shards)\n",
 			formatSize(projected))
 	}
 }

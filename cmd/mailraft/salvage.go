@@ -17,16 +17,17 @@ import (
 // which messages are unknown, and submits these again.
 func salvageCommand() *cli.Command {
 	return newCommand("salvage DIR",
-		"send the undelivered mail of a data directory that is out of use\n"+
-			`The command shows the messages that the boundary has never received, or whose content it lacks.
-It sends them only with --confirm.
-The member of DIR must not be running. DIR is not changed, and can also be an image of a disk, even an old one.
-Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
-Begin with the directory whose log ends last, because it shows which messages are delivered.`,
+		"recover undelivered mail from a data directory no longer in use\n"+
+			"Lists messages that the cluster never received or whose content it is missing, "+
+			"and sends them only if you add --confirm.\n"+
+			"The member that used DIR must not be running. DIR isn't modified, and can come from a disk image, even an old one.\n"+
+			"Each message is accepted only once, so it is safe to interrupt and rerun the command, "+
+			"or to salvage several members' directories.\n"+
+			"Start with the directory that has the most recent log, because it shows which messages have been delivered.",
 		askMember(oneArgument, salvageMessages),
 		append(connectionFlags(), outputFlag(outputTable, outputJSON),
-			confirmFlag("boundary", "messages are sent that may have been delivered before"),
-			forceFlag("the state in DIR is damaged; messages that it cannot list are given up"))...)
+			confirmFlag("cluster", "some messages may be delivered twice"),
+			forceFlag("the state in DIR is corrupt; messages that can't be listed are abandoned"))...)
 }
 
 // salvageReport is the JSON output of the command.
@@ -47,8 +48,8 @@ func salvageMessages(s *session) error {
 	defer dir.Close()
 
 	if err := dir.Damage(); err != nil && !s.Bool("force") {
-		return fmt.Errorf("%w; so some undelivered messages cannot be listed. Use the directories of other members first. "+
-			"Then add --force to send what can be read, and to give up the rest", err)
+		return fmt.Errorf("%w; some undelivered messages cannot be listed. Salvage the other members' directories first, "+
+			"then add --force to send the readable messages and abandon the rest", err)
 	}
 
 	// Compare the directory with the boundary in a dry run first.
@@ -57,16 +58,16 @@ func salvageMessages(s *session) error {
 	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{DryRun: true})
 	if err != nil {
 		report.Messages = dir.All()
-		err = fmt.Errorf("these are all undelivered messages in the directory. "+
-			"Some of them may be known to the boundary, because no member could compare them: %w", err)
+		err = fmt.Errorf("showing all undelivered messages in the directory. The cluster may already have some of them, "+
+			"but no member was able to check: %w", err)
 		return errors.Join(s.printSalvage(report), err)
 	}
 
 	if s.String("confirm") != report.Boundary || len(report.Messages) == 0 {
 		err := s.printSalvage(report)
 		if err == nil && len(report.Messages) > 0 {
-			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. "+
-				"Read the list, then add %s, the name of the boundary", mail.ShellCommand("--confirm", report.Boundary))}
+			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. Review the list, then add %s (the cluster name)",
+				mail.ShellCommand("--confirm", report.Boundary))}
 		}
 		return err
 	}
@@ -82,7 +83,7 @@ func salvageMessages(s *session) error {
 			continue
 		}
 		if err = dir.Send(s.ctx, s.client, m); err != nil {
-			err = fmt.Errorf("%d of %d messages are sent, then one failed; run the command again: %w",
+			err = fmt.Errorf("failed after sending %d of %d messages; run the command again: %w",
 				report.Sent, len(report.Messages), err)
 			break
 		}
@@ -112,25 +113,25 @@ func (s *session) printSalvage(r salvageReport) error {
 	if len(r.Messages) > 0 {
 		printStranded(s.screen, r.Messages[:min(len(r.Messages), salvageShown)])
 		if n := len(r.Messages) - salvageShown; n > 0 {
-			s.printf("and %d more; -o json lists all of them\n", n)
+			s.printf("and %d more; use -o json for the full list\n", n)
 		}
 		s.println()
 	}
 
 	what := "undelivered in this directory"
 	if r.Boundary != "" {
-		what = "that boundary " + r.Boundary + " lacks"
+		what = "missing from cluster " + r.Boundary
 	}
 	s.printf("%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
 	if missing > 0 {
-		s.printf("The content of %s is not in this directory. Use the directory of another member for them.\n",
+		s.printf("This directory is missing the content of %s. Try another member's directory.\n",
 			countItems(missing, "message"))
 	}
 	if r.Sent > 0 {
 		s.printf("%s sent\n", countItems(r.Sent, "message"))
 	}
 
-	s.printf("The log of this directory ends at entry %d of term %d (%s).\n",
+	s.printf("This directory's log ends at entry %d of term %d (%s).\n",
 		r.LastIndex, r.LastTerm, formatTime(r.LastTime))
 	return nil
 }
@@ -141,7 +142,7 @@ func printStranded(w screen, list []recovery.SalvagedMessage) {
 		note := ""
 		switch {
 		case m.Missing:
-			note = "content is missing here"
+			note = "content not in this directory"
 		case m.Refused != "":
 			note = m.Refused
 		case !m.NewID.IsZero():

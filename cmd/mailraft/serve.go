@@ -16,8 +16,8 @@ import (
 // serveCommand runs a member in the foreground. It is the command that the systemd unit starts.
 func serveCommand() *cli.Command {
 	return newCommand("serve",
-		"run a member\n"+
-			"It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
+		"run a cluster member\n"+
+			"Runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
 		expect(noArguments, func(s *session) error { return runDaemon(s.ctx, s.loadMember, s.reloadMember, startMember) }),
 		configFlag())
 }

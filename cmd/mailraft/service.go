@@ -35,7 +35,7 @@ func configFlag() *cli.StringFlag {
 		Category:  flagsMember,
 		TakesFile: true,
 		EnvVars:   []string{"MAILRAFT_CONFIG"},
-		Usage:     "configuration `FILE` of the member; can also be set with $MAILRAFT_CONFIG",
+		Usage:     "member configuration `FILE`; can also be set with $MAILRAFT_CONFIG",
 	}
 }
 
@@ -71,7 +71,7 @@ func useRightsOfOwner(dir string) error {
 	err = errors.Join(os.Setenv("SUDO_USER", currentUser()), // for the record of changes
 		syscall.Setgroups(groups), syscall.Setgid(int(owner.Gid)), syscall.Setuid(int(owner.Uid)))
 	if err != nil {
-		return fmt.Errorf("continue as the owner of %s: %w", dir, err)
+		return fmt.Errorf("switch to the owner of %s: %w", dir, err)
 	}
 	return nil
 }
@@ -135,17 +135,17 @@ func (s *session) prepareDataDir(dir string) error {
 
 	name, err := program.Run(s.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
 	if err != nil {
-		return fmt.Errorf("find the user of the service: %w", err)
+		return fmt.Errorf("look up service user: %w", err)
 	}
 	u, err := user.Lookup(strings.TrimSpace(name))
 	if err != nil {
-		return fmt.Errorf("find the user of the service: %w", err)
+		return fmt.Errorf("look up service user: %w", err)
 	}
 
 	uid, err1 := strconv.Atoi(u.Uid)
 	gid, err2 := strconv.Atoi(u.Gid)
 	if err := errors.Join(err1, err2, os.MkdirAll(dir, 0o700), os.Chown(dir, uid, gid)); err != nil {
-		return fmt.Errorf("create the data directory: %w", err)
+		return fmt.Errorf("create data directory: %w", err)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ const (
 	flagsChange     = "Changes"
 	flagsOutput     = "Output"
 	flagsFilter     = "Filters"
-	flagsMember     = "Member of this host"
+	flagsMember     = "Local member"
 )
 
 // connectionFlags select the member that a command sends its request to.
@@ -36,17 +36,19 @@ func connectionFlags() []cli.Flag {
 		&cli.StringFlag{
 			Name:     "socket",
 			Category: flagsConnection,
-			Usage:    "`PATH` of the member's socket; default: $MAILRAFT_SOCKET, or the one in the configuration file of the member",
+			Usage:    "`PATH` to the member's socket; default: $MAILRAFT_SOCKET, or the path in the member's configuration file",
 		},
 		&cli.StringFlag{
 			Name:     "addr",
 			Category: flagsConnection,
-			Usage:    "`HOST:PORT` of a member's cluster port, to connect from another host; with several, separated by commas, the first member that answers is used; default: $MAILRAFT_ADDR; requires \"mailraft boundary enroll\"",
+			Usage: "cluster address (`HOST:PORT`) of a remote member, or a comma-separated list to use the first that responds; " +
+				"default: $MAILRAFT_ADDR; requires \"mailraft boundary enroll\"",
 		},
 		&cli.StringFlag{
 			Name:     "identity",
 			Category: flagsConnection,
-			Usage:    "`DIR` of the certificate for --addr; default: $MAILRAFT_IDENTITY, or \"mailraft\" in the user's configuration directory",
+			Usage: "`DIR` containing the certificate for --addr; default: $MAILRAFT_IDENTITY, " +
+				"or \"mailraft\" in the user's configuration directory",
 		},
 	}
 }
@@ -70,10 +72,10 @@ func outputFlag(forms ...string) cli.Flag {
 		Aliases:  []string{"o"},
 		Category: flagsOutput,
 		Value:    forms[0],
-		Usage:    "`FORMAT`: " + choice,
+		Usage:    "output `FORMAT`: " + choice,
 		Action: func(_ *cli.Context, form string) error {
 			if !slices.Contains(forms, form) {
-				return usageError("-o %s: want %s", form, choice)
+				return usageError("-o %s: expected %s", form, choice)
 			}
 			return nil
 		},
@@ -91,7 +93,7 @@ func changeFlags() []cli.Flag {
 var reasonFlag = clearable{&cli.StringFlag{
 	Name:     "reason",
 	Category: flagsChange,
-	Usage:    "`TEXT` that is recorded with your name and the time",
+	Usage:    "`TEXT` to record along with your name and the time",
 }}
 
 // These functions define the many flags that have only a name and a help text. A word in backquotes

@@ -19,31 +19,32 @@ import (
 // snapshotCommand makes and restores backups, for the loss of all members. A backup is one stream with the replicated state
 // and the content of all messages. Its head names the boundary, and its tail has the counts and the checksum.
 func snapshotCommand() *cli.Command {
-	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "print no progress"}
+	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "don't show progress"}
 	output := outputFlag(outputTable, outputJSON)
 
-	return newGroup("snapshot", "back up a boundary, and restore it",
+	return newGroup("snapshot", "back up and restore a cluster",
 		newCommand("save FILE|-",
-			"write the state and all mail to a file, or to standard output; with several shards, only undelivered mail\n"+
-				`Mail continues meanwhile. The file is neither compressed nor encrypted, but only its owner can read it.
-Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
-`+example("mailraft snapshot save - | age -R backup.pub > backup.age"),
+			"back up the cluster's state and all mail (only undelivered mail with multiple shards) to a file or standard output\n"+
+				"Mail keeps flowing during the backup. The file is not compressed or encrypted, but is readable only by its owner.\n"+
+				"Exit code: 0 if the backup is complete, 1 if it failed or if some message content was not available from any "+
+				"member.\n"+example("mailraft snapshot save - | age -R backup.pub > backup.age"),
 			askMember(oneArgument, saveBackup),
 			append(connectionFlags(), quiet, output,
-				forceFlag("there is no quorum; the backup may then lack the latest mail"))...),
-		newCommand("inspect FILE|-", "check a backup and show its contents",
+				forceFlag("there is no quorum; the backup may be missing recent mail"))...),
+		newCommand("inspect FILE|-", "verify a backup and summarize its contents",
 			expect(oneArgument, inspectBackup), quiet, output),
 		newCommand("restore FILE|-",
-			"create a boundary from a backup, with this host as its first member\n"+
-				`The other members join with new tokens and empty data directories. `+
-				`Nothing is delivered before you run "mailraft queue resume --all",
-because mail that was delivered after the backup would be delivered again. docs/operations/disaster-recovery.md describes all steps.`,
+			"create a cluster from a backup, with this host as its first member\n"+
+				"The other members must join with new tokens and empty data directories.\n"+
+				"Delivery is suspended until you run \"mailraft queue resume --all\", "+
+				"because mail delivered since the backup would be delivered again. "+
+				"See docs/operations/disaster-recovery.md for the full procedure.",
 			expect(oneArgument, restoreBackup),
 			configFlag(),
 			quiet,
 			output,
 			reasonFlag,
-			stringFlag("name", "`NAME` of the new boundary; default: the old name")),
+			stringFlag("name", "`NAME` of the new cluster; default: the original name")),
 	)
 }
 
@@ -58,7 +59,7 @@ func reportProgress(s *session) func(h backup.Head, contents, bytes int64) {
 	return func(h backup.Head, contents, bytes int64) {
 		if now := time.Now(); now.After(next) {
 			next = now.Add(every)
-			s.errs.printf("content of %s of %s messages, %s of %s\n",
+			s.errs.printf("%s of %s messages, %s of %s\n",
 				formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
 		}
 	}
@@ -91,7 +92,7 @@ func saveBackup(s *session) error {
 func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Head, backup.Tail, error) {
 	head, tail, err := backup.Check(io.TeeReader(body, w), reportProgress(s))
 	if errors.Is(err, backup.ErrDamaged) {
-		err = fmt.Errorf("the member did not send the complete backup; see the log of the member: %w", err)
+		err = fmt.Errorf("received an incomplete backup; check the member's log: %w", err)
 	}
 	return head, tail, err
 }
@@ -104,7 +105,7 @@ func saveFile(s *session, body io.Reader, file string) (head backup.Head, tail b
 	partial := file + ".partial"
 	f, err := os.OpenFile(partial, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
-		return head, tail, fmt.Errorf("%s already exists; remove it unless another backup is being saved", partial)
+		return head, tail, fmt.Errorf("%s already exists; remove it unless another backup is in progress", partial)
 	}
 	if err != nil {
 		return head, tail, fmt.Errorf("save: %w", err)
@@ -144,7 +145,7 @@ func printBackup(s *session, w screen, head backup.Head, tail backup.Tail) error
 		printBackupSummary(w, head, tail)
 	}
 	if tail.Absent > 0 {
-		return fmt.Errorf("the content of %s is missing in the backup, because no running member has it; -o json lists some of them",
+		return fmt.Errorf("the backup is missing the content of %s because no running member has it; use -o json for a partial list",
 			countItems(tail.Absent, "message"))
 	}
 	return nil
@@ -152,25 +153,25 @@ func printBackup(s *session, w screen, head backup.Head, tail backup.Tail) error
 
 func printBackupSummary(w screen, head backup.Head, tail backup.Tail) {
 	counts := tail.Counts
-	w.printf("Backup of boundary %s (%s), generation %d, as of %s\n",
+	w.printf("Backup of cluster %s (%s), generation %d, as of %s\n",
 		head.Name, head.Boundary, head.Generation, formatTime(head.Time))
-	w.printf("made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
+	w.printf("created by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
 
 	t := newTable(w, "")
 	t.addFieldf("messages", "%s, %s undelivered, %s in the Safety Net",
 		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished))
 	t.addRow("accepted", orDash(formatTime(counts.Oldest))+" to "+orDash(formatTime(counts.Newest)))
 	t.addRow("state", formatSize(tail.State))
-	t.addFieldf("content", "of %s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes))
+	t.addFieldf("content", "%s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes))
 	if tail.Expired > 0 {
-		t.addRow("expired meanwhile", "content of "+countItems(tail.Expired, "message"))
+		t.addRow("expired during backup", "content of "+countItems(tail.Expired, "message"))
 	}
 	if tail.Absent > 0 {
 		t.addRow("MISSING", "content of "+countItems(tail.Absent, "message"))
 	}
 	omitted := "tracking records, /etc/mailraft"
 	if head.WithoutSafetyNet {
-		omitted = "DELIVERED MAIL (the Safety Net), because the boundary has several shards; " + omitted
+		omitted = "DELIVERED MAIL (the Safety Net), because the cluster has multiple shards; " + omitted
 	}
 	t.addRow("not included", omitted)
 	t.Flush()
@@ -222,7 +223,7 @@ func restoreBackup(s *session) error {
 	}
 
 	s.printf(
-		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
+		"created cluster %s (%s) from the backup taken at %s: %s, %s undelivered; its first member is %s (queue database ID %s).\n",
 		r.Name, r.Boundary, formatTime(r.Of.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
 		r.Member, r.MemberID)
 	if r.Unstored > 0 {
@@ -230,10 +231,16 @@ func restoreBackup(s *session) error {
 			countItems(r.Unstored, "message"), api.StateLost)
 	}
 	if r.Of.WithoutSafetyNet {
-		s.println("all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")
+		s.println("all mail is now in shard 1; mail delivered before the backup cannot be resubmitted")
 	}
 
-	s.printf("Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for each other member, which joins with an empty data directory; add --witness for a witness, and --shard N if there were several shards:\n\n  mailraft --socket %s boundary token\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
+	s.printf("Delivery is suspended. Start the member:\n\n"+
+		"  %s\n\n"+
+		"Create a token for each of the other members, which must join with empty data directories. "+
+		"Add --witness for a witness, and --shard N if there were multiple shards:\n\n"+
+		"  mailraft --socket %s boundary token\n\n"+
+		"Review the queues, then resume delivery:\n\n"+
+		"  mailraft --socket %s queue resume --all\n",
 		s.startCommand(), cfg.Socket, cfg.Socket)
 	return nil
 }

@@ -11,10 +11,10 @@ import (
 // stateCommand checks that replication works. All members apply the same Raft log, so their states must be equal at the same
 // log entry. Different hashes reveal a bug or a damaged disk.
 func stateCommand() *cli.Command {
-	return hide(newGroup("state", "compare the replicated state of the members",
+	return hide(newGroup("state", "compare replicated state across members",
 		newQuery("hash",
 			"print the hash of each member's state at the same log entry\n"+
-				"Exit code: 0 if all members have the same state, 1 if they differ or a member did not answer.",
+				"Exit code: 0 if all members have the same state, 1 if they differ or a member did not respond.",
 			noArguments, compareStateHashes),
 	))
 }
@@ -42,7 +42,7 @@ func compareStateHashes(s *session) error {
 	})
 
 	if err == nil && !h.Equal {
-		err = errors.New("the states differ, or a member did not answer")
+		err = errors.New("the states differ, or a member did not respond")
 	}
 	return err
 }

@@ -24,9 +24,9 @@ const statusTimeout = 10 * time.Second
 // judges the health. This file prints the result, for people ("status") and for monitoring programs ("check").
 func statusCommand() *cli.Command {
 	return newQuery("status",
-		"show the health of the boundary and of one member\n"+
-			"Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n"+
-			"For Nagios and similar programs, \"mailraft check\" prints the same in one line.",
+		"show cluster and member health\n"+
+			"Exit code: 0 healthy, 1 degraded (working, but another failure could cause an outage), 2 critical, 3 unknown.\n"+
+			"For Nagios and similar monitoring systems, \"mailraft check\" prints a one-line summary.",
 		noArguments, showHealth(printStatus))
 }
 
@@ -34,8 +34,8 @@ const checkName = "check"
 
 func checkCommand() *cli.Command {
 	return hide(newQuery(checkName,
-		"print the health in one line, for Nagios and similar programs\n"+
-			"Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
+		"print a one-line health summary for Nagios and similar monitoring systems\n"+
+			"Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows the vertical bar.",
 		noArguments, showHealth(printCheck)))
 }
 
@@ -79,7 +79,7 @@ func printStatus(w screen, st api.Status) {
 	w.println()
 
 	if self.Leader == 0 {
-		w.printf("%s does not know the present queue and databases. This was their state %s ago:\n",
+		w.printf("%s has no current queue or database information. Last known state, from %s ago:\n",
 			self.Name, shortDuration(self.StateAge.Std()))
 	}
 	q := st.Queue
@@ -103,9 +103,9 @@ func printStatus(w screen, st api.Status) {
 
 	printDatabases(w, st)
 	if at := st.Boundary.NextFormatAt; at > now {
-		w.printf("Upgrade can be undone until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
+		w.printf("Upgrade can be rolled back until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
 	} else if at != 0 {
-		w.println("Upgrade is finished as soon as all members are up")
+		w.println("Upgrade will finish once all members are up")
 	}
 
 	w.printf("%-7s %s, version %s, lease %s, up %s, %s\n", self.Name, self.Role, self.Version,
@@ -114,7 +114,7 @@ func printStatus(w screen, st api.Status) {
 		formatSize(self.DiskFree), formatSize(self.DiskTotal),
 		formatSize(self.ContentBytes), countItems(self.ContentSegments, "segment"), formatSize(self.StateBytes), formatSize(self.LogBytes))
 	if self.TrackedSince != 0 {
-		w.printf("        records for \"mailraft message track\" begin %s ago\n", formatAge(now, self.TrackedSince))
+		w.printf("        records for \"mailraft message track\" go back %s\n", formatAge(now, self.TrackedSince))
 	}
 	if text := self.Pressure.Distance(); text != "" {
 		w.printf("        pressure %s: %s\n", self.Pressure.Level, text)
@@ -123,10 +123,10 @@ func printStatus(w screen, st api.Status) {
 		w.printf("        %s\n", refillText(self.Refill))
 	}
 	if self.Refill.Damaged > 0 {
-		w.printf("        found %s, repaired %d\n", countItems(self.Refill.Damaged, "damaged content"), self.Refill.Repaired)
+		w.printf("        found %s, repaired %d\n", countItems(self.Refill.Damaged, "corrupt message"), self.Refill.Repaired)
 	}
 	if self.Scrub.LastDamageTime != 0 {
-		w.printf("        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)
+		w.printf("        corruption last found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)
 	}
 	for _, c := range self.SMTPCerts {
 		w.printf("        SMTP certificate %s expires %s\n", c.File, formatTime(c.NotAfter))
@@ -184,7 +184,7 @@ func printDatabases(w screen, st api.Status) {
 
 	for _, d := range st.Databases {
 		if d.SlowFailover != "" {
-			w.printf("        %s: no fast failover, because %s\n", d.Name, d.SlowFailover)
+			w.printf("        %s: no fast failover because %s\n", d.Name, d.SlowFailover)
 		}
 		for _, c := range d.Copies {
 			if c.Unreplicated != nil {
@@ -210,10 +210,10 @@ func printDatabases(w screen, st api.Status) {
 		w.printf("        to release it early: %s\n", mail.ShellCommand("mailraft safetynet purge --retained", kept.Database))
 	}
 	if until := st.SafetyNet.PausedUntil; until != 0 {
-		w.printf("        expiry is paused until %s, because the clocks were far ahead at startup\n", formatTime(until))
+		w.printf("        expiry is paused until %s because the clocks were far ahead at startup\n", formatTime(until))
 	}
 	for _, p := range st.SafetyNet.Pins {
-		w.printf("        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
+		w.printf("        request %s is retaining mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
 	}
 }
 

@@ -21,7 +21,7 @@ func TestEachDocumentedCmdletLeadsToItsCommand(t *testing.T) {
 		for _, cmdlet := range regexp.MustCompile("`([A-Z][a-z]+-[A-Z]\\w+)").FindAllStringSubmatch(row[1], -1) {
 			var hint strings.Builder
 			run(t.Context(), []string{"mailraft", cmdlet[1]}, nil, io.Discard, &hint)
-			if !strings.Contains(hint.String(), "use: "+row[2]) {
+			if !strings.Contains(hint.String(), "try: "+row[2]) {
 				t.Errorf("%s: %s", cmdlet[1], &hint)
 			}
 		}

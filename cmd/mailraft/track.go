@@ -18,9 +18,10 @@ import (
 // themselves are gone, and also of mail that they rejected.
 func trackCommand() *cli.Command {
 	return newQuery("track [WORD...|ID|<MESSAGE-ID>]",
-		"find out what became of messages, also weeks later, and of rejected mail\n"+
-			"With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n"+
-			"A word is an address, or a part of an address or of the subject. \"since\" and \"before\" take a time.\n"+
+		"trace accepted or rejected mail, even weeks later\n"+
+			"Given only an ID, prints that message's events. Otherwise, lists the most recent matching messages.\n"+
+			"Each WORD matches all or part of an address or the subject. "+
+			"Use \"since\" or \"before\" followed by a time to narrow the search.\n"+
 			example("mailraft message track anna@example.org invoice since friday"),
 		anyArguments, trackMessages, filterFlags()...)
 }
@@ -34,7 +35,7 @@ func trackMessages(s *session) error {
 	text := strings.Join(s.Args().Slice(), " ")
 	q := api.ParseSearch(text, time.Now())
 	if s.Args().Present() && len(q) == 0 { // probably an unset variable of a script
-		return usageError("%q has no word to search for", text)
+		return usageError("%q contains no search terms", text)
 	}
 	maps.Copy(q, flags)
 
@@ -68,7 +69,7 @@ func searchTracking(s *session, q url.Values) error {
 		ids = append(ids, m.ID.String())
 	}
 	if s.output == outputID && (found.More || len(found.DescribeGaps()) > 0) {
-		s.errs.println("mailraft: the list is incomplete; to see why, leave out --output id")
+		s.errs.println("mailraft: the list is incomplete; run without --output id to see why")
 	}
 
 	return printDocument(s, found, strings.Join(ids, "\n"), func(w screen) {
@@ -81,17 +82,17 @@ func searchTracking(s *session, q url.Values) error {
 		w.printf("%d found", len(found.Items))
 		if found.TimedOut {
 			reached := formatTime(found.Next.Time().Add(time.Second)) // formatTime rounds down
-			w.printf(" so far; the search took too long, to continue it add --older-than %s", reached)
+			w.printf(" so far; the search timed out; to continue, add --older-than %s", reached)
 		} else if found.More {
-			w.printf("; there are more, use --limit N or --older-than TIME to show them")
+			w.printf("; use --limit N or --older-than TIME to show more")
 		}
 		if found.Since != 0 {
-			w.printf("; the records begin at %s", formatTime(found.Since))
+			w.printf("; records go back to %s", formatTime(found.Since))
 		}
 		w.println()
 
 		if len(found.Items) == 0 && s.NArg() > 1 {
-			w.println("each word must occur in the sender, a recipient or the subject; try fewer words")
+			w.println("every word must appear in the sender, a recipient or the subject; try fewer words")
 		}
 		for _, gap := range found.DescribeGaps() {
 			w.println(gap)
@@ -122,7 +123,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}
 	}
-	result += mail.Prefix(", again: ", string(r.SentAgain))
+	result += mail.Prefix(", resubmitted: ", string(r.SentAgain))
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}

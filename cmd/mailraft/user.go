@@ -20,7 +20,7 @@ import (
 // userCommand edits the file of users who can log in by SMTP AUTH. It does not need a
 // running member; running members notice that the file has changed.
 func userCommand() *cli.Command {
-	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "`FILE` of the setting smtp.auth.users"}
+	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "password `FILE`, as set in smtp.auth.users"}
 	userSubcommand := func(name, usage string, run func(*session) error, own ...cli.Flag) *cli.Command {
 		return newCommand(name+" NAME", usage,
 			expect(oneArgument, func(s *session) error {
@@ -34,12 +34,13 @@ func userCommand() *cli.Command {
 	}
 
 	return newGroup("user",
-		"manage the logins for sending mail\n"+
-			"You are asked for passwords, or they are read from the first line of standard input.\n"+
-			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
-		userSubcommand("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
-			"`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated")),
-		userSubcommand("passwd", "change the password of a user", func(s *session) error {
+		"manage SMTP AUTH users\n"+
+			"These commands prompt for the password, or read it from the first line of standard input.\n"+
+			"FILE is the password file set in smtp.auth.users, which stores argon2id hashes. "+
+			"Running members reload it when it changes.",
+		userSubcommand("add", "add a user, creating the file if necessary", addUser, listFlag("sender",
+			"additional `ADDRESS` the user may send from; use @DOMAIN for a whole domain or * for any address; can be repeated")),
+		userSubcommand("passwd", "change a user's password", func(s *session) error {
 			password, err := newPassword(s)
 			if err != nil {
 				return err
@@ -50,7 +51,7 @@ func userCommand() *cli.Command {
 			return users.Remove(s.String("file"), s.argument)
 		}),
 		newCommand("list", "list users and their sender addresses", expect(noArguments, listUsers), file, outputFlag()),
-		userSubcommand("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
+		userSubcommand("test-password", "test a password; exit code 0 if it is correct, 77 if not", testPassword),
 	)
 }
 
@@ -72,7 +73,7 @@ func testPassword(s *session) error {
 	}
 	password, err := readSecret(s.Context, "Password: ")
 	if err != nil {
-		return fmt.Errorf("read the password: %w", err)
+		return fmt.Errorf("read password: %w", err)
 	}
 	_, err = f.Authenticate(s.ctx, users.Login{Name: s.argument, Password: password})
 	if errors.Is(err, users.ErrDenied) {
@@ -124,19 +125,19 @@ func listUsers(s *session) error {
 func newPassword(s *session) (string, error) {
 	password, err := readSecret(s.Context, "New password: ")
 	if err != nil {
-		return "", fmt.Errorf("read the password: %w", err)
+		return "", fmt.Errorf("read password: %w", err)
 	}
 	if password == "" {
 		return "", errors.New("the password must not be empty")
 	}
 
 	if isTerminal(s.App.Reader) {
-		again, err := readSecret(s.Context, "Repeat the password: ")
+		again, err := readSecret(s.Context, "Retype password: ")
 		if err != nil {
 			return "", err
 		}
 		if again != password {
-			return "", errors.New("the two passwords differ")
+			return "", errors.New("passwords do not match")
 		}
 	}
 	return password, nil
@@ -161,7 +162,7 @@ func readSecret(c *cli.Context, prompt string) (string, error) {
 			silent.Lflag &^= unix.ECHO
 			silent.Lflag |= unix.ECHONL
 			if err := unix.IoctlSetTermios(int(f.Fd()), platform.FlushAndSetTermios, &silent); err != nil {
-				return "", fmt.Errorf("turn the echo off: %w", err)
+				return "", fmt.Errorf("disable terminal echo: %w", err)
 			}
 			// Restoring the echo fails only if the terminal is closed.
 			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), platform.SetTermios, was) }()

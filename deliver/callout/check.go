@@ -26,19 +26,19 @@ func (v *Verifier) Check(ctx context.Context, server, domain string) error {
 	invented := inventRecipient(domain)
 	r, err := v.Ask(ctx, server, invented)
 	if err != nil {
-		return fmt.Errorf("%s cannot be asked whether recipients exist: %w; repeat the command when it can", server, err)
+		return fmt.Errorf("cannot verify recipients with %s: %w; fix this and rerun the command", server, err)
 	}
 	switch interpret(r) {
 	case missing:
 		return nil
 	case exists:
-		return fmt.Errorf("%s cannot be asked whether recipients exist, because it accepts every address: "+
-			"it has accepted the invented address %s. Mail for invented addresses would cause bounces to forged senders. "+
-			"List the mailboxes in the directory, or let the server refuse unknown recipients at RCPT", server, invented)
+		return fmt.Errorf("cannot verify recipients with %s: it accepts every address, including the nonexistent address %s. "+
+			"This would cause backscatter (bounces to forged senders). "+
+			"Add the mailboxes to the directory, or configure the server to reject unknown recipients at RCPT", server, invented)
 	}
-	return fmt.Errorf("%s does not say whether recipients exist: "+
-		"it has replied %q for the invented address %s, and not that this recipient is unknown. "+
-		"It must accept the domain, and the null reverse-path from all members, without greylisting", server, r.String(), invented)
+	return fmt.Errorf("cannot verify recipients with %s: it replied %q for the nonexistent address %s "+
+		"instead of rejecting it as unknown. "+
+		"The server must accept the domain and allow the null sender from all members, without greylisting", server, r.String(), invented)
 }
 
 // IsUnknown reports whether a server says that a recipient does not exist. It returns false without a clear answer.

@@ -149,7 +149,7 @@ func (v *Verifier) LastAnswer(a mail.Address) (text string, at mail.Time) {
 	case q == nil || !q.isDone():
 		return "", 0
 	case q.reply.Code == 0:
-		return "the server has not answered", mail.At(q.at)
+		return "no reply from the server", mail.At(q.at)
 	}
 	return q.reply.String(), mail.At(q.at)
 }
@@ -211,7 +211,7 @@ func (v *Verifier) askServer(q *question, s *server, client mail.Client) {
 
 	v.shareNews(q)
 	if err != nil && v.ctx.Err() == nil {
-		v.Logger.Debug("cannot ask a mailbox server for a recipient", "server", q.Server, "error", err)
+		v.Logger.Debug("cannot verify recipient with the mailbox server", "server", q.Server, "error", err)
 	}
 }
 

@@ -117,10 +117,10 @@ func (s *server) record(q *question, err error) {
 	}
 	s.lastUnclear = q.at
 
-	s.problem = fmt.Sprintf("it replies %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // its text may contain addresses
+	s.problem = fmt.Sprintf("it replied %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // its text may contain addresses
 	if interpret(q.reply) == missing {
 		// The reply is a refusal, but askServer has not believed it.
-		s.problem += ", and has accepted no other recipient, not even postmaster"
+		s.problem += " and has not accepted any other recipient, even postmaster"
 	}
 	if err != nil {
 		s.problem = err.Error()
@@ -182,19 +182,19 @@ func (v *Verifier) Problems() (list []string) {
 	for _, addr := range slices.Sorted(maps.Keys(v.servers)) {
 		s := v.servers[addr]
 		if domains := s.describeDomains(exists); domains != "" {
-			list = append(list, fmt.Sprintf("the server of %s (%s) accepts every address of %s, "+
-				"so mail for invented ones causes bounces; let it refuse unknown recipients at RCPT",
+			list = append(list, fmt.Sprintf("the server for %s (%s) accepts every address in %s, "+
+				"so mail to nonexistent users causes bounces; configure it to reject unknown recipients at RCPT",
 				s.destination, addr, domains))
 		}
 
 		staysUnclear := !s.unclear.IsZero() && s.lastUnclear.Sub(s.unclear) >= problemAge
 		if domains := s.describeDomains(missing); domains != "" {
-			list = append(list, fmt.Sprintf("the server of %s (%s) refuses recipients of %s that it has accepted before, "+
-				"so mail for them is deferred; check the users of this server",
+			list = append(list, fmt.Sprintf("the server for %s (%s) is rejecting previously accepted recipients in %s, "+
+				"so their mail is deferred; check its user database",
 				s.destination, addr, domains))
 		} else if staysUnclear && time.Since(s.lastUnclear) < existsAge {
-			list = append(list, fmt.Sprintf("the server of %s (%s) has given no clear answer about recipients for %s, "+
-				"so mail for new ones is deferred: %s",
+			list = append(list, fmt.Sprintf("recipient verification with the server for %s (%s) has been inconclusive for %s, "+
+				"so mail for new recipients is deferred: %s",
 				s.destination, addr, mail.FormatDuration(time.Since(s.unclear).Truncate(time.Second)), s.problem))
 		}
 	}

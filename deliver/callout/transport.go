@@ -131,8 +131,8 @@ func (t Transport) findDoubt(ctx context.Context, q *question, previous mail.Dou
 // describeDoubt explains to the administrator why a refused recipient is tried again.
 func describeDoubt(doubt mail.Doubt) string {
 	if doubt.RecipientExists {
-		return "the server has refused the message, but accepts the recipient now, will retry"
+		return "the server rejected the message but now accepts the recipient, will retry"
 	}
 	since := doubt.Since.Std().Format(time.RFC3339)
-	return "the recipient may exist although the server has refused it since " + since + ", will retry"
+	return "the recipient may exist although the server has been rejecting it since " + since + ", will retry"
 }

@@ -209,7 +209,7 @@ func (v *Verifier) shareAnswers() {
 	list, later := v.checkAnswers(list)
 	if len(list) > 0 {
 		if err := v.Share(v.ctx, list); err != nil {
-			v.Logger.Debug("cannot share which recipients exist, will retry", "recipients", len(list), "error", err)
+			v.Logger.Debug("cannot share recipient verification results, will retry", "recipients", len(list), "error", err)
 			later = append(later, list...)
 		}
 	}

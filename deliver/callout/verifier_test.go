@@ -244,7 +244,7 @@ func TestServerHasLostItsUsers(t *testing.T) {
 		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
 		wantReply(t, v, "carol@asked.example", reply.NotVerified.Reply()) // no member knows that she exists
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "refuses recipients of asked.example") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "rejecting previously accepted recipients in asked.example") {
 			t.Errorf("problems: %q", p)
 		}
 		time.Sleep(24 * time.Hour)
@@ -272,7 +272,7 @@ func TestNoRecipientIsKnown(t *testing.T) {
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
 		time.Sleep(problemAge)
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "not even postmaster") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "not accepted any other recipient, even postmaster") {
 			t.Errorf("problems: %q", p)
 		}
 		s.set(func() { s.replies = good })
@@ -382,7 +382,7 @@ func TestServerBeginsToAcceptEverything(t *testing.T) {
 		if len(s.known) != 1 {
 			t.Errorf("%d invented recipients were shared", len(s.known)-1)
 		}
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "accepts every address of asked.example") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "accepts every address in asked.example") {
 			t.Errorf("problems: %q", p)
 		}
 		s.set(func() { s.replies = good })

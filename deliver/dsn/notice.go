@@ -210,7 +210,7 @@ func ReadMessage(r io.ReadSeeker, size int64) (original []byte, whole bool, err 
 			return original, true, nil
 		}
 		if _, err = r.Seek(0, io.SeekStart); err != nil {
-			return nil, false, fmt.Errorf("read message again: %w", err)
+			return nil, false, fmt.Errorf("rewind message: %w", err)
 		}
 	}
 	original, err = ReadHeader(r)

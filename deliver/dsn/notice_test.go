@@ -25,7 +25,7 @@ func newNotice() *Notice {
 		Original: []byte("From: sender@example.org\r\nSubject: hello\r\nMessage-ID: <1@example.org>\r\n"),
 		Recipients: []Recipient{
 			{Action: Failed, Final: "alice@example.test", Original: "rfc822;Staff+all@example.test", Reply: queue.Reply{Code: 550, Enhanced: "5.1.1", Text: "no such user\r\nAction: delivered"}, Remote: "mx.example[192.0.2.1]:24", LastAttempt: 1_900_000_090_000, Tried: true, Index: 0},
-			{Action: Failed, Final: "bob@example.test", Reply: queue.Reply{Code: 451, Enhanced: "4.4.7", Text: "delivery time expired, last answer: " + strings.Repeat("451 busy ", 40)}, LastAttempt: 1_900_000_090_000, Tried: true, Index: 3},
+			{Action: Failed, Final: "bob@example.test", Reply: queue.Reply{Code: 451, Enhanced: "4.4.7", Text: "delivery time expired, last reply: " + strings.Repeat("451 busy ", 40)}, LastAttempt: 1_900_000_090_000, Tried: true, Index: 3},
 			{Action: Failed, Final: "gone@example.test", Reply: queue.Reply{Code: 550, Text: "unknown mailbox"}, Index: 4},
 		},
 	}

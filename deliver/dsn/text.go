@@ -33,11 +33,14 @@ var introductions = []struct {
 	action Action
 	text   string
 }{
-	{Failed, "Your message could not be delivered to these recipients. It will not be tried\r\nagain. The reason is below each address.\r\n"},
-	{Delayed, "Your message has not been delivered to these recipients yet. It will be tried\r\nagain, so you need not send it again.\r\n"},
-	{Delivered, "Your message was delivered to the mailboxes of these recipients.\r\n"},
-	{Relayed, "Your message was passed on to another mail system for these recipients. You may\r\nget no further notice about them.\r\n"},
-	{Expanded, "Your message is being sent to the members of these groups.\r\n"},
+	{Failed, "Your message could not be delivered to the following recipients, for the\r\n" +
+		"reasons shown. No further delivery attempts will be made.\r\n"},
+	{Delayed, "Your message has not yet been delivered to the following recipients. The mail\r\n" +
+		"system will keep trying. You do not need to resend your message.\r\n"},
+	{Delivered, "Your message was successfully delivered to the following recipients.\r\n"},
+	{Relayed, "Your message was relayed to another mail system for the following recipients.\r\n" +
+		"You might not receive any further notifications.\r\n"},
+	{Expanded, "Your message is being sent to the members of the following groups.\r\n"},
 }
 
 // formatText returns the part for people.
@@ -58,7 +61,7 @@ func (n *Notice) formatText() []byte {
 			}
 		}
 	}
-	fmt.Fprintf(&b, "\r\nQueue id: %s\r\n", n.ID)
+	fmt.Fprintf(&b, "\r\nQueue ID: %s\r\n", n.ID)
 	return []byte(b.String())
 }
 

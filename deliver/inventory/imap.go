@@ -46,7 +46,7 @@ type LoginFunc func(host, port string) (Login, error)
 // stepTimeout limits the login, and the reading of each folder.
 const stepTimeout = time.Minute
 
-var errNoAnswer = fmt.Errorf("no answer within %v", stepTimeout)
+var errNoAnswer = fmt.Errorf("no response within %v", stepTimeout)
 
 var errLoginRefused = errors.New("refused")
 
@@ -144,7 +144,7 @@ func explainFailedLogin(err error, mailbox string, login Login) error {
 // and a user can store messages with huge fields. It is enough for about 200,000 recent messages.
 const sessionMax = 32 << 20
 
-var errTooLarge = fmt.Errorf("the server has sent more than %d MiB", sessionMax>>20)
+var errTooLarge = fmt.Errorf("the server sent more than %d MiB", sessionMax>>20)
 
 // limitedConn is a connection that fails after it has received sessionMax bytes.
 type limitedConn struct {

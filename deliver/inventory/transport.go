@@ -109,7 +109,7 @@ func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver
 		reply := mail.Replyf(250, "2.0.0", "found in folder %q: %s", folder, deliver.DuplicateText)
 		return deliver.RecipientResult{Reply: *reply, Remote: addr, Duplicate: true}
 	case err != nil && mayWait:
-		reply := mail.Replyf(451, "4.4.3", "will be sent without asking the mailbox after %s: %v", sendAt, err)
+		reply := mail.Replyf(451, "4.4.3", "cannot check the mailbox for duplicates, will deliver anyway after %s: %v", sendAt, err)
 		return deliver.RecipientResult{Reply: *reply, Remote: addr, Postponed: true}
 	}
 	return deliver.RecipientResult{Missing: err == nil && inventory.Unreadable == nil}

@@ -48,7 +48,7 @@ func (s *session) Mail(from string, _ *smtp.MailOptions) error {
 	if from != "" {
 		a, err := parsePath(from)
 		if err != nil {
-			return newReply(553, "5.1.7", "malformed reverse-path")
+			return newReply(553, "5.1.7", "malformed sender address")
 		}
 		from = a.String()
 	}
@@ -147,7 +147,7 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	return nil
 }
 
-var errDisconnected = errors.New("the client has disconnected within the message")
+var errDisconnected = errors.New("client disconnected before the end of the message")
 
 // receive writes the message to a temporary file. The file has no name any more, so the
 // system removes it when it is closed.
@@ -182,7 +182,7 @@ func (s *session) receiveFailed(r io.Reader, err error) error {
 	if _, readErr := io.Copy(io.Discard, r); readErr != nil || errors.Is(err, errDisconnected) {
 		s.conn.Conn().Close()
 	}
-	reply, _ := s.server.store.Reply(fmt.Errorf("receive the message: %w", err))
+	reply, _ := s.server.store.Reply(fmt.Errorf("receive message: %w", err))
 	return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)
 }
 

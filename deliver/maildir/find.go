@@ -53,7 +53,7 @@ func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, err
 		_, err = os.ReadDir(dir)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list messages of %s: %w", mailbox, err)
+		return nil, fmt.Errorf("list messages in %s: %w", mailbox, err)
 	}
 
 	folders := map[mail.ID]string{}

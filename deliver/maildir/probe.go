@@ -62,7 +62,7 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	case <-p.done:
 		return p.err
 	case <-ctx.Done():
-		return fmt.Errorf("probe %s: the file system does not respond: %w", path, ctx.Err())
+		return fmt.Errorf("probe %s: file system is not responding: %w", path, ctx.Err())
 	}
 }
 

@@ -110,14 +110,14 @@ func (r *Resolver) query(ctx context.Context, q question) *answer {
 		problem := dns.RcodeToString[reply.Rcode]
 		switch {
 		case reply.Rcode == dns.RcodeSuccess && isReferral(reply):
-			problem = "a referral, so it is not a recursive resolver"
+			problem = "a referral (not a recursive resolver)"
 		case reply.Rcode == dns.RcodeNameError && deniesRoot(ctx, server):
-			problem = "NXDOMAIN, but also for the root zone, so it knows no domain"
+			problem = "NXDOMAIN, even for the root zone (it cannot resolve any domain)"
 		case reply.Rcode == dns.RcodeSuccess, reply.Rcode == dns.RcodeNameError:
 			r.recordQuery(true)
 			return parseAnswer(reply, q)
 		}
-		err = fmt.Errorf("%s %s: resolver %s has answered with %s", q.name, dns.TypeToString[q.recordType], server, problem)
+		err = fmt.Errorf("%s %s: resolver %s returned %s", q.name, dns.TypeToString[q.recordType], server, problem)
 	}
 
 	if ctx.Err() == nil {
@@ -155,7 +155,7 @@ func exchange(ctx context.Context, m *dns.Msg, server string) (reply *dns.Msg, e
 		}
 	}
 	if err == nil {
-		err = errors.New("the answer is truncated")
+		err = errors.New("truncated response")
 	}
 	return nil, fmt.Errorf("query %s: %w", server, err)
 }

@@ -130,7 +130,7 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	case reachesUs:
 		return nil, mailLoop(domain)
 	}
-	return nil, mail.Replyf(550, "5.4.4", "no mail server of %s has an address", domain)
+	return nil, mail.Replyf(550, "5.4.4", "no IP address found for any mail server for %s", domain)
 }
 
 // selectRecords returns the MX records to use, in order. If one of them names this
@@ -142,7 +142,7 @@ func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 	}
 	records := slices.Clone(a.mx)
 	if len(records) == 1 && records[0].Mx == "." {
-		return nil, mail.Replyf(556, "5.1.10", "%s accepts no mail (null MX)", domain)
+		return nil, mail.Replyf(556, "5.1.10", "%s does not accept mail (null MX)", domain)
 	}
 	if len(records) == 0 {
 		records = []*dns.MX{{Mx: domain + "."}} // the implicit MX
@@ -173,7 +173,7 @@ func mailLoop(domain string) *mail.Reply {
 }
 
 func lookupFailed(domain string, err error) *mail.Reply {
-	return mail.Replyf(451, "4.4.3", "cannot look up the mail servers of %s: %v", domain, err)
+	return mail.Replyf(451, "4.4.3", "cannot look up mail servers for %s: %v", domain, err)
 }
 
 // parseLiteral returns the host for an address literal such as [192.0.2.1] (RFC 5321

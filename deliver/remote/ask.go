@@ -58,10 +58,10 @@ func (s *session) ask(recipient string) (r mail.Reply, err error) {
 
 	s.transactions++
 	if s.transactions > 1 && !s.reset() {
-		return r, fmt.Errorf("%s does not accept another transaction", s.name)
+		return r, fmt.Errorf("cannot start another transaction with %s", s.name)
 	}
 	if _, err := s.conn.exchange(s.mailCommand("", !mail.IsASCII(recipient))); err != nil {
-		return r, fmt.Errorf("%s refuses MAIL FROM:<>: %w", s.name, err)
+		return r, fmt.Errorf("%s rejected MAIL FROM:<>: %w", s.name, err)
 	}
 
 	_, err = s.conn.exchange(rcptCommand(recipient))

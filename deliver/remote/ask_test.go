@@ -38,7 +38,7 @@ func TestAskWithoutAnswer(t *testing.T) {
 		script script
 		want   string
 	}{
-		"null reverse-path refused": {script{"MAIL": "550 5.7.1 no bounces"}, "refuses MAIL FROM:<>: SMTP error 550"},
+		"null reverse-path refused": {script{"MAIL": "550 5.7.1 no bounces"}, "rejected MAIL FROM:<>: SMTP error 550"},
 		"no service":                {script{"connect": "554 5.3.2 no service"}, "no service"},
 		"connection lost":           {script{"RCPT a@example.org": hangUp}, "no reply to RCPT"},
 	} {

@@ -19,9 +19,9 @@ import (
 const replySizeMax = 256 << 10
 
 var (
-	errReplySize  = errors.New("the reply of the server is too long")
+	errReplySize  = errors.New("server reply is too long")
 	errEarlyReply = errors.New("the server replied before the end of the message")
-	errUnasked    = errors.New("the server sent a reply before a command")
+	errUnasked    = errors.New("the server sent an unsolicited reply")
 )
 
 // conn sends commands to a server and reads its replies. It expects servers that break the protocol, because a

@@ -357,7 +357,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 
 	if unclear {
 		for _, i := range d.accepted {
-			d.setAnswer(i, d.uncertainAnswer("no clear reply"))
+			d.setAnswer(i, d.uncertainAnswer("ambiguous reply"))
 		}
 	}
 	return reusable
@@ -469,7 +469,7 @@ func (d *delivery) answerFailure(err error) (reusable bool) {
 		d.answerRemaining(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
 		return false
 	case requiresSettings(r):
-		const text = "%s requires a login or TLS, so change the settings for its address: %s"
+		const text = "%s requires authentication or TLS; update the settings for its address: %s"
 		d.answerRemaining(*mail.Replyf(451, "4.7.0", text, d.name, r.String()), true)
 		return false
 	}
@@ -500,7 +500,7 @@ func (d *delivery) answerInterrupted(heard bool, err error) {
 		err = cmp.Or(err, errEarlyReply)
 	}
 	if !ok {
-		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while the message was sent: %v", d.name, err)
+		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while sending the message: %v", d.name, err)
 	}
 	if heard && (!ok || isClosing(r)) {
 		d.sendHalf(cmp.Or(d.conn.lost, err))
@@ -542,7 +542,7 @@ func (d *delivery) answerAfterDot(err error) deliver.RecipientResult {
 	case !ok:
 		return d.uncertainAnswer("no reply")
 	case isOutOfStep(err) && r.Code/100 != 2:
-		return d.uncertainAnswer("no clear reply")
+		return d.uncertainAnswer("ambiguous reply")
 	}
 	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name, Down: d.isMailbox() && isClosing(r)}
 }

@@ -23,7 +23,7 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 	if a.ReversePath != "" {
 		from, err := mail.ParseAddress(a.ReversePath)
 		if err != nil {
-			d.answerRemaining(*mail.Replyf(553, "5.1.7", "malformed reverse-path"), false)
+			d.answerRemaining(*mail.Replyf(553, "5.1.7", "malformed sender address"), false)
 			return false
 		}
 		d.from = from.String()
@@ -88,7 +88,7 @@ func (d *delivery) findUnsupported() *mail.Reply {
 	}
 	limit, err := strconv.ParseInt(strings.Join(d.extensions["SIZE"], " "), 10, 64)
 	if err == nil && limit > 0 && d.messageSize() > limit {
-		return mail.Replyf(552, "5.3.4", "%s accepts no messages larger than %d bytes", d.name, limit)
+		return mail.Replyf(552, "5.3.4", "%s does not accept messages larger than %d bytes", d.name, limit)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func (d *delivery) isFaultOfRecipient(err error) bool {
 
 // deferLastRecipient defers the recipient at which the server has hung up. It returns errNewConnection if other recipients are left.
 func (d *delivery) deferLastRecipient(err error) error {
-	r := mail.Replyf(451, "4.2.0", "%s closes the connection at this recipient: %v", d.name, err)
+	r := mail.Replyf(451, "4.2.0", "%s closed the connection while processing this recipient: %v", d.name, err)
 	d.setAnswer(d.named[len(d.named)-1], deliver.RecipientResult{Reply: *r, Remote: d.name})
 
 	if slices.ContainsFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Reply.Code == 0 }) {

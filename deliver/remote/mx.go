@@ -140,7 +140,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 	}
 
 	if len(targets) == 0 {
-		return nil, mail.Replyf(451, "4.4.4", "the mail servers of %s have no IPv%d address", domain, version)
+		return nil, mail.Replyf(451, "4.4.4", "the mail servers for %s have no IPv%d address", domain, version)
 	}
 	return targets, nil
 }

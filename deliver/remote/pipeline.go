@@ -22,7 +22,7 @@ const (
 	noPipeliningTime = time.Hour // after a server has miscounted
 )
 
-var errMiscount = errors.New("the replies do not fit the group of commands")
+var errMiscount = errors.New("replies do not match the pipelined commands")
 
 // commands are the commands of a transaction that precede the message.
 type commands struct {

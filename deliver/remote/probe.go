@@ -27,7 +27,7 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	}
 	if err != nil {
 		if ctx.Err() != nil {
-			err = fmt.Errorf("no reply in time: %w", err)
+			err = fmt.Errorf("timed out waiting for a reply: %w", err)
 		}
 		return fmt.Errorf("probe %s: %w", addr, err)
 	}

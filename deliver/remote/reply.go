@@ -105,7 +105,7 @@ func correctRefusal(r mail.Reply, from target) mail.Reply {
 		return word == "relay" || word == "relaying" || word == "rcpthosts"
 	}
 	if !from.isStranger() && slices.ContainsFunc(strings.Fields(text), isRelay) {
-		const advice = "%s must accept mail for this domain from this member, so change its configuration: %s"
+		const advice = "%s must be configured to accept mail for this domain from this member: %s"
 		return *mail.Replyf(451, "4.7.1", advice, from.addr, r.String())
 	}
 	return r

@@ -173,7 +173,7 @@ func (s *session) startTLS() error {
 	required := s.target.hop.Policy() >= directory.TLSRequired
 	if !s.offers("STARTTLS") {
 		if required {
-			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, which the settings for its address require", s.name)
+			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, but the settings for its address require TLS", s.name)
 		}
 		s.tls = describeClear("not offered")
 		return nil
@@ -267,7 +267,7 @@ func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 		if secrets.AreQuotedIn(r.Text) {
 			r.Text = mail.WithheldReply
 		}
-		return mail.Replyf(451, "4.7.8", "%s rejects the credential %q: %s", s.name, s.target.hop.Credential, r.String())
+		return mail.Replyf(451, "4.7.8", "%s rejected credential %q: %s", s.name, s.target.hop.Credential, r.String())
 	}
 
 	s.conn.secrets = secrets

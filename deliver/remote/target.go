@@ -34,7 +34,7 @@ var Schemes = []string{"lmtp", "lmtps", "smtp", "smtps", directory.MX}
 
 var defaultPorts = map[string]string{"lmtp": "24", "lmtps": "24", "smtp": "25", "smtps": "465"}
 
-var errTarget = errors.New("not the address of a mail server; use lmtp://host:port or smtp://host:port")
+var errTarget = errors.New("invalid mail server address; use lmtp://host:port or smtp://host:port")
 
 func parseTarget(addr string) (target, error) {
 	u, err := url.Parse(addr)

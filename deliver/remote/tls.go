@@ -32,7 +32,7 @@ func (t target) tlsConfig() (*tls.Config, error) {
 // newInsecureReply returns the temporary reply for a connection that is less secure than the policy
 // requires.
 func newInsecureReply(to target, err error) error {
-	return mail.Replyf(451, "4.7.5", "no connection to %s that satisfies tls=%s: %v", to.addr, to.hop.Policy(), err)
+	return mail.Replyf(451, "4.7.5", "cannot connect to %s with tls=%s: %v", to.addr, to.hop.Policy(), err)
 }
 
 // handshake starts TLS on the connection of the session.

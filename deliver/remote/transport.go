@@ -54,7 +54,7 @@ type Credential struct {
 }
 
 // String omits the password, so that it does not get into logs.
-func (c Credential) String() string { return "credential of " + c.User }
+func (c Credential) String() string { return "credential for " + c.User }
 
 // GoString omits the password.
 func (c Credential) GoString() string { return c.String() }

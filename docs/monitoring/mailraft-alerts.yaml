@@ -1,6 +1,6 @@
-# Alert rules for Prometheus. The members judge the health themselves, so these rules say the same as "mailraft check".
+# Prometheus alerting rules. The members evaluate cluster health themselves, so these alerts agree with "mailraft check".
 #
-# Each expression is in one line. Give each boundary its own job_name, which begins with "mailraft".
+# Keep each expression on one line. Give each cluster its own job_name, starting with "mailraft".
 groups:
   - name: mailraft
     rules:
@@ -9,48 +9,48 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Mail of {{ $labels.job }} is not accepted or not delivered, or may be lost
-          description: Run `mailraft status` on each member. It shows the reason and the command that helps.
+          summary: Cluster {{ $labels.job }} is failing to accept or deliver mail, or mail may be lost
+          description: Run `mailraft status` on each member to see the cause and a suggested fix.
 
       - alert: MailraftDegraded
         expr: max by (job) (mailraft_health) >= 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has a fault"
-          description: Run `mailraft status` on each member. It shows the reason and the command that helps.
+          summary: Cluster {{ $labels.job }} is degraded
+          description: Run `mailraft status` on each member to see the cause and a suggested fix.
 
-      # Only a site behind Postfix has the series of the next four rules. They name the cause of the two alerts above.
+      # The next four rules only apply when mailraft runs behind Postfix. They identify the cause of the two alerts above.
       - alert: MailraftMailUnreadable
         expr: min by (job) (mailraft_answer{question="readable"}) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The users of {{ $labels.job }} cannot read their mail
-          description: Run `mailraft status` on a member. It shows the reason and the command that helps.
+          summary: Users of {{ $labels.job }} cannot read their mail
+          description: Run `mailraft status` on a member to see the cause and a suggested fix.
 
       - alert: MailraftNoFailover
         expr: min by (job) (mailraft_answer{question="failover"}) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A failover of {{ $labels.job }} would not work
-          description: Run `mailraft status` on a member. It shows the reason and the command that helps.
+          summary: Cluster {{ $labels.job }} cannot fail over
+          description: Run `mailraft status` on a member to see the cause and a suggested fix.
 
       - alert: MailraftServerFault
         expr: max by (job, server, kind) (mailraft_server_finding) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The server {{ $labels.server }} has the fault {{ $labels.kind }}
-          description: Run `mailraft status` on a member. It shows the details and the command that helps.
+          summary: Server {{ $labels.server }} has a problem ({{ $labels.kind }})
+          description: Run `mailraft status` on a member for details and a suggested fix.
 
       - alert: MailraftServerSilent
         expr: min by (job, server) (mailraft_server_silent) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The server {{ $labels.server }} does not report, so its Postfix, HAProxy and Dovecot are not watched
+          summary: Server {{ $labels.server }} is not reporting, so its Postfix, HAProxy and Dovecot are unmonitored
           description: If that host is up, run `systemctl restart mailraft-host` on it.
 
       - alert: MailraftMailboxStuck
@@ -58,45 +58,45 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Mail for a mailbox of {{ $labels.job }} has waited for hours
-          description: Run `mailraft status` on a member. It shows the recipient and the last reply.
+          summary: Mail for a mailbox in {{ $labels.job }} has been queued for hours
+          description: Run `mailraft status` on a member to see the recipient and the last reply.
 
       - alert: MailraftMailNotRestored
         expr: max by (job) (mailraft_resubmit_incomplete) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Users of {{ $labels.job }} may lack mail after a failover
-          description: Run `mailraft status` on a member. It shows the mailboxes, and the command that sends the mail again.
+          summary: Users of {{ $labels.job }} may be missing mail after a failover
+          description: Run `mailraft status` on a member to see the affected mailboxes and how to resubmit their mail.
 
       - alert: MailraftProcessDown
         expr: up == 0 and on (job) (up{job=~"mailraft.*"} or last_over_time(mailraft_health[1d]))
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The member or front end {{ $labels.instance }} does not answer Prometheus
-          description: Run `mailraft status` on a member. If mailraft runs there, check `listen` in `[http]` and the firewall.
+          summary: Prometheus cannot scrape member or frontend {{ $labels.instance }}
+          description: Run `mailraft status` on a member. If mailraft is running on the affected host, check its firewall and `listen` in `[http]`.
 
       - alert: MailraftFrontEndRefused
         expr: mailraft_frontend_header_refused == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: The member {{ $labels.member }} refuses all clients of the front end {{ $labels.instance }}
-          description: Add the front end to `proxy-from` of that listener, and run `systemctl restart mailraft` on the member.
+          summary: Member {{ $labels.member }} is rejecting all connections from frontend {{ $labels.instance }}
+          description: Add the frontend to the listener's `proxy-from` setting, then run `systemctl restart mailraft` on the member.
 
       - alert: MailraftDown
         expr: max by (job) (up{job=~"mailraft.*"}) == 0 or max by (job) (last_over_time(mailraft_health[1d])) unless max by (job) (mailraft_health)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No member of {{ $labels.job }} answers Prometheus
-          description: Run `mailraft status` on a member. If it does not answer either, run `systemctl restart mailraft` there.
+          summary: Prometheus cannot scrape any member of {{ $labels.job }}
+          description: Run `mailraft status` on a member. If that gets no response either, run `systemctl restart mailraft` there.
 
       - alert: MailraftNotMonitored
         expr: absent(up{job=~"mailraft.*"}) and absent(mailraft_health)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus knows no member
-          description: Add the members to `scrape_configs`. `mailraft boundary members` lists them.
+          summary: Prometheus has no mailraft targets
+          description: Add the members to `scrape_configs`. To list them, run `mailraft boundary members`.

@@ -1,7 +1,7 @@
 rule_files: [../monitoring/mailraft-alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: a healthy boundary, a short drain, and another program that is down
+  - name: no alerts for a short drain or an unrelated job that is down
     interval: 1m
     input_series:
       - {series: 'up{job="mailraft",instance="m1"}', values: 1x9 0 0 1x10}
@@ -11,7 +11,7 @@ tests:
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[20m])', eval_time: 20m, exp_samples: []}
 
-  - name: one member sees a fault, which becomes critical and ends
+  - name: one member reports a problem that becomes critical and then clears
     interval: 1m
     input_series:
       - {series: 'up{job="mailraft",instance="m1"}', values: 1x30}
@@ -28,7 +28,7 @@ tests:
           - {labels: '{alertname="MailraftCritical",job="mailraft"}', value: 1}
       - {expr: *firing, eval_time: 25m, exp_samples: []}
 
-  - name: two of three boundaries are dead, one of them since before Prometheus started
+  - name: two of three clusters are down, one of them since before Prometheus started
     interval: 1m
     input_series:
       - {series: 'up{job="mailraft-north",instance="m1"}', values: 1x20}
@@ -45,7 +45,7 @@ tests:
           - {labels: '{alertname="MailraftProcessDown",job="mailraft-south"}', value: 1}
           - {labels: '{alertname="MailraftProcessDown",job="west"}', value: 1}
 
-  - name: one front end is dead
+  - name: one frontend is down
     interval: 1m
     input_series:
       - {series: 'up{job="mailraft",instance="m1"}', values: 1x70}
@@ -57,7 +57,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="MailraftProcessDown",job="mailraft"}', value: 1}
 
-  - name: a member does not list a front end
+  - name: a frontend is missing from a member's proxy-from
     interval: 1m
     input_series:
       - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x10}
@@ -68,7 +68,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="MailraftFrontEndRefused",job="mailraft"}', value: 1}
 
-  - name: a server of a site reboots, later stays silent, and then the other one loses its Dovecot
+  - name: one server reboots and later stops reporting, then Dovecot fails on the other
     interval: 1m
     input_series:
       - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x30}

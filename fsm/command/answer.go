@@ -36,13 +36,13 @@ func Refuse(code int, enhanced, format string, a ...any) Answer {
 }
 
 // NoMember returns the refusal of a command about a member that does not exist.
-func NoMember(id mail.MemberID) Answer { return Refuse(550, "5.1.0", "there is no member %s", id) }
+func NoMember(id mail.MemberID) Answer { return Refuse(550, "5.1.0", "member %s not found", id) }
 
 // DecodeAnswer decodes the result of FSM.Apply.
 func DecodeAnswer(b []byte) (Answer, error) {
 	var a Answer
 	if err := tables.Dec.Unmarshal(b, &a); err != nil {
-		return a, fmt.Errorf("decode answer: %w", err)
+		return a, fmt.Errorf("decode result: %w", err)
 	}
 	return a, nil
 }

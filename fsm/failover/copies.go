@@ -61,8 +61,8 @@ func setCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
 		}
 	}
 	if n.Addr != old.Addr && n.Name == e.Active {
-		e.warnf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
-			"if that is another store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
+		e.warnf("copy %s of %s is active: mail already delivered to %s will not be resubmitted to %s; "+
+			"if that is a different mail store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
 			mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME"))
 	}
 	*old = n
@@ -103,8 +103,8 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 		}
 	}
 	if c.DataThrough < given {
-		e.warnf("copy %s of %s only counts as complete up to %s, because it may have been filled from a passive copy; "+
-			"name its source: %s", c.Name, e.Name, c.DataThrough,
+		e.warnf("copy %s of %s is only considered in sync as of %s because it may have been seeded from a passive copy; "+
+			"to specify its source, run: %s", c.Name, e.Name, c.DataThrough,
 			mail.ShellCommand("mailraft database report", e.Name, "--copy", c.Name, "--from", "NAME", "--data-through", given.String()))
 	}
 }
@@ -115,7 +115,7 @@ func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 	c.DataThrough = min(c.DataThrough, t.Now()) // the clock of the reporting system may be ahead
 	if to := completeThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
-		e.warnf("copy %s of %s only counts as complete up to %s, because the active copy %s has not received later mail yet",
+		e.warnf("copy %s of %s is only considered in sync as of %s because the active copy %s has not received newer mail yet",
 			c.Name, e.Name, to, e.Active)
 	}
 }
@@ -165,16 +165,16 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Name, d.Name)
 	case c.Name == "" || strings.ContainsAny(c.Name, "/ \x00"):
 		return mail.Replyf(501, "5.5.4",
-			"copy name %q of database %s: it must not be empty, or contain spaces or slashes",
+			"invalid copy name %q for database %s: must not be empty or contain spaces or slashes",
 			c.Name, d.Name)
 	case !copyAddr.MatchString(c.Addr):
 		return mail.Replyf(501, "5.5.4",
 			"copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:/",
 			c.Name, d.Name, c.Addr)
 	case lag > lagMax:
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above 14d", c.Name, d.Name, mail.FormatDuration(lag))
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s exceeds 14d", c.Name, d.Name, mail.FormatDuration(lag))
 	case lag > p.SafetyNetHoldTime: // the mail that the copy lacks would expire before it could be sent again
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above safety-net-hold-time %s",
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s exceeds safety-net-hold-time %s",
 			c.Name, d.Name, mail.FormatDuration(lag), mail.FormatDuration(p.SafetyNetHoldTime))
 	}
 	if r := checkIMAP(d, c); r != nil {
@@ -201,14 +201,14 @@ func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 	case c.IMAP == "":
 		return nil
 	case imap == nil:
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: IMAP address %q: want imaps://HOST or imap://HOST, with or without a port",
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: invalid IMAP address %q: expected imaps://HOST[:PORT] or imap://HOST[:PORT]",
 			c.Name, d.Name, c.IMAP)
 	case own == nil || !strings.EqualFold(imap[1], own[1]):
 		return mail.Replyf(501, "5.5.4",
-			"copy %s of %s: the IMAP address %s must have the host of %s, so that both lead to the same mailboxes",
+			"copy %s of %s: IMAP address %s must use the same host as %s so that both reach the same mailboxes",
 			c.Name, d.Name, c.IMAP, c.Addr)
 	case slices.ContainsFunc(d.Copies, sharesIMAP):
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: another copy has the IMAP address %s", c.Name, d.Name, c.IMAP)
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: IMAP address %s is already used by another copy", c.Name, d.Name, c.IMAP)
 	}
 	return nil
 }
@@ -221,7 +221,7 @@ const aheadMax = time.Minute
 // delivered until then would never be sent again.
 func checkDataThrough(database, copy string, through, now mail.Time) *mail.Reply {
 	if through > now.Add(aheadMax) {
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through %s is ahead of the boundary's time %s",
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through time %s is in the future (cluster time is %s)",
 			copy, database, through, now)
 	}
 	return nil

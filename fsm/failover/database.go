@@ -22,9 +22,9 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	d, ok := t.Database(c.Name)
 	switch {
 	case !ok && c.Op != ops.Put:
-		return command.Refuse(550, "5.1.0", "there is no database %q", c.Name)
+		return command.Refuse(550, "5.1.0", "database %q not found", c.Name)
 	case !ok && !databaseName.MatchString(c.Name):
-		return command.Refuse(501, "5.5.4", "database name %q: use 1 to 64 letters, digits, dots, - or _", c.Name)
+		return command.Refuse(501, "5.5.4", "invalid database name %q: use 1 to 64 letters, digits, dots, hyphens or underscores", c.Name)
 	case !ok:
 		d.Name = c.Name
 		d.Activation, _ = t.LastActivation(c.Name)
@@ -117,14 +117,14 @@ func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.
 	e.Verify = *cmp.Or(c.Verify, &e.Verify)
 	e.TestMailbox = *cmp.Or(c.TestMailbox, &e.TestMailbox)
 	if e.TestMailbox != "" && !isTestMailbox(e.TestMailbox) {
-		return mail.Replyf(501, "5.1.3", "test mailbox %q: use an address, such as mailraft-test@example.org", e.TestMailbox)
+		return mail.Replyf(501, "5.1.3", "invalid test mailbox %q: expected an address such as mailraft-test@example.org", e.TestMailbox)
 	}
 	if r := removeCopies(e, c.RemoveCopies); r != nil {
 		return r
 	}
 	for i, n := range c.Copies {
 		if slices.ContainsFunc(c.Copies[:i], func(other tables.Copy) bool { return other.Name == n.Name }) {
-			return mail.Replyf(501, "5.5.4", "copy %s of %s is given twice", n.Name, e.Name)
+			return mail.Replyf(501, "5.5.4", "copy %s of %s is specified twice", n.Name, e.Name)
 		}
 		put := setCopy
 		if e.Copy(n.Name) == nil {
@@ -145,11 +145,11 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 		return command.Refuse(550, "5.5.0", "database %s is used by %s", d.Name, user)
 	}
 	if hasQueuedMail(t, d.Name) {
-		return command.Refuse(550, "5.5.0", "mail for database %s is queued; deliver or delete it first", d.Name)
+		return command.Refuse(550, "5.5.0", "database %s still has queued mail; deliver or delete it first", d.Name)
 	}
 	for r := range t.OpenRequests() {
 		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // a request with a Parent is only a part of that one
-			return command.Refuse(550, "5.5.0", "resubmit request %s for database %s is %s; wait for its end or cancel it first",
+			return command.Refuse(550, "5.5.0", "resubmit request %s for database %s is %s; wait for it to finish or cancel it",
 				r.Name(), d.Name, r.State)
 		}
 	}

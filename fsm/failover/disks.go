@@ -34,7 +34,7 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 		Start:    start,
 		End:      t.Now() + 1,
 		By:       activeManager,
-		Reason:   "the mail disk of copy " + d.Active + " was mounted again",
+		Reason:   "the mail disk of copy " + d.Active + " was remounted",
 	})
 	return 0
 }

@@ -84,6 +84,6 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 			s.Spared.Named = append(s.Spared.Named, m)
 		}
 	}
-	s.Text += fmt.Sprintf("; mail before %s only for exceptions (%d) and unlisted addresses", s.At, r.Exceptions.Count)
+	s.Text += fmt.Sprintf("; mail before %s is resubmitted only for exceptions (%d) and unlisted addresses", s.At, r.Exceptions.Count)
 	return s
 }

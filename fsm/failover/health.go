@@ -20,7 +20,7 @@ import (
 // to another address, are skipped.
 func Health(t *tables.Tx, c command.Health) command.Answer {
 	if c.Term != t.At.Term {
-		return command.Refuse(450, "4.3.2", "outdated: checked in term %d, but the current term is %d", c.Term, t.At.Term)
+		return command.Refuse(450, "4.3.2", "stale health check from term %d; the current term is %d", c.Term, t.At.Term)
 	}
 	n := 0
 	for _, result := range c.Copies {

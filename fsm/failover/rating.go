@@ -92,35 +92,35 @@ func Rate(s Standby) (r Rating) {
 	add(s.IsShutDown, "SERVER has shut down.")
 	add(s.IsDead, "SERVER is not known to be healthy.")
 	add(s.IsUnseeded, "The mailboxes on SERVER are not seeded yet.")
-	add(s.MayBeEmpty, "SERVER lacks its mail disk, or has not reported since it returned, and may be empty.")
+	add(s.MayBeEmpty, "SERVER may be empty: its mail disk is missing, or it has not reported since it came back.")
 
 	// These faults do not make a copy unusable, because an administrator can repair them while the users are there.
 	level = Fault{Grade: Impaired, HitsAll: true}
-	add(has(tables.FindingDiskMissing), "A disk with mailboxes on SERVER is missing.")
-	add(has(tables.FindingDiskUnusable), "The disk with the mailboxes on SERVER stores nothing.")
-	add(has(tables.FindingDovecotSettings), "Dovecot on SERVER lacks the settings of mailraft.")
-	add(s.Report.Users == tables.UsersFailed, "Dovecot on SERVER can serve no user.")
+	add(has(tables.FindingDiskMissing), "A mail disk is missing on SERVER.")
+	add(has(tables.FindingDiskUnusable), "The mail disk on SERVER is not writable.")
+	add(has(tables.FindingDovecotSettings), "Dovecot on SERVER is missing mailraft's settings.")
+	add(s.Report.Users == tables.UsersFailed, "Dovecot on SERVER cannot serve any users.")
 	add(has(tables.FindingIMAPBroken), "IMAP sessions cannot start on SERVER.")
 	add(has(tables.FindingUserList, tables.FindingLookupSlow), "Dovecot on SERVER cannot list its users.")
-	add(has(tables.FindingDovecotPort), "Dovecot on SERVER does not answer on all its ports.")
+	add(has(tables.FindingDovecotPort), "Dovecot on SERVER is not responding on one or more ports.")
 	add(has(tables.FindingCertificateExpired), "A certificate on SERVER is not valid.")
-	add(has(tables.FindingProxyDown, tables.FindingProxyMisleads), "Mail programs would not get through HAProxy on SERVER.")
-	add(has(tables.FindingPostfixDown, tables.FindingPostfixDefers), "Postfix on SERVER would accept no mail.")
+	add(has(tables.FindingProxyDown, tables.FindingProxyMisleads), "Mail clients would be unable to connect through HAProxy on SERVER.")
+	add(has(tables.FindingPostfixDown, tables.FindingPostfixDefers), "Postfix on SERVER would be unable to accept mail.")
 
 	level = Fault{Grade: Impaired}
 	add(s.IsReverted, "SERVER was reverted to a snapshot, and its mailboxes have not caught up yet.")
-	add(s.IsSilent, "SERVER does not report.")
-	add(s.HasFailedMailboxes, "Some or all mailboxes on SERVER are not being copied, so users would lack mail or their latest changes.")
-	add(s.IsBehind, "Some or all mailboxes on SERVER are behind, so users would lack their latest changes.")
-	add(has(tables.FindingUserReplication), "MariaDB on SERVER does not replicate, so users may have old passwords there.")
-	add(has(tables.FindingRehearsal), "The rehearsal on SERVER has failed, so users may get mail twice.")
-	add(has(tables.FindingPostfixBypass), "Postfix on SERVER passes mailraft by.")
-	add(s.Differs, "The servers differ, so some users may get other results.")
+	add(s.IsSilent, "SERVER is not reporting its status.")
+	add(s.HasFailedMailboxes, "Some or all mailboxes on SERVER are not being replicated, so users would be missing mail or recent changes.")
+	add(s.IsBehind, "Some or all mailboxes on SERVER are behind, so users would be missing recent changes.")
+	add(has(tables.FindingUserReplication), "MariaDB on SERVER is not replicating, so its passwords may be out of date.")
+	add(has(tables.FindingRehearsal), "The self-test failed on SERVER, so users may receive duplicates.")
+	add(has(tables.FindingPostfixBypass), "Postfix on SERVER bypasses mailraft.")
+	add(s.Differs, "The servers differ, so some users may see different behavior.")
 
 	// An administrator should look at these, but no user would notice them today.
 	level = Fault{Grade: Ready}
-	add(has(tables.FindingDiskLow), "The disk with the mailboxes on SERVER is nearly full.")
-	add(s.IsUncompared, "It is not known whether the servers are equal.")
+	add(has(tables.FindingDiskLow), "The mail disk on SERVER is nearly full.")
+	add(s.IsUncompared, "The servers have not been confirmed to match.")
 	return r
 }
 

@@ -34,13 +34,13 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 	}
 	switch {
 	case len(c.Copies) == 0:
-		return mail.Replyf(501, "5.5.4", "report: name a copy of %s", e.Name)
+		return mail.Replyf(501, "5.5.4", "report: specify a copy of %s", e.Name)
 	case source == nil:
 		return unknownCopy(&e.Database, c.From)
 	case c.Exceptions != nil && len(c.Copies) > 1: // their set is written at once, so no later copy may refuse the command
-		return mail.Replyf(501, "5.5.4", "report: with exceptions, name only one copy of %s", e.Name)
+		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s when reporting exceptions", e.Name)
 	case c.Run.Switchover != 0 && len(c.Copies) > 1: // so is the list of compared mailboxes
-		return mail.Replyf(501, "5.5.4", "report: for a switchover, name only one copy of %s", e.Name)
+		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s for a switchover", e.Name)
 	}
 	for _, n := range c.Copies {
 		filled := e.Copy(n.Name)
@@ -48,7 +48,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			return unknownCopy(&e.Database, n.Name)
 		}
 		if n.DataThrough == 0 && len(c.Failed) == 0 && c.Run == (tables.RunState{}) {
-			return mail.Replyf(501, "5.5.4", "report: the time up to which copy %s of %s is complete is missing", n.Name, e.Name)
+			return mail.Replyf(501, "5.5.4", "report: missing data-through time for copy %s of %s", n.Name, e.Name)
 		}
 		if r := checkDataThrough(e.Name, n.Name, n.DataThrough, t.Now()); r != nil {
 			return r
@@ -76,8 +76,8 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			isByHand := c.Run == tables.RunState{}
 			if isByHand && r.Exceptions != nil && filled.DataThrough > known {
 				filled.DataThrough = known
-				e.warnf("copy %s of %s keeps the time of its earliest mailbox, because mailboxes were behind the others; "+
-					"if you have copied them too, repeat the report", n.Name, e.Name)
+				e.warnf("the data-through time of copy %s of %s was not advanced because some mailboxes were behind; "+
+					"if you have synced those too, repeat the report", n.Name, e.Name)
 			}
 			r.Exceptions = nil
 		}
@@ -110,13 +110,13 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 		inherited := inheritedThrough(t, e.Database, *x, source, began)
 		x.DataThrough = min(began, max(x.DataThrough, inherited))
 		if x.DataThrough < began && x.DataThrough != 0 {
-			e.warnf("copy %s of %s only counts as complete up to %s, because its source %s was not the active copy",
+			e.warnf("copy %s of %s is only considered in sync as of %s because its source %s was not the active copy",
 				x.Name, e.Name, x.DataThrough, source.Name)
 		}
 	}
 	live := t.HealthOf(e.Database, x.Name).DataThrough
 	if x.Live && began < live {
-		e.warnf("copy %s of %s is declared live, and counts as complete up to %s, when it was last healthy; "+
+		e.warnf("copy %s of %s is declared live, so it is considered in sync as of %s, when it was last healthy; "+
 			"to change this, run: %s",
 			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none"))
 	}

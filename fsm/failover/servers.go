@@ -25,7 +25,7 @@ const (
 func Server(t *tables.Tx, c command.ServerReport) command.Answer {
 	d, ok := t.Database(c.Database)
 	if !ok {
-		return command.Refuse(550, "5.1.0", "there is no database %q", c.Database)
+		return command.Refuse(550, "5.1.0", "database %q not found", c.Database)
 	}
 	reporting := d.Copy(c.Copy)
 	if reporting == nil {

@@ -92,7 +92,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "2d",
 		ExchangeName: "SafetyNetHoldTime",
 		Exchange:     "2d",
-		Doc:          "how long delivered mail is kept, so that it can be sent again",
+		Doc:          "how long delivered mail is retained for resubmission",
 		limit:        between(time.Second, 90*Day),
 	},
 	{
@@ -101,7 +101,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "2d",
 		ExchangeName: "MessageExpirationTimeout",
 		Exchange:     "2d",
-		Doc:          "how long delivery is tried before a message is returned to its sender",
+		Doc:          "how long to retry delivery before bouncing a message",
 		limit:        between(time.Second, 90*Day),
 	},
 	{
@@ -110,7 +110,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "true",
 		ExchangeName: "ShadowRedundancyEnabled",
 		Exchange:     "true",
-		Doc:          "whether other members store a message before it is accepted",
+		Doc:          "whether to replicate a message to other members before accepting it",
 		limit:        trueOrFalse,
 	},
 	{
@@ -119,7 +119,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "prefer-remote",
 		ExchangeName: "ShadowMessagePreferenceSetting",
 		Exchange:     "prefer-remote",
-		Doc:          "site of the shadow server, relative to the primary server",
+		Doc:          "whether the shadow server should be at the primary server's site or a remote one",
 		limit:        oneOf(PreferRemote, RemoteOnly, LocalOnly),
 	},
 	{
@@ -128,7 +128,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "true",
 		ExchangeName: "RejectMessageOnShadowFailure",
 		Exchange:     "false",
-		Doc:          "whether clients get 451 if too few members can store a message",
+		Doc:          "whether to defer a message with a 451 reply if too few members can store it",
 		limit:        trueOrFalse,
 	},
 	{
@@ -137,7 +137,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "10s",
 		ExchangeName: "ShadowHeartbeatFrequency",
 		Exchange:     "2m",
-		Doc:          "interval at which shadow servers ask whether messages were delivered",
+		Doc:          "how often shadow servers check whether messages have been delivered",
 		limit:        between(time.Second, Day),
 	},
 	{
@@ -154,7 +154,7 @@ var Parameters = bindFields([]Parameter{
 		SinceFormat: 1,
 		Default:     "2m",
 		Exchange:    "12h",
-		Doc:         "how long a resubmit request waits for a member that is down before it uses the shadow servers",
+		Doc:         "how long a resubmit request waits for an unavailable member before falling back to the shadow servers",
 		limit:       between(time.Second, 7*Day),
 	},
 	{
@@ -162,7 +162,7 @@ var Parameters = bindFields([]Parameter{
 		SinceFormat: 1,
 		Default:     "resolved",
 		Exchange:    "original",
-		Doc:         "whether shadow servers send messages again to the mailboxes that got them, or to the original addresses",
+		Doc:         "whether shadow servers resubmit messages to the mailboxes they were delivered to or to the original addresses",
 		limit:       oneOf(ResolvedRecipients, OriginalRecipients),
 	},
 	{
@@ -171,21 +171,21 @@ var Parameters = bindFields([]Parameter{
 		Default:      "4h",
 		ExchangeName: "DelayNotificationTimeout",
 		Exchange:     "4h",
-		Doc:          "how long a message waits before its sender gets a notice",
+		Doc:          "how long a message can be queued before the sender gets a delay warning",
 		limit:        between(time.Minute, 30*Day),
 	},
 	{
 		Name:        "commit-timeout",
 		SinceFormat: 1,
 		Default:     "30s",
-		Doc:         "how long a client waits for a majority of the members before it gets 421; a message gets 1s more for each MiB",
+		Doc:         "how long to wait for a quorum before replying with 421, extended by 1s per MiB of message size",
 		limit:       between(time.Second, 5*time.Minute),
 	},
 	{
 		Name:        "min-voters",
 		SinceFormat: 1,
 		Default:     "3",
-		Doc:         "number of voters that a new boundary needs before it accepts mail",
+		Doc:         "number of voters required before a new cluster accepts mail",
 		limit:       intBetween(1, 17),
 	},
 	{
@@ -199,7 +199,7 @@ var Parameters = bindFields([]Parameter{
 		Name:        "host-failover-after",
 		SinceFormat: 1,
 		Default:     "6s",
-		Doc:         "how long the whole host of the active copy must be silent before a copy that is in sync is activated",
+		Doc:         "how long the active copy's entire host must be unresponsive before an in-sync copy is activated",
 		limit:       between(2*time.Second, Day),
 	},
 	{
@@ -215,7 +215,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "150MiB",
 		ExchangeName: "MaxReceiveSize",
 		Exchange:     "10MiB",
-		Doc:          "size of the largest message that is accepted",
+		Doc:          "maximum size of an incoming message",
 		limit:        sizeBetween(1<<10, 2<<30),
 	},
 	{
@@ -223,14 +223,14 @@ var Parameters = bindFields([]Parameter{
 		SinceFormat: 1,
 		Default:     "2000/s",
 		Unit:        "/s",
-		Doc:         "maximum number of messages per second that all resubmit requests send again",
+		Doc:         "maximum number of messages resubmitted per second, across all requests",
 		limit:       intBetween(1, 1_000_000),
 	},
 	{
 		Name:        "request-retention",
 		SinceFormat: 1,
 		Default:     "30d",
-		Doc:         "how long ended resubmit requests are listed",
+		Doc:         "how long finished resubmit requests remain listed",
 		limit:       between(time.Hour, 365*Day),
 	},
 	{
@@ -238,20 +238,20 @@ var Parameters = bindFields([]Parameter{
 		SinceFormat: 1,
 		Default:     "5s,15s,1m,5m,15m",
 		Exchange:    "1m,1m,1m,1m,5m,5m,5m,5m,5m,5m,10m",
-		Doc:         "times between delivery attempts; the last one is repeated",
-		limit:       limit{text: fmt.Sprintf("1s to 1d each, at most %d", scheduleMax), parse: validSchedule},
+		Doc:         "delays between delivery attempts; the last delay repeats",
+		limit:       limit{text: fmt.Sprintf("up to %d delays of 1s to 1d each", scheduleMax), parse: validSchedule},
 	},
 	{
 		Name:        "alert-address",
 		SinceFormat: 1,
-		Doc:         "address that gets a message when the boundary becomes degraded or critical, and when it is healthy again",
-		limit:       limit{text: "a mail address, or nothing", parse: validAddress},
+		Doc:         "address to alert when the cluster becomes degraded or critical, and when it recovers",
+		limit:       limit{text: "an email address, or empty", parse: validAddress},
 	},
 	{
 		Name:        "notice-next-hop",
 		SinceFormat: 1,
-		Doc:         "server that gets all bounces, other notices and alerts, whatever their recipient",
-		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or nothing", parse: validNextHop},
+		Doc:         "next hop for all bounces, other DSNs and alerts, regardless of recipient",
+		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or empty", parse: validNextHop},
 	},
 	{
 		Name:         "tracking-hold-time",
@@ -259,7 +259,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "30d",
 		ExchangeName: "MessageTrackingLogMaxAge",
 		Exchange:     "30d",
-		Doc:          "how long each member keeps records of what became of messages; 0 deletes them, and records nothing",
+		Doc:          "how long each member retains message tracking records; 0 disables tracking and deletes existing records",
 		limit:        between(0, 3650*Day),
 	},
 	{
@@ -268,7 +268,7 @@ var Parameters = bindFields([]Parameter{
 		Default:      "true",
 		ExchangeName: "MessageTrackingLogSubjectLoggingEnabled",
 		Exchange:     "true",
-		Doc:          "whether these records have the subjects of messages",
+		Doc:          "whether tracking records include message subjects",
 		limit:        trueOrFalse,
 	},
 })
@@ -370,7 +370,7 @@ func parseSchedule(text string) (waits []time.Duration, err error) {
 		waits = append(waits, d.(time.Duration))
 	}
 	if len(waits) > scheduleMax {
-		return nil, fmt.Errorf("%d waits; at most %d", len(waits), scheduleMax)
+		return nil, fmt.Errorf("too many delays: %d (maximum %d)", len(waits), scheduleMax)
 	}
 	return waits, nil
 }
@@ -402,7 +402,7 @@ func validNextHop(text string) (any, error) {
 var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"}, parse: func(text string) (any, error) {
 	b, err := strconv.ParseBool(text)
 	if err != nil {
-		return nil, fmt.Errorf("%q is neither true nor false", text)
+		return nil, fmt.Errorf("invalid value %q: expected true or false", text)
 	}
 	return b, nil
 }}
@@ -415,7 +415,7 @@ func intBetween(low, high int) limit {
 	parse := func(text string) (int, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil {
-			return 0, fmt.Errorf("%q is no whole number", text)
+			return 0, fmt.Errorf("%q is not an integer", text)
 		}
 		return n, nil
 	}
@@ -440,7 +440,7 @@ func oneOf(words ...string) limit {
 	list := strings.Join(words, ", ")
 	return limit{text: list, choices: words, parse: func(text string) (any, error) {
 		if !slices.Contains(words, text) {
-			return nil, fmt.Errorf("%q is none of %s", text, list)
+			return nil, fmt.Errorf("%q is not one of %s", text, list)
 		}
 		return text, nil
 	}}

@@ -31,7 +31,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 	// as stranded until they are accepted, so that each is accepted once, even if several disks have it.
 	from := c.Salvages
 	if from != nil && !t.IsStranded(from.Term, from.ID) {
-		forOperator := command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished", from.ID)
+		forOperator := command.Refuse(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", from.ID)
 		return refuseSubmission(t, s.Content.ID, forOperator.Refused)
 	}
 
@@ -176,10 +176,10 @@ func describeClient(t mail.Trace) string {
 		text += ", authenticated as " + t.User
 	}
 	if t.Forwarded.Address != "" {
-		text += ", which got it from " + t.Forwarded.Address
+		text += ", forwarded from " + t.Forwarded.Address
 	}
 	if t.Forwarded.ID != "" {
-		text += ", earlier id " + t.Forwarded.ID
+		text += ", previous ID " + t.Forwarded.ID
 	}
 	return text
 }

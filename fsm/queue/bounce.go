@@ -19,7 +19,7 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 		return false // senders are never notified of resubmissions
 	}
 
-	reply := mail.Replyf(550, "5.7.1", "returned by the administrator")
+	reply := mail.Replyf(550, "5.7.1", "Message bounced by the administrator")
 	if c.Text != "" {
 		reply.Text += ": " + tables.Short(c.Text)
 	}

@@ -129,7 +129,7 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	case needsDrain && !m.Draining:
 		return command.Refuse(450, "4.3.2", "%s is not being drained", c.Member)
 	case c.Number != m.HandOverNumber:
-		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d",
+		return command.Refuse(450, "4.3.2", "stale command: based on handover %d, but the latest is %d",
 			c.Number, m.HandOverNumber)
 	}
 

@@ -76,7 +76,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	if piece.Request != 0 {
 		kind = tables.EventResubmit
 	}
-	piece.NoteBy(e.Primary, t.Now(), kind, "piece of "+e.ID.String())
+	piece.NoteBy(e.Primary, t.Now(), kind, "split from "+e.ID.String())
 
 	addRecipients(t, piece.Message, found)
 	// The piece does not repeat the whole envelope, but only the requests for notifications that its recipients use.

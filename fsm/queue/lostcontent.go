@@ -22,7 +22,7 @@ import (
 // member c.FoundOn has found it.
 func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
-		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
+		return command.Refuse(501, "5.5.4", "too many messages: %d (maximum %d)", len(c.IDs), command.ContentLostMax)
 	}
 
 	if c.FoundOn != 0 {
@@ -35,9 +35,9 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 			return false
 		}
 		e.ContentLost, e.Holders = true, awaited
-		text := "its content was marked as lost: " + c.Reason
+		text := "content marked as lost: " + c.Reason
 		if len(awaited) > 0 {
-			text = "its content is only on the disks of members that have not joined again"
+			text = "content is stored only on members that have not rejoined"
 		}
 		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: text})
 		return true

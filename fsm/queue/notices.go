@@ -78,7 +78,7 @@ func addDelayNotices(m *tables.Message, acceptedBy mail.Time) (added bool) {
 func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.Reply {
 	for _, x := range r.Notified {
 		if !isNoticePending(m, x) {
-			return mail.Replyf(451, "4.3.0", "the notice is not pending any more")
+			return mail.Replyf(451, "4.3.0", "the DSN is no longer pending")
 		}
 	}
 

@@ -27,13 +27,13 @@ const redirectedMax = 4 * command.RecipientsPerRow
 func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolved, refusal *mail.Reply) {
 	namesDatabase, namesAddress := c.Database != "", c.To != ""
 	if namesDatabase == namesAddress {
-		return to, mail.Replyf(501, "5.5.4", "redirect: name either a database or an address")
+		return to, mail.Replyf(501, "5.5.4", "redirect: specify either a database or an address")
 	}
 
 	if namesDatabase {
 		d, ok := t.Database(c.Database)
 		if !ok {
-			return to, mail.Replyf(550, "5.1.0", "there is no database %q", c.Database)
+			return to, mail.Replyf(550, "5.1.0", "database %q not found", c.Database)
 		}
 		return directory.Resolved{Kind: directory.ToMailbox, Database: d.Name}, nil
 	}
@@ -41,7 +41,7 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 	found, ok := directory.ResolveOne(t, c.To)
 	switch {
 	case !ok:
-		return to, mail.Replyf(501, "5.5.4", "redirect to %s: this is a group; name one mailbox or outside recipient", c.To)
+		return to, mail.Replyf(501, "5.5.4", "cannot redirect to group %s; specify a single mailbox or external recipient", c.To)
 	case found.Kind == directory.Failed:
 		return to, found.Reply
 	}

@@ -140,9 +140,9 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 		switch x := &m.Recipients[o.Recipient]; {
 		case x.BouncedByOperator: // this failure does not depend on any destination
 		case hasMoved(x, o):
-			return a, mail.Replyf(451, "4.3.0", "the directory has another destination for the recipient now")
+			return a, mail.Replyf(451, "4.3.0", "the recipient's destination has changed in the directory")
 		case isOutdated(t, x.Database, o):
-			return a, mail.Replyf(451, "4.3.0", "the reply is from a database copy that is not active any more")
+			return a, mail.Replyf(451, "4.3.0", "the reply is from a database copy that is no longer active")
 		}
 	}
 
@@ -153,7 +153,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 	// The DSN was written for all failures of the report, so each of them must still be true.
 	for _, o := range r.Outcomes {
 		if o.Result.IsFailure() && !isFailure(m, o) {
-			return a, mail.Replyf(451, "4.3.0", "the DSN names a recipient that has an outcome already")
+			return a, mail.Replyf(451, "4.3.0", "the DSN lists a recipient that already has a final status")
 		}
 	}
 	return admitDSN(t, *r.DSN)
@@ -162,10 +162,10 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 // admitDSN decides whether a DSN can become a message, under nearly the same conditions as any submission.
 func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply) {
 	if s.Envelope.ReversePath != "" {
-		return a, mail.Replyf(451, "4.3.0", "the DSN has a reverse-path, so it could cause another DSN")
+		return a, mail.Replyf(451, "4.3.0", "the DSN has a non-null sender, so it could trigger another DSN")
 	}
 	if _, ok := findAnswer(t, s.Content.ID); ok {
-		return a, mail.Replyf(451, "4.3.0", "the submission of the DSN was answered before")
+		return a, mail.Replyf(451, "4.3.0", "the DSN has already been submitted")
 	}
 
 	// A member that is being drained accepts no mail, but may write DSNs until its drain ends. There may be no other

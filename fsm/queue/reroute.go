@@ -45,9 +45,9 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 		return false
 	}
 
-	text := string(to.Destination()) + ", because the directory has changed"
+	text := string(to.Destination()) + " after a directory change"
 	if to.Unrouted {
-		text = "waits, because the directory has no destination for it any more"
+		text = "waiting: the directory no longer has a destination for this recipient"
 	}
 	m.Note(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: m.Recipients[i].Address, Text: text})
 	to.Next = t.Now()

@@ -28,7 +28,7 @@ func Salvage(t *tables.Tx, c command.Salvage) command.Answer {
 	isMalformed := c.End < c.From || len(c.Messages) > command.StrandedMax || slices.ContainsFunc(c.Messages, isOutside)
 	if leavesGap || isMalformed {
 		return command.Refuse(501, "5.5.4",
-			"the messages are not between entries %d and %d, or others are missing before them",
+			"messages are outside the range of entries %d to %d, or earlier messages are missing",
 			c.From, c.End)
 	}
 

@@ -31,7 +31,7 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 		return command.NoMember(c.Member)
 	}
 	if c.Term != t.At.Term {
-		return command.Refuse(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
+		return command.Refuse(450, "4.3.2", "stale decision from term %d; the current term is %d", c.Term, t.At.Term)
 	}
 
 	if !m.Up {
@@ -53,7 +53,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
 	case m.Retired != 0:
 		return command.Refuse(550, "5.5.0", "%s is a former member", m.Name)
 	case m.Phase != tables.PhaseDone:
-		return command.Refuse(450, "4.3.2", "the takeover of its messages is not finished")
+		return command.Refuse(450, "4.3.2", "the member's messages are still being taken over")
 	}
 
 	if !m.Up {

@@ -110,8 +110,9 @@ func HoldWarnings(p params.Params, database string, copies ...tables.Copy) (warn
 		slack := Slack(p, c)
 		need := c.Lag.Std() + slack + p.FailoverAfter + p.UnresponsivePrimaryTimeout
 		if p.SafetyNetHoldTime < need {
-			warnings = append(warnings, fmt.Sprintf("safety-net-hold-time %s is below %s, which a failover of %s to copy %s may need "+
-				"(lag %s, slack %s, failover-after %s, unresponsive-primary-timeout %s)",
+			warnings = append(warnings, fmt.Sprintf(
+				"safety-net-hold-time %s is shorter than the %s that a failover of %s to copy %s may need "+
+					"(lag %s, slack %s, failover-after %s, unresponsive-primary-timeout %s)",
 				text(p.SafetyNetHoldTime), text(need), database, c.Name,
 				text(c.Lag.Std()), text(slack), text(p.FailoverAfter), text(p.UnresponsivePrimaryTimeout)))
 		}

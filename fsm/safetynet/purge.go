@@ -45,9 +45,9 @@ func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (rea
 	case m.Active():
 		return "it is still in the queue", true
 	case m.NeedsNotice():
-		return "its sender must still get a notice", true
+		return "a DSN to its sender is still pending", true
 	case slices.ContainsFunc(m.Recipients, isMissing) && !isDismissed(t, m.Request):
-		return "a mailbox lacks it, because its resubmission has failed", true
+		return "it is missing from a mailbox because resubmission failed", true
 	}
 	if id := findPinning(t, m, requests); id != 0 {
 		return fmt.Sprintf("resubmit request %d needs it", id), true

@@ -41,7 +41,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 		limit = ownMailOpenMax
 	}
 	if open >= limit {
-		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", open)
+		return command.Refuse(452, "4.3.1", "too many open resubmit requests (%d); cancel some or wait for them to finish", open)
 	}
 
 	r = addRequest(t, r)
@@ -61,7 +61,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 func describeSelection(c command.RequestAdd) string {
 	text := ""
 	if c.Returned {
-		text = "returned"
+		text = "bounced"
 	}
 	if c.Unrestored != 0 {
 		text += fmt.Sprintf(" unrestored=%d", c.Unrestored)
@@ -136,7 +136,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	}
 	for _, s := range append(texts, c.Recipients...) {
 		if len(s) > requestTextMax {
-			return r, mail.Replyf(501, "5.5.4", "text too long: %d bytes, at most %d", len(s), requestTextMax)
+			return r, mail.Replyf(501, "5.5.4", "text too long: %d bytes (maximum %d)", len(s), requestTextMax)
 		}
 	}
 
@@ -144,11 +144,11 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
 	case !hasFilter:
-		return r, mail.Replyf(501, "5.5.4", "name a database, a recipient, a sender, a Message-ID or queue ids")
+		return r, mail.Replyf(501, "5.5.4", "specify a database, recipient, sender, Message-ID or queue IDs")
 	case len(c.IDs) > requestListMax:
-		return r, mail.Replyf(501, "5.5.4", "%d queue ids are too many; name at most %d in each request", len(c.IDs), requestListMax)
+		return r, mail.Replyf(501, "5.5.4", "too many queue IDs: %d (maximum %d per request)", len(c.IDs), requestListMax)
 	case len(c.Recipients) > requestListMax:
-		return r, mail.Replyf(501, "5.5.4", "%d recipients are too many; name at most %d", len(c.Recipients), requestListMax)
+		return r, mail.Replyf(501, "5.5.4", "too many recipients: %d (maximum %d)", len(c.Recipients), requestListMax)
 	case hasNegativeValue:
 		return r, mail.Replyf(501, "5.5.4", "times and rates must not be negative")
 	case r.Start >= r.End:
@@ -158,7 +158,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	if c.Database != "" {
 		d, ok := t.Database(c.Database)
 		if !ok {
-			return r, mail.Replyf(550, "5.1.0", "there is no database %q", c.Database)
+			return r, mail.Replyf(550, "5.1.0", "database %q not found", c.Database)
 		}
 		r.Database = d.Name
 	}
@@ -170,7 +170,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	if c.Unresponsive != "" { // the operator names a member that the request must not wait for
 		m, ok := t.MemberNamed(c.Unresponsive)
 		if !ok {
-			return r, mail.Replyf(550, "5.1.0", "there is no member %s", c.Unresponsive)
+			return r, mail.Replyf(550, "5.1.0", "member %s not found", c.Unresponsive)
 		}
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
@@ -190,7 +190,7 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 	for _, recipient := range c.Recipients {
 		a, err := mail.ParseAddress(recipient)
 		if err != nil {
-			return mail.Replyf(501, "5.1.3", "recipient %q is not an address", recipient)
+			return mail.Replyf(501, "5.1.3", "invalid recipient address %q", recipient)
 		}
 		r.Recipients = append(r.Recipients, directory.Key(a))
 	}
@@ -201,7 +201,7 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 	default:
 		a, err := mail.ParseAddress(c.Sender)
 		if err != nil {
-			return mail.Replyf(501, "5.1.3", "sender %q is not an address", c.Sender)
+			return mail.Replyf(501, "5.1.3", "invalid sender address %q", c.Sender)
 		}
 		r.Sender = directory.Key(a)
 	}
@@ -219,13 +219,13 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, refusal *mail.Reply) {
 	switch found, ok := directory.ResolveOne(t, address); {
 	case !ok:
-		return to, mail.Replyf(550, "5.1.1", "resubmit to %s: this is a group; name one mailbox", address)
+		return to, mail.Replyf(550, "5.1.1", "cannot resubmit to group %s; specify a single mailbox", address)
 	case found.Kind == directory.ToMailbox:
 		return found, nil
 	case found.Kind == directory.ToRelay:
-		return to, mail.Replyf(550, "5.7.1", "resubmit to %s: mail is never resubmitted to outside recipients", address)
+		return to, mail.Replyf(550, "5.7.1", "cannot resubmit to %s: mail is never resubmitted to external recipients", address)
 	default:
-		return to, mail.Replyf(550, "5.1.1", "resubmit to %s: %s", address, found.Reply)
+		return to, mail.Replyf(550, "5.1.1", "cannot resubmit to %s: %s", address, found.Reply)
 	}
 }
 

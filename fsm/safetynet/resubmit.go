@@ -37,7 +37,7 @@ import (
 func Advance(t *tables.Tx, c command.Advance) command.Answer {
 	r := t.EditRequest(c.Request)
 	if r == nil {
-		return command.Refuse(550, "5.1.0", "there is no resubmit request %d", c.Request)
+		return command.Refuse(550, "5.1.0", "resubmit request %d not found", c.Request)
 	}
 	if !CanAdvance(t.Tables, r.Request, t.Now()) {
 		return command.Answer{}

@@ -109,7 +109,8 @@ func RetainedUntil(p params.Params, r *tables.Request) mail.Time {
 func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 	root, _ := t.Request(r.Unrestored)
 	if root.Activation == 0 || root.Parent != 0 {
-		return mail.Replyf(550, "5.1.0", `request %d is not the request of a failover; see "mailraft status" for its number`, r.Unrestored)
+		return mail.Replyf(550, "5.1.0",
+			`request %d was not created by a failover; see "mailraft status" for the request number`, r.Unrestored)
 	}
 
 	r.Start = max(r.Start, root.Start)

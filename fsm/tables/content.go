@@ -43,7 +43,7 @@ func (t *Tx) dropContent(m *Message) {
 	id := m.Content.ID
 	var row contentRow
 	if !t.Load(contentKey(id), &row) {
-		t.Fatal(fmt.Errorf("drop %s: its content %s is not counted", m.ID, id))
+		t.Fatal(fmt.Errorf("drop %s: content %s has no reference count", m.ID, id))
 		return
 	}
 	if row.Refs--; row.Refs > 0 {

@@ -35,18 +35,18 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 			n++
 		}
 		if n != keys[table] {
-			bad(fmt.Errorf("index %q has %d keys, and the messages make %d", table, n, keys[table]))
+			bad(fmt.Errorf("index %q has %d keys, expected %d", table, n, keys[table]))
 		}
 	}
 
 	for row := range t.ContentRows(mail.ContentID{}) {
 		if refs[row.Content.ID] != row.Refs {
-			bad(fmt.Errorf("content %s: %d references counted, %d messages", row.Content.ID, row.Refs, refs[row.Content.ID]))
+			bad(fmt.Errorf("content %s: reference count is %d, expected %d", row.Content.ID, row.Refs, refs[row.Content.ID]))
 		}
 		delete(refs, row.Content.ID)
 	}
 	for id, n := range refs { // the order does not matter here
-		bad(fmt.Errorf("content %s: %d messages, and not counted", id, n))
+		bad(fmt.Errorf("content %s: used by %d messages but has no reference count", id, n))
 	}
 
 	for range t.Scan(ReplicatedLow, ReplicatedHigh) { // let the storage check the blocks of all other tables

@@ -127,7 +127,7 @@ func (x *expansion) expandTop(limit int) int {
 			Address:  ref.Address,
 			Kind:     Failed,
 			Via:      x.groupsAbove(len(x.stack) - 1),
-			Reply:    mail.Replyf(550, "5.1.1", "the group was deleted"),
+			Reply:    mail.Replyf(550, "5.1.1", "Group no longer exists"),
 		})
 		x.reached[ref.Original] = true
 	}
@@ -163,7 +163,7 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	owner, isBegun := x.begun[key] // checked before the lookup, which would read all members
 	switch {
 	case err != nil:
-		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "invalid address")}
+		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "Invalid address")}
 	case key == parent.Address: // the group keeps the mail, if there is a mailbox with its address
 		if r = findListed(x.lookup, a).findDestination(x.lookup); r.Kind == Failed {
 			return false
@@ -182,7 +182,8 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 		x.lists[g.Key()] = g.Members
 		return true
 	case g != nil:
-		r = Resolved{Address: g.Key(), Kind: Failed, Reply: mail.Replyf(550, "5.2.4", "the message reaches more than %d groups", groupsMax)}
+		r = Resolved{Address: g.Key(), Kind: Failed,
+			Reply: mail.Replyf(550, "5.2.4", "Recipients expand to more than %d groups", groupsMax)}
 	case r.Kind == ToMailbox && r.Detail == "":
 		r.Detail = CheckDetail(x.lookup, r.Address, parent.Detail)
 	}
@@ -214,7 +215,7 @@ func (x *expansion) removeTop() {
 		return
 	}
 	x.add(Resolved{Original: ref.Original, Address: ref.Address, Kind: Failed,
-		Reply: mail.Replyf(550, "5.4.6", "the group has no members except itself")})
+		Reply: mail.Replyf(550, "5.4.6", "Group has no members other than itself")})
 }
 
 // readMembers returns the members of a group. If its version was deleted, readMembers begins again

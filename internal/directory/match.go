@@ -111,7 +111,7 @@ func (m match) findDestination(l Lookup) Resolved {
 	case !m.hasDomain:
 		route, ok := l.Domain(DefaultRoute)
 		if !ok {
-			refusal := mail.Replyf(550, "5.4.4", "no route to domain %s", DomainKey(a.Domain))
+			refusal := mail.Replyf(550, "5.4.4", "No route to domain %s", DomainKey(a.Domain))
 			return Resolved{Address: a.String(), Kind: Failed, Reply: refusal}
 		}
 		return route.relay(a)

@@ -117,7 +117,7 @@ func (p *TLSPolicy) UnmarshalText(b []byte) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("tls: %q is none of off, may, required and verified; dane is not offered", b)
+	return fmt.Errorf("tls: %q is not one of off, may, required or verified (dane is not supported)", b)
 }
 
 // ports has the default port of each scheme.
@@ -174,25 +174,25 @@ func (h NextHop) Validate() error {
 	policy := h.Policy()
 	switch {
 	case h.IPVersion != 0 && h.IPVersion != 4 && h.IPVersion != 6:
-		return fmt.Errorf("ip_version: %d is neither 4 nor 6", h.IPVersion)
+		return fmt.Errorf("ip_version: must be 4 or 6, got %d", h.IPVersion)
 	case h.RecipientsMax < 0 || h.MessagesMax < 0:
-		return errors.New("recipients_max and messages_max: want 0 or more")
+		return errors.New("recipients_max and messages_max: must not be negative")
 	case h.Hello != "" && (!isValidDomain(h.Hello) || !strings.Contains(h.Hello, ".")):
-		return fmt.Errorf("hello: %q is not a full host name such as mx1.example.org", h.Hello)
+		return fmt.Errorf("hello: %q is not a fully qualified hostname such as mx1.example.org", h.Hello)
 	case int(policy) >= len(tlsPolicies):
-		return fmt.Errorf("tls: there is no policy %d", policy)
+		return fmt.Errorf("tls: unknown policy %d", policy)
 	case h.Implicit() && policy < TLSRequired:
-		return fmt.Errorf("tls: %s is encrypted from its first byte: required or verified", h.scheme())
+		return fmt.Errorf("tls: %s uses implicit TLS, so the policy must be \"required\" or \"verified\"", h.scheme())
 	case (h.CA != "" || h.TLSName != "") && policy != TLSVerified:
-		return errors.New("tls: a CA and a name are for verified")
+		return errors.New("tls: the policy must be \"verified\" to use a CA or TLS name")
 	case len(h.CA) > caMax || h.CA != "" && !strings.HasPrefix(h.CA, "-----BEGIN CERTIFICATE-----"):
-		return fmt.Errorf("ca: want certificates in PEM, %d bytes at most", caMax)
+		return fmt.Errorf("ca: expected PEM certificates of at most %d bytes", caMax)
 	case h.TLSName != "" && !isValidDomain(h.TLSName):
-		return fmt.Errorf("tls_name: %q is no name of a host", h.TLSName)
+		return fmt.Errorf("tls_name: %q is not a valid hostname", h.TLSName)
 	case h.Credential != "" && h.scheme() == MX:
-		return errors.New("credential: for one server, not for those that MX records name")
+		return errors.New("credential: requires a specific server and cannot be used with MX lookups")
 	case h.Credential != "" && policy < TLSRequired:
-		return errors.New("tls: a password is sent encrypted only: required or verified")
+		return errors.New("tls: the policy must be \"required\" or \"verified\" to send a password")
 	case h.Credential != "":
 		return checkName("credential", h.Credential)
 	}
@@ -206,7 +206,10 @@ type hopSchemes struct {
 }
 
 var (
-	anyScheme   = hopSchemes{names: []string{"smtp", "smtps", "lmtp", "lmtps"}, text: "smtp://, smtps://, lmtp:// and lmtps://host:port"}
+	anyScheme = hopSchemes{
+		names: []string{"smtp", "smtps", "lmtp", "lmtps"},
+		text:  "smtp://host:port, smtps://host:port, lmtp://host:port, lmtps://host:port",
+	}
 	relayScheme = hopSchemes{names: []string{"smtp", "smtps"}, text: "smtp://host:port, smtps://host:port"} // for the next hop of a domain
 )
 
@@ -220,10 +223,10 @@ func checkHopAddress(s string, allowed hopSchemes) error {
 	}
 	u, err := url.Parse(s)
 	if err != nil || !slices.Contains(allowed.names, u.Scheme) || !isOnlyHost(u) {
-		return fmt.Errorf("%q is none of %s, mx: and mx:DOMAIN", s, allowed.text)
+		return fmt.Errorf("%q does not match %s, mx: or mx:DOMAIN", s, allowed.text)
 	}
 	if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Port() != "" && (err != nil || port == 0) {
-		return fmt.Errorf("%q has no port from 1 to 65535", s)
+		return fmt.Errorf("invalid port in %q: must be between 1 and 65535", s)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func (k *DomainKind) UnmarshalText(b []byte) error {
 	case "relay":
 		*k = Relay
 	default:
-		return fmt.Errorf("kind: %q is neither accepted nor relay", b)
+		return fmt.Errorf("kind: must be accepted or relay, got %q", b)
 	}
 	return nil
 }
@@ -108,37 +108,38 @@ func (d Domain) Key() string { return DomainKey(d.Name) }
 func (d Domain) Validate() error {
 	switch {
 	case d.Name == DefaultRoute && d.Kind == Accepted && (!d.AnyMailbox || d.Verify):
-		return errors.New("any_mailbox: the default route to a database needs it, and verifies no recipients")
+		return errors.New("any_mailbox: a default route to a database must accept any mailbox and cannot verify recipients")
 	case d.Name != DefaultRoute && !isValidDomain(d.Name):
 		return fmt.Errorf("name: %q is not a domain name", d.Name)
 	case d.HasList && (d.Kind != Relay || d.Name == DefaultRoute):
-		return errors.New("has_list: it is only for a named domain with a next hop")
+		return errors.New("has_list: only valid for a named domain with a next hop")
 	case d.Delimiters != NoDelimiters && strings.Trim(d.Delimiters, ValidDelimiters) != "":
-		return fmt.Errorf("delimiters: %q has characters other than + - _ . =", d.Delimiters)
+		return fmt.Errorf("delimiters: %q contains characters other than + - _ . =", d.Delimiters)
 	}
 
 	switch d.Kind {
 	case Accepted:
 		if d.NextHop != "" {
-			return errors.New("next_hop: an accepted domain has none")
+			return errors.New("next_hop: not allowed for an accepted domain")
 		}
 		return checkName("database", d.Database)
 	case Relay:
 		if d.AnyMailbox {
-			return errors.New("any_mailbox: a relay domain has no mailboxes here")
+			return errors.New("any_mailbox: not allowed for a relay domain")
 		}
 		if d.Database != "" {
-			return errors.New("database: a relay domain has no mailboxes here")
+			return errors.New("database: not allowed for a relay domain")
 		}
 		if d.Verify && (d.Name == DefaultRoute || strings.HasPrefix(d.NextHop, MX+":")) {
-			return errors.New("verify: only a next hop with its own address can be asked for recipients, because mail servers of others may block those who ask")
+			return errors.New("verify: requires a next hop with an explicit address, " +
+				"because third-party mail servers may block hosts that probe for recipients")
 		}
 		if err := checkHopAddress(d.NextHop, relayScheme); err != nil {
 			return fmt.Errorf("next_hop: %w", err)
 		}
 		return nil
 	}
-	return fmt.Errorf("kind: %d is neither accepted nor relay", d.Kind)
+	return fmt.Errorf("kind: must be accepted or relay, got %d", d.Kind)
 }
 
 // Key returns the address by which the mailbox is stored.
@@ -186,7 +187,7 @@ func (g Group) Validate() error {
 		return err
 	}
 	if len(g.Members) == 0 {
-		return errors.New("members: a group has at least one")
+		return errors.New("members: a group must have at least one member")
 	}
 	for i, m := range g.Members {
 		if err := checkAddress("members["+strconv.Itoa(i)+"]", m); err != nil {
@@ -201,14 +202,14 @@ func (g Group) Validate() error {
 func CheckHome(find func(key string) (Domain, bool), address string) error {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
-		return fmt.Errorf("%q is not an address", address)
+		return fmt.Errorf("%q is not a valid address", address)
 	}
 	switch d, ok := find(DomainKey(a.Domain)); {
 	case !ok || a.Domain == DefaultRoute:
-		return fmt.Errorf("%s is not a domain of this boundary; add it first: %s",
+		return fmt.Errorf("domain %s is not in the directory; add it first: %s",
 			DomainKey(a.Domain), mail.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
 	case !d.HasAddresses():
-		return fmt.Errorf("mail for all addresses of %s is relayed to %s; to accept only those in the directory, run: %s",
+		return fmt.Errorf("all mail for %s is relayed to %s; to accept only addresses listed in the directory, run: %s",
 			d.Name, d.NextHop, mail.ShellCommand("mailraft directory domain set", d.Name, "--has-list"))
 	}
 	return nil
@@ -216,7 +217,7 @@ func CheckHome(find func(key string) (Domain, bool), address string) error {
 
 func checkAddress(field, s string) error {
 	if a, err := mail.ParseAddress(s); err != nil || a.Domain == "" {
-		return fmt.Errorf("%s: %q is not an address", field, s)
+		return fmt.Errorf("%s: %q is not a valid address", field, s)
 	}
 	return nil
 }
@@ -230,10 +231,10 @@ const nameMax = 64
 
 func checkName(field, s string) error {
 	if s == "" || len(s) > nameMax {
-		return fmt.Errorf("%s: a name of 1 to %d characters is needed", field, nameMax)
+		return fmt.Errorf("%s: must be 1 to %d characters long", field, nameMax)
 	}
 	if !mail.IsSafeName(s) {
-		return fmt.Errorf("%s: %q has characters other than letters, digits, dot, - and _", field, s)
+		return fmt.Errorf("%s: %q may contain only letters, digits, dots, hyphens and underscores", field, s)
 	}
 	return nil
 }

@@ -101,7 +101,7 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 		a, err := mail.ParseAddress(original)
 		if err != nil {
 			x.add(Resolved{Original: original, Address: original, Kind: Failed,
-				Reply: mail.Replyf(553, "5.1.3", "invalid address")})
+				Reply: mail.Replyf(553, "5.1.3", "Invalid address")})
 			continue
 		}
 

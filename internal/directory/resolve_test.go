@@ -228,10 +228,10 @@ func TestVerify(t *testing.T) {
 		"whoever@any.example":     "",
 		"leser@bücher.example":    "",
 		"x@partner.example":       "",
-		"nobody@corp.example":     "550 5.1.1 no mailbox of this name",
-		"x@far.example":           "550 5.7.1 relaying to far.example is not permitted",
-		"x@sub.corp.example":      "550 5.7.1 relaying to sub.corp.example is not permitted",
-		"x@[127.0.0.1]":           "550 5.7.1 relaying to [127.0.0.1] is not permitted",
+		"nobody@corp.example":     "550 5.1.1 No such mailbox",
+		"x@far.example":           "550 5.7.1 Relaying to far.example is not permitted",
+		"x@sub.corp.example":      "550 5.7.1 Relaying to sub.corp.example is not permitted",
+		"x@[127.0.0.1]":           "550 5.7.1 Relaying to [127.0.0.1] is not permitted",
 	} {
 		a, err := mail.ParseAddress(address)
 		if err != nil {

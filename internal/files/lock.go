@@ -44,7 +44,7 @@ func lockFile(dir string) string { return filepath.Join(dir, "LOCK") }
 // root creates, and could place links that make root overwrite any file of the host.
 func MakeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make data directory: %w", err)
+		return fmt.Errorf("create data directory: %w", err)
 	}
 	owner := ownerOf(dir)
 	isForeign := owner != rootUID && owner != noOwner
@@ -55,7 +55,8 @@ func MakeDir(dir string) error {
 }
 
 func newForeignError(dir string, owner int) error {
-	return fmt.Errorf("data directory %s: %w: its owner is %s, but this process runs as %s; run it as the owner (sudo -u), or change the owner of all files (chown -R)",
+	return fmt.Errorf("data directory %s: %w: owned by %s, but running as %s; "+
+		"run as the owner (sudo -u) or change the ownership of all files (chown -R)",
 		dir, ErrForeign, userName(owner), userName(os.Geteuid()))
 }
 

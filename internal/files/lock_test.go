@@ -34,7 +34,7 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := LockDir(dir)
-	if !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), "its owner is user 4321, but this process runs as root") {
+	if !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), "owned by user 4321, but running as root") {
 		t.Errorf("got error %v, want ErrForeign with both users", err)
 	}
 	if left, _ := os.ReadDir(dir); len(left) > 0 {

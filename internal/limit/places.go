@@ -100,7 +100,7 @@ func (s Shortage) String() string {
 	if s.Last.IsZero() {
 		return ""
 	}
-	return fmt.Sprintf("since %s, %d idle or slow connections were closed for new ones, and %d new ones were refused",
+	return fmt.Sprintf("since %s, %d idle or slow connections have been evicted and %d new connections refused",
 		mail.At(s.Since), s.Closed, s.Refused)
 }
 

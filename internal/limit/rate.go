@@ -25,7 +25,7 @@ func ParseRate(text string) (Rate, error) {
 	count, per, ok := strings.Cut(text, "/")
 	n, err := strconv.Atoi(count)
 	if !ok || err != nil || n < 1 || per == "" {
-		return Rate{}, fmt.Errorf("invalid rate %q: want a rate such as 600/1m, or none", text)
+		return Rate{}, fmt.Errorf("invalid rate %q: expected a rate such as 600/1m, or none", text)
 	}
 	if per[0] < '0' || per[0] > '9' {
 		per = "1" + per

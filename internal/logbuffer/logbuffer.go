@@ -113,6 +113,6 @@ func (b *Buffer) Faults() []string {
 	if time.Since(b.lastDrop) > faultTime {
 		return nil
 	}
-	return []string{"log lines were dropped in the last ten minutes, because the reader of the log has stalled; " +
-		"mail is not affected; check systemd-journald, or the program that reads standard error"}
+	return []string{"log lines were dropped in the last ten minutes because the log reader stalled; " +
+		"mail is not affected; check systemd-journald or whichever program reads standard error"}
 }

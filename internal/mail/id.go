@@ -26,7 +26,7 @@ type ID [15]byte
 var encoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
 // ErrID means that a text is not a queue id, content id or member id.
-var ErrID = errors.New("malformed id")
+var ErrID = errors.New("malformed ID")
 
 // NewID returns the id of the n-th message, from 0, that the log entry at index created at time
 // t.
@@ -42,10 +42,10 @@ func NewID(t Time, index uint64, n int) (id ID) {
 func ParseID(s string) (ID, error) {
 	var id ID
 	if len(s) != 24 {
-		return id, fmt.Errorf("queue id %q: %w", s, ErrID)
+		return id, fmt.Errorf("queue ID %q: %w", s, ErrID)
 	}
 	if _, err := encoding.Decode(id[:], []byte(s)); err != nil {
-		return ID{}, fmt.Errorf("queue id %q: %w", s, ErrID)
+		return ID{}, fmt.Errorf("queue ID %q: %w", s, ErrID)
 	}
 	return id, nil
 }
@@ -95,7 +95,7 @@ func NewContentID(now Time, rand io.Reader) (ContentID, error) {
 	var id ContentID
 	binary.BigEndian.PutUint64(id[:], uint64(now)<<16)
 	if _, err := io.ReadFull(rand, id[6:]); err != nil {
-		return ContentID{}, fmt.Errorf("make content id: %w", err)
+		return ContentID{}, fmt.Errorf("generate content ID: %w", err)
 	}
 	return id, nil
 }
@@ -104,10 +104,10 @@ func NewContentID(now Time, rand io.Reader) (ContentID, error) {
 func ParseContentID(s string) (ContentID, error) {
 	var id ContentID
 	if len(s) != 26 {
-		return id, fmt.Errorf("content id %q: %w", s, ErrID)
+		return id, fmt.Errorf("content ID %q: %w", s, ErrID)
 	}
 	if _, err := encoding.Decode(id[:], []byte(s)); err != nil {
-		return ContentID{}, fmt.Errorf("content id %q: %w", s, ErrID)
+		return ContentID{}, fmt.Errorf("content ID %q: %w", s, ErrID)
 	}
 	return id, nil
 }
@@ -141,7 +141,7 @@ func NewMemberID(rand io.Reader) (MemberID, error) {
 	var b [8]byte
 	for {
 		if _, err := io.ReadFull(rand, b[:]); err != nil {
-			return 0, fmt.Errorf("make queue database id: %w", err)
+			return 0, fmt.Errorf("generate queue database ID: %w", err)
 		}
 		if id := MemberID(binary.BigEndian.Uint64(b[:])); id != 0 {
 			return id, nil
@@ -153,7 +153,7 @@ func NewMemberID(rand io.Reader) (MemberID, error) {
 func ParseMemberID(s string) (MemberID, error) {
 	v, err := strconv.ParseUint(s, 16, 64)
 	if err != nil || len(s) != 16 {
-		return 0, fmt.Errorf("queue database id %q: %w", s, ErrID)
+		return 0, fmt.Errorf("queue database ID %q: %w", s, ErrID)
 	}
 	return MemberID(v), nil
 }

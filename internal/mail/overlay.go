@@ -110,7 +110,7 @@ func (r *overlayReader) addPart(kind FieldPart, part []byte) {
 // Seek implements io.Seeker, for the beginning.
 func (r *overlayReader) Seek(offset int64, whence int) (int64, error) {
 	if offset != 0 || whence != io.SeekStart {
-		return 0, errors.New("a message with header changes can be read only from its beginning")
+		return 0, errors.New("a message with modified headers can only be read from the start")
 	}
 	if _, err := r.source.Seek(0, io.SeekStart); err != nil {
 		return 0, err

@@ -42,4 +42,4 @@ func (s Secrets) Hide(text string) string {
 }
 
 // WithheldReply replaces the text of a reply in which secrets are quoted.
-const WithheldReply = "(the text is withheld, because it quotes the password or token)"
+const WithheldReply = "(text withheld because it contains the password or token)"

@@ -24,7 +24,7 @@ func ParseSize(s string) (int64, error) {
 	}
 	n, err := strconv.ParseInt(digits, 10, 64)
 	if err != nil || n < 0 || n > (1<<62)/unit {
-		return 0, fmt.Errorf("size %q: want a form such as 150MiB, 10MB or 4096", s)
+		return 0, fmt.Errorf("invalid size %q: expected a value such as 150MiB, 10MB or 4096", s)
 	}
 	return n * unit, nil
 }

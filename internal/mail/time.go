@@ -110,7 +110,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	if before, after, ok := strings.Cut(rest, "d"); ok {
 		n, err := strconv.ParseUint(before, 10, 16)
 		if err != nil {
-			return 0, fmt.Errorf("duration %q: want a form such as 2d, 12h or 1m30s", s)
+			return 0, fmt.Errorf("invalid duration %q: expected a value such as 2d, 12h or 1m30s", s)
 		}
 		days, rest = time.Duration(n)*24*time.Hour, after
 	}
@@ -119,7 +119,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(rest)
 	if err != nil || d < 0 {
-		return 0, fmt.Errorf("duration %q: want a form such as 2d, 12h or 1m30s", s)
+		return 0, fmt.Errorf("invalid duration %q: expected a value such as 2d, 12h or 1m30s", s)
 	}
 	return days + d, nil
 }

@@ -24,7 +24,7 @@ type Trouble struct {
 
 // badDay is the scenario of the second table.
 var badDay = Scenario{
-	Name: "bad", Title: "a bad day",
+	Name: "bad", Title: "Congested queue",
 	Messages: realMail.Messages, Sessions: realMail.Sessions, Size: realSizes, Recipients: 1, IsSecure: true,
 	Trouble: Trouble{DeadDomains: 2000, Newsletter: 500, SlowMail: 100, ListMail: 3},
 }
@@ -89,7 +89,7 @@ func (t Trouble) send(ctx context.Context, relays []string) error {
 
 // BadDayTable writes the results of each system on a good and on a bad day as a Markdown table.
 func BadDayTable(w io.Writer, good, bad []Lives) {
-	fmt.Fprintln(w, "| system | delivered/s on a good day | on a bad day | ratio | p99 ms on a good day | on a bad day |")
+	fmt.Fprintln(w, "| System | Deliveries/s, normal | Deliveries/s, congested | Ratio | p99, normal (ms) | p99, congested (ms) |")
 	fmt.Fprintln(w, "|---"+strings.Repeat("|--:", 5)+"|")
 	p99 := func(run Life) float64 { return ms(run.P99) }
 	for i, g := range good {
@@ -102,7 +102,7 @@ func BadDayTable(w io.Writer, good, bad []Lives) {
 // CompareDays runs real mail with both certificates, first alone and then on a bad day.
 func (p Plan) CompareDays(ctx context.Context) (good, bad []Lives, err error) {
 	goodDay := realMail
-	goodDay.Title = "real mail, with both certificates"
+	goodDay.Title = "Realistic mail, RSA and P-256 certificates"
 	results, err := p.Compare(ctx, []Key{RSA, P256}, goodDay, badDay)
 	if err != nil {
 		return nil, nil, err
@@ -111,11 +111,18 @@ func (p Plan) CompareDays(ctx context.Context) (good, bad []Lives, err error) {
 }
 
 const badDayText = `
-## A bad day
+## Delivery with a congested queue
 
-This is real mail with both certificates, while the queue also has mail for %d dead domains, a newsletter of %d messages that a
-next hop throttles, %d messages for a mailbox that takes %s for each, and %d messages to a list of 1,000. Only the healthy mail
-counts. The 99th percentile is the time from the end of a message to the mailbox server. The dead domains refuse the
-connections of Postfix, and the DNS queries of mailraft.
+This test measures how much a backlog slows down other mail. It repeats the realistic workload, with both certificates, after ` +
+	`filling the queue with:
+
+- Mail for %d unreachable domains. For Postfix, connections to these domains are refused; for mailraft, the DNS queries are.
+- %d newsletter messages that the next hop rate-limits.
+- %d messages for a slow mailbox that takes %s per delivery.
+- %d messages with 1,000 recipients each.
+
+The backlog itself isn't counted in the results. Here the ratio compares each system's congested throughput with its own ` +
+	`normal throughput. The 99th percentile latency (p99) is measured from the end of ´DATA´ until the message reaches the mailbox ` +
+	`server.
 
 `

@@ -35,7 +35,7 @@ func drawChart(w io.Writer, bars []bar) {
 		chartWidth, height)
 	fmt.Fprintln(w, `<rect width="100%" height="100%" fill="white"/>`)
 	fmt.Fprintln(w, `<text x="12" y="24" font-size="15" font-weight="bold">`+
-		`Speed of mailraft with three copies, relative to Postfix with one</text>`)
+		`Speed of mailraft (three copies) relative to Postfix (one copy)</text>`)
 	for i, b := range bars {
 		top := headHeight + i*rowHeight
 		color := "#2b7a4b"

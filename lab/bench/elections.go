@@ -59,10 +59,10 @@ func (p Plan) Elections(ctx context.Context, c Cell) (elections uint64, err erro
 			return 0, err
 		}
 		elections = term - first
-		fmt.Fprintf(p.Out, "%6s  %6.0f msg/s  longest %6.0f ms  delivered %d  elections %d  errors %d %s\n",
+		fmt.Fprintf(p.Out, "%6s  %6.0f msg/s  max %6.0f ms  delivered %d  elections %d  errors %d %s\n",
 			done+load.Time, r.Rate(), ms(r.Percentile(100)), mailbox.taken(), elections, r.Errors, text(r.Err))
 		if r.Messages == 0 {
-			return elections, fmt.Errorf("the members have accepted no message for %s", load.Time)
+			return elections, fmt.Errorf("no messages accepted for %s", load.Time)
 		}
 	}
 	return elections, nil

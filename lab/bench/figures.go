@@ -47,7 +47,7 @@ var takeoverParams = map[string]string{"shadow-resubmit-time-span": "5s"}
 
 // measureFailover measures idle sessions and failovers with a new boundary.
 func (p Plan) measureFailover(ctx context.Context, f *Figures) error {
-	fmt.Fprintln(p.Out, "idle sessions and failover")
+	fmt.Fprintln(p.Out, "measuring idle sessions and failover")
 	s, err := startBoundary(ctx, loopback.Options{Exe: p.Exes[0], Dir: filepath.Join(p.Dir, "fresh"), Params: takeoverParams})
 	if err != nil {
 		return err
@@ -107,7 +107,7 @@ func measureIdle(ctx context.Context, m *loopback.Member, f *Figures) error {
 	for range idleSessions {
 		s, err := Dial(ctx, m.SMTP)
 		if err != nil {
-			return fmt.Errorf("after %d: %w", len(sessions), err)
+			return fmt.Errorf("after %d sessions: %w", len(sessions), err)
 		}
 		sessions = append(sessions, s)
 	}
@@ -232,34 +232,35 @@ func sleep(ctx context.Context, d time.Duration) error {
 func (f Figures) write(w io.Writer) {
 	row := func(what, format string, value any) { fmt.Fprintf(w, "| %s | "+format+" |\n", what, value) }
 	fmt.Fprintf(w, failoverText, kills, takeoverParams["shadow-resubmit-time-span"])
-	row("from ´kill -9´ of the leader until another member has accepted a message", "%.1f s", f.Accepts.Seconds())
-	row(fmt.Sprintf("until other members have taken over its queue of %d messages", f.Owned), "%.1f s", f.Takeover.Seconds())
-	row("until these messages are redundant again", "%.1f s", f.Protected.Seconds())
-	row(fmt.Sprintf("start of a member with %d queued messages, after a clean stop", f.Rows), "%.1f s", f.Stopped.Seconds())
-	row("start of that member after ´kill -9´", "%.1f s", f.Killed.Seconds())
+	row("Another member accepts a message", "%.1f s", f.Accepts.Seconds())
+	row(fmt.Sprintf("Other members have taken over the leader's %d queued messages", f.Owned), "%.1f s", f.Takeover.Seconds())
+	row("Redundancy is restored for those messages", "%.1f s", f.Protected.Seconds())
+	row(fmt.Sprintf("Member startup with %d queued messages, after a clean shutdown", f.Rows), "%.1f s", f.Stopped.Seconds())
+	row("Member startup with the same queue, after ´kill -9´", "%.1f s", f.Killed.Seconds())
 
-	io.WriteString(w, "\n## Memory and disk of a member\n\n| measurement | result |\n|---|--:|\n")
-	row("resident memory when new", "%d MB", f.New>>20)
-	row(fmt.Sprintf("resident memory with %d idle sessions", idleSessions), "%d MB", f.WithSessions>>20)
-	row("resident memory after the load of real mail", "%d MB", f.Busy>>20)
-	row("disk space of all stores for each byte of real mail in the Safety Net", "%.2f bytes", f.Stored)
-	row("share of a processor when idle", "%.1f %%", f.RestShare)
-	row("writes when idle", "%.0f MB an hour", f.RestWritten/(1<<20))
+	io.WriteString(w, "\n## Resource usage per member\n\n| Measurement | Result |\n|---|--:|\n")
+	row("Resident memory of a new member", "%d MB", f.New>>20)
+	row(fmt.Sprintf("Resident memory with %d idle SMTP sessions", idleSessions), "%d MB", f.WithSessions>>20)
+	row("Resident memory after the realistic workload", "%d MB", f.Busy>>20)
+	row("Total disk space per byte of realistic mail in the Safety Net", "%.2f bytes", f.Stored)
+	row("Idle CPU usage, as a percentage of one core", "%.1f %%", f.RestShare)
+	row("Idle disk writes", "%.0f MB per hour", f.RestWritten/(1<<20))
 }
 
 const failoverText = `
-## Failover
+## Leader failover and startup time
 
-The first three times are medians of %d kills, with ´shadow-resubmit-time-span´ set to %s. [Guarantees](../reference/guarantees.md) has
-the times of other failures.
+The first three rows show how long the cluster takes to recover after its leader is killed with ´kill -9´. Each is the median ` +
+	`of %d runs, with ´shadow-resubmit-time-span´ set to %s. For recovery times after other failures, see ` +
+	`[Guarantees](../reference/guarantees.md).
 
-| measurement | result |
+| Measurement | Time |
 |---|--:|
 `
 
 // machine describes the machine on which the benchmarks run.
 func machine(dir string) string {
-	cpu, cores := "unknown processor", 0
+	cpu, cores := "unknown CPU", 0
 	b, _ := os.ReadFile("/proc/cpuinfo")
 	for line := range strings.Lines(string(b)) {
 		if name, value, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(name) == "model name" {
@@ -270,7 +271,7 @@ func machine(dir string) string {
 	meminfo, _ := os.ReadFile("/proc/meminfo")
 	mem, _, _ := strings.Cut(strings.TrimPrefix(string(meminfo), "MemTotal:"), " kB")
 	var fs syscall.Statfs_t
-	kind := "another file system"
+	kind := "non-ext4 file system"
 	if syscall.Statfs(dir, &fs) == nil && fs.Type == 0xef53 {
 		kind = "ext4"
 	}

@@ -114,7 +114,7 @@ func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([
 			}
 			for i, run := range runs {
 				results[i][j].Runs = append(results[i][j].Runs, run)
-				fmt.Fprintf(p.Out, "round %d  %-6s %-10s %6.0f/s  p50 %7.1f ms  %6d µs/msg  %.2f written  foreign %.2f\n",
+				fmt.Fprintf(p.Out, "round %d  %-6s %-10s %6.0f/s  p50 %7.1f ms  %6d µs/msg  write amp %.2f  other CPU %.2f\n",
 					round+1, scenarios[i].Name, c.name, run.Rate, ms(run.Latency), run.CPU.Microseconds(), run.Written, run.Foreign)
 			}
 		}
@@ -167,7 +167,7 @@ func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios [
 func (p Plan) measureLife(ctx context.Context, s *system, scenario Scenario, mailboxes *sink) (Life, error) {
 	awaitCalm(ctx)
 	if err := scenario.Trouble.send(ctx, s.relays); err != nil {
-		return Life{}, fmt.Errorf("queue other mail: %w", err)
+		return Life{}, fmt.Errorf("queue backlog: %w", err)
 	}
 	stored := s.storedBytes()
 	before := s.lookAtUsage()
@@ -188,7 +188,7 @@ func (p Plan) measureLife(ctx context.Context, s *system, scenario Scenario, mai
 	}
 	if s.boundary != nil && scenario.Pause == 0 && scenario.Trouble == (Trouble{}) {
 		if err := expireAllMail(ctx, s.boundary); err != nil {
-			return Life{}, fmt.Errorf("let the mail expire: %w", err)
+			return Life{}, fmt.Errorf("expire mail: %w", err)
 		}
 	}
 	after := s.lookAtUsage()
@@ -295,7 +295,7 @@ func writeCertificates(dir string, keys []Key) error {
 		out, err := exec.Command("openssl", append(words, key...)...).Output()
 		privateKey, certificate := pem.Decode(out)
 		if err != nil || privateKey == nil {
-			return fmt.Errorf("create a certificate with openssl: %w", cmp.Or(err, errors.New("it wrote no key")))
+			return fmt.Errorf("create a certificate with openssl: %w", cmp.Or(err, errors.New("no key in output")))
 		}
 		certificates = append(certificates, certificate...)
 		privateKeys = append(privateKeys, pem.EncodeToMemory(privateKey)...)
@@ -315,14 +315,14 @@ func checkCheapKey(ctx context.Context, target string) error {
 	}
 	defer session.Close()
 	if session.nc.(*tls.Conn).ConnectionState().PeerCertificates[0].PublicKeyAlgorithm == x509.RSA {
-		return errors.New("the system uses its RSA certificate, although it has a cheaper one")
+		return errors.New("server chose its RSA certificate over the faster alternative")
 	}
 	return nil
 }
 
 // LifeTable writes the results of Compare as a Markdown table. The ratio compares a system with the first one.
 func LifeTable(w io.Writer, results [][]Lives) {
-	fmt.Fprintln(w, "| mail | system | result (least to most) | ratio | CPU µs per message | written per byte of mail |")
+	fmt.Fprintln(w, "| Workload | System | Median (range) | Ratio | CPU per message (µs) | Write amplification |")
 	fmt.Fprintln(w, "|---|---|--:|--:|--:|--:|")
 	for _, systems := range results {
 		for i, l := range systems {
@@ -332,9 +332,9 @@ func LifeTable(w io.Writer, results [][]Lives) {
 			} else {
 				ratio = fmt.Sprintf("**%.2f**", l.ratio(systems[0]))
 			}
-			format := "%.0f delivered/s (%.0f to %.0f)"
+			format := "%.0f deliveries/s (%.0f to %.0f)"
 			if l.Scenario.Pause > 0 {
-				format = "%.1f ms to the mailbox (%.1f to %.1f)"
+				format = "%.1f ms latency (%.1f to %.1f)"
 				cost = " | " // two empty columns
 			} else {
 				cpu := l.median(func(run Life) float64 { return float64(run.CPU.Microseconds()) })

@@ -91,8 +91,10 @@ func TestChartShowsALongerLatencyAsALoss(t *testing.T) {
 
 func TestReportWritesPageChartAndReadme(t *testing.T) {
 	root := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(root, "docs", "pictures"), 0o700); err != nil {
-		t.Fatal(err)
+	for _, dir := range []string{"development", "pictures"} {
+		if err := os.MkdirAll(filepath.Join(root, "docs", dir), 0o700); err != nil {
+			t.Fatal(err)
+		}
 	}
 	read := func(name string) string {
 		text, err := os.ReadFile(name)

@@ -190,7 +190,7 @@ func (s *Session) expect(code string) error {
 		case err != nil:
 			return err
 		case len(line) < 4 || string(line[:3]) != code:
-			return fmt.Errorf("answer %q, want %s", strings.TrimSpace(string(line)), code)
+			return fmt.Errorf("got reply %q, want %s", strings.TrimSpace(string(line)), code)
 		case line[3] != '-':
 			return nil
 		}
@@ -208,7 +208,7 @@ func (s *Session) Send(to string, size int) error {
 		return err
 	}
 	if err := s.expect("250"); err != nil {
-		return fmt.Errorf("after the message: %w", err)
+		return fmt.Errorf("after end of DATA: %w", err)
 	}
 	return nil
 }

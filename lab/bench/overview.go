@@ -37,19 +37,19 @@ func (g *Growth) measureOverview(ctx context.Context, _ *safetyNet, s *system) e
 	before := math.Inf(1)
 	for turn := 0; len(shares) < overviewTurns; turn++ {
 		if turn == overviewTurnsMax {
-			return errors.New("measure the overview: the member has too much other work")
+			return errors.New("measure console overview: too much background activity on the member")
 		}
 		during, errOpen := measureShare(m, open)
 		after, errClosed := measureShare(m, closed)
 		if err := cmp.Or(errOpen, errClosed); err != nil {
-			return fmt.Errorf("measure the overview: %w", err)
+			return fmt.Errorf("measure console overview: %w", err)
 		}
 		if math.Abs(after-before) <= steadyShare {
 			shares = append(shares, during-(before+after)/2)
 		}
 		before = after
 	}
-	g.note("open overview of the console", "% of a processor", false, median(shares))
+	g.note("overhead of an open console overview", "% of one core", false, median(shares))
 	return nil
 }
 
@@ -76,7 +76,7 @@ func watchOverview(ctx context.Context, exe string, m *loopback.Member) error {
 	defer func() { cancel(); _ = console.Wait() }() // it was killed
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil {
-		return fmt.Errorf("read the address of the console: %w", err)
+		return fmt.Errorf("read console URL: %w", err)
 	}
 	stream, err := openStream(ctx, strings.TrimSpace(strings.TrimPrefix(line, "Console:")))
 	if err != nil {
@@ -85,10 +85,10 @@ func watchOverview(ctx context.Context, exe string, m *loopback.Member) error {
 	defer stream.Close()
 	events, err := io.ReadAll(stream)
 	if ctx.Err() == nil {
-		return fmt.Errorf("the updates have ended early: %v", err)
+		return fmt.Errorf("event stream ended early: %v", err)
 	}
 	if !strings.Contains(string(events), `"region":"flow"`) {
-		return fmt.Errorf("the updates have no mail flow: %.200s", events)
+		return fmt.Errorf("no mail flow update in event stream: %.200s", events)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func openStream(ctx context.Context, address string) (io.ReadCloser, error) {
 	page, err := io.ReadAll(entry.Body)
 	link := overviewLink.FindSubmatch(page)
 	if err != nil || link == nil {
-		return nil, fmt.Errorf("enter the console: %q, %v", page, err)
+		return nil, fmt.Errorf("log in to console: %q, %v", page, err)
 	}
 	path := string(link[1])
 	stream, err := get("http://" + entry.Request.URL.Host + path + "live?page=" + url.QueryEscape(path))

@@ -11,7 +11,7 @@ import (
 // The benchmarks compare mailraft with Postfix on the same machine. This file starts that Postfix.
 
 // ErrNoPostfix is returned if Postfix is not installed or cannot be started.
-var ErrNoPostfix = errors.New("no Postfix is available")
+var ErrNoPostfix = errors.New("Postfix is not available")
 
 // startHoldingPostfix runs a private Postfix that accepts and holds all mail, so that only the cost of accepting is measured.
 func startHoldingPostfix(ctx context.Context, dir string, wrap []string) (*system, error) {
@@ -66,7 +66,7 @@ smtpd_recipient_restrictions = check_recipient_access static:HOLD, permit_mynetw
 virtual_mailbox_domains = example.test
 smtpd_tls_security_level = may
 smtpd_tls_chain_files = %[1]s/chains.pem
-# Our client lists RSA first, unlike real senders. So Postfix must choose, or it would not use its cheaper certificate.
+# Unlike real senders, our client prefers RSA. Use the server's preference so that Postfix picks the faster certificate.
 tls_preempt_cipherlist = yes
 virtual_transport = lmtp:inet:%[2]s
 `

@@ -18,7 +18,7 @@ func (p Plan) profile(ctx context.Context, s *system, load string) (wait func())
 		return wg.Wait
 	}
 	if err := os.MkdirAll(p.Profiles, 0o755); err != nil {
-		fmt.Fprintf(p.Out, "no profiles: %v\n", err)
+		fmt.Fprintf(p.Out, "cannot record profiles: %v\n", err)
 		return wg.Wait
 	}
 	for _, m := range s.boundary.Members {
@@ -26,7 +26,7 @@ func (p Plan) profile(ctx context.Context, s *system, load string) (wait func())
 		url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", m.HTTP, int((p.Warm + p.Time).Seconds()))
 		wg.Go(func() {
 			if err := save(ctx, url, filepath.Join(p.Profiles, name)); err != nil {
-				fmt.Fprintf(p.Out, "no profile of %s: %v\n", m.Name, err)
+				fmt.Fprintf(p.Out, "cannot profile %s: %v\n", m.Name, err)
 			}
 		})
 	}

@@ -42,7 +42,7 @@ func (p Plan) Report(ctx context.Context, root string) error {
 	}
 
 	r := report{rounds: p.Rounds}
-	r.conditions = fmt.Sprintf("Commit `%s` (%s) and Postfix %s, on %s, %s",
+	r.conditions = fmt.Sprintf("Measured with mailraft commit `%s` (%s) and Postfix %s on %s (%s)",
 		commit, runtime.Version(), postfix.Version(), machine(p.Dir), time.Now().UTC().Format(time.DateOnly))
 	if err := p.measureAll(ctx, &r); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (p Plan) Report(ctx context.Context, root string) error {
 func findCommit(dir string) (string, error) {
 	out, err := exec.Command("git", "-C", dir, "describe", "--always", "--dirty", "--abbrev=8").Output()
 	if err != nil {
-		return "", fmt.Errorf("find the commit: %w", err)
+		return "", fmt.Errorf("determine current commit: %w", err)
 	}
 	return string(bytes.TrimSpace(out)), nil
 }
@@ -66,7 +66,7 @@ func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
 		return err
 	}
 	p256 := realMail
-	p256.Title = "real mail, with a P-256 certificate"
+	p256.Title = "Realistic mail, P-256 certificate"
 	more, err := p.Compare(ctx, []Key{P256}, p256)
 	if err != nil {
 		return err
@@ -105,7 +105,7 @@ func (r report) save(root string) error {
 		return err
 	}
 	if !readmeFigures.Match(readme) {
-		return fmt.Errorf("%s has no line that matches %s", readmeFile, readmeFigures)
+		return fmt.Errorf("%s has no line matching %s", readmeFile, readmeFigures)
 	}
 	readme = readmeFigures.ReplaceAllLiteral(readme, []byte("<!-- \"make bench\" writes the next line. -->\n"+r.summary()+"\n"))
 	var chart bytes.Buffer
@@ -130,17 +130,17 @@ func (r report) summary() string {
 		idle.median(idle.result), r.figures.Accepts.Seconds())
 }
 
-const summaryText = "With three members and the load generator on %d processors, the queue alone " +
-	"[delivers](docs/development/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB on average, %.1f times the rate of Postfix " +
-	"with one disk), hands a single message to the mailbox server in **%.0f ms**, " +
-	"and accepts mail again **%.1f s** after its leader was killed."
+const summaryText = "With three members and the load generator sharing %d CPU cores, the queue on its own " +
+	"[delivers](docs/development/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB average size, %.1f times the throughput " +
+	"of single-disk Postfix). On an idle cluster, a message reaches the mailbox server in **%.0f ms**. " +
+	"The cluster resumes accepting mail **%.1f s** after the leader is killed."
 
 // bars returns all comparisons with Postfix.
 func (r report) bars() []bar {
 	var bars []bar
 	for _, systems := range r.lives {
 		postfix, mailraft := systems[0], systems[1]
-		b := bar{title: "delivered: " + mailraft.Scenario.Title, speed: mailraft.ratio(postfix)}
+		b := bar{title: "Delivery: " + mailraft.Scenario.Title, speed: mailraft.ratio(postfix)}
 		if mailraft.Scenario.Pause > 0 {
 			b.speed = 1 / b.speed // the ratio is one of times
 		}
@@ -153,7 +153,7 @@ func (r report) bars() []bar {
 			if cell.Sessions == 1 {
 				sessions = "one session"
 			}
-			title := fmt.Sprintf("only accepted: %s, %s%s", sizeText(cell.Size), sessions, suffix)
+			title := fmt.Sprintf("Accept only: %s, %s%s", sizeText(cell.Size), sessions, suffix)
 			bars = append(bars, bar{title: title, speed: Ratio(pair[1], pair[0])})
 		}
 	}
@@ -180,7 +180,7 @@ func (r report) page() []byte {
 	BadDayTable(&w, r.lives[len(r.lives)-1], r.badDay)
 	w.WriteString(acceptedText)
 	Table(&w, r.accepted)
-	fmt.Fprintf(&w, "\nWith %s added to each sync of both systems:\n\n", slowSyncTime)
+	fmt.Fprintf(&w, "\nTo simulate a slower disk, the next test adds %s to every disk sync on both systems:\n\n", slowSyncTime)
 	Table(&w, r.slowSyncs)
 
 	_, busy := r.find(realMail)
@@ -194,37 +194,52 @@ func (r report) page() []byte {
 const (
 	headText = `# Benchmarks
 
-This page shows how fast mailraft brings mail into mailboxes, compared with Postfix, and what a member needs. ´make bench´
-writes all of it in one run. It needs root, and does not affect the Postfix of the host.
+Use this page to compare mailraft's throughput and latency with Postfix's, and to estimate the resources you'll need. Most of ` +
+		`the benchmarks measure the queue on its own, in a standalone cluster of three mailraft processes (members). In the ` +
+		`recommended setup behind Postfix, the bottleneck is [mailbox replication](#mailbox-replication-cost).
 
-![The speed of mailraft relative to Postfix, as in the tables below](../pictures/benchmarks.svg)
+![Speed of mailraft relative to Postfix, summarizing the tables below](../pictures/benchmarks.svg)
 
-%s. Three members, or one Postfix, share the processors and one disk with the load generator. Both systems have their default
-settings, except that Postfix runs without ´in_flow_delay´, and with ´tls_preempt_cipherlist´. They take turns in %d rounds.
-The tables show medians, and a ratio is the median of the ratios of the rounds. Ratios differ much between machines, so
-repeat the run on yours.
+Relative performance varies widely between machines, so run ´make bench´ on your own hardware. It regenerates this entire ` +
+		`page. It requires root, but doesn't affect the host's own Postfix instance.
+
+## Benchmark setup
+
+%s.
+
+The system under test, either three members or one Postfix instance, shares the CPUs and a single disk with the load ` +
+		`generator. Both use their default settings, except that Postfix has ´in_flow_delay´ disabled and ´tls_preempt_cipherlist´ ` +
+		`enabled.
+
+The two systems run alternately for %d rounds, and the tables show the medians. Unless noted otherwise, a ratio is mailraft's ` +
+		`result divided by Postfix's. It is the median of the per-round ratios, so it can differ from the ratio of the medians.
 `
-	busyText      = "\n**The machine was busy with other work, so these ratios are not reliable. Repeat the run on an idle machine.**\n"
+	busyText      = "\n**These ratios are unreliable because the machine was busy with other work. Rerun on an idle machine.**\n"
 	deliveredText = `
-## From the sender to the mailbox
+## End-to-end delivery
 
-The clock runs until an LMTP server, which discards the mail, has the last message. Real mail has a new connection for each
-message, a certificate with RSA 2048, different senders and subjects, and log-normal sizes. The first two loads have 50
-sessions. Processor time and written bytes are those of all three members, and include the tracking record and the expiry
-from the Safety Net.
+Each run is timed until the last message reaches an LMTP server, which discards it. The *realistic mail* workload opens a new ` +
+		`connection for every message, varies the senders and subjects, and uses log-normally distributed message sizes. The server ` +
+		`has a 2048-bit RSA certificate unless noted otherwise.
 
-The processors limit the first two loads. With real mail, the largest cost is the RSA signature of the handshake, which
-Go computes more slowly than OpenSSL. A P-256 certificate beside the RSA one avoids it. With small mail, no part
-dominates: each member applies each change to its state, and writes a tracking record.
-´mailraft-lab bench life --profiles DIR´ records profiles.
+The first two workloads use 50 concurrent sessions and are CPU-bound. With realistic mail, the largest cost is the RSA ` +
+		`signature in the TLS handshake, which is slower in Go than in OpenSSL. You can avoid it by installing a P-256 certificate ` +
+		`alongside the RSA one. With 10 KB messages, there is no single hot spot: every member applies each state change and writes a ` +
+		`tracking record. To collect CPU profiles, run ´mailraft-lab bench life --profiles DIR´.
+
+CPU time and write amplification (bytes written per byte of mail) are totals for all three members. They include writing the ` +
+		`tracking record and expiring the message from the [Safety Net](../operations/safety-net.md), where delivered mail is ` +
+		`retained. For latency, a ratio above 1 means that mailraft is slower.
 
 `
 	acceptedText = `
-## Accepting only
+## Accepting mail without delivery
 
-Here the queues are suspended, as during an outage of the mailbox server, and the connections stay open without TLS. With one
-session mailraft must wait for two syncs in a row, first of the content and then of the Raft log. Postfix waits for one.
-"written/content" is for each member.
+In this test, the queues are suspended, so mail accumulates as it would during a mailbox server outage. Clients reuse their ` +
+		`connections and don't use TLS. Write amplification is shown per member.
+
+With a single session, mailraft has to wait for two consecutive disk syncs per message, one for the message content and one ` +
+		`for the Raft log. Postfix needs only one.
 
 `
 )

@@ -25,7 +25,7 @@ func (g *Growth) measureResubmission(ctx context.Context, p *safetyNet, s *syste
 	if _, err := s.boundary.CLI(ctx, "resubmit", "add", "--dry-run", "--database", databaseName(0), "--start", "24h"); err != nil {
 		return err
 	}
-	g.note("dry run of a resubmission of one database", "s", true, time.Since(began).Seconds())
+	g.note("resubmit dry run for one database", "s", true, time.Since(began).Seconds())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan error, 1)
@@ -35,8 +35,8 @@ func (g *Growth) measureResubmission(ctx context.Context, p *safetyNet, s *syste
 	if err = cmp.Or(err, <-done); err != nil {
 		return err
 	}
-	g.note("new mail from sending to delivery, p99", "ms", false, ms(percentile(alone, 99)))
-	g.note("the same while a database is resubmitted, p99", "ms", false, ms(percentile(beside, 99)))
+	g.note("p99 delivery latency for new mail", "ms", false, ms(percentile(alone, 99)))
+	g.note("p99 delivery latency for new mail during a resubmit", "ms", false, ms(percentile(beside, 99)))
 	return nil
 }
 
@@ -94,10 +94,10 @@ func (p *safetyNet) awaitDelivered(ctx context.Context, s *system, id string) (a
 			return r, err
 		}
 		if r.Failed > 0 {
-			return r, fmt.Errorf("request %s: %d could not be delivered", id, r.Failed)
+			return r, fmt.Errorf("request %s: %d deliveries failed", id, r.Failed)
 		}
 		if err := sleep(ctx, 100*time.Millisecond); err != nil {
-			return r, fmt.Errorf("wait for deliveries of request %s: %w", id, err)
+			return r, fmt.Errorf("wait for request %s to deliver: %w", id, err)
 		}
 	}
 }

@@ -157,7 +157,7 @@ func (p Plan) Run(ctx context.Context) (rows []Row, missing []error) {
 				if err := systems[j].checkRun(run); err != nil {
 					missing = append(missing, fmt.Errorf("round %d, %s, %d sessions: %w", round+1, sizeText(c.Size), c.Sessions, err))
 				}
-				fmt.Fprintf(p.Out, "round %d  %-6s %3d sessions  %-10s %8.0f msg/s  p50 %6.1f ms  p99 %6.1f ms  %5.0f µs/msg  %.2f written  foreign %.2f  errors %d %v\n",
+				fmt.Fprintf(p.Out, "round %d  %-6s %3d sessions  %-10s %8.0f msg/s  p50 %6.1f ms  p99 %6.1f ms  %5.0f µs/msg  write amp %.2f  other CPU %.2f  errors %d %v\n",
 					round+1, sizeText(c.Size), c.Sessions, row.System, run.Rate(), ms(run.Percentile(50)), ms(run.Percentile(99)),
 					float64(run.CPU.Microseconds()), run.Written, run.Foreign, run.Errors, text(run.Err))
 			}
@@ -178,12 +178,12 @@ func (s *system) checkRun(r Run) error {
 		return nil
 	}
 	if r.Err == nil {
-		return fmt.Errorf("%s accepted no message in %s", s.name, r.Time)
+		return fmt.Errorf("%s accepted no messages in %s", s.name, r.Time)
 	}
 	if s.failed++; s.failed == failedMost {
-		return fmt.Errorf("%s again accepted no message and is skipped from here on: %w", s.name, r.Err)
+		return fmt.Errorf("%s accepted no messages again; skipping its remaining runs: %w", s.name, r.Err)
 	}
-	return fmt.Errorf("%s accepted no message: %w", s.name, r.Err)
+	return fmt.Errorf("%s accepted no messages: %w", s.name, r.Err)
 }
 
 func text(err error) string {
@@ -203,8 +203,8 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 	}
 	started := func(name string, s *system, err error) {
 		if err != nil {
-			fmt.Fprintf(p.Out, "%s does not start: %v\n", name, err)
-			missing = append(missing, fmt.Errorf("%s does not start: %w", name, err))
+			fmt.Fprintf(p.Out, "%s failed to start: %v\n", name, err)
+			missing = append(missing, fmt.Errorf("%s failed to start: %w", name, err))
 			return
 		}
 		s.name = name

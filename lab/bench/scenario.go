@@ -37,19 +37,19 @@ const realSizes = 0
 // The scenarios of "make bench".
 var (
 	realMail = Scenario{
-		Name: "real", Title: "real mail: STARTTLS, 75 KB on average",
+		Name: "real", Title: "Realistic mail (STARTTLS, 75 KB average)",
 		Messages: 2000, Sessions: 50, Size: realSizes, Recipients: 1, IsSecure: true,
 	}
 	smallMail = Scenario{
-		Name: "small", Title: "10 KB, on open connections",
+		Name: "small", Title: "10 KB messages, reused connections",
 		Messages: 4000, Sessions: 50, Size: 10 << 10, Recipients: 1,
 	}
 	listMail = Scenario{
-		Name: "list", Title: "1,000 recipients, 20 ms to the mailbox server",
+		Name: "list", Title: "1,000 recipients, 20 ms LMTP round trip",
 		Messages: 5, Sessions: 5, Size: 10 << 10, Recipients: 1000, RoundTrip: 20 * time.Millisecond,
 	}
 	idleMail = Scenario{
-		Name: "idle", Title: "one message to an idle system",
+		Name: "idle", Title: "Single message, idle system",
 		Messages: 21, Sessions: 1, Size: 10 << 10, Recipients: 1, Pause: 200 * time.Millisecond,
 	}
 	scenarios = []Scenario{realMail, smallMail, listMail, idleMail}

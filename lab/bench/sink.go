@@ -190,7 +190,7 @@ func sendNew(ctx context.Context, targets []string, every time.Duration, size in
 	wg.Wait()
 	for _, err := range errs {
 		if err != nil {
-			return fmt.Errorf("fresh mail: %w", err)
+			return fmt.Errorf("send new mail: %w", err)
 		}
 	}
 	return nil

@@ -9,7 +9,8 @@ import (
 // at the same load. It is the median of the ratios in each round, because the conditions differ
 // between rounds.
 func Table(w io.Writer, rows []Row) {
-	fmt.Fprintln(w, "| size | sessions | system | msg/s (least to most) | MB/s | p50 ms | p99 ms | CPU µs/msg | written/content | ratio |")
+	fmt.Fprintln(w,
+		"| Size | Sessions | System | Messages/s (range) | MB/s | p50 (ms) | p99 (ms) | CPU per message (µs) | Write amplification | Ratio |")
 	fmt.Fprintln(w, "|---|---|---|---|---|---|---|---|---|---|")
 	var base Row
 	for _, r := range rows {

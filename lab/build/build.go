@@ -37,7 +37,7 @@ func Mailraft(path string, edits ...Edit) error {
 		cmd := exec.Command("go", "-C", root, "build", "-overlay", overlay, "-o", path, "./cmd/"+name)
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("compile %s, which needs Go and the source tree as working directory: %w\n%s", name, err, out)
+			return fmt.Errorf("build %s (requires Go and must be run from the source tree): %w\n%s", name, err, out)
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func Overlay(dir string, edits ...Edit) (string, error) {
 			return "", err
 		}
 		if n := strings.Count(string(text), e.Old); n != 1 {
-			return "", fmt.Errorf("%s has this text %d times, want once: %s", e.File, n, e.Old)
+			return "", fmt.Errorf("%s contains this text %d times, want exactly once: %s", e.File, n, e.Old)
 		}
 		copies[file] = filepath.Join(dir, strings.ReplaceAll(e.File, "/", "_"))
 		if err := os.WriteFile(copies[file], []byte(strings.Replace(string(text), e.Old, e.New, 1)), 0o600); err != nil {

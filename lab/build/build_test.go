@@ -10,7 +10,10 @@ import (
 // This test finds source changes that break a variant. Without it, only slow tests
 // would notice, because only they compile the variants.
 func TestVariantsMatchTheSource(t *testing.T) {
-	all := map[string][]Edit{"Clock": Clock, "Disk": Disk, "Impatient": Impatient, "ShortLog": ShortLog, "NextRelease": NextRelease}
+	all := map[string][]Edit{
+		"Clock": Clock, "Disk": Disk, "Impatient": Impatient, "ShortLog": ShortLog, "NextRelease": NextRelease,
+		"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "OtherFiles": OtherFiles,
+	}
 	for name, edits := range all {
 		if _, err := Overlay(t.TempDir(), edits...); err != nil {
 			t.Errorf("%s: %v", name, err)

@@ -60,7 +60,7 @@ func startRegion(t *testing.T, domain, user string) *region {
 func (r *region) connect(other *region) {
 	r.t.Helper()
 	p := page.Read(r.t, "install/sizing").Replace("mx.east.example:25", other.Members[0].SMTP, "east.example", other.Domain, "emil", other.user)
-	for _, block := range p.Section("Connect two boundaries") {
+	for _, block := range p.Section("Connect two clusters") {
 		r.runCommands(block)
 	}
 }

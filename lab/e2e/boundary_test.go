@@ -193,7 +193,7 @@ func (b *boundary) makeLeader(m *loopback.Member) {
 	b.t.Helper()
 	b.eventually(m.Name+" leads", func() error {
 		out, err := b.CLI(b.ctx, "boundary", "transfer-leader", m.Name)
-		if err == nil && !strings.Contains(out, m.Name+" leads") {
+		if err == nil && !strings.Contains(out, m.Name+" is now the leader") {
 			return errors.New(out) // another member was elected
 		}
 		return err

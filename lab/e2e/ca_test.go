@@ -84,7 +84,7 @@ func TestCARotate(t *testing.T) {
 	b.startMember(away)
 	b.eventually("m3 logs why it is rejected", func() error {
 		text, err := os.ReadFile(filepath.Join(away.Dir, "mailraft.log"))
-		if err == nil && !strings.Contains(string(text), "if the member was down while the CA was replaced, it must join again") {
+		if err == nil && !strings.Contains(string(text), "if the member was down during a CA rotation, it must rejoin") {
 			err = errNotYet
 		}
 		return err

@@ -131,9 +131,9 @@ func (c *clocks) checkRefusingNextHop() {
 	c.setAllClocks(threeDays + 20*time.Minute)
 	c.awaitAdvice(m, "The clocks have jumped ahead by ", "timedatectl")
 	c.cli("boundary", "confirm-time")
-	c.awaitAdvice(m, hop+" has accepted no mail for 2", "mailraft queue list")
+	c.awaitAdvice(m, hop+" has not accepted mail for 2", "mailraft queue list")
 	c.cli("message", "delete", "--sender", "anna@example.test")
-	c.awaitAdvice(m, "Mail flows.", "")
+	c.awaitAdvice(m, "Mail is flowing.", "")
 }
 
 // The wall clocks of single members and of all members are wrong. The boundary must follow
@@ -146,8 +146,8 @@ func TestWrongClocks(t *testing.T) {
 	c.audit(delivered.Ledger)
 	lead := c.leader()
 	i := slices.Index(c.Members, lead)
-	c.setClocks(lead, [3]time.Duration{0, threeDays, 0}, "degraded", "its clock differs by 3d")
-	c.awaitAdvice(lead, "The clock of "+c.Members[(i+1)%3].Name+" is wrong by 3d. Mail flows, because the other clocks agree.", "timedatectl")
+	c.setClocks(lead, [3]time.Duration{0, threeDays, 0}, "degraded", "clock differs by 3d")
+	c.awaitAdvice(lead, "The clock on "+c.Members[(i+1)%3].Name+" is off by 3d. Mail is still flowing because the other clocks agree.", "timedatectl")
 	c.cli("queue", "suspend", "db/DB1", "--reason", "test with wrong clocks")
 	waiting := c.newSender(30, 6, 0)
 	waiting.Count = 10
@@ -156,10 +156,10 @@ func TestWrongClocks(t *testing.T) {
 		clocks         [3]time.Duration // of the leader and the others
 		health, reason string
 	}{
-		{[3]time.Duration{0, threeDays, 0}, "degraded", "its clock differs by 3d"},
-		{[3]time.Duration{0, threeDays, -threeDays}, "critical", "clocks of a majority do not agree"},
-		{[3]time.Duration{}, "degraded", "queues are suspended"},                             // without this step, the next one would start with two equal clocks
-		{[3]time.Duration{threeDays, 0, 0}, "critical", "clocks of a majority do not agree"}, // the clock of the leader jumps
+		{[3]time.Duration{0, threeDays, 0}, "degraded", "clock differs by 3d"},
+		{[3]time.Duration{0, threeDays, -threeDays}, "critical", "clock is out of sync with a majority"},
+		{[3]time.Duration{}, "degraded", "queues are suspended"},                                // without this step, the next one would start with two equal clocks
+		{[3]time.Duration{threeDays, 0, 0}, "critical", "clock is out of sync with a majority"}, // the clock of the leader jumps
 		{[3]time.Duration{}, "degraded", "queues are suspended"},
 		{[3]time.Duration{threeDays, threeDays, threeDays}, "degraded", "the clocks have jumped ahead"},
 		{[3]time.Duration{}, "degraded", "queues are suspended"},
@@ -207,8 +207,8 @@ func TestWrongClocks(t *testing.T) {
 	if n := c.countItems("message", "list", "--state", "active"); n != 10 {
 		t.Errorf("%d of 10 messages are queued", n)
 	}
-	c.awaitHealth("degraded", "queued mail has become too old")
-	c.awaitAdvice(c.Members[0], "The queue db/DB1 has been suspended for 3d", "mailraft queue resume db/DB1")
+	c.awaitHealth("degraded", "queued mail expired")
+	c.awaitAdvice(c.Members[0], "Queue db/DB1 has been suspended for 3d", "mailraft queue resume db/DB1")
 	c.cli("queue", "resume", "db/DB1")
 	c.audit(waiting.Ledger)
 	c.checkRefusingNextHop()
@@ -221,7 +221,7 @@ func TestWrongClocks(t *testing.T) {
 
 	// The clocks are corrected. The time of the boundary must not go back.
 	c.setAllClocks(0)
-	c.awaitHealth("degraded", "ahead because clocks were set back")
+	c.awaitHealth("degraded", "ahead because the clocks were set back")
 	last := c.newSender(10, 6, 0)
 	last.Run(c.ctx)
 	c.audit(last.Ledger)

@@ -87,7 +87,7 @@ func TestConsoleShowsSite(t *testing.T) {
 
 	site.setFindings("a", api.Finding{Kind: api.FindingPostfixDown, Detail: "port 25: connection refused"})
 	site.setFindings("b", api.Finding{Kind: api.FindingCertificateExpired, Detail: "port 993: " + strings.Repeat("w", 60) + ".test"})
-	v.awaitText(firstCard, "Postfix does not greet: port 25")
+	v.awaitText(firstCard, "Postfix is not responding: port 25")
 	v.awaitText(secondCard, "A certificate is not valid: port 993")
 	v.awaitText("#answers", "A certificate on m2 is not valid")
 	v.checkOverviewWidths()
@@ -99,8 +99,8 @@ func TestConsoleShowsSite(t *testing.T) {
 	b.kill(m1)
 	first.stop()
 	v.awaitText("#headline", "Users are on m2 after a failover")
-	v.awaitText(secondCard, "users are here")
-	v.awaitText(firstCard, "is down")
+	v.awaitText(secondCard, "serving users")
+	v.awaitText(firstCard, "down")
 	v.checkOverviewWidths()
 	if err := v.Resize(1440, 990); err != nil { // the remedies need room above the servers
 		t.Fatal(err)

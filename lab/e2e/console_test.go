@@ -272,7 +272,7 @@ func (v *visitor) suspendQueue() {
 	const suspendLink = `#queues-list a[data-dialog][href*="key=relay"]` // other queues come and go
 	v.call(suspendLink, "focus()")
 	v.press(kb.Enter)
-	v.awaitText("dialog", "Nothing is delivered to")
+	v.awaitText("dialog", "No mail will be delivered to")
 	v.press("m", "a", "i", "n", "t", "e", "n", "a", "n", "c", "e", kb.Enter)
 	v.awaitText("#queues-list", "suspended by client:anna: maintenance")
 	if out := v.cli("queue", "list"); !strings.Contains(out, "suspended") {
@@ -291,11 +291,11 @@ func (v *visitor) activateCopy() {
 	v.press(kb.Enter)
 	v.awaitText("dialog", "deliveries since")
 	v.receiveLatePreview()
-	v.call("dialog input[name=reason]", `value = "the mailbox server gets a new disk"`)
+	v.call("dialog input[name=reason]", `value = "replacing a disk in the mailbox server"`)
 	v.takePicture("activate")
 	v.call("dialog [data-go]", "focus()")
 	v.press(kb.Enter)
-	v.awaitText("#databases-list", "copy b is active")
+	v.awaitText("#databases-list", "copy b active since")
 	v.awaitActiveCopy("DB2", "b")
 	v.checkPages("requests/1")
 }
@@ -319,10 +319,10 @@ func (v *visitor) findMailThatWasSentAgain() {
 	}
 	awaitRows("delivered")
 	v.cli("resubmit", "add", "--recipient", "berta@sales.test", "--start", "yesterday")
-	awaitRows("delivered, again: delivered")
+	awaitRows("delivered, resubmitted: delivered")
 	v.eventually("the member of the console has applied it", func() error {
 		v.open("messages?q="+url.QueryEscape(words), 390)
-		return v.check(`document.querySelector("main tbody")?.textContent.includes("Delivered, sent again")`)
+		return v.check(`document.querySelector("main tbody")?.textContent.includes("Delivered, resubmitted")`)
 	})
 	v.awaitText("main tbody", subject)
 }
@@ -416,23 +416,23 @@ func (v *visitor) watchFrozenMembers() {
 		}
 	}
 	signal(syscall.SIGSTOP)
-	v.awaitText("[data-offline] [data-lost]", "No news")
+	v.awaitText("[data-offline] [data-lost]", "No updates")
 	signal(syscall.SIGCONT)
-	v.awaitText("body:not([data-offline]) #headline", "Mail flows")
+	v.awaitText("body:not([data-offline]) #headline", "Mail is flowing")
 }
 
 // watchMailboxServers keeps the overview open while the copies of databases fail.
 func (v *visitor) watchMailboxServers() {
 	v.t.Helper()
 	restore := v.removeCopy("DB2", "b")
-	v.awaitText("#headline", "DB2 runs on copy a")
+	v.awaitText("#headline", "DB2 is running on copy a")
 	v.awaitText("#events", "DB2 was activated on copy a")
 	restore()
 	restore = v.removeCopy("DB1", "a")
-	v.awaitText("#headline", "DB1 gets no mail")
+	v.awaitText("#headline", "DB1 is not receiving mail")
 	v.checkPages()
 	restore()
-	v.awaitText("#headline", "Mail flows")
+	v.awaitText("#headline", "Mail is flowing")
 }
 
 // removeCopy makes a copy of a database fail until restore is called.
@@ -455,14 +455,14 @@ func (v *visitor) watchMembers() {
 	v.awaitText("#seen", "seen from m1")
 	v.kill(v.Members[0])
 	v.awaitText("#headline", "m1 is down")
-	v.awaitText("#members", "No contact")
+	v.awaitText("#members", "Unreachable")
 	v.takePicture("member-down")
 	v.checkPages()
 	v.open("queues", 1440)
 	v.kill(v.Members[1])
-	v.awaitText("#outdated", "m3 has no contact with a majority")
+	v.awaitText("#outdated", "m3 cannot reach a majority")
 	v.checkPages()
-	v.awaitText("#headline", "m3 accepts no mail, and cannot reach m1 or m2")
+	v.awaitText("#headline", "m3 is not accepting mail and cannot reach m1 or m2")
 	v.awaitText("#answers", "mailraft serve --config FILE")
 	if text, err := v.Text("#members"); err != nil || strings.Contains(text, "Drain") {
 		v.t.Errorf("without a quorum, the page offers changes: %v\n%s", err, text)

@@ -40,7 +40,7 @@ func TestCyrus(t *testing.T) {
 	if out, err := s.first.try(job); err == nil || !strings.Contains(out, "not replicated") {
 		t.Errorf("the old server has replicated its state: %v: %s", err, out)
 	}
-	s.play(s.Section("Make the old server a replica")[0])
+	s.play(s.Section("Rebuild the failed server as a replica")[0])
 	s.failOver(s.second, s.first, "a", strings.Replace(job, "a b mbx2", "b a mbx1", 1))
 	s.CheckComplete("")
 }

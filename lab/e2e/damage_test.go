@@ -67,7 +67,7 @@ func TestDamagedDisk(t *testing.T) {
 	b.audit(s.Ledger)
 	b.checkSameState()
 	for _, seen := range b.Members {
-		b.awaitAdvice(seen, "The disk of m3 has damaged stored messages. Those found so far were replaced from other members.", "journalctl --dmesg --priority=err")
+		b.awaitAdvice(seen, "The disk on m3 has corrupted some messages. Those found so far have been restored from other members.", "journalctl --dmesg --priority=err")
 	}
 
 	damageLog := func() {

@@ -53,7 +53,7 @@ func TestKilledMemberOfDev(t *testing.T) {
 	log, _ := member.StderrPipe()
 	startUntilEnd(t, member)
 	log.Close()
-	awaitStatus("Mail flows.")
+	awaitStatus("Mail is flowing.")
 }
 
 func startUntilEnd(t *testing.T, cmd *exec.Cmd) {

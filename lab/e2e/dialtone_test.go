@@ -25,13 +25,13 @@ type dialTone struct {
 	sent             map[string]int // 1 for each recipient and subject, in the form of listMail
 }
 
-// Runs the commands under "Both mailbox servers are dead" in docs/operations/failover.md. An empty server must get all mail, and
+// Runs the commands under "Both mailbox servers are down" in docs/operations/failover.md. An empty server must get all mail, and
 // the pair must get the mail of the outage, although it has synchronized and reported before its activation.
 func TestDialTone(t *testing.T) {
 	t.Parallel()
 	s := startDialTone(t)
 	blocks := page.Read(t, "operations/failover").Replace("DB1", "DB2", "mbx3.example.org:24", s.mbx3.lmtp, "/srv/mbx3", s.mbx3.dir+"/mail").
-		Section("Both mailbox servers are dead")
+		Section("Both mailbox servers are down")
 	if len(blocks) != 4 {
 		t.Fatalf("the section has %d blocks of commands", len(blocks))
 	}
@@ -124,7 +124,7 @@ func (s *dialTone) checkMailboxRole() {
 	s.t.Helper()
 	for command, want := range map[string]string{
 		"database report DB2 --copy a --from b --data-through 0s": "because its source b was not the active copy",
-		"database report DB2 --data-through 0s":                   "must name the copy that was filled and its source",
+		"database report DB2 --data-through 0s":                   "must specify the synced copy and its source",
 		"status":                                                  "allows only database report",
 	} {
 		words := append([]string{"--addr", s.clusterAddr(s.Members[0])}, strings.Fields(command)...)

@@ -47,7 +47,7 @@ func TestFullDisks(t *testing.T) {
 			return nil
 		})
 		// The last member may have a little room left, but finds none for the second copy.
-		b.awaitAdvice(m, "No member accepts mail.", "df -h --output=target,size,avail,iavail")
+		b.awaitAdvice(m, "No member is accepting mail.", "df -h --output=target,size,avail,iavail")
 	}
 
 	b.cli("config", "set", "safety-net-hold-time=1s", "--confirm", "dev")
@@ -91,7 +91,7 @@ func TestStrangerFillsDisks(t *testing.T) {
 			for i := 0; i < 40 && err == nil; i++ {
 				err = flood(m, content)
 			}
-			if err == nil || !strings.Contains(err.Error(), "your share of it is used up") {
+			if err == nil || !strings.Contains(err.Error(), "you have used up your share") {
 				return fmt.Errorf("the stranger has got %v", err)
 			}
 			return nil
@@ -138,7 +138,7 @@ func TestStrangerFillsDisks(t *testing.T) {
 	}
 	t.Logf("the space has returned after %s", time.Since(begin).Round(time.Second))
 	b.eventually("the network may send again", func() error { return flood(b.Members[0], small) })
-	if out := b.cli("resubmit", "add", "--database", "DB1", "--dry-run"); !strings.Contains(out, "has purged some mail") {
+	if out := b.cli("resubmit", "add", "--database", "DB1", "--dry-run"); !strings.Contains(out, "administrator purged some mail") {
 		t.Errorf("a request reports no gap:\n%s", out)
 	}
 }

@@ -31,7 +31,7 @@ func TestDovecotSetupRefusesAPairThatCannotListItsUsers(t *testing.T) {
 			d := startUnprepared(limitScenario(t), t, dovecotSite{userdb: userdb})
 			writeText(t, d.dir+"/users", "ann::65534:65534::/nonexistent::\n", 0o644)
 
-			if out, err := d.setUp(); err == nil || !strings.Contains(out, "for a file that has all users") {
+			if out, err := d.setUp(); err == nil || !strings.Contains(out, "using a single file for all users") {
 				t.Errorf("want a refusal with the missing setting, got %v:\n%s", err, out)
 			}
 		})
@@ -47,15 +47,15 @@ func TestDovecotSetupRefusesAPairWithSettingsThatWouldDefeatIt(t *testing.T) {
 		settings, fields string
 		isOnlyFor23      bool
 	}{
-		"has the prefix Mail.":     {settings: "namespace inbox {\n prefix = Mail.\n}\n"},
-		"because it has no prefix": {settings: "namespace inbox {\n prefix = INBOX.\n}\nnamespace team {\n prefix =\n" + public},
-		"hidden = no or list = no": {settings: "namespace team {\n prefix = Team.\n hidden = yes\n" + public},
-		"name fixed directories":   {settings: inPluginSection("sieve_execute_socket_dir = ~/bin\n")},
-		"field namespace/inbox/":   {fields: "userdb_namespace/inbox/prefix=INBOX."},
-		"settings: doveadm_port":   {settings: "doveadm_port = 12345\n"},
-		"field sieve_before2":      {fields: "userdb_sieve_before2=/etc/rules", isOnlyFor23: true},
-		"add to it: alias_for":     {settings: "namespace old {\n prefix = mail.\n hidden = yes\n list = no\n}\n", isOnlyFor23: true},
-		"would replace the script": {settings: "protocol !imap {\n plugin {\n sieve_before = /etc/rules\n }\n}\n", isOnlyFor23: true},
+		"with prefix Mail.":          {settings: "namespace inbox {\n prefix = Mail.\n}\n"},
+		"has no prefix, so it":       {settings: "namespace inbox {\n prefix = INBOX.\n}\nnamespace team {\n prefix =\n" + public},
+		"hidden = no or list = no":   {settings: "namespace team {\n prefix = Team.\n hidden = yes\n" + public},
+		"to fixed directories":       {settings: inPluginSection("sieve_execute_socket_dir = ~/bin\n")},
+		"sets namespace/inbox/":      {fields: "userdb_namespace/inbox/prefix=INBOX."},
+		"settings: doveadm_port":     {settings: "doveadm_port = 12345\n"},
+		"sets sieve_before2":         {fields: "userdb_sieve_before2=/etc/rules", isOnlyFor23: true},
+		"as an alias: alias_for":     {settings: "namespace old {\n prefix = mail.\n hidden = yes\n list = no\n}\n", isOnlyFor23: true},
+		"override mailraft's script": {settings: "protocol !imap {\n plugin {\n sieve_before = /etc/rules\n }\n}\n", isOnlyFor23: true},
 	} {
 		if c.isOnlyFor23 && *dovecot24Tree != "" {
 			continue
@@ -95,7 +95,7 @@ func TestDovecotSetupRefusesAPairWhoseMailboxesShareAHome(t *testing.T) {
 			d.editFile("users", "ann:", users+"ann:")
 
 			out, err := d.setUp()
-			if (err != nil) != c.isRefused || strings.Contains(out, "but the same home") != c.isRefused {
+			if (err != nil) != c.isRefused || strings.Contains(out, "but share the home") != c.isRefused {
 				t.Errorf("want a refusal: %v; got %v:\n%s", c.isRefused, err, out)
 			}
 		})
@@ -159,7 +159,7 @@ plugin {
 }
 `
 
-// Follows "Move from the replicator" in docs/standalone/dovecot.md, while a user goes on working.
+// Follows "Replace the Dovecot replicator" in docs/standalone/dovecot.md, while a user goes on working.
 func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {

@@ -56,9 +56,9 @@ func TestDovecotSyncNamesABadFileAndItsRemedy(t *testing.T) {
 
 	for name, c := range map[string]struct{ fault, advice, remedy string }{
 		"link":             {fault: "ln -s .Old '.Old Mail'", advice: `/.Old Mail" is a symbolic link`, remedy: "unlink '.Old Mail'"},
-		"file of root":     {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; correct that with chown`, remedy: "chown 65534 cur/2.*"},
+		"file of root":     {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; fix it with chown`, remedy: "chown 65534 cur/2.*"},
 		"truncated":        {fault: "truncate -s -20 cur/2.*", advice: `/cur/2.packed:2," is corrupt`, remedy: "mv cur/2.* .."},
-		"large, root":      {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; correct that with chown`, remedy: "chown 65534 cur/2.*"},
+		"large, root":      {fault: "chown 0 cur/2.*", advice: `/cur/2.packed:2,"; fix it with chown`, remedy: "chown 65534 cur/2.*"},
 		"large, truncated": {fault: "truncate -s -20 cur/2.*", advice: `/cur/2.packed:2," is corrupt`, remedy: "mv cur/2.* .."},
 		"invalid name":     {fault: "mv .Old .a..b", advice: `"a..b" has an invalid name`, remedy: "mv .a..b .a.b"},
 	} {

@@ -26,16 +26,18 @@ import (
 var costPage = flag.String("cost-page", "", "`file` whose last section TestSiteCost writes; empty skips that test")
 
 const (
-	costHeading = "\n## The mailbox servers of a site\n"
+	costHeading = "\n## Mailbox replication cost\n"
 	costText    = `
-Mailboxes, and not the queue, limit a site. These are milliseconds of processor time on both servers, with their members,
-but without Postfix, HAProxy and the watchdog. Nothing is subtracted. Commit %s, Dovecot %s, quotas, mail in memory.
+Mailbox replication limits a site's capacity before the queue does. This test compares a mailraft pair with a single Dovecot server and with a pair using Dovecot's own replicator. It was run at commit %s with Dovecot %s, with quotas enabled and mail stored in memory.
 
-The office has ten inboxes of 200 to 14,000 messages, 20 folders for each, and sessions in IDLE. It makes a change every two seconds:
-35 %% deliveries, 30 %% flags, 15 %% moves, 10 %% sent mail, 10 %% deletions. The large inbox has 100,000 messages, and a change every
-five seconds.
+There are two workloads:
 
-| work | Maildir: one Dovecot | replicator | mailraft | ratio | mdbox: one Dovecot | replicator | mailraft | ratio |
+- **Office:** ten users, each with an inbox of 200 to 14,000 messages, 20 folders and an IMAP IDLE session. Together they make one change every two seconds: 35%% deliveries, 30%% flag changes, 15%% moves, 10%% sent messages and 10%% deletions.
+- **Large inbox:** one inbox with 100,000 messages and one change every five seconds.
+
+The table shows total CPU time on both servers, in milliseconds, with no idle baseline subtracted. It includes the mailraft members on those servers, but not Postfix, HAProxy or the watchdog. The ratios compare mailraft with the replicator.
+
+| Operation | Maildir: single Dovecot | Maildir: replicator | Maildir: mailraft | Ratio | mdbox: single Dovecot | mdbox: replicator | mdbox: mailraft | Ratio |
 |---|--:|--:|--:|--:|--:|--:|--:|--:|
 `
 )
@@ -61,29 +63,29 @@ func TestSiteCost(t *testing.T) {
 	var report costReport
 	t.Run("office", func(t *testing.T) {
 		r := startRivals(t, office)
-		report.addRow("office: first copy", r.measure(1, (*rival).makeFirstCopy).total)
+		report.addRow("Office: initial sync", r.measure(1, (*rival).makeFirstCopy).total)
 		r.runEach((*rival).logIn)
 
 		change := r.measure(office.changes, (*rival).work)
-		report.addRow("a change", change.total)
-		report.addRow("… without the members", change.withoutMembers)
-		report.addRow("… on the active server", change.onActive)
+		report.addRow("Office: per change", change.total)
+		report.addRow("Office: per change, excluding members", change.withoutMembers)
+		report.addRow("Office: per change, active server only", change.onActive)
 
 		const seconds = 20
-		report.addRow("a second of rest", r.measure(seconds, func(*rival) { time.Sleep(seconds * time.Second) }).total)
+		report.addRow("Office: per idle second", r.measure(seconds, func(*rival) { time.Sleep(seconds * time.Second) }).total)
 		r.expectEqualServers()
 	})
 	t.Run("large", func(t *testing.T) {
 		r, user := startRivals(t, largeInbox), nameUser(0)
 		r.runEach(func(one *rival) { one.b.copyHome(one.a.home(user), user) })
-		report.addRow("large inbox: first round after copying the files", r.measure(1, (*rival).makeFirstCopy).total)
+		report.addRow("Large inbox: initial sync after copying the files", r.measure(1, (*rival).makeFirstCopy).total)
 		r.runEach((*rival).logIn)
 
-		report.addRow("a change", r.measure(largeInbox.changes, (*rival).work).total)
+		report.addRow("Large inbox: per change", r.measure(largeInbox.changes, (*rival).work).total)
 		r.expectEqualServers()
 
 		peak := measureMemory(t, r[variant{system: singleDovecot, format: "mdbox"}].a.home(user))
-		fmt.Fprintf(&report, "\nReading nine mailboxes of 100,000 messages, the synchronization grew to %d MB.\n", peak)
+		fmt.Fprintf(&report, "\nThe replication service's memory peaked at %d MB while reading nine 100,000-message mailboxes.\n", peak)
 	})
 
 	if !t.Failed() {

@@ -21,8 +21,8 @@ func TestDovecotSyncNamesAFullDisk(t *testing.T) {
 	runCommand(t, "ip", "link", "set", "lo", "up")
 
 	for format, c := range map[string]struct{ fill, remedy string }{
-		"maildir": {fill: `i=0; while true >"$0/$i"; do i=$((i + 1)); done`, remedy: "free inodes"},
-		"mdbox":   {fill: `! cat /dev/zero >"$0/zeros"`, remedy: "free space"},
+		"maildir": {fill: `i=0; while true >"$0/$i"; do i=$((i + 1)); done`, remedy: "free up inodes"},
+		"mdbox":   {fill: `! cat /dev/zero >"$0/zeros"`, remedy: "free up space"},
 	} {
 		t.Run(format, func(t *testing.T) {
 			t.Parallel()
@@ -35,7 +35,7 @@ func TestDovecotSyncNamesAFullDisk(t *testing.T) {
 			runCommand(t, "sh", "-c", c.fill, ballast)
 			p.work()
 			host, _ := os.Hostname()
-			want := fmt.Sprintf("the disk %s of the passive server %s is full; %s there, and the copying resumes", disk, host, c.remedy)
+			want := fmt.Sprintf("disk %s on the passive server %s is full; %s to resume replication", disk, host, c.remedy)
 			p.eventually("the status names the full disk", func() error {
 				out, _ := p.Ask(p.ctx, p.Members[0], "status") // its exit code depends on the health
 				if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {

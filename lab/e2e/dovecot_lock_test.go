@@ -93,11 +93,11 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 
 	acl := byVersion("plugin {\n acl = vfile\n}", "acl_driver = vfile")
 	failures := map[string]string{
-		"mail_full_filesystem_access rules out ACLs": "mail_full_filesystem_access = yes\n",
-		`"protocol !doveadm" has settings for ACLs`:  "protocol !doveadm {\n" + acl + "\n}\n",
+		"mail_full_filesystem_access is incompatible with ACLs": "mail_full_filesystem_access = yes\n",
+		`"protocol !doveadm" contains ACL settings`:             "protocol !doveadm {\n" + acl + "\n}\n",
 	}
 	if *dovecot24Tree == "" {
-		failures["differs by user"] = "mail_plugins = acl\nplugin {\n acl = vfile:/etc/dovecot/%d.acl\n}\n"
+		failures["is a per-user path"] = "mail_plugins = acl\nplugin {\n acl = vfile:/etc/dovecot/%d.acl\n}\n"
 	}
 	for want, settings := range failures {
 		writeText(t, d.config(), string(config)+settings, 0o644)
@@ -107,7 +107,7 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 	}
 
 	writeText(t, d.config(), string(config)+"mail_full_filesystem_access = yes\n", 0o644)
-	if out := d.setUpSingle(); !strings.Contains(out, "Users can see and change the folder Expunged, because mail_full_filesystem_access") {
+	if out := d.setUpSingle(); !strings.Contains(out, "Users can see and modify folder Expunged because mail_full_filesystem_access") {
 		t.Errorf("the setup does not warn:\n%s", out)
 	}
 	d.imap("SELECT INBOX")
@@ -345,7 +345,7 @@ func (s lockedSite) expectDeletedMailStaysDeleted(d syncPeer) {
 	}
 }
 
-// bringMessageBack runs the commands of docs/operations/failover.md for message 2, first while the mailbox is full.
+// bringMessageBack runs the commands of docs/operations/restore-mail.md for message 2, first while the mailbox is full.
 func (s lockedSite) bringMessageBack(d syncPeer) {
 	d.t.Helper()
 	var passive syncPeer
@@ -356,7 +356,7 @@ func (s lockedSite) bringMessageBack(d syncPeer) {
 	}
 
 	block := page.Read(d.t, "operations/restore-mail").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ", "invoice", "2",
-		"Expunged", s.expand("~Expunged")).Section("Bring back a deleted message")[0]
+		"Expunged", s.expand("~Expunged")).Section("Restore a deleted message")[0]
 	commands := strings.Split(block, "\n")[1:]
 	uid := regexp.MustCompile(`uid:? \d+`)
 	found := uid.FindString(d.run("sh", "-c", commands[0]))

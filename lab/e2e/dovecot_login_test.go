@@ -89,7 +89,7 @@ func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			d := startLoginSite(t, "service imap {\n"+site.settings+"}\n", "")
 			out := d.setUpAndRestart()
-			if warns := strings.Contains(out, "Users can see and change"); warns == site.isLocked {
+			if warns := strings.Contains(out, "Users can see and modify"); warns == site.isLocked {
 				t.Errorf("the setup prints:\n%s", out)
 			}
 
@@ -118,7 +118,7 @@ func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
 		d.imap("SELECT INBOX")
 
 		d.editFile("dovecot.conf", "ssl = no\n", "ssl = no\nmail_uid = nobody\nmail_gid = nogroup\n")
-		if out := d.setUpAndRestart(); strings.Contains(out, "Users can see and change") {
+		if out := d.setUpAndRestart(); strings.Contains(out, "Users can see and modify") {
 			t.Errorf("the remedy does not help:\n%s", out)
 		}
 		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
@@ -133,7 +133,7 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	d := startLoginSite(t, makePublicNamespace("Board", "no"), "userdb_namespace/Board/disabled=yes")
 
 	out := d.setUpAndRestart()
-	if warns := strings.Contains(out, "name that section in lower case"); warns != (*dovecot24Tree != "") {
+	if warns := strings.Contains(out, "give that section a lowercase name"); warns != (*dovecot24Tree != "") {
 		t.Errorf("the setup prints:\n%s", out)
 	}
 	if out := d.run(exe, "host", "reconfigure", "--dovecot-config", d.config()); out != "" { // it does not ask the user database

@@ -39,7 +39,7 @@ func TestDovecotSyncDoublesNoMailThatArrivesDuringAMerge(t *testing.T) {
 					want = append(want, subject+" INBOX")
 				}
 			}
-			t.Logf("%d duplicates were removed", strings.Count(<-merged, "removing a duplicate"))
+			t.Logf("%d duplicates were removed", strings.Count(<-merged, "removing duplicate message"))
 
 			a.mustSync(b)
 			a.expectVisible(want...)
@@ -77,11 +77,11 @@ func TestDovecotMergesAnUncopiedMailboxAfterItsBadFileIsRepaired(t *testing.T) {
 	s.a.addUsers(map[string]string{carlAddress: ""})
 	runCommand(t, "chown", "0", inbox+"/2.old:2,")
 	s.b.addUsers(map[string]string{carlAddress: ""})
-	s.awaitFailure("b", carlAddress, "on the active server, the owner of the mailbox cannot read")
+	s.awaitFailure("b", carlAddress, "on the active server, the mailbox owner cannot read")
 
 	s.cli("database", "activate", "DB2", "--copy", "b", "--force")
 	s.send("new", carlAddress)
-	s.awaitFailure("a", carlAddress, "on the passive server, the owner of the mailbox cannot read")
+	s.awaitFailure("a", carlAddress, "on the passive server, the mailbox owner cannot read")
 
 	if err := os.Chown(inbox+"/2.old:2,", 65534, 65534); err != nil {
 		t.Fatal(err)
@@ -111,10 +111,10 @@ func TestDovecotNamesAUserWhomOnlyOneServerKnows(t *testing.T) {
 	s.b.addUsers(map[string]string{carlAddress: ""})
 	expectRefusal(carlAddress)
 	s.send("first", carlAddress)
-	s.awaitFailure("a", carlAddress, "the passive server does not know this user")
+	s.awaitFailure("a", carlAddress, "user is unknown on the passive server")
 
 	s.cli("database", "activate", "DB2", "--copy", "a", "--force")
-	s.awaitFailure("b", carlAddress, "the active server does not know this user")
+	s.awaitFailure("b", carlAddress, "user is unknown on the active server")
 	s.a.addUsers(map[string]string{carlAddress: ""})
 	s.awaitNoFailure("b")
 	s.expectSubjects(s.a, carlAddress, "first")

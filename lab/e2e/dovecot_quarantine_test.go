@@ -17,7 +17,7 @@ import (
 
 // These tests let the active server lose mail, and use the commands with which an administrator decides about it.
 
-const quarantineWarning = "the passive one quarantines them"
+const quarantineWarning = "quarantining them on the passive server"
 
 func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 	t.Parallel()
@@ -44,7 +44,7 @@ func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 			a.imap("RENAME Work Done")
 			a.mustSync(b)
 			b.expectVisible("2 INBOX", "5 INBOX")
-			a.expectQuarantine("ann goes on 2 0")
+			a.expectQuarantine("ann running 2 0")
 
 			service := a.startService(a.syncCommand(b))
 			listed := b.followGuide("quarantine") // the commands also work on the other server
@@ -89,12 +89,12 @@ func TestDovecotSyncSuspendsAtAMassLossOverManyRounds(t *testing.T) {
 			service := a.startService(a.syncCommand(b))
 			want, wantQuarantine := all, []string(nil)
 			if decision == "accept-loss" {
-				if out, err := a.decide("accept-loss", "ann"); err == nil || !strings.Contains(out, "lacks 15 messages") {
+				if out, err := a.decide("accept-loss", "ann"); err == nil || !strings.Contains(out, "is missing 15 messages") {
 					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
 				}
 				a.expectQuarantine("ann suspended 10 0")
 				a.followGuide("accept-loss")
-				want, wantQuarantine = all[15:], []string{"ann goes on 0 15"}
+				want, wantQuarantine = all[15:], []string{"ann running 0 15"}
 			} else {
 				a.mustDecide("recover", "ann")
 			}
@@ -234,11 +234,11 @@ func TestDovecotSyncKeepsQuarantinedMailUntilThirtyDaysAfterADecision(t *testing
 		a.doveadm("", "quota", "recalc", "-u", "ann")
 	}
 	a.syncAfterDays(b, 400)
-	a.expectQuarantine("ann goes on 6 0")
+	a.expectQuarantine("ann running 6 0")
 
 	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 	a.syncAfterDays(b, 29)
-	a.expectQuarantine("ann goes on 0 6")
+	a.expectQuarantine("ann running 0 6")
 
 	a.syncAfterDays(b, 31)
 	a.expectQuarantine()
@@ -349,7 +349,7 @@ func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
 	a.loseFile("ann", "10")
 	a.imap("SELECT INBOX")
 	a.expectSmallLoss(b)
-	a.expectQuarantine("ann goes on 1 0")
+	a.expectQuarantine("ann running 1 0")
 }
 
 // appendMany stores messages with rising numbers in INBOX, and returns them as listVisible does.

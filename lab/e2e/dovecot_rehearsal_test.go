@@ -12,7 +12,7 @@ import (
 // The setup rehearses a repeated delivery. These tests give it faults that none of its checks of the settings knows, and sites
 // whose settings would carry the rehearsal to other places.
 
-const rehearsed = "The rehearsal has succeeded"
+const rehearsed = "Self-test passed"
 
 // startForRehearsal starts a site with the user ann, runs a shell script in its directory, and adds the settings.
 // Dovecot reads them when the setup reloads it.
@@ -72,7 +72,7 @@ func TestDovecotRehearsalRefusesAHookThatFailsInSilence(t *testing.T) {
 			before := d.runScript(listFiles)
 
 			out, err := d.setUp()
-			_, refusal, _ := strings.Cut(out, "the rehearsal ")
+			_, refusal, _ := strings.Cut(out, "self-test ")
 			if err == nil || !strings.Contains(refusal, c.want) {
 				t.Fatalf("want a refusal with %q, got %v:\n%s", c.want, err, out[max(0, len(out)-600):])
 			}
@@ -160,7 +160,7 @@ func TestDovecotRehearsalLeavesNoTrace(t *testing.T) {
 			if out, err := d.command(command...).CombinedOutput(); err != nil || !strings.Contains(string(out), rehearsed) {
 				t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
 			}
-			if traces := d.runScript("find mail -mindepth 1; " + findRehearsal + "; grep -E 'rehearsal|Error' *.log || :"); traces != "" {
+			if traces := d.runScript("find mail -mindepth 1; " + findRehearsal + "; grep -E 'rehearsal|self-test|Error' *.log || :"); traces != "" {
 				t.Errorf("the rehearsal has left:\n%s", traces)
 			}
 		})
@@ -229,14 +229,14 @@ func TestDovecotSetupCanBeRepeatedAfterItsSettingsWereInUse(t *testing.T) {
 	d.awaitPort(d.lmtp)
 	d.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "EXPUNGE")
 	d.runScript(": >deleted")
-	if out := string(<-output); !strings.Contains(out, "users may see a folder Expunged") {
+	if out := string(<-output); !strings.Contains(out, "users may see a folder named Expunged") {
 		t.Fatalf("the failed setup does not say what it has left:\n%s", out)
 	}
 	d.awaitClosedPort(d.lmtp)
 
 	// If the mail had come an hour after the failure, Ann would have filed it there herself.
 	d.runScript(`marker=$(find . -name rolled-back); cp -p $marker time; touch -d '1 hour ago' $marker`)
-	if out, err := d.setUp(); err == nil || !strings.Contains(out, "ann has mail in a folder Expunged") {
+	if out, err := d.setUp(); err == nil || !strings.Contains(out, "ann already has mail in folder Expunged") {
 		t.Fatalf("want a refusal for later mail, got %v:\n%s", err, out)
 	}
 	d.runScript(`touch -r time $(find . -name rolled-back)`)

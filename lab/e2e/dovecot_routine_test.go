@@ -65,7 +65,7 @@ func routineSettings() string {
 
 // hasIntervened reports whether a log of the service shows a suspension or a reseed.
 func hasIntervened(log string) bool {
-	return strings.Contains(log, "replication of the mailbox is suspended") || strings.Contains(log, "will be reseeded")
+	return strings.Contains(log, "mailbox replication is suspended") || strings.Contains(log, "will be reseeded")
 }
 
 // checkWarnings prints each different warning of the service with the actions before it.
@@ -237,7 +237,7 @@ func TestDovecotSyncReseedsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
 			a, b := startPairBeforeFullPush(t, folder)
 
 			out, err := a.sync(b, a.missDeletion(folder))
-			if err != nil || strings.Contains(out, "[WARN]") || !strings.Contains(out, "reseeding a folder") {
+			if err != nil || strings.Contains(out, "[WARN]") || !strings.Contains(out, "reseeding folder") {
 				t.Errorf("want a reseeded folder and no warning, got %v:\n%s", err, out)
 			}
 			b.expectVisible("1 "+folder, "3 "+folder, "4 Work/Plans")

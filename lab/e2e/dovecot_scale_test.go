@@ -189,7 +189,7 @@ func (d *shippedDovecot) deliverText(user, text string) {
 
 var scaleMailboxes = flag.Int("scale", 0, "`number` of mailboxes in TestScale; 0 skips it")
 
-// TestScale prints the figures for "How many mailboxes" in docs/standalone/dovecot.md.
+// TestScale prints the figures for "Dovecot replication with many mailboxes" in docs/development/measurements.md.
 func TestScale(t *testing.T) {
 	if *scaleMailboxes == 0 {
 		t.Skip("run: make scale")

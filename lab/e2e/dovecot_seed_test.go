@@ -91,7 +91,7 @@ func TestDovecotSyncSendsNoMovedMailAgain(t *testing.T) {
 	}
 }
 
-// Follows "Copy the files beforehand" in docs/install/behind-postfix.md, while a user goes on working.
+// Follows "Seed large Maildirs with rsync" in docs/install/behind-postfix.md, while a user goes on working.
 func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	t.Parallel()
 	start := func() syncPeer {
@@ -108,7 +108,7 @@ func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 
 	guide := page.Read(t, "install/behind-postfix").Replace("mbx2:/var/vmail", b.dir+"/mail", "/var/vmail", a.dir+"/mail",
 		"doveadm ", "doveadm -c "+a.config()+" ")
-	prepare, copyFiles, _ := strings.Cut(guide.Section("Copy the files beforehand")[0], "\n")
+	prepare, copyFiles, _ := strings.Cut(guide.Section("Seed large Maildirs with rsync")[0], "\n")
 	a.run("sh", "-ec", prepare)
 	runCommand(t, "sh", "-ec", copyFiles)
 	b.loseFile("ann", "2") // rsync misses a file that Dovecot renames meanwhile

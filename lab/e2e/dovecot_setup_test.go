@@ -177,12 +177,12 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 
 	_, port, _ := net.SplitHostPort(d.sync)
 	failures := map[string]string{
-		"doveadm backup":             "mail_location = mbox:~/mail\n",
-		"old has a location of its":  "namespace inbox {\n inbox = yes\n}\nnamespace old {\n prefix = Old.\n location = maildir:~/old\n}\n",
-		"more has a location of its": "namespace more {\n prefix = More.\n location = maildir:~/more\n}\n",
-		"settings of lazy_expunge":   "protocol pop3 {\n plugin {\n lazy_expunge = Downloaded\n }\n}\n",
-		"let it run script-login":    "service imap {\n executable = imap theirs\n}\nservice theirs {\n executable = /bin/true\n}\n",
-		"rules out ACLs":             "mail_full_filesystem_access = yes\n",
+		"doveadm backup":            "mail_location = mbox:~/mail\n",
+		"old has its own location":  "namespace inbox {\n inbox = yes\n}\nnamespace old {\n prefix = Old.\n location = maildir:~/old\n}\n",
+		"more has its own location": "namespace more {\n prefix = More.\n location = maildir:~/more\n}\n",
+		"lazy_expunge settings":     "protocol pop3 {\n plugin {\n lazy_expunge = Downloaded\n }\n}\n",
+		"to run script-login":       "service imap {\n executable = imap theirs\n}\nservice theirs {\n executable = /bin/true\n}\n",
+		"is incompatible with ACLs": "mail_full_filesystem_access = yes\n",
 	}
 	writeText(t, d.dir+"/etc/local.conf", strings.Join(slices.Sorted(maps.Values(failures)), ""), 0o644)
 	for want := range failures { // each run has all failures
@@ -193,7 +193,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	d.doveadm("mailbox", "create", "-u", pageUsers[1], "Expunged")
 	d.deliver(pageUsers[1], "Subject: keep this\r\n\r\nbody\r\n")
 	d.doveadm("move", "-u", pageUsers[1], "Expunged", "mailbox", "INBOX", "all")
-	checkRefusal(pageUsers[1] + " has mail in a folder Expunged")
+	checkRefusal(pageUsers[1] + " already has mail in folder Expunged")
 
 	writeText(t, d.dir+"/etc/local.conf", "plugin {\n sieve_extensions = fileinto\n}\n", 0o644) // the script cannot be compiled
 	checkRefusal("files were restored", "--confirm", "Expunged")
@@ -242,7 +242,7 @@ func TestDovecotSetupSharesTheSecret(t *testing.T) {
 	flags = append(flags, "--doveadm-port", portOfAddress(first.sync))
 	before := first.readSettings()
 	retry(t, func() error { // until the second server has opened its port
-		if out, _ := first.setUp("wrong\n", flags...); !strings.Contains(out, "the secret is wrong") {
+		if out, _ := first.setUp("wrong\n", flags...); !strings.Contains(out, "shared secret mismatch") {
 			return fmt.Errorf("with a wrong secret: %s", out)
 		}
 		return nil

@@ -84,7 +84,7 @@ func TestDovecotSyncNamesAMailboxWithAFurtherNamespace(t *testing.T) {
 	a.addSettings("namespace old {\n prefix = Old.\n " + location + "\n}\n")
 	a.save("Old.2020", 1, firstDelivery, "\ntext\n")
 
-	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "the folder Old.2020 is outside") {
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "folder Old.2020 is outside") {
 		t.Errorf("the folder is not named: %v\n%s", err, out)
 	}
 }

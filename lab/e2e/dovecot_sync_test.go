@@ -174,7 +174,7 @@ func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	if out, err := a.sync(b, loser); err != nil || !strings.Contains(out, quarantineWarning) {
 		t.Fatalf("want a warning, got %v:\n%s", err, out)
 	}
-	a.expectQuarantine("ann goes on 1 0")
+	a.expectQuarantine("ann running 1 0")
 	a.decideWithService(b, "recover", "ann")
 	a.expectVisible("1 INBOX", "2 INBOX")
 }
@@ -346,7 +346,7 @@ func TestDovecotNamesAMailboxWhoseUIDsWereNotRaised(t *testing.T) {
 	repair := a.raiseSlowly("exit 75")
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.imap("SELECT INBOX")
-	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "has not raised its UIDs") {
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "has not bumped its UIDs") {
 		t.Errorf("the mailbox is not named: %v\n%s", err, out)
 	}
 	b.expectVisible("1 INBOX")
@@ -466,12 +466,12 @@ func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 		}
 	}
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
-	expectFailure(`case " $* " in *" sync "*) exit 0;; esac`, "doveadm sync has not made the mailboxes equal")
+	expectFailure(`case " $* " in *" sync "*) exit 0;; esac`, "mailboxes still differ after doveadm sync")
 	expectFailure(`case " $* " in *" user "*) exit 0;; esac`, "lists no users")
 	expectFailure(`case " $* " in *" user "*) echo ann; echo "Error: LDAP is gone" >&2; exit 0;; esac`, "LDAP is gone")
 
 	b.kill()
-	expectFailure("", "the peer does not answer")
+	expectFailure("", "the peer is not responding")
 	b.restart()
 	a.addUsers(map[string]string{"bob": ""})
 	expectFailure("", "mailbox bob: ")

@@ -47,7 +47,7 @@ func TestDovecotWireRefusesAServerWithAnotherSecret(t *testing.T) {
 	a, impostor := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = guessed-but-wrong\n"})
 	tap := startWireTap(t, impostor)
 	a.save("INBOX", 1, firstDelivery, "\nconfidential text\n")
-	if out, err := a.command(tap.syncCommand(a)...).CombinedOutput(); !strings.Contains(string(out), "the secret is wrong") {
+	if out, err := a.command(tap.syncCommand(a)...).CombinedOutput(); !strings.Contains(string(out), "shared secret mismatch") {
 		t.Errorf("want a refusal, got %v:\n%s", err, out)
 	}
 	impostor.expectVisible()
@@ -155,7 +155,7 @@ func TestDovecotSyncLeavesAStoppedPeerAlone(t *testing.T) {
 	_ = b.cmd.Process.Kill() // only the master process, which leaves its files behind
 	_ = b.cmd.Wait()
 	defer b.kill()
-	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "its Dovecot does not run") {
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "its Dovecot service is not running") {
 		t.Errorf("the round ends with %v:\n%s", err, out)
 	}
 }

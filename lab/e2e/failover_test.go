@@ -273,13 +273,13 @@ func (b *boundary) checkLostDatabases(copies ...string) {
 		}
 	}
 	m := b.Members[0]
-	b.awaitAdvice(m, "DB1 gets no mail, because none of its copies answers: a on "+copies[0]+" and b on "+copies[1]+".", "df -h "+copies[0])
+	b.awaitAdvice(m, "DB1 is not receiving mail because none of its copies is responding: a on "+copies[0]+" and b on "+copies[1]+".", "df -h "+copies[0])
 	for _, dir := range copies {
 		if err := os.Rename(dir+"-away", dir); err != nil {
 			b.t.Fatal(err)
 		}
 	}
-	b.awaitAdvice(m, "Mail flows.", "")
+	b.awaitAdvice(m, "Mail is flowing.", "")
 
 	l, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but does not answer
 	if err != nil {
@@ -287,7 +287,7 @@ func (b *boundary) checkLostDatabases(copies ...string) {
 	}
 	b.t.Cleanup(func() { l.Close() })
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+l.Addr().String())
-	b.awaitAdvice(m, "DB2 gets no mail, because its only server 127.0.0.1 does not answer.", "systemctl restart dovecot")
+	b.awaitAdvice(m, "DB2 is not receiving mail because its only server, 127.0.0.1, is not responding.", "systemctl restart dovecot")
 	go answerConnections(l, "250 2.1.5 ok")
-	b.awaitAdvice(m, "Mail flows.", "")
+	b.awaitAdvice(m, "Mail is flowing.", "")
 }

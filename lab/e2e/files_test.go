@@ -129,7 +129,7 @@ func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
 	began, starts := mail.At(time.Now()), 0
 	replace := "mailraft boundary token --replace " + m.Name
 	isHarmless := func(reason string) bool {
-		return regexp.MustCompile("has repaired its damaged|has damaged stored content|^queues are suspended").MatchString(reason)
+		return regexp.MustCompile("repaired its corrupt|corrupt message content found|^queues are suspended").MatchString(reason)
 	}
 	b.eventually("the member is repaired, or names the remedy", func() error {
 		if !m.Running() && starts == startsMax {
@@ -144,7 +144,7 @@ func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
 			b.startMember(m)
 		}
 		line, _ := b.Ask(b.ctx, m, "check")
-		if strings.Contains(line, "identity of this member is damaged") && strings.Contains(line, replace) {
+		if strings.Contains(line, "this member's identity is corrupt") && strings.Contains(line, replace) {
 			remedy = line
 			return nil
 		}

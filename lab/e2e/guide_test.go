@@ -126,7 +126,7 @@ func (h *guideHost) selectHosts(comment string) []*guideHost {
 		return []*guideHost{h.hosts[m[1][0]-'1']}
 	case strings.Contains(comment, "on all members"):
 		return h.hosts[:3]
-	case strings.Contains(comment, "on the copy"):
+	case strings.Contains(comment, "on the clone"):
 		return h.hosts[3:]
 	case strings.Contains(comment, "on another member"), strings.Contains(comment, "on any member"):
 		return []*guideHost{h.at}
@@ -393,8 +393,8 @@ func TestGuideIsComplete(t *testing.T) {
 		t.Fatal(err)
 	}
 	source := string(install) + string(operate)
-	reference := []string{"Update a mailbox server", "Import addresses", "Upgrade", "Back up, and restore after all members are lost", "Send the mail of an old data directory",
-		"Use the command line from another host", "Replace the certificate authority", "Replace a member whose state differs"} // other tests use these commands
+	reference := []string{"Reboot or update a mailbox server", "Import addresses", "Upgrade mailraft", "Back up and restore the cluster", "Salvage mail from an old data directory",
+		"Use the command line from another host", "Rotate the certificate authority", "Replace a member whose state has diverged"} // other tests use these commands
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {

@@ -93,7 +93,7 @@ func (v *visitor) resendMessage() {
 	v.evaluate(fmt.Sprintf(chooseOption, "cy@example.test"))
 	v.fill("reason", "deleted by mistake")
 	v.deleteMail("cy")
-	v.submitDialog("1 delivery is sent again")
+	v.submitDialog("1 delivery will be resubmitted")
 	v.awaitMailbox("cy", 1)
 }
 
@@ -106,7 +106,7 @@ func (v *visitor) restoreMailbox() {
 	v.clickDialog(`main [href$="/requests/new"]`)
 	v.fill("recipient", "cy@example.test")
 	v.fill("reason", "emptied the mailbox")
-	v.submitDialog("1 delivery is sent again")
+	v.submitDialog("1 delivery will be resubmitted")
 	v.awaitText("#requests-list", "emptied the mailbox\nby client:helpdesk for anna")
 	v.awaitMailbox("cy", 1)
 }
@@ -216,7 +216,7 @@ func (v *visitor) checkLogin() {
 	if err := expect("", "wrong", http.StatusUnauthorized, ""); err != nil {
 		v.t.Error(err)
 	}
-	if err := expect("settings", "secret", http.StatusForbidden, "a helpdesk can only"); err != nil {
+	if err := expect("settings", "secret", http.StatusForbidden, "the helpdesk role can only"); err != nil {
 		v.t.Error(err)
 	}
 }

@@ -43,7 +43,7 @@ func (g *guide) install(n int) {
 // checkHealthy returns nil if all three members are up, and nothing else is wrong.
 func (g *guide) checkHealthy() error {
 	for _, h := range g.hosts[:3] {
-		if status := h.sh("mailraft status"); !strings.Contains(status, "Boundary mailraft is healthy: 3 of 3 voters up") {
+		if status := h.sh("mailraft status"); !strings.Contains(status, "Cluster mailraft is healthy: 3 of 3 voters up") {
 			return fmt.Errorf("host %d: %w", h.i, errors.New(status))
 		}
 	}

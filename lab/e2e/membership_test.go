@@ -99,7 +99,7 @@ func TestLostDisk(t *testing.T) {
 	if strings.Count(out, `"cause":"replaced"`) != 2 {
 		t.Errorf("former members: %s", out)
 	}
-	if out := b.cli("boundary", "members"); strings.Count(out, "lost its Safety Net from before") != 2 {
+	if out := b.cli("boundary", "members"); strings.Count(out, "lost Safety Net mail delivered before") != 2 {
 		t.Errorf("the lost Safety Net is not reported: %s", out)
 	}
 	if out := b.cli("safetynet", "summary", "-o", "json"); !strings.Contains(out, `"gaps"`) {

@@ -122,7 +122,7 @@ func (f *filters) checkWithoutFilter(b *boundary, policy *exec.Cmd) {
 		f.t.Errorf("without a filter: %q", got)
 	}
 	out, err := b.CLI(b.ctx, "status")
-	if want := "m1: mail filter policy (inet:" + f.addr + ") does not answer"; err == nil || !strings.Contains(out+err.Error(), want) {
+	if want := "m1: mail filter policy (inet:" + f.addr + ") is not responding"; err == nil || !strings.Contains(out+err.Error(), want) {
 		f.t.Errorf("status does not report the filter: %v:\n%s", err, out)
 	}
 	f.start(f.policyFilter())

@@ -152,7 +152,7 @@ func TestRefusedNoticesAreOneProblem(t *testing.T) {
 		b.causeBounce(sender)
 		b.causeBounce("ann@local.test") // an accepted notice must not hide the others
 		b.awaitOnlyProblem("notice-next-hop "+hop, fmt.Sprint(refusal.Code), refusal.Message)
-		b.awaitAdvice(b.Members[0], "Bounces do not leave", "mailraft queue retry "+hop)
+		b.awaitAdvice(b.Members[0], "Bounces cannot be sent", "mailraft queue retry "+hop)
 
 		server.setRefusal(nil)
 		b.cli("queue", "retry", hop)

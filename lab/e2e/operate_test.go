@@ -45,7 +45,7 @@ func TestOperateMembers(t *testing.T) {
 		net.cut(1, other)
 		net.cut(other, 1)
 	}
-	g.play("Connect members that do not reach each other", map[string]string{"names the members that do not answer": "m2: no answer for"})
+	g.play("Troubleshoot a network partition", map[string]string{"lists unreachable members": "m2: no response for"})
 	for _, other := range []int{0, 2} {
 		net.heal(1, other)
 		net.heal(other, 1)
@@ -55,11 +55,11 @@ func TestOperateMembers(t *testing.T) {
 	m2.awaitRecordedProgress()
 	m2.stopService()
 	m2.replaceDisk(old)
-	g.play("Restore a member from a disk image", map[string]string{"shows that m2 does not vote until it has caught up": "m2: does not vote until it has caught up"})
+	g.play("Restore a member from a disk image", map[string]string{"shows that m2 does not vote until it has caught up": "m2: will not vote until it has caught up"})
 	retry(t, g.checkHealthy)
 
 	m2.addAddress(net, "10.77.1.3")
-	g.play("Change the address of a member", map[string]string{"shows the new address": `10\.77\.1\.3:8025`})
+	g.play("Change a member's IP address", map[string]string{"shows the new address": `10\.77\.1\.3:8025`})
 	peers := []string{}
 	for i := range 3 {
 		peers = append(peers, fmt.Sprintf(`"10.77.%d.4:8025"`, i))
@@ -68,7 +68,7 @@ func TestOperateMembers(t *testing.T) {
 		h.addAddress(net, fmt.Sprintf("10.77.%d.4", i))
 		h.editConfig("[cluster]\n", "[cluster]\npeers = ["+strings.Join(peers, ", ")+"]\n")
 	}
-	g.play("Change the addresses of all members at once", map[string]string{"shows the new addresses": `(?s)10\.77\.0\.4:8025.*10\.77\.1\.4:8025.*10\.77\.2\.4:8025`})
+	g.play("Change every member's IP address at once", map[string]string{"shows the new addresses": `(?s)10\.77\.0\.4:8025.*10\.77\.1\.4:8025.*10\.77\.2\.4:8025`})
 	retry(t, g.checkHealthy)
 
 	images := g.copyDisksInTurn()
@@ -76,7 +76,7 @@ func TestOperateMembers(t *testing.T) {
 		h.stopService()
 		h.replaceDisk(images[i])
 	}
-	g.play("Restore all members from disk images", map[string]string{"shows from when to when mail may be missing": "mail accepted between .* may be missing"})
+	g.play("Restore all members from disk images", map[string]string{"shows the period in which mail may have been lost": "mail accepted between .* may be missing"})
 	retry(t, g.checkHealthy)
 
 	playFullDisk(m1)
@@ -87,7 +87,7 @@ func TestOperateMembers(t *testing.T) {
 	g.hosts[3].copyMember(m2)
 	g.hosts[3].launch()
 	g.hosts[3].awaitRefusal()
-	g.play("Stop a clone of a member", map[string]string{"names the host of the clone": `a clone of this member at 10\.77\.3\.2 was refused`})
+	g.play("Stop a clone of a member", map[string]string{"shows the clone's address": `a clone of this member at 10\.77\.3\.2 was rejected`})
 }
 
 // copyDisksInTurn returns an image of each running member. It repeats each copy until its state shows that
@@ -155,7 +155,7 @@ func playFullDisk(h *guideHost) {
 // playWrongCertificate names a certificate in the configuration that does not exist.
 func playWrongCertificate(h *guideHost) {
 	h.t.Helper()
-	const heading, wrong = "Correct an invalid configuration or certificate", "tls-cert = \"/missing.pem\"\ntls-key = \"/missing.key\"\n"
+	const heading, wrong = "Fix an invalid configuration or certificate", "tls-cert = \"/missing.pem\"\ntls-key = \"/missing.key\"\n"
 	h.editConfig("[smtp]\n", "[smtp]\n"+wrong)
 	check, _, _ := strings.Cut(h.Section(heading)[0], "\n")
 	if out, err := h.try(check); err == nil || !strings.Contains(out, "/missing.pem") {
@@ -189,10 +189,10 @@ func TestOperateLostMembers(t *testing.T) {
 		h.stopService()
 	}
 	g.at = m3
-	g.play("Recover after a majority is lost for good", nil)
+	g.play("Recover from permanent loss of quorum", nil)
 	for _, h := range []*guideHost{m1, m2} { // they were not lost
 		h.startService()
-		h.runLine("mailraft status", "waits for an operator: the boundary was recovered on m3 without this member")
+		h.runLine("mailraft status", "waiting for an administrator: the cluster was recovered on m3 without this member")
 	}
 	undo := g.Section("Undo a recovery")
 	m3.run(undo[0], nil)
@@ -202,11 +202,11 @@ func TestOperateLostMembers(t *testing.T) {
 	m1.runLine("mailraft status", "accepted +Yes") // without a quorum, m3 would make them wait again
 	m3.launch()                                    // it may be refused before it is ready
 	m3.awaitRefusal()
-	m1.runLine("mailraft status", "m3: is refused")
+	m1.runLine("mailraft status", "m3: rejected")
 	g.subject = "m3"
 	g.play("Replace a failed member", nil)
 	retry(t, g.checkHealthy)
-	m3.run(strings.Join(g.Section("Send the mail of an old data directory"), ""), nil)
+	m3.run(strings.Join(g.Section("Salvage mail from an old data directory"), ""), nil)
 
 	m2.mayBeRefused = true
 	m1.run(g.Section("Remove a member")[0], nil)

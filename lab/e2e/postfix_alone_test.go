@@ -116,7 +116,7 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 
 	// Only the broken account was deferred, and Dovecot did not count as down for it.
 	b.eventually("each way has passed its mail to mailraft", func() error {
-		ids := b.cli("message", "list", "-o", "id", "--reason-match", "at this recipient")
+		ids := b.cli("message", "list", "-o", "id", "--reason-match", "while processing this recipient")
 		if len(strings.Fields(ids)) != len(comparedWays) {
 			return fmt.Errorf("the queue has:\n%s", b.cli("message", "list"))
 		}

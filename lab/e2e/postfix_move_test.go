@@ -125,17 +125,17 @@ func TestMoveFromPostfix(t *testing.T) {
 	m.cli("directory", "domain", "add", "*", "--next-hop", "smtp://"+closed)
 
 	m.play("Add the domain and its recipients")
-	m.play("Move one domain")
+	m.play("Migrate one domain")
 	m.flushUntilGone("ann@example.org")
 	if text := m.awaitMessage("ann"); !strings.Contains(text, "through Postfix") {
 		t.Errorf("ann got:\n%s", text)
 	}
-	m.play("Take over everything else")
+	m.play("Complete the migration")
 	m.flushUntilGone("@")
 	if list := m.cli("message", "list", "--recipient", "cy@elsewhere.test"); !strings.Contains(list, "\n1 message") {
 		t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
 	}
-	m.play("Go back")
+	m.play("Roll back to Postfix")
 	m.mustSend("bob@example.org")
 }
 

@@ -36,20 +36,20 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 	if out, code := run("boundary token"); code != 0 {
 		t.Errorf("a token with two of three members: exit code %d: %s", code, out)
 	}
-	b.awaitAdvice(m, "Member m3 is down. Mail still flows, but no other member may fail.", "mailraft serve --config FILE")
+	b.awaitAdvice(m, "Member m3 is down. Mail is still flowing, but the cluster cannot tolerate another failure.", "mailraft serve --config FILE")
 	b.kill(b.Members[1])
 	b.eventually("the member has no leader", func() error {
-		if out, _ := run("status"); !strings.Contains(out, "there is no leader") || !strings.Contains(out, "m2: no answer for") {
+		if out, _ := run("status"); !strings.Contains(out, "there is no leader") || !strings.Contains(out, "m2: no response for") {
 			return errNotYet
 		}
 		return nil
 	})
-	b.awaitAdvice(m, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.",
+	b.awaitAdvice(m, "m1 is not accepting mail and cannot reach m2 or m3. Mail is flowing only if they are working without it.",
 		"mailraft serve --config FILE")
 	var calls sync.WaitGroup
 	for _, command := range changes {
 		calls.Go(func() {
-			if out, code := run(command); code != 75 || !strings.Contains(out, "m2 has not answered for") {
+			if out, code := run(command); code != 75 || !strings.Contains(out, "m2 has not responded for") {
 				t.Errorf("%s: exit code %d: %s", command, code, out)
 			}
 		})

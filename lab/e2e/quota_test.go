@@ -79,5 +79,5 @@ func TestFullMailbox(t *testing.T) {
 	restart("1M", "")
 	run(guide.Block("message retry"))
 	awaitStored("waiting")
-	guide.CheckComplete("Find a message")
+	guide.CheckComplete("Track a message by its Postfix queue ID")
 }

@@ -73,14 +73,14 @@ func TestRecover(t *testing.T) {
 	if r.Active != 120 || len(r.Unstored) != 0 || len(r.Lost) != 2 || r.Lost[0].Active+r.Lost[1].Active == 0 || r.LastIndex < r.AppliedIndex || r.CertainIndex == 0 {
 		t.Errorf("unexpected result of the dry run: %s", out)
 	}
-	if out, errs, code := b.runMailraft(append(recover, "--confirm", "another")...); code != 77 || !strings.Contains(errs, "--confirm dev,") {
+	if out, errs, code := b.runMailraft(append(recover, "--confirm", "another")...); code != 77 || !strings.Contains(errs, "--confirm dev (the cluster name)") {
 		t.Errorf("without consent: %d\n%s%s", code, out, errs)
 	}
 	began := time.Now()
-	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev", "--reason", "fire")...); code != 0 || !strings.Contains(out, "content missing here      0 messages") {
+	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev", "--reason", "fire")...); code != 0 || !strings.Contains(out, "content missing locally   0 messages") {
 		t.Fatalf("recover: %d\n%s%s", code, out, errs)
 	}
-	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev")...); code != 0 || !strings.Contains(out, "was recovered") {
+	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev")...); code != 0 || !strings.Contains(out, "has already been recovered") {
 		t.Errorf("recover again: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(m)

@@ -85,7 +85,7 @@ func (b *boundary) shadowOf(recipient string) string {
 	return l[0].Shadow
 }
 
-// Two members are at one site, the third at another. For each value of
+// Two members are at the same site, the third at another. For each value of
 // shadow-message-preference the test checks the shadow server, first with both sites, then
 // while the other site does not answer.
 func TestSites(t *testing.T) {
@@ -162,7 +162,7 @@ func TestSites(t *testing.T) {
 	})
 	prefer("prefer-remote")
 	b.awaitReady()
-	b.editConfig(m3, "south", "north") // now all members are at one site
+	b.editConfig(m3, "south", "north") // now all members are at the same site
 	b.eventually("m3 reports its new site", func() error {
 		m, err := b.findMember("m3")
 		if err == nil && m.Site != "north" {
@@ -170,7 +170,7 @@ func TestSites(t *testing.T) {
 		}
 		return err
 	})
-	if out, err := b.CLI(b.ctx, "config", "set", "shadow-message-preference=remote-only"); err == nil || !strings.Contains(err.Error(), "all 3 members are at one site") {
+	if out, err := b.CLI(b.ctx, "config", "set", "shadow-message-preference=remote-only"); err == nil || !strings.Contains(err.Error(), "all 3 members are at the same site") {
 		t.Errorf("remote-only with one site: %v\n%s", err, out)
 	}
 	b.awaitReady()

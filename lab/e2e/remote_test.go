@@ -35,22 +35,22 @@ func (b *boundary) checkClientRights() (tokens []string) {
 			b.t.Errorf("%s: mailraft %s: %d, %s; want %d, %q", who, strings.Join(args, " "), got, out, code, text)
 		}
 	}
-	want("nobody", 77, "no certificate", "boundary", "members")
+	want("nobody", 77, "no client certificate", "boundary", "members")
 	for who, role := range map[string]string{"looks": "reader", "changes": "client"} {
 		token := strings.TrimSpace(b.cli("boundary", "token", "--role", role, "-o", "id"))
 		tokens = append(tokens, token)
 		if out, code := b.runRemote(filepath.Join(dir, who), token, "boundary", "enroll", "--name", who, "--token", "-", addr); code != 0 {
 			b.t.Fatalf("enroll a %s: %s", role, out)
 		}
-		if out, code := b.runRemote(filepath.Join(dir, "again"), token, "boundary", "enroll", "--name", "again", "--token", "-", addr); code == 0 || !strings.Contains(out, "used up") {
+		if out, code := b.runRemote(filepath.Join(dir, "again"), token, "boundary", "enroll", "--name", "again", "--token", "-", addr); code == 0 || !strings.Contains(out, "already been used") {
 			b.t.Errorf("a used token: %d, %s", code, out)
 		}
 		want(who, 0, "m3", "boundary", "members")
 	}
-	want("looks", 77, "neither changes nor reading mail", "config", "set", "failover-after=31s")
-	want("looks", 77, "neither changes nor reading mail", "boundary", "token")
-	want("looks", 77, "neither changes nor reading mail", "snapshot", "save", filepath.Join(dir, "all"))
-	want("looks", 77, "neither changes nor reading mail", "database", "verify", "DB1")
+	want("looks", 77, "does not allow making changes or reading mail", "config", "set", "failover-after=31s")
+	want("looks", 77, "does not allow making changes or reading mail", "boundary", "token")
+	want("looks", 77, "does not allow making changes or reading mail", "snapshot", "save", filepath.Join(dir, "all"))
+	want("looks", 77, "does not allow making changes or reading mail", "database", "verify", "DB1")
 	want("changes", 0, "", "config", "set", "failover-after=31s", "--reason", "from afar")
 	b.eventually("the log names the client that made the change", func() error {
 		text, err := os.ReadFile(filepath.Join(b.Members[0].Dir, "mailraft.log"))
@@ -63,7 +63,7 @@ func (b *boundary) checkClientRights() (tokens []string) {
 		b.t.Errorf("clients: %s", out)
 	}
 	b.cli("boundary", "client", "remove", "changes")
-	want("changes", 77, "refuses this certificate", "boundary", "members")
+	want("changes", 77, "rejected this certificate", "boundary", "members")
 	want("looks", 0, "m3", "boundary", "members")
 	return tokens
 }

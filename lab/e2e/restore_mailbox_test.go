@@ -16,7 +16,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// The sections about IMAP and verify in docs/standalone/dovecot.md, and "Restore one mailbox" in docs/operations/restore-mail.md, are used as they are
+// The sections about IMAP and verify in docs/standalone/dovecot.md, and "Resubmit recent mail to a mailbox" in docs/operations/restore-mail.md, are used as they are
 // printed. The mailbox is lost twice, because an earlier resubmission must not keep a later one from sending mail.
 func TestRestoreOneMailbox(t *testing.T) {
 	t.Parallel()
@@ -42,12 +42,12 @@ func TestRestoreOneMailbox(t *testing.T) {
 	s.wantMessages(3)
 
 	writeText(t, s.password, "wrong\n", 0o600)
-	s.wantOutput(s.Block("database verify"), "Nothing is known about 2 further mailboxes")
+	s.wantOutput(s.Block("database verify"), "Could not read or check 2 other mailboxes")
 	s.loseMailbox()
 	s.wantOutput(s.Block("resubmit add --recipient"), "was added")
 	s.send("new mail")
 	s.eventually("status names the password", func() error {
-		if out := s.run("mailraft status"); !strings.Contains(out, "cannot ask copy a of DB2") {
+		if out := s.run("mailraft status"); !strings.Contains(out, "cannot check copy a of DB2") {
 			return fmt.Errorf("%w: %s", errNotYet, out)
 		}
 		return nil

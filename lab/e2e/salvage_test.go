@@ -59,7 +59,7 @@ func TestSalvage(t *testing.T) {
 		old = append(old, dir)
 	}
 	out, errs, code := b.runMailraft("salvage", old[0], "--socket", m.Socket)
-	if code != 69 || !strings.Contains(out, "55 messages") || !strings.Contains(errs, "no member could compare them") {
+	if code != 69 || !strings.Contains(out, "55 messages") || !strings.Contains(errs, "no member was able to check") {
 		t.Errorf("without a running member: %d\n%s%s", code, out, errs)
 	}
 	if out, errs, code := b.runMailraft("boundary", "recover", "--config", m.Config, "--confirm", "dev"); code != 0 {

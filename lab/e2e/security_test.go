@@ -82,8 +82,8 @@ func (b *boundary) checkTokens() []string {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	b.checkTokenRefused("an invented token", "x1", invented.String(), "unknown or used up")
-	b.checkTokenRefused("a token with a typing error", "x1", good[:len(good)-1]+"!", "typing error")
+	b.checkTokenRefused("an invented token", "x1", invented.String(), "unknown or has already been used")
+	b.checkTokenRefused("a token with a typing error", "x1", good[:len(good)-1]+"!", "check for typos")
 	foreign, err := pki.NewCA("dev", time.Now())
 	if err != nil {
 		b.t.Fatal(err)
@@ -92,13 +92,13 @@ func (b *boundary) checkTokens() []string {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	b.checkTokenRefused("a token of another boundary", "x1", elsewhere.String(), "does not have the CA")
+	b.checkTokenRefused("a token of another boundary", "x1", elsewhere.String(), "CA does not match the token")
 
 	// A valid token works once.
 	if out, err := b.tryJoin("x1", good); err != nil {
 		b.t.Fatalf("a good token: %v, %s", err, out)
 	}
-	b.checkTokenRefused("a used token", "x2", good, "used up")
+	b.checkTokenRefused("a used token", "x2", good, "already been used")
 	b.cli("boundary", "remove", "x1", "--dead", "--confirm", "x1", "--reason", "never started")
 	return []string{good, invented.String()}
 }
@@ -329,7 +329,7 @@ func (b *boundary) checkSilentClients() {
 		}
 	}
 	b.request(http.MethodGet, "/livez")
-	if out, err := b.CLI(b.ctx, "check"); !strings.Contains(out+fmt.Sprint(err), "too many hosts connect to the cluster port") {
+	if out, err := b.CLI(b.ctx, "check"); !strings.Contains(out+fmt.Sprint(err), "too many unauthenticated connections to the cluster port") {
 		b.t.Errorf("check does not report the silent connections: %s, %v", out, err)
 	}
 	s := b.newSender(30, 3, 0)

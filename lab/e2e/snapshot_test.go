@@ -39,7 +39,7 @@ func TestBackup(t *testing.T) {
 	b.restoreFrom(file)
 
 	savedAt := saved.Backup.Time.Std().Local().Format(time.RFC3339)
-	if out, err := b.CLI(b.ctx, "status"); err == nil || !strings.Contains(out, "restored from the backup of "+savedAt) {
+	if out, err := b.CLI(b.ctx, "status"); err == nil || !strings.Contains(out, "restored from the backup taken at "+savedAt) {
 		t.Errorf("status: %v\n%s", err, out)
 	}
 	if a, err := s.Ledger.Audit(b.mailDir()); err != nil || a.Delivered != before.Delivered {
@@ -104,7 +104,7 @@ func (b *boundary) restoreFrom(file string) {
 	b.t.Helper()
 	began := time.Now()
 	first := b.Members[0]
-	if out, errs, code := b.runMailraft("snapshot", "restore", file, "--config", first.Config, "--reason", "fire"); code != 0 || !strings.Contains(out, "Nothing is delivered yet") {
+	if out, errs, code := b.runMailraft("snapshot", "restore", file, "--config", first.Config, "--reason", "fire"); code != 0 || !strings.Contains(out, "Delivery is suspended") {
 		b.t.Fatalf("restore: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(first)

@@ -36,14 +36,14 @@ func TestDovecotStoresNothing(t *testing.T) {
 	}
 	send("anna@tested.test")
 	b.awaitStored(first, map[string]int{"anna": 1, "mailraft-test": 0})
-	b.awaitStatus(`^Mail flows`)
+	b.awaitStatus(`^Mail is flowing`)
 
 	runCommand(t, "mount", "-o", "remount,ro", first.mailDir())
 	begun := time.Now()
 	send("bob@tested.test", "carl@untested.test", "dora@untested.test")
 	b.awaitStored(second, map[string]int{"bob": 1, "carl": 0, "dora": 0})
 	t.Logf("read-only disk: the other copy had the mail after %s", time.Since(begun))
-	b.awaitStatus(`(?s)^untested gets no mail, because 127.0.0.1 answers, but stores nothing.*` +
+	b.awaitStatus(`(?s)^untested is not receiving mail because 127.0.0.1 is up but cannot store mail.*` +
 		`mailraft database activate untested --copy b.*mailraft database set untested --test-mailbox`)
 	t.Logf("without a test mailbox: reported after %s", time.Since(begun))
 	b.awaitStatus(`database tested: copy a has been dead for .*451 4.2.0`)
@@ -51,7 +51,7 @@ func TestDovecotStoresNothing(t *testing.T) {
 	runCommand(t, "mount", "-o", "remount,rw", first.mailDir())
 	b.cli("queue", "retry", "db/untested")
 	b.awaitStored(first, map[string]int{"carl": 1, "dora": 1})
-	b.awaitStatus(`^Mail flows`)
+	b.awaitStatus(`^Mail is flowing`)
 
 	if err := os.WriteFile(filepath.Join(second.mailDir(), "filler"), make([]byte, smallDisk), 0o600); err == nil {
 		t.Fatal("the disk is not full")
@@ -60,7 +60,7 @@ func TestDovecotStoresNothing(t *testing.T) {
 	send("emil@tested.test")
 	b.awaitStored(first, map[string]int{"emil": 1, "carl": 1, "dora": 1})
 	t.Logf("full disk: the other copy had the mail after %s", time.Since(begun))
-	b.awaitStatus(`^Copy b of tested on 127.0.0.1 answers, but stores nothing. tested runs on copy a.`)
+	b.awaitStatus(`^Copy b of tested on 127.0.0.1 is up but cannot store mail. tested is running on copy a.`)
 
 	// Each member has tested the first server after its repair, and each server before it was activated.
 	for d, most := range map[*dovecot]int{first: 2 * len(b.Members), second: len(b.Members)} {

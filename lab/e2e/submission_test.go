@@ -93,9 +93,9 @@ func TestSubmission(t *testing.T) {
 	send("454 4.7.0 Temporary authentication failure", tls(p.dovecot, "--to", "wrong@far.example", "--auth", "PLAIN", "--from", "bob@example.test", "--auth-user", "bob", "--auth-password", "d0vecot")...)
 	checkTLSVersions(t, p)
 	writeSelfSigned(t, dir, "mx", -time.Minute)
-	b.awaitAdvice(b.Members[0], "The SMTP certificate of m1 has expired. Clients that check it send no mail.", "certbot renew")
+	b.awaitAdvice(b.Members[0], "The SMTP certificate on m1 has expired. Clients that verify it will not send mail.", "certbot renew")
 	writeSelfSigned(t, dir, "mx", month)
-	b.awaitAdvice(b.Members[0], "The members have different settings", "")
+	b.awaitAdvice(b.Members[0], "Settings differ between members", "")
 
 	want := []string{"plain", "login", "implicit", "python", "python", "dovecot", "node", "node", "msmtp", "msmtp", "certificate", "changed"}
 	b.eventually("the submitted messages are delivered", func() error {

@@ -61,7 +61,7 @@ func (b *boundary) awaitTheftWarning(want bool) {
 	for _, m := range b.Members {
 		b.eventually(fmt.Sprintf("check on %s reports the theft: %t", m.Name, want), func() error {
 			out, err := b.Ask(b.ctx, m, "check")
-			if warns := err != nil && strings.Contains(out, "the thief of"); out == "" || warns != want {
+			if warns := err != nil && strings.Contains(out, "whoever stole"); out == "" || warns != want {
 				return fmt.Errorf("%s: %v", out, err)
 			}
 			return nil
@@ -238,7 +238,7 @@ func TestThiefOfPasswordIsLockedOut(t *testing.T) {
 				return nil
 			})
 		}
-		if reply := (*textproto.Error)(nil); !errors.As(refusal, &reply) || !strings.Contains(reply.Msg, "authenticate again") {
+		if reply := (*textproto.Error)(nil); !errors.As(refusal, &reply) || !strings.Contains(reply.Msg, "Reauthentication required") {
 			t.Errorf("the open session at %s gets %v", l.addr, refusal)
 		}
 		if _, err := l.open(t); err == nil {
@@ -300,7 +300,7 @@ func (b *boundary) checkTokensRefused(tokens []string) {
 				if err == nil {
 					b.t.Fatalf("an old token works for %+v", request)
 				}
-				if strings.Contains(err.Error(), "unknown or used up") {
+				if strings.Contains(err.Error(), "unknown or has already been used") {
 					return nil
 				}
 				return err

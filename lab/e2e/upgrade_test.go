@@ -97,7 +97,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return nil
 	})
-	if !strings.Contains(memberlog.LastLine(m), "too old for its boundary") {
+	if !strings.Contains(memberlog.LastLine(m), "too old for the cluster") {
 		t.Errorf("unexpected last log line: %q", memberlog.LastLine(m))
 	}
 	if out, err := exec.Command(exe, "disk", "check", "--dir", m.Dir).CombinedOutput(); !strings.Contains(string(out), "too old") {
@@ -125,7 +125,7 @@ func TestMemberWithAnotherStateIsFoundAndReplaced(t *testing.T) {
 		return err
 	})
 	b.restartWith(m2, exe)
-	b.awaitAdvice(b.Members[0], "The state of m2 differs from that of m1, m3", "systemctl stop mailraft")
+	b.awaitAdvice(b.Members[0], "The state on m2 differs from m1, m3", "systemctl stop mailraft")
 	if out, err := b.CLI(b.ctx, "check"); err == nil {
 		t.Errorf("check does not fail: %s", out)
 	}

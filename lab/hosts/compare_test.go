@@ -17,17 +17,17 @@ func (s *site) compareBehaviour() {
 
 	s.awaitComplete("b")
 	s.expectLines(s.typeCommand("host2", try), `active Sieve script +"rules", checksum \w+ +"rules"`)
-	s.expectLines(s.typeCommand("host1", "! mailraft host compare --try unknown@example.org"), `address at LMTP +FAILS +FAILS`)
+	s.expectLines(s.typeCommand("host1", "! mailraft host compare --try unknown@example.org"), `LMTP recipient +FAILED +FAILED`)
 
 	s.typeCommand("host2", "cp /etc/dovecot/local.conf . && "+faults+restart)
 	s.expectLines(s.typeCommand("host1", "! mailraft host compare"),
-		`Dovecot auth_mechanisms +plain +login plain`, `enforced quota of \S+ +1048576 KiB +300 KiB`)
+		`Dovecot auth_mechanisms +plain +login plain`, `enforced quota for \S+ +1048576 KiB +300 KiB`)
 	s.expectLines(s.typeCommand("host1", "! "+try),
-		`login at submission .*587 accepts \(PLAIN\) .*587 accepts \(LOGIN PLAIN\)`, `quota +1048576 KiB +300 KiB`)
+		`submission login .*587 accepted \(PLAIN\) .*587 accepted \(LOGIN PLAIN\)`, `quota +1048576 KiB +300 KiB`)
 	s.typeCommand("host2", "cp local.conf /etc/dovecot/"+restart)
 
 	s.typeCommand("host2", strings.Replace(setPassword, "NEW", "stale", 1))
-	s.expectLines(s.typeCommand("host1", "! "+try), `login at Dovecot +accepted +FAILS`, `login at submission .*accepts.* FAILS`)
+	s.expectLines(s.typeCommand("host1", "! "+try), `Dovecot login +accepted +FAILED`, `submission login .*accepted.* FAILED`)
 	s.typeCommand("host2", strings.Replace(setPassword, "NEW", usersPassword, 1))
 
 	s.typeCommand("host1", "mailraft host compare")

@@ -28,8 +28,11 @@ const (
 	reconnectDelay = time.Second
 )
 
-// The users of an office are all connected, and reconnect at once after a switch, a reboot and a power cut. Each must get in,
-// with the same password, all mail, and the same UIDs. The test only prints the times, beside those of a plain restart.
+// TestCrowdOnDebian13 has every user reconnect at once after a switchover, a
+// reboot and a power failure. Their passwords must still work, and their mail
+// and UIDs must be intact. Timings aren't asserted. They're printed, with a
+// plain Dovecot restart as the baseline, for
+// "Login delays during failover and switchover" in docs/development/measurements.md.
 func TestCrowdOnDebian13(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "trixie")
 	packages := runOnHosts(t, 3, "this")
@@ -45,10 +48,10 @@ func TestCrowdOnDebian13(t *testing.T) {
 
 	disconnect := c.connect("host1")
 	c.audit()
-	c.measure("restart of Dovecot without mailraft", func() { s.typeCommand("host1", "systemctl restart dovecot") })
+	c.measure("Dovecot restart without mailraft", func() { s.typeCommand("host1", "systemctl restart dovecot") })
 	disconnect()
 
-	// This is "Copy the files beforehand" in docs/install/behind-postfix.md, with tar in place of rsync.
+	// This is "Seed large Maildirs with rsync" in docs/install/behind-postfix.md, with tar in place of rsync.
 	s.runScript("host1", "doveadm mailbox status -A 'uidnext guid' '*'")
 	files := debianHosts(t, "", "run", "host1", "--", "tar", "-c", "-C", "/var/vmail", ".")
 	debianHosts(t, files, "run", "host2", "--", "tar", "-x", "-C", "/var/vmail")
@@ -56,17 +59,17 @@ func TestCrowdOnDebian13(t *testing.T) {
 	s.followPage()
 
 	c.survive(plannedSwitch, func(_, survivor string) {
-		c.measure("planned switch", func() { s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor)) })
+		c.measure("Switchover", func() { s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor)) })
 	})
 	c.survive(ordinaryReboot, func(active, _ string) {
-		c.measure("reboot", func() { debianHosts(s.t, "", "stop", active) })
-		c.measure("return after the reboot", func() {
+		c.measure("Reboot", func() { debianHosts(s.t, "", "stop", active) })
+		c.measure("Failback after the reboot", func() {
 			debianHosts(s.t, "", "start", active)
 			s.awaitActive(copyOn(active))
 		})
 	})
 	c.survive(lossOfPower, func(active, _ string) {
-		c.measure("power cut", func() {
+		c.measure("Power failure", func() {
 			c.startClock() // the sessions only end with the failover
 			s.cutPower(active)
 		})
@@ -102,7 +105,8 @@ type mailProgram struct {
 
 // newCrowd adds the users to both servers, and gives them mail on the first one.
 func newCrowd(s *site) *crowd {
-	c := &crowd{site: s, table: "| Event | Closed attempts | Half are in | All are in | Processor time for a user |\n|---|--:|--:|--:|--:|\n"}
+	const header = "| Event | Failed login attempts | Half logged in | All logged in | CPU time per user |\n|---|--:|--:|--:|--:|\n"
+	c := &crowd{site: s, table: header}
 	oldMail := mailuser.Record{}
 	script := "set -e; mkdir -p model/Maildir; cd model/Maildir\n"
 	for n := range crowdFolders {

@@ -81,7 +81,7 @@ func (s *site) unmountAndDeliver(subject string) api.Status {
 		if text := fmt.Sprint(st.Reasons, st.Actions); regexp.MustCompile(`dovecot (recover|accept)`).MatchString(text) {
 			s.t.Errorf("the status gives harmful advice: %s", text)
 		}
-		return strings.Contains(fmt.Sprint(st.Reasons), "host1: a disk with Dovecot's mailboxes is missing: nothing is mounted on /var/vmail")
+		return strings.Contains(fmt.Sprint(st.Reasons), "host1: a Dovecot mail disk is missing: nothing is mounted on /var/vmail")
 	})
 }
 
@@ -107,7 +107,7 @@ func (s *site) missDiskWithFailover() {
 	s.awaitCount("host2", "anna", "meantime", 1)
 
 	time.Sleep(20 * time.Second) // several rounds
-	s.awaitProblem("host1: a disk with Dovecot's mailboxes is missing")
+	s.awaitProblem("host1: a Dovecot mail disk is missing")
 	s.typeCommand("host1", "! grep -r 'Subject: old' /var/vmail")
 
 	s.play("host1", s.Section("The mail disk is missing")[0])
@@ -127,7 +127,7 @@ func (s *site) replacePassiveDisk() {
 	s.awaitCount("host1", "bert", "old", 1)
 
 	s.typeCommand("host1", "systemctl stop dovecot && umount --lazy /var/vmail && rm -r /var/vmail/* && systemctl start dovecot")
-	s.applyRemedy(s.awaitProblem("host1: a disk with Dovecot's mailboxes is missing").Actions[1], "host1")
+	s.applyRemedy(s.awaitProblem("host1: a Dovecot mail disk is missing").Actions[1], "host1")
 	s.awaitComplete("a")
 	s.awaitCount("host1", "bert", "old", 1)
 	s.typeCommand("host1", "mailraft status | grep 'only copy b has 1 mailbox.*carl@'")

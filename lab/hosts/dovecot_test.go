@@ -127,7 +127,7 @@ func (m *mailboxes) failOver() {
 // goBack starts the first server, and returns to it.
 func (m *mailboxes) goBack() {
 	m.t.Helper()
-	blocks := m.Section("A server has returned")
+	blocks := m.Section("Switch back to a recovered server")
 	debianHosts(m.t, "", "start", mbx1)
 	m.awaitComplete("a")
 	m.awaitHealthy()
@@ -165,7 +165,7 @@ func (m *mailboxes) loseDisk(host, copy string) {
 // update moves the database away from the first server and back.
 func (m *mailboxes) update() {
 	m.t.Helper()
-	blocks := m.Section("Update a mailbox server")
+	blocks := m.Section("Reboot or update a mailbox server")
 	m.play("host1", blocks[0]) // waits until the site is ready
 	for i, block := range blocks[1:] {
 		m.play("host1", block)

@@ -24,8 +24,10 @@ var (
 	loginRate    = flag.Int("logins", 5, "logins a second in TestDowntime; a busy machine cannot serve five")
 )
 
-// These tests measure for how long users cannot log in after a switch, a reboot and a power cut. They assert the counts of
-// logins and messages, and only print the times.
+// These tests measure login downtime during a switchover, a reboot and a power
+// failure. They check for failed logins and for lost or duplicated messages.
+// Timings aren't asserted, only printed for
+// "Login delays during failover and switchover" in docs/development/measurements.md.
 func TestDowntimeOnDebian12(t *testing.T) { runOnSite(t, "bookworm", measureDowntimes) }
 func TestDowntimeOnDebian13(t *testing.T) { runOnSite(t, "trixie", measureDowntimes) }
 
@@ -49,9 +51,9 @@ func runOnSite(t *testing.T, release string, run func(*site)) {
 type departure string
 
 const (
-	plannedSwitch  departure = "planned switch"
-	ordinaryReboot departure = "reboot"
-	lossOfPower    departure = "power cut"
+	plannedSwitch  departure = "Switchover"
+	ordinaryReboot departure = "Reboot"
+	lossOfPower    departure = "Power failure"
 )
 
 const (
@@ -70,12 +72,12 @@ type setting struct {
 
 func measureDowntimes(s *site) {
 	whole := s.t
-	table := "| Users | Event | Runs | Median | Worst | Failed logins |\n|---|---|--:|--:|--:|--:|\n"
+	table := "| Setup | Event | Runs | Median | Worst | Failed logins |\n|---|---|--:|--:|--:|--:|\n"
 	defer func() { fmt.Print("\n" + table + "\n") }()
 
 	for _, set := range []setting{
-		{name: "at the survivor", runs: *downtimeRuns, prepare: func() {}},
-		{name: "through keepalived", runs: 1, prepare: s.installKeepalived, usesSharedAddress: true},
+		{name: "Direct", runs: *downtimeRuns, prepare: func() {}},
+		{name: "Via keepalived", runs: 1, prepare: s.installKeepalived, usesSharedAddress: true},
 	} {
 		var prepared sync.Once
 		for _, event := range []departure{plannedSwitch, ordinaryReboot, lossOfPower} {

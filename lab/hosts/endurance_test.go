@@ -159,17 +159,17 @@ func (e *endurance) loseServerForGood() {
 	e.addUsers("host2")
 	copyPackage(e.t, e.packages, "host2")
 
-	blocks := e.Section("Replace a lost server")
+	blocks := e.Section("Replace a failed server")
 	e.play("host1", strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.12"))
 	e.play("host2", blocks[1])
 	e.typeCommand("host2", "ip route delete blackhole 192.0.2.1")
 	e.await("the new server is seeded", "host1", "mailraft database show DB1 -o json >shown && ! grep '\"unseeded\"' shown")
-	e.chronicle.Damages = append(e.chronicle.Damages, "mbx2 was lost for good with "+waiting+" messages in its Postfix")
+	e.chronicle.Damages = append(e.chronicle.Damages, "mbx2 was permanently lost with "+waiting+" messages in its Postfix queue")
 }
 
 func (e *endurance) cutPower() {
 	host := servers[e.active].host
-	e.failOver(servers[e.active].name+" loses its power", func() { debianHosts(e.t, "", "kill", host) })
+	e.failOver(servers[e.active].name+" loses power", func() { debianHosts(e.t, "", "kill", host) })
 	debianHosts(e.t, "", "start", host)
 }
 
@@ -196,7 +196,7 @@ func (e *endurance) killDovecot() {
 func (e *endurance) switchOver() {
 	command := fmt.Sprintf("mailraft database activate --force --away-from 192.0.2.%d", 11+e.active) // one mailbox always fails
 	defer e.typeCommand("host1", "mailraft database resume-activation DB1 --copy "+servers[e.active].copy)
-	if move := e.failOver("planned switch", func() { e.typeCommand("host1", command) }); move.Missing > 0 {
+	if move := e.failOver("Planned switchover", func() { e.typeCommand("host1", command) }); move.Missing > 0 {
 		e.t.Errorf("users miss %d changes after a planned switch", move.Missing)
 	}
 }
@@ -225,18 +225,19 @@ func (e *endurance) interruptUsers(name string, next int, cause func()) bench.Mo
 }
 
 func (e *endurance) loseFileOfPassiveMailbox() {
-	e.damage("a passive mailbox lost a file", servers[1-e.active].host, e.removeFile(e.users.all[0]))
+	e.damage("A message file was deleted on the passive server", servers[1-e.active].host, e.removeFile(e.users.all[0]))
 }
 
 func (e *endurance) damageIndexOfPassiveMailbox() {
 	maildir := "/var/vmail/" + e.users.all[1].address + "/Maildir/"
-	e.damage("a passive mailbox lost its index", servers[1-e.active].host, "rm "+maildir+"dovecot.index.log && rm -f "+maildir+"dovecot.index")
+	e.damage("A mailbox index was deleted on the passive server", servers[1-e.active].host,
+		"rm "+maildir+"dovecot.index.log && rm -f "+maildir+"dovecot.index")
 }
 
 // loseFileOfActiveMailbox also recovers the message, which the passive server keeps in quarantine.
 func (e *endurance) loseFileOfActiveMailbox() {
 	u := e.users.all[2]
-	e.damage("an active mailbox lost a file and was recovered", servers[e.active].host, e.removeFile(u))
+	e.damage("A message file was deleted on the active server, then recovered", servers[e.active].host, e.removeFile(u))
 	e.await("the message is quarantined", "host1", "mailraft dovecot quarantine | grep '^"+u.address+" '")
 	e.typeCommand("host1", "mailraft dovecot recover "+u.address)
 }
@@ -255,11 +256,11 @@ const overwriteLargest = `overwrite() {
 }; `
 
 func (e *endurance) damageContent() {
-	e.damage("stored mail of a member was overwritten", "host2", overwriteLargest+"overwrite /var/lib/mailraft/content/*.seg")
+	e.damage("A member's message store was corrupted", "host2", overwriteLargest+"overwrite /var/lib/mailraft/content/*.seg")
 }
 
 func (e *endurance) damageState() {
-	e.damage("the state of a member was overwritten", "host2", overwriteLargest+
+	e.damage("A member's state database was corrupted", "host2", overwriteLargest+
 		"systemctl stop mailraft && overwrite $(find /var/lib/mailraft/state -name '*.sst') && systemctl start --no-block mailraft")
 }
 

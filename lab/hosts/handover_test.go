@@ -116,7 +116,7 @@ func (s *site) cutLinkToLeader() {
 func (s *site) expectHandover(host string, want bool) {
 	s.t.Helper()
 	log := s.typeCommand(host, "journalctl --no-pager -o short-precise --boot=-1 -u mailraft-handover")
-	if got := strings.Contains(log, "users were handed over"); got != want {
+	if got := strings.Contains(log, "switchover completed"); got != want {
 		s.t.Errorf("handover by %s: got %t, want %t", host, got, want)
 	}
 }
@@ -161,7 +161,7 @@ func (s *site) rebootBesideFullDisk() {
 	before := s.showDatabase().Activation
 	s.typeCommand(passive, "mount -t tmpfs -o size=100M none /mnt && cp -a /var/vmail/. /mnt && mount --bind /mnt /var/vmail && "+
 		"! cat /dev/zero >/var/vmail/filler && systemctl reload mailraft-host")
-	s.awaitStatus("a full disk", func(st api.Status) bool { return strings.Contains(st.Answers.Failover.Text, "stores nothing") })
+	s.awaitStatus("a full disk", func(st api.Status) bool { return strings.Contains(st.Answers.Failover.Text, "is not writable") })
 
 	s.reboot(active)
 	s.awaitLogin(passive)
@@ -188,7 +188,7 @@ func (s *site) endWaitForReboot() {
 
 	isDead := func(st api.Status) bool { return st.Databases[0].FindCopy(copyOn(active)).IsDead() }
 	st := s.awaitStatus("users who wait", isDead)
-	i := slices.IndexFunc(st.Actions, func(a api.Action) bool { return strings.HasPrefix(a.Label, "To end the wait") })
+	i := slices.IndexFunc(st.Actions, func(a api.Action) bool { return strings.HasPrefix(a.Label, "To stop waiting") })
 	if i < 0 {
 		s.t.Fatalf("the remedies are %v", st.Actions)
 	}

@@ -225,7 +225,7 @@ func (s *installedSite) leave() {
 	}
 
 	if s.hasFilter {
-		s.typeCommand("host2", "mailraft host disconnect --confirm host2 2>&1 | grep 'first let the filter'")
+		s.typeCommand("host2", "mailraft host disconnect --confirm host2 2>&1 | grep 'first point the filter'")
 		s.typeOnServers(strings.Replace(s.guide.Block("DESTPORT"), "2525", "10026", 1))
 	}
 	s.goBackTo("host2")

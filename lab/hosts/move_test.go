@@ -321,7 +321,7 @@ func (m *movingSite) removeMailraft() {
 		m.t.Error("the refusal does not name the disabled account")
 	}
 	m.follow("copy remove")
-	_, deleteFolder, _ := strings.Cut(m.follow("host disconnect"), "To delete that folder: ")
+	_, deleteFolder, _ := strings.Cut(m.follow("host disconnect"), "To remove the deleted-mail folders: ")
 	deleteFolder, _, _ = strings.Cut(deleteFolder, "\n")
 
 	for _, host := range allHosts {
@@ -340,10 +340,10 @@ func (m *movingSite) passOnQueue() {
 	m.typeCommand(oldHost, "postconf -e virtual_transport=retry:down && postfix reload")
 	m.typeCommand(oldHost, send+" && postsuper -h ALL && "+send)
 
-	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "Pass on the queue") {
+	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "Transfer the Postfix queue") {
 		m.t.Error("the refusal does not name the way to pass on the queue")
 	}
-	m.play(oldHost, strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(m.Section("Pass on the queue")[0]))
+	m.play(oldHost, strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(m.Section("Transfer the Postfix queue")[0]))
 	m.typeCommand(oldHost, "! postqueue -j | grep "+user+" && postconf -e '"+transport+"'")
 
 	m.awaitCount(newHost, user, "INBOX", 1)

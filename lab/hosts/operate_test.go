@@ -35,7 +35,7 @@ func TestPackage(t *testing.T) {
 	for _, host := range allHosts {
 		a.play(host, install.Section("Install the package")[0])
 	}
-	create := install.Section("Create the boundary")
+	create := install.Section("Create the cluster")
 	a.play("host1", create[0])
 	for _, host := range allHosts[1:] {
 		a.play(host, create[1])

@@ -48,7 +48,7 @@ func TestPages(t *testing.T) {
 	m.update()
 	m.useOwnReplication()
 	m.Block("mailraft database add") // protectMailboxes runs it
-	m.CheckComplete("Let users follow a failover")
+	m.CheckComplete("Redirect IMAP clients with HAProxy")
 }
 
 // createBoundary installs the package on three machines, and makes them members, as docs/standalone/bootstrap.md says.
@@ -59,7 +59,7 @@ func (a *administrator) createBoundary(packageDir string) {
 	for _, host := range allHosts {
 		a.play(host, install.Section("Install the package")[0])
 	}
-	create := install.Section("Create the boundary")
+	create := install.Section("Create the cluster")
 	if a.hasWitness {
 		create[0] = strings.Replace(create[0], "# for two servers and a witness, add", "", 1)
 	}

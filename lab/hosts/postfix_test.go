@@ -48,13 +48,13 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 
 	a.typeCommand("host1", "mailraft directory domain remove example.org") // both pages add it
 	a.play("host1", p.Section("Add the domain and its recipients")[0])
-	for _, block := range p.Section("Move one domain") {
+	for _, block := range p.Section("Migrate one domain") {
 		a.play(oldPostfix, block)
 	}
 	m.awaitMail(mbx1, "anna", 1)
 	a.allowRelaying(p.Block("relay-networks"))
 	a.play("host1", page.Read(a.t, "standalone/bootstrap").Section("Before you receive real mail")[0])
-	a.play(oldPostfix, p.Section("Take over everything else")[0])
+	a.play(oldPostfix, p.Section("Complete the migration")[0])
 	retry(a.t, func() error {
 		if list := a.listOldQueue(); !strings.Contains(list, "Mail queue is empty") {
 			return errors.New(list)
@@ -69,7 +69,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 	a.typeCommand(oldPostfix, "! ss -Hltn | grep ':25 ' && echo 'Subject: cron' | sendmail -f you@example.net bert@example.org")
 	m.awaitMail(mbx1, "bert", 1)
 
-	a.play(oldPostfix, p.Section("Go back")[0])
+	a.play(oldPostfix, p.Section("Roll back to Postfix")[0])
 	a.sendThroughPostfix("anna@example.org")
 	m.awaitMail(mbx1, "anna", 2)
 	a.filterWithPostfix(p, m)

@@ -40,7 +40,7 @@ func TestRecipesBetweenReleases(t *testing.T) {
 	r.step("the old server is replaced", r.replaceKeyAndDatabase)
 
 	r.typeCommand(oldHost, "mailraft host disconnect")
-	r.typeCommand(newHost, "mailraft host disconnect | grep 'MariaDB still replicates from 10.25.0.11'")
+	r.typeCommand(newHost, "mailraft host disconnect | grep 'MariaDB is still replicating from 10.25.0.11'")
 	r.endReplication()
 }
 
@@ -117,7 +117,7 @@ func (r *recipes) breakReplication() {
 	r.runSQL("host1", change)
 	r.setPassword("host1", "while-it-is-broken")
 
-	remedies := r.awaitStaleUsers("host2", "error 1060 has stopped it")
+	remedies := r.awaitStaleUsers("host2", "stopped by error 1060")
 	r.typeCommand("host2", remedies[0]+" | grep 'Duplicate column'")
 
 	r.copyDatabases("host1")
@@ -128,7 +128,7 @@ func (r *recipes) breakReplication() {
 // awaitStaleUsers waits until the status names the replication of a server, and returns the commands that it advises.
 func (r *recipes) awaitStaleUsers(host, detail string) (remedies []string) {
 	r.t.Helper()
-	for _, a := range r.awaitProblem(host + ": MariaDB does not replicate.*" + detail).Actions {
+	for _, a := range r.awaitProblem(host + ": MariaDB is not replicating.*" + detail).Actions {
 		remedies = append(remedies, a.Command)
 	}
 	return remedies
@@ -137,7 +137,7 @@ func (r *recipes) awaitStaleUsers(host, detail string) (remedies []string) {
 // demandTLS gives Debian 13 its default, with which it cannot connect to Debian 12. A crash must still cause a failover.
 func (r *recipes) demandTLS() {
 	r.runSQL(newHost, "stop slave; change master to master_ssl=1; start slave")
-	r.awaitStaleUsers(newHost, "cannot connect to 10.25.0.11")
+	r.awaitStaleUsers(newHost, "unable to connect to 10.25.0.11")
 	r.awaitComplete("b")
 
 	debianHosts(r.t, "", "kill", oldHost)
@@ -146,7 +146,7 @@ func (r *recipes) demandTLS() {
 	r.awaitCommand("host3", "! mailraft status | grep MariaDB") // the other server is down
 
 	debianHosts(r.t, "", "start", oldHost)
-	remedies := r.awaitStaleUsers(newHost, "cannot connect")
+	remedies := r.awaitStaleUsers(newHost, "unable to connect")
 	r.runSQL(newHost, "stop slave; change master to master_ssl=0")
 	r.typeCommand(newHost, remedies[1])
 	r.checkBothDirections()
@@ -155,7 +155,7 @@ func (r *recipes) demandTLS() {
 // stopReplication stops the replication of Debian 12 by hand. A MariaDB that does not let root in raises no alarm.
 func (r *recipes) stopReplication() {
 	r.runSQL(oldHost, "stop slave")
-	remedies := r.awaitStaleUsers(oldHost, "it is stopped")
+	remedies := r.awaitStaleUsers(oldHost, "stopped or")
 
 	r.runSQL(oldHost, "alter user root@localhost identified by 'secret'")
 	r.awaitHealthy()

@@ -28,11 +28,11 @@ func TestRecipesOnDebian12(t *testing.T) { followRecipes(t, "bookworm") }
 func TestRecipesOnDebian13(t *testing.T) { followRecipes(t, "trixie") }
 
 const (
-	tunnelRecipe      = "Encrypt the network between the hosts"
-	addressRecipe     = "One address for mail programs"
-	databaseRecipe    = "Users and passwords in MariaDB"
+	tunnelRecipe      = "Encrypt traffic with WireGuard"
+	addressRecipe     = "Set up a floating IP with keepalived"
+	databaseRecipe    = "Replicate the MariaDB user database"
 	redisRecipe       = "Share Rspamd's training data"
-	certificateRecipe = "Certificates from certbot"
+	certificateRecipe = "Get TLS certificates with certbot"
 
 	commonName     = "mail.example.org" // has the address that keepalived moves
 	twoAddressName = "both.example.org" // has the addresses of both servers
@@ -384,7 +384,8 @@ func (r *recipes) boot(host string) {
 	r.typeCommand("client", "! (exec 3<>/dev/tcp/"+host+"/3306)")
 }
 
-// timeMailPrograms prints the figures of the page: when mbsync works again after a fault, with each of the two names.
+// timeMailPrograms prints the figures in docs/development/measurements.md: when mbsync works again after a fault, with each
+// of the two names.
 func (r *recipes) timeMailPrograms(fault func()) {
 	// Users are behind a router, so they get no answer from a dead server, instead of "no route to host".
 	mac := strings.TrimSpace(r.typeCommand("host1", "cat /sys/class/net/host0/address"))

@@ -88,7 +88,7 @@ func (s *site) checkMistakes() {
 	checkRefused("host1", tokens[1], "--confirm more-mail")
 
 	tokens = printedToken.FindAllString(debianHosts(s.t, "", "run", "host1", "--", "mailraft", "host", "init", "192.0.2.12"), 2)
-	checkRefused("host2", tokens[1], "another installation")
+	checkRefused("host2", tokens[1], "different clusters")
 
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "mailraft host disconnect --confirm "+host+" && apt purge mailraft && rm -r /var/lib/mailraft")
@@ -149,7 +149,7 @@ func (s *site) replaceSecondServer(packages string) {
 // replace types the commands of the page, counts them, and waits until a failover would work.
 func (s *site) replace(survivor, server, copy, packages string) {
 	copyPackage(s.t, packages, server)
-	blocks := s.Section("Replace a lost server")
+	blocks := s.Section("Replace a failed server")
 	const readPIDs = "cat /run/dovecot/master.pid /var/spool/postfix/pid/master.pid"
 	before, pids := s.commands, s.runScript(survivor, readPIDs)
 

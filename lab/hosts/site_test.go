@@ -180,7 +180,7 @@ func (s *site) followPage() {
 	}
 	s.awaitComplete("b")
 	s.awaitHealthy()
-	s.play("host1", s.Section("Try an account")[0])
+	s.play("host1", s.Section("Test an account")[0])
 	for i, block := range s.Section("Test a failover") {
 		s.play("host1", block)
 		s.awaitActive([]string{"b", "a"}[i])
@@ -191,7 +191,7 @@ func (s *site) followPage() {
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
 }
 
-// changeSecret follows "A Dovecot server" in docs/operations/security.md.
+// changeSecret follows "Compromised Dovecot server or doveadm secret" in docs/operations/security.md.
 func (s *site) changeSecret() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "echo 'doveadm_password = \"0123456789abcdef\"' >/etc/dovecot/mailraft/secret.conf && "+
@@ -272,7 +272,8 @@ func (s *site) checkSearch() {
 	out := s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org")
 	_, id, _ := strings.Cut(out, "queued as ")
 	s.awaitDelivery()
-	search := strings.ReplaceAll(strings.TrimSpace(s.Section("Find a message")[0]), "4C1B2DE52D", strings.Fields(id)[0])
+	block := s.Section("Track a message by its Postfix queue ID")[0]
+	search := strings.ReplaceAll(strings.TrimSpace(block), "4C1B2DE52D", strings.Fields(id)[0])
 	retry(s.t, func() error {
 		out, err := tryDebianHosts("", "run", "host1", "--", "sh", "-c", search)
 		if !regexp.MustCompile(`192\.0\.2\.1\b`).MatchString(out) {

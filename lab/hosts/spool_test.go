@@ -211,13 +211,13 @@ func (s *spoolSite) disturbRunningServer() {
 		"add rule inet cut in ip saddr 192.0.2.11 drop'")
 	time.Sleep(90 * time.Second)
 	s.ageCopies("2 hours")
-	s.typeCommand("host2", "! mailraft host takeover-queue 2>/tmp/refusal && grep 'are 2h.* old.*--confirm send-stale' /tmp/refusal")
+	s.typeCommand("host2", "! mailraft host takeover-queue 2>/tmp/refusal && grep 'is 2h.* old.*--confirm send-stale' /tmp/refusal")
 	s.typeCommand("host2", "nft delete table inet cut")
 	s.setLostAfter("1h")
 	s.awaitHealthy()
 	s.awaitQueue("host1", 1, 0)
 
-	mirror := s.Section("Mail that waits in Postfix")
+	mirror := s.Section("Take over the Postfix queue")
 	s.play("host2", mirror[1])
 	s.awaitQueue("host1", 1, 1)
 	s.typeCommand("host2", "! ls "+copiesOfOtherServer+"* && ! systemctl is-enabled mailraft-fence")
@@ -230,7 +230,7 @@ func (s *spoolSite) disturbRunningServer() {
 
 // awaitStrandedMail waits until the status names the command for the mail of host1, and returns it.
 func (s *spoolSite) awaitStrandedMail() api.Action {
-	command := strings.TrimSpace(s.Section("Mail that waits in Postfix")[0])
+	command := strings.TrimSpace(s.Section("Take over the Postfix queue")[0])
 	isTakeover := func(a api.Action) bool { return a.Command == command }
 	st := s.awaitStatus("the remedy "+command, func(st api.Status) bool { return slices.ContainsFunc(st.Actions, isTakeover) })
 	return st.Actions[slices.IndexFunc(st.Actions, isTakeover)]
@@ -266,7 +266,7 @@ func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
 	debianHosts(s.t, "", "kill", "host2")
 	debianHosts(s.t, "", "start", "host2")
 	s.typeCommand("host2", "postfix status")
-	if log := s.readLog("host2", "mailraft-fence"); !strings.Contains(log, "Postfix starts anyway") {
+	if log := s.readLog("host2", "mailraft-fence"); !strings.Contains(log, "starting Postfix anyway") {
 		s.t.Errorf("the fence has logged\n%s", log)
 	}
 }
@@ -278,5 +278,5 @@ func (s *spoolSite) awaitAutomaticTakeover() {
 
 func (s *spoolSite) replaceLostServer() {
 	s.ageCopies("30 minutes") // the copies were current at the failure, so their age needs no consent
-	s.play("host2", s.Section("Replace a lost server")[0])
+	s.play("host2", s.Section("Replace a failed server")[0])
 }

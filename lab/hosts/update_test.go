@@ -53,7 +53,7 @@ func replaceFile(path string) string {
 }
 
 func (s *site) updateOtherPrograms() {
-	if out := s.typeCommand("host1", "apt-get install --reinstall haproxy"); !strings.Contains(out, "HAProxy was reloaded") {
+	if out := s.typeCommand("host1", "apt-get install --reinstall haproxy"); !strings.Contains(out, "HAProxy reloaded") {
 		s.t.Error("Debian's update has not reached our HAProxy")
 	}
 	s.awaitLogin("host1")

@@ -77,50 +77,51 @@ const (
 	dovecotLMTP    = "lmtp:unix:private/dovecot-lmtp"
 	day            = 24 * time.Hour
 	inBothPrograms = ": (Postfix.*Dovecot|Dovecot.*Postfix)"
-	differences    = "the servers host1 and host2 differ: "
+	differences    = "servers host1 and host2 differ: "
 )
 
 var siteFaults = []siteFault{
-	{name: "Postfix stops", cause: "systemctl stop postfix", problem: "HOST: Postfix does not greet"},
+	{name: "Postfix stops", cause: "systemctl stop postfix", problem: "HOST: Postfix is not responding"},
 	{name: "a milter stops", cause: "postconf smtpd_milters=inet:127.0.0.1:11332 milter_default_action=tempfail && postfix reload",
-		problem: "HOST: Postfix accepts no mail", repair: "postconf -X smtpd_milters milter_default_action && postfix reload"},
+		problem: "HOST: Postfix is not accepting mail", repair: "postconf -X smtpd_milters milter_default_action && postfix reload"},
 	{name: "submission dies after STARTTLS", cause: "postconf smtpd_sasl_path=private/gone && postfix reload", isOnlyPassive: true,
-		problem: "HOST: Postfix (accepts no mail|does not greet): port 587", // after a crash, Postfix starts no smtpd for a minute
+		problem: "HOST: Postfix (is not accepting mail|is not responding): port 587", // after a crash, Postfix starts no smtpd for a minute
 		repair:  "postconf smtpd_sasl_path=private/auth && systemctl restart postfix"},
 	{name: "Postfix has a wrong SQL password", cause: "sed -i s/sql-password/wrong/ /etc/postfix/users.cf && postfix reload",
-		problem: "HOST: Postfix accepts no mail", repair: "sed -i s/wrong/sql-password/ /etc/postfix/users.cf && postfix reload"},
+		problem: "HOST: Postfix is not accepting mail", repair: "sed -i s/wrong/sql-password/ /etc/postfix/users.cf && postfix reload"},
 	{name: "an installer resets the transport", cause: "postconf virtual_transport=" + dovecotLMTP + " && postfix reload",
-		problem: "HOST: Postfix no longer passes"},
+		problem: "HOST: Postfix is bypassing mailraft"},
 	{name: "a table passes mailraft by", cause: "postconf transport_maps=inline:{example.org=" + dovecotLMTP + "} && postfix reload",
-		problem: "HOST: Postfix no longer passes.*transport_maps leads to Dovecot", repair: "postconf -X transport_maps"},
+		problem: "HOST: Postfix is bypassing mailraft.*transport_maps delivers directly to Dovecot", repair: "postconf -X transport_maps"},
 	{name: "mail piles up in Postfix",
 		cause: `nft 'table inet own { chain out { type filter hook output priority 0; meta skuid postfix tcp dport 2525 reject; }; }'
 			for i in $(seq 20); do echo Subject: waits | sendmail anna@example.org; done`,
-		problem: "HOST: mail for mailboxes piles up in Postfix", repair: "nft delete table inet own"},
-	{name: "HAProxy stops", cause: "systemctl stop mailraft-haproxy", problem: "HOST: HAProxy does not answer"},
+		problem: "HOST: mailbox deliveries are piling up in Postfix", repair: "nft delete table inet own"},
+	{name: "HAProxy stops", cause: "systemctl stop mailraft-haproxy", problem: "HOST: HAProxy is not responding"},
 	{name: "HAProxy leads to the wrong server",
 		cause:   `sed -i 's/1:+/X:+/; s/2:+/1:+/; s/X:+/2:+/' /etc/mailraft/haproxy.cfg && systemctl restart mailraft-haproxy`,
-		problem: "HOST: HAProxy does not lead to the active Dovecot"},
+		problem: "HOST: HAProxy is not routing to the active Dovecot"},
 	{name: "POP3 does not start", cause: "chmod -x /usr/lib/dovecot/pop3-login && doveadm reload",
-		problem: "HOST: Dovecot does not greet", repair: "chmod +x /usr/lib/dovecot/pop3-login"},
+		problem: "HOST: Dovecot is not sending a greeting", repair: "chmod +x /usr/lib/dovecot/pop3-login"},
 	{name: "a certificate expires soon", problem: "HOST: a certificate expires soon" + inBothPrograms,
 		causeFunc:  func(s *site, host string) { s.installCertificate(host, 3*day, sharedName); s.reloadPrograms(host) },
 		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
 	{name: "a certificate has expired", problem: "HOST: a certificate is not valid" + inBothPrograms,
 		causeFunc:  func(s *site, host string) { s.installCertificate(host, -day, sharedName); s.reloadPrograms(host) },
 		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
-	{name: "the firewall is flushed", cause: "nft -f /etc/nftables.conf", problem: "HOST: the firewall .* nftables", endsByItself: true},
+	{name: "the firewall is flushed", cause: "nft -f /etc/nftables.conf",
+		problem: "HOST: mailraft's nftables table .* missing", endsByItself: true},
 	{name: "the firewall cannot be loaded", cause: "echo broken >/etc/mailraft/firewall.nft && nft delete table inet mailraft",
-		problem: "HOST: the firewall table of mailraft is missing"},
+		problem: "HOST: mailraft's nftables table is missing"},
 	{name: "the disk is nearly full", cause: "fallocate -l $(($(df -B1 --output=avail /var/vmail | tail -n 1) - 2000000)) /var/vmail/filler",
-		problem: "HOST: the disk with Dovecot's mailboxes is nearly full", repair: "rm /var/vmail/filler"},
+		problem: "HOST: the Dovecot mail disk is nearly full", repair: "rm /var/vmail/filler"},
 	{name: "the disk is full", cause: "! cat /dev/zero >/var/vmail/filler",
-		problem: "HOST: the disk with Dovecot's mailboxes stores nothing", repair: "rm /var/vmail/filler"},
-	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: the service mailraft-host has not reported"},
-	{name: "MariaDB stops", isOnlyPassive: true, problem: "HOST: Dovecot can serve no user",
+		problem: "HOST: cannot write to the Dovecot mail disk", repair: "rm /var/vmail/filler"},
+	{name: "the service stops", cause: "systemctl stop mailraft-host", problem: "HOST: mailraft-host has not reported"},
+	{name: "MariaDB stops", isOnlyPassive: true, problem: "HOST: Dovecot cannot serve any users",
 		cause: "systemctl stop mariadb.socket mariadb"}, // after a boot, that socket would start it again
 	{name: "Sieve cannot reach the hook", cause: "chmod 700 /run/dovecot/empty && systemctl reload mailraft-host",
-		problem: "HOST: the rehearsal with Dovecot has failed", repair: "chmod 755 /run/dovecot/empty"},
+		problem: "HOST: the Dovecot self-test failed", repair: "chmod 755 /run/dovecot/empty"},
 	{name: "settings differ", isOnlyPassive: true,
 		cause: `postconf message_size_limit=20000000 && echo 'mail_max_userip_connections = 7' >>/etc/dovecot/local.conf
 			systemctl reload mailraft-host`,
@@ -128,7 +129,7 @@ var siteFaults = []siteFault{
 		repair:  "postconf -X message_size_limit && sed -i /mail_max_userip/d /etc/dovecot/local.conf"},
 	{name: "a quota differs", isOnlyPassive: true,
 		cause:   `mariadb mail -e "update users set quota = '2G' where name = 'bert@example.org'" && systemctl reload mailraft-host`,
-		problem: differences + "quota of bert@example.org",
+		problem: differences + "quota for bert@example.org",
 		repair:  `mariadb mail -e "update users set quota = '1G' where name = 'bert@example.org'"`},
 	{name: "a certificate lacks a name", isOnlyPassive: true, problem: differences + ".*" + sharedName,
 		causeFunc: func(s *site, host string) {
@@ -136,9 +137,9 @@ var siteFaults = []siteFault{
 			s.typeCommand(host, "systemctl reload postfix dovecot mailraft-host")
 		},
 		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName); s.reloadPrograms(host) }},
-	{name: "Dovecot stops", cause: "systemctl stop dovecot", problem: "HOST: Dovecot does not answer"},
+	{name: "Dovecot stops", cause: "systemctl stop dovecot", problem: "HOST: Dovecot is not responding"},
 	{name: "an installer rewrites dovecot.conf", cause: "sed -i /mailraft/d /etc/dovecot/dovecot.conf; systemctl restart dovecot; true",
-		problem: "HOST: Dovecot lacks the settings of mailraft"},
+		problem: "HOST: Dovecot is missing mailraft's settings"},
 }
 
 // step runs a part of the test that begins and ends with a healthy site. After a failure, later parts would prove nothing.
@@ -313,7 +314,7 @@ func (s *site) stayHealthy() {
 // linesMax limits the lines that the probes add to the logs of one server in an hour.
 const linesMax = 700
 
-// countLogLines prints the figures of docs/operations/routine-tasks.md. The probes must not log in.
+// countLogLines prints the figures in docs/operations/monitoring.md. The probes must not log in.
 func (s *site) countLogLines() {
 	s.awaitHealthy()
 	began := time.Now()
@@ -376,7 +377,7 @@ func (s *site) stopActiveDatabase() {
 	s.awaitDelivery()
 	s.typeCommand("host2", "test $(doveadm search -u anna@example.org mailbox INBOX subject no-database | wc -l) = 1")
 
-	st := s.awaitProblem("host1: Dovecot can serve no user")
+	st := s.awaitProblem("host1: Dovecot cannot serve any users")
 	if !strings.HasPrefix(st.Headline.Text, "Users are on host2 after a failover") {
 		s.t.Errorf("the headline is %q", st.Headline.Text)
 	}
@@ -384,9 +385,9 @@ func (s *site) stopActiveDatabase() {
 	s.awaitHealthy()
 
 	s.typeCommand("host2", "systemctl stop mariadb")
-	s.awaitProblem("host2: Dovecot can serve no user")
+	s.awaitProblem("host2: Dovecot cannot serve any users")
 	time.Sleep(time.Minute) // twice failover-after
-	s.applyRemedy(s.awaitProblem("host2: Dovecot can serve no user").Actions[0], "host2")
+	s.applyRemedy(s.awaitProblem("host2: Dovecot cannot serve any users").Actions[0], "host2")
 	s.awaitHealthy()
 	s.awaitActive("b")
 }
@@ -394,7 +395,7 @@ func (s *site) stopActiveDatabase() {
 func (s *site) acceptDifference() {
 	s.typeCommand("host2", "postconf smtpd_client_connection_count_limit=20 && systemctl reload mailraft-host")
 	s.awaitProblem(differences + "Postfix smtpd_client_connection_count_limit")
-	blocks := s.Section("Keep the servers equal")
+	blocks := s.Section("Check for configuration drift")
 	if out := s.typeCommand("host1", "! "+blocks[0]); strings.Contains(out, "sql-password") {
 		s.t.Error("the comparison shows a password")
 	}
@@ -427,7 +428,7 @@ func (s *site) rebootPassiveServer() {
 func (s *site) stopSyncService() {
 	s.typeCommand("host1", pauseSync)
 	time.Sleep(9 * time.Minute) // the members wait for ten
-	s.applyRemedy(s.awaitProblem("database DB1: the synchronization does not report").Actions[0], "host1")
+	s.applyRemedy(s.awaitProblem("database DB1: the replication service is not reporting").Actions[0], "host1")
 }
 
 func (s *site) checkBans() {

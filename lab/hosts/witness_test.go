@@ -62,7 +62,7 @@ func TestTwoServersAndWitness(t *testing.T) {
 	m.checkAcceptedMail(mail.Ledger, "host2")
 	t.Logf("users had all mail again after %.0f seconds", time.Since(cut).Seconds())
 
-	back := m.Section("A server has returned")
+	back := m.Section("Switch back to a recovered server")
 	debianHosts(t, "", "start", "host1")
 	m.awaitComplete("a")
 	m.awaitHealthy()

@@ -69,7 +69,7 @@ func findModules(program string) ([]module, error) {
 		list.Stderr = os.Stderr
 		out, err := list.Output()
 		if err != nil {
-			return nil, fmt.Errorf("list the packages of %s: %w", program, err)
+			return nil, fmt.Errorf("list dependencies of %s: %w", program, err)
 		}
 		for packages := json.NewDecoder(strings.NewReader(string(out))); ; {
 			var p linkedPackage
@@ -160,7 +160,7 @@ func write(w io.Writer, modules []module) error {
 			}
 		}
 	}
-	fmt.Fprintf(w, "No license has been chosen for mailraft itself yet. The program contains:\n\n%s", list.String())
+	fmt.Fprintf(w, "No license has been chosen for mailraft itself yet. It includes this third-party software:\n\n%s", list.String())
 	texts := slices.SortedFunc(maps.Keys(users), func(a, b string) int {
 		return cmp.Or(cmp.Compare(users[a][0], users[b][0]), cmp.Compare(a, b))
 	})

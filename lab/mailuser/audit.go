@@ -52,8 +52,8 @@ type Fault string
 const (
 	Missing  Fault = "missing"
 	Twice    Fault = "twice"
-	CameBack Fault = "deleted mail that came back"
-	Misfiled Fault = "misfiled or with other flags"
+	CameBack Fault = "reappeared after deletion"
+	Misfiled Fault = "wrong folder or flags"
 	Foreign  Fault = "not sent to this user"
 )
 
@@ -65,7 +65,7 @@ type Difference struct {
 }
 
 func (d Difference) String() string {
-	return fmt.Sprintf("#%d: %s; it is in %q, want %q", d.Number, d.Fault, d.Got, d.Want)
+	return fmt.Sprintf("#%d: %s; found in %q, want %q", d.Number, d.Fault, d.Got, d.Want)
 }
 
 // Audit compares a mailbox with its record, and returns the differences in the order of their numbers.

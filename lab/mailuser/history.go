@@ -36,7 +36,8 @@ func (h *History) CheckUIDs(f Folder) (err error) {
 	for _, m := range f.Messages {
 		key := messageKey{folder: h.identify(f), uid: m.UID}
 		if old, isKnown := h.numbers[key]; isKnown && old != m.Number {
-			err = errors.Join(err, fmt.Errorf("UID %d in %s of %s has named #%d, and now names #%d", m.UID, f.Name, f.User, old, m.Number))
+			err = errors.Join(err, fmt.Errorf("UID %d in %s of %s was reused: was message #%d, now #%d",
+				m.UID, f.Name, f.User, old, m.Number))
 		}
 		h.numbers[key] = m.Number
 	}
@@ -53,7 +54,7 @@ func (h *History) CheckModSeq(f Folder) error {
 	old := h.modSeqs[key]
 	h.modSeqs[key] = f.ModSeq
 	if f.ModSeq < old {
-		return fmt.Errorf("HIGHESTMODSEQ of %s of %s has fallen from %d to %d", f.Name, f.User, old, f.ModSeq)
+		return fmt.Errorf("HIGHESTMODSEQ in %s of %s decreased from %d to %d", f.Name, f.User, old, f.ModSeq)
 	}
 	return nil
 }

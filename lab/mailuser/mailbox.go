@@ -47,7 +47,7 @@ func (s *Session) ReadFolder(name string, options ReadOptions) (Folder, error) {
 	folder := Folder{User: s.user, Name: name}
 	status, err := s.Select(name, &imap.SelectOptions{ReadOnly: options.IsReadOnly, CondStore: options.WithModSeq}).Wait()
 	if err != nil {
-		return folder, fmt.Errorf("select %s of %s: %w", name, s.user, err)
+		return folder, fmt.Errorf("select %s for %s: %w", name, s.user, err)
 	}
 	folder.Validity, folder.ModSeq = status.UIDValidity, status.HighestModSeq
 	if status.NumMessages == 0 {
@@ -61,7 +61,7 @@ func (s *Session) ReadFolder(name string, options ReadOptions) (Folder, error) {
 	items := &imap.FetchOptions{UID: true, Flags: true, BodySection: []*imap.FetchItemBodySection{section}}
 	fetched, err := s.Fetch(imap.SeqSet{{Start: 1}}, items).Collect()
 	if err != nil {
-		return folder, fmt.Errorf("read %s of %s: %w", name, s.user, err)
+		return folder, fmt.Errorf("read %s for %s: %w", name, s.user, err)
 	}
 
 	for _, m := range fetched {
@@ -85,7 +85,7 @@ func (s *Session) ReadFolder(name string, options ReadOptions) (Folder, error) {
 func (s *Session) ReadMailbox(options ReadOptions) (Mailbox, error) {
 	names, err := s.List("", "*", nil).Collect()
 	if err != nil {
-		return nil, fmt.Errorf("list the folders of %s: %w", s.user, err)
+		return nil, fmt.Errorf("list folders for %s: %w", s.user, err)
 	}
 	slices.SortFunc(names, func(a, b *imap.ListData) int { return strings.Compare(a.Mailbox, b.Mailbox) })
 

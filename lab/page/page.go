@@ -53,7 +53,7 @@ func (p *Page) Block(with string) string {
 			return m[2]
 		}
 	}
-	p.t.Fatalf("the documents have no code block with %q", with)
+	p.t.Fatalf("no code block in the docs contains %q", with)
 	return ""
 }
 
@@ -66,7 +66,7 @@ func (p *Page) Line(prefix string) string {
 			return line
 		}
 	}
-	p.t.Fatalf("the documents have no line that starts with %q", prefix)
+	p.t.Fatalf("no line in the docs starts with %q", prefix)
 	return ""
 }
 
@@ -82,7 +82,7 @@ func (p *Page) Section(heading string) (blocks []string) {
 		}
 	}
 	if !ok || len(blocks) == 0 {
-		p.t.Fatalf("the documents have no section %q with commands", heading)
+		p.t.Fatalf("section %q is missing from the docs or has no commands", heading)
 	}
 	p.selected = append(p.selected, blocks...)
 	return blocks
@@ -96,7 +96,7 @@ func (p *Page) CheckComplete(heading string) {
 	if heading != "" {
 		var ok bool
 		if text, _, ok = strings.Cut(text, "\n## "+heading+"\n"); !ok {
-			p.t.Errorf("the documents have no section %q", heading)
+			p.t.Errorf("section %q is missing from the docs", heading)
 			return
 		}
 	}

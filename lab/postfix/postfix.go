@@ -48,7 +48,7 @@ type Postfix struct {
 // Start starts a Postfix, and returns when it accepts connections.
 func Start(ctx context.Context, o Options) (*Postfix, error) {
 	if os.Geteuid() != 0 {
-		return nil, fmt.Errorf("%w: only root can start it", ErrUnavailable)
+		return nil, fmt.Errorf("%w: must be started as root", ErrUnavailable)
 	}
 	if _, err := os.Stat(filepath.Join(daemons, "master")); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -89,7 +89,7 @@ func (p *Postfix) awaitStart(ctx context.Context) error {
 		case <-time.After(100 * time.Millisecond):
 		case <-p.ended:
 			text, _ := os.ReadFile(filepath.Join(p.Dir, "output"))
-			return fmt.Errorf("Postfix stopped during its start: %s%s", text, p.Log())
+			return fmt.Errorf("Postfix exited during startup: %s%s", text, p.Log())
 		case <-ctx.Done():
 			p.Stop()
 			return fmt.Errorf("wait for Postfix: %w", err)

@@ -55,11 +55,11 @@ type Result struct {
 // Unsupported returns why this machine cannot run the test, or "" if it can.
 func Unsupported() string {
 	if os.Getuid() != 0 {
-		return "only root can mount file systems"
+		return "mounting file systems requires root"
 	}
 	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
 		if _, err := os.Stat(device); err != nil {
-			return "this machine has no " + device
+			return "missing device " + device
 		}
 	}
 	return ""
@@ -121,7 +121,7 @@ func (r *run) violation(format string, a ...any) {
 func (r *run) setUp() (err error) {
 	dir := filepath.Join(r.Dir, "images")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make a mount point: %w", err)
+		return fmt.Errorf("create mount point: %w", err)
 	}
 	if r.images, err = serveImages(dir); err != nil {
 		return err
@@ -133,7 +133,7 @@ func (r *run) setUp() (err error) {
 			return err
 		}
 		r.volumes = append(r.volumes, v)
-		r.log("%s has its data on %s", v.name, format)
+		r.log("%s uses %s", v.name, format)
 	}
 	o := r.Shape.Options(r.Exe, r.Dir)
 	o.Edit = editConfig
@@ -218,7 +218,7 @@ func (r *run) cutAndRecover() error {
 	defer cancel()
 	began := time.Now()
 	if err := r.b.Ready(ctx); err != nil && r.checkRunning() && r.ctx.Err() == nil {
-		r.violation("not all members accept mail again: %v", err)
+		r.violation("some members did not resume accepting mail: %v", err)
 	}
 	r.log("all members are ready after %.1f s, %d messages accepted", time.Since(began).Seconds(), r.ledger.Accepted())
 	return nil
@@ -241,7 +241,7 @@ func (r *run) cutPower(who []int) error {
 	for _, k := range who {
 		_ = r.b.Members[k].Signal(syscall.SIGKILL) // it may have ended already, because its disk fails
 	}
-	r.log("power cut: %s", strings.Join(names, ", "))
+	r.log("power failure: %s", strings.Join(names, ", "))
 	for i, k := range who {
 		if err := r.volumes[k].restore(after[i]); err != nil {
 			return err
@@ -258,7 +258,7 @@ func (r *run) cutPower(who []int) error {
 func (r *run) checkRunning() bool {
 	for _, m := range r.b.Members {
 		if !m.Running() {
-			r.violation("%s has ended: %s", m.Name, memberlog.LastLine(m))
+			r.violation("%s exited: %s", m.Name, memberlog.LastLine(m))
 			return false
 		}
 	}
@@ -283,13 +283,13 @@ func (r *run) check() {
 	}
 	r.report.Duplicates = a.Duplicates
 	if len(a.Lost)+len(a.Damaged) > 0 {
-		r.violation("%d messages are lost, %d are damaged: %.5q %.5q", len(a.Lost), len(a.Damaged), a.Lost, a.Damaged)
+		r.violation("%d messages lost, %d corrupt: %.5q %.5q", len(a.Lost), len(a.Damaged), a.Lost, a.Damaged)
 	}
 	if n := r.ledger.Refusals(); len(n) > 0 {
-		r.violation("%d permanent replies to valid mail, such as %q", len(n), n[0])
+		r.violation("%d permanent rejections of valid mail, such as %q", len(n), n[0])
 	}
 	if out, err := r.b.CLI(r.ctx, "state", "hash"); err != nil {
-		r.violation("the members do not have the same state: %v: %s", err, out)
+		r.violation("state differs between members: %v: %s", err, out)
 	}
 }
 

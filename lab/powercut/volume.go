@@ -41,7 +41,7 @@ type volume struct {
 func newVolume(m *images, dir, format string) (*volume, error) {
 	v := &volume{images: m, name: filepath.Base(dir), dir: dir, disk: newDisk(diskSize)}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make a mount point: %w", err)
+		return nil, fmt.Errorf("create mount point: %w", err)
 	}
 	m.add(v.file(), v.disk)
 	if err := command(append(formats[format], v.path())...); err != nil {

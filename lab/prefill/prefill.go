@@ -125,7 +125,7 @@ func (h *memberStores) applyLogEnd() error {
 	b, _ := v.Boundary()
 	h.index, h.term, h.voters = last, l.Term, b.Voters
 	if len(h.voters) == 0 {
-		return errors.New("the boundary has no voters")
+		return errors.New("cluster has no voters")
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ type Count struct {
 }
 
 func (c Count) String() string {
-	return fmt.Sprintf("without retries, %d of %d messages were refused, and in %d of %d seconds all members refused",
+	return fmt.Sprintf("without retries, %d of %d messages were not accepted; no member accepted mail for %d of %d seconds",
 		c.Refused, c.Sent, c.Outages, c.Rounds)
 }
 

@@ -46,7 +46,7 @@ func (s Shape) String() string {
 func (s *Shape) Set(name string) error {
 	i := slices.IndexFunc(All, func(known Shape) bool { return known.String() == name })
 	if i < 0 {
-		return fmt.Errorf("there is no shape %q; choose one of %s", name, Names())
+		return fmt.Errorf("unknown topology %q; must be one of %s", name, Names())
 	}
 	*s = All[i]
 	return nil

@@ -63,7 +63,7 @@ func (w *world) watchLeases() map[mail.MemberID]bool {
 	w.forEachProcess(func(p *process) {
 		// Check again after reading the lease, because the member may just have come up.
 		if id := p.id; before[id] && !p.dead() && p.engine.Node().Lease().Valid() && down()[id] {
-			w.violate("%s has a lease although it was declared down", p.machine.name)
+			w.violate("%s holds a lease after being declared down", p.machine.name)
 		}
 	})
 	return before
@@ -112,7 +112,7 @@ func (w *world) compareAt(index uint64) (n int) {
 		if n++; n == 1 {
 			first = hash.Sum
 		} else if hash.Sum != first {
-			w.violate("%s differs from the state of another member at index %d", p.machine.name, index)
+			w.violate("%s: state diverges from another member's at index %d", p.machine.name, index)
 		}
 	})
 	if n > 1 {
@@ -203,7 +203,7 @@ func (w *world) checkStates() bool {
 		return false
 	}
 	if n := w.compareAt(a.Index); n < w.Shape.Hosts() {
-		w.violate("after healing: only %d members have a hash of their state", n)
+		w.violate("after healing: only %d members have a state hash", n)
 	}
 	return true
 }
@@ -239,7 +239,7 @@ func (w *world) checkMessages(p *process) {
 				w.count.countDuplicate("the client got 451 after a clock jump")
 			}
 		case s.outcome == refused:
-			w.violate("%s: %s was accepted although the client got a refusal", p.machine.name, field)
+			w.violate("%s: %s was accepted, but the client got a rejection", p.machine.name, field)
 		}
 		rows[field] = m
 		w.checkContent(p, m, s.sum)
@@ -299,14 +299,14 @@ func (w *world) checkContent(p *process, m *tables.Message, want uint64) {
 	}
 	r, err := p.engine.Content().Open(m.Content.ID)
 	if err != nil {
-		w.violate("%s lacks the content of %s: %v", p.machine.name, m.ID, err)
+		w.violate("%s is missing the content of %s: %v", p.machine.name, m.ID, err)
 		return
 	}
 	defer r.Close()
 	sum := xxhash.New()
 	n, err := io.Copy(sum, r)
 	if err != nil || n != m.Content.Size || sum.Sum64() != m.Content.Sum || want != m.Content.Sum {
-		w.violate("%s the content of %s differs from the submitted content: %v", p.machine.name, m.ID, err)
+		w.violate("%s: content of %s differs from what was submitted: %v", p.machine.name, m.ID, err)
 	}
 }
 
@@ -322,7 +322,7 @@ func (w *world) checkRecipients(p *process, m *tables.Message) {
 		switch {
 		case r.State == tables.Failed && w.mailbox.refusedAt(target{m.ID, i}) != 0:
 			if n := w.mailbox.noticesOf(m.ID); n != 1 && (n > 0 || !p.reportWaits(m.ID)) {
-				w.violate("%s: %s to recipient %d was refused, but the sender has %d reports", p.machine.name, m.ID, i, n)
+				w.violate("%s: %s to recipient %d was rejected, but the sender got %d bounces", p.machine.name, m.ID, i, n)
 			}
 		case r.State == tables.Delivered && len(ds) == 0:
 			w.violate("%s: %s to recipient %d is marked as delivered, but the mailbox server does not have it", p.machine.name, m.ID, i)
@@ -418,7 +418,7 @@ func (p *process) leftovers() iter.Seq2[mail.Content, string] {
 		now := v.Tables.Applied().Time
 		for m := range v.Messages(mail.ID{}) {
 			late := m.Finished != 0 && max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime+time.Minute) < now
-			if late && !m.IsRetained() && !yield(m.Content, "message "+m.ID.String()+" is kept longer than the hold time") {
+			if late && !m.IsRetained() && !yield(m.Content, "message "+m.ID.String()+" was retained past the hold time") {
 				return
 			}
 		}
@@ -426,7 +426,7 @@ func (p *process) leftovers() iter.Seq2[mail.Content, string] {
 			if now <= c.NotAfter {
 				continue
 			}
-			if _, ok := v.HasContent(c.ID); !ok && !yield(c, "no message refers to it, and it has expired") {
+			if _, ok := v.HasContent(c.ID); !ok && !yield(c, "unreferenced and expired") {
 				return
 			}
 		}

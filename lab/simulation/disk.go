@@ -115,7 +115,7 @@ func (h *handle) ended() bool {
 	}
 }
 
-var errSync = errors.New("input/output error of the simulated disk")
+var errSync = errors.New("simulated disk I/O error")
 
 // sync waits as long as a real sync takes, and fails if the disk does. The caller must
 // hold no lock that other goroutines wait for, because virtual time stands still while a

@@ -99,7 +99,7 @@ func (s *scene) play(e Episode, r *EpisodeResult) error {
 	refused := clients.findRefused(healthy)
 	r.Refused = len(refused)
 	if len(refused) > 0 && !e.OnLeader && !fault.mayRefuse {
-		s.violate("healthy members refuse %d messages without an election; %s got: %v", len(refused), refused[0].field, refused[0].err)
+		s.violate("healthy members rejected %d messages with no election; %s got: %v", len(refused), refused[0].field, refused[0].err)
 	}
 	r.Delivering = clients.checkDelivering(slices.Concat(clients.byMember...)...)
 	r.Queued = clients.checkDelivering(queued...)
@@ -107,11 +107,11 @@ func (s *scene) play(e Episode, r *EpisodeResult) error {
 		fault.check(s)
 	}
 
-	s.event("the fault is repaired")
+	s.event("fault cleared")
 	close(s.over)
 	s.removeIntruder()
 	s.heal()
-	if err := s.waitFor("after the repair, all members vote and accept mail", settleTime, s.isWhole); err != nil {
+	if err := s.waitFor("all members vote and accept mail after the fault is cleared", settleTime, s.isWhole); err != nil {
 		return err
 	}
 	s.checkPlaces()

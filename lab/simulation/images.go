@@ -61,7 +61,7 @@ func (s *scene) takeImageFrom(m *machine) {
 	s.image = m.copyDisk()
 	m.world.killAll()
 	for _, text := range m.world.violations {
-		s.violate("elsewhere: %s", text)
+		s.violate("cloned cluster: %s", text)
 	}
 }
 
@@ -69,7 +69,7 @@ func (s *scene) takeImageFrom(m *machine) {
 func (s *scene) runFork() error {
 	elsewhere := s.copyBoundary()
 	defer s.takeImageFrom(elsewhere.machines[s.victim.i])
-	return elsewhere.waitFor("the copies accept mail", settleTime, elsewhere.isWhole)
+	return elsewhere.waitFor("the clones accept mail", settleTime, elsewhere.isWhole)
 }
 
 // runDrill recovers the boundary elsewhere with a copy of the victim. The survivor stays the only voter, and so
@@ -127,7 +127,7 @@ func (m *machine) recoverAlone() error {
 		return err
 	}
 	w.restart(m)
-	return w.waitFor("the survivor leads", settleTime, func() bool {
+	return w.waitFor("the survivor becomes leader", settleTime, func() bool {
 		p := m.process()
 		return p != nil && p.engine.Node().Lease().Valid()
 	})
@@ -153,7 +153,7 @@ func (s *scene) startIntruder() {
 		m.name = s.victim.name
 		s.victim.kill()
 	}
-	s.event("the image starts at the address %s", m.name)
+	s.event("starting disk image at address %s", m.name)
 	s.intruder.Store(m)
 	s.restart(m)
 
@@ -163,7 +163,7 @@ func (s *scene) startIntruder() {
 	}
 	s.tasks.Go(func() {
 		time.Sleep(s.between(0, 10*time.Second))
-		s.event("%s restarts", other.name)
+		s.event("restarting %s", other.name)
 		other.kill()
 		s.restart(other)
 	})

@@ -168,7 +168,7 @@ func notLinearizable(history []porcupine.Operation) string {
 		}
 		var b strings.Builder
 		slices.SortStableFunc(part, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
-		fmt.Fprintf(&b, "no order of the operations on %s explains their results:", part[0].Input.(op).field)
+		fmt.Fprintf(&b, "operations on %s are not linearizable:", part[0].Input.(op).field)
 		for _, o := range part {
 			end := time.Duration(o.Return).String()
 			if o.Return == never {

@@ -252,7 +252,7 @@ func (p *process) checkLogEnd(had uint64) {
 	last, err := p.log.LastIndex()
 	applied, _ := p.engine.State().Applied()
 	if last = max(last, applied); err != nil || last < had {
-		p.machine.world.violate("%s has a log that ends at %d, but the member had reported %d: %v", p.machine.name, last, had, err)
+		p.machine.world.violate("%s: log ends at %d, but the member had reported %d: %v", p.machine.name, last, had, err)
 	}
 }
 
@@ -260,7 +260,7 @@ func (p *process) checkLogEnd(had uint64) {
 func (p *process) restartOnRequest() {
 	select {
 	case err := <-p.engine.Restart():
-		p.machine.world.event("%s restarts: %v", p.machine.name, err)
+		p.machine.world.event("%s restarting: %v", p.machine.name, err)
 		if p.crash() {
 			p.machine.world.restart(p.machine)
 		}
@@ -275,9 +275,9 @@ func (p *process) fatal(err error) {
 	known := m.running != p || m.excused || m.isIntruder() || p.dead()
 	m.mu.Unlock()
 	if !known {
-		m.world.violate("%s stopped although no fault was injected: %v", m.name, err)
+		m.world.violate("%s stopped with no fault injected: %v", m.name, err)
 	}
-	m.world.event("%s stops: %v", m.name, err)
+	m.world.event("%s stopping: %v", m.name, err)
 	if p.crash() {
 		m.world.count.stops.Add(1)
 	}

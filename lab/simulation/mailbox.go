@@ -117,7 +117,7 @@ func (p *process) Probe(ctx context.Context, _ string) error {
 	p.sleep(ctx, w.deliveryDelay()/4)
 	p.checkNoWitness()
 	if p.dead() || !w.net.travel(p.machine.i, w.outside()) || !w.net.travel(w.outside(), p.machine.i) {
-		return errors.New("no answer")
+		return errors.New("no response")
 	}
 	return ctx.Err()
 }
@@ -158,7 +158,7 @@ func (w *world) read(a *deliver.Attempt) error {
 		return err
 	}
 	if want, ok := w.ledger.sum(a.Fields.MessageID); !ok && a.ReversePath != "" || ok && want != sum.Sum64() {
-		w.violate("%s: the content of %s differs from the submitted content", a.ID, a.Fields.MessageID)
+		w.violate("%s: content of %s differs from what was submitted", a.ID, a.Fields.MessageID)
 	}
 	return nil
 }
@@ -204,12 +204,12 @@ func (r referee) checkPending(p *process, a *deliver.Attempt) {
 	defer v.Close()
 	m, ok := v.Message(a.ID)
 	if !ok {
-		r.w.violate("%s delivers %s, which is not in its own state", p.machine.name, a.ID)
+		r.w.violate("%s is delivering %s, which is not in its local state", p.machine.name, a.ID)
 		return
 	}
 	for _, rc := range a.Recipients {
 		if s := m.Recipients[rc.Index].State; s != tables.Pending {
-			r.w.violate("%s delivers %s to recipient %d, whose state is already %v", p.machine.name, a.ID, rc.Index, s)
+			r.w.violate("%s is delivering %s to recipient %d, whose state is already %v", p.machine.name, a.ID, rc.Index, s)
 		}
 	}
 }
@@ -228,7 +228,7 @@ func (r referee) checkOwner(p *process, a *deliver.Attempt) {
 		owner, at := q.owner(a.ID)
 		q.leave()
 		if own, mine := p.owner(a.ID); owner != 0 && owner != p.id && at >= mine {
-			r.w.violate("%s delivers %s, which member %v owns at index %d (own state: index %d, owner %v)",
+			r.w.violate("%s is delivering %s, which member %v owns at index %d (local state: index %d, owner %v)",
 				p.machine.name, a.ID, owner, at, mine, own)
 		}
 	}

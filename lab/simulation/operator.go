@@ -125,7 +125,7 @@ func (o *operator) loseDisk(m *machine) {
 		m.setAway(false)
 		return
 	}
-	o.event("%s (%v) loses its disk", m.name, p.id)
+	o.event("destroying disk of %s (%v)", m.name, p.id)
 	o.count.countFault("disk lost")
 	o.join(m, m.name)
 }
@@ -140,12 +140,12 @@ func (o *operator) join(m *machine, replaced string) {
 	m.mu.Unlock()
 	time.Sleep(pause)
 	token := m.newToken(replaced)
-	o.retry("token for "+m.name, o.step(command.KindToken, token))
-	o.retry("joining of "+m.name, func() error {
+	o.retry("create token for "+m.name, o.step(command.KindToken, token))
+	o.retry("join "+m.name, func() error {
 		_, err := o.propose(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token.Hash})
 		return err
 	})
-	o.event("%s joins as %v", m.name, m.row().ID)
+	o.event("%s joined as %v", m.name, m.row().ID)
 	m.setAway(false)
 	o.restart(m)
 }
@@ -154,21 +154,21 @@ func (o *operator) join(m *machine, replaced string) {
 // joins first instead, because the mail would otherwise stay on one disk.
 func (o *operator) remove(m *machine) {
 	id, role := m.row().ID, m.currentRole()
-	o.event("%s (%v) is removed", m.name, id)
+	o.event("removing %s (%v)", m.name, id)
 	o.count.countFault("removal")
 	usesSpare := o.Shape.Size == 2 && !role.isWitness
 	if usesSpare {
 		o.addSpare(role)
 	}
 	err := errors.New("not requested yet")
-	o.retry("removal of "+m.name, func() error {
+	o.retry("remove "+m.name, func() error {
 		if o.isFormer(id) {
 			return nil
 		}
 		if err != nil { // the boundary refuses the removal while it is not safe
 			_, err = o.propose(command.KindMemberRemove, command.MemberRemove{Member: id})
 		}
-		return errors.Join(err, errors.New("it is still a member"))
+		return errors.Join(err, errors.New("still a member"))
 	})
 	o.checkTwoCopies(m)
 	o.disksGone.Add(1)
@@ -188,11 +188,11 @@ func (o *operator) addSpare(r role) {
 	m.role = r
 	m.mu.Unlock()
 	o.join(m, "")
-	o.retry("vote of "+m.name, func() error {
+	o.retry("wait for promotion of "+m.name, func() error {
 		if p := m.process(); p != nil && p.engine.State().Settings().Voter(p.id) {
 			return nil
 		}
-		return errors.New("it is no voter")
+		return errors.New("not a voter")
 	})
 }
 
@@ -210,13 +210,13 @@ func (o *operator) isFormer(id mail.MemberID) (was bool) {
 // drain drains a member for at most a minute.
 func (o *operator) drain(m *machine, stop <-chan struct{}) {
 	id := m.row().ID
-	o.event("%s is drained", m.name)
+	o.event("draining %s", m.name)
 	o.count.countFault("drain")
-	o.retry("draining of "+m.name, func() error { _, err := o.propose(command.KindDrain, command.Drain{Member: id}); return err })
+	o.retry("drain "+m.name, func() error { _, err := o.propose(command.KindDrain, command.Drain{Member: id}); return err })
 	for end := time.Now().Add(time.Minute); !o.isDrained(id) && time.Now().Before(end) && !sleep(stop, time.Second); {
 	}
-	o.event("%s is drained: %v", m.name, o.isDrained(id))
-	o.retry("end of draining "+m.name, func() error {
+	o.event("%s drained: %v", m.name, o.isDrained(id))
+	o.retry("stop draining "+m.name, func() error {
 		_, err := o.propose(command.KindDrain, command.Drain{Member: id, Stop: true})
 		return err
 	})

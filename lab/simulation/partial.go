@@ -89,13 +89,13 @@ func (s *scene) drainVictim() {
 	s.ops.retry("drain", s.step(command.KindDrain, command.Drain{Member: id}))
 	s.tasks.Go(func() {
 		<-s.over
-		s.ops.retry("end of the drain", s.step(command.KindDrain, command.Drain{Member: id, Stop: true}))
+		s.ops.retry("stop draining", s.step(command.KindDrain, command.Drain{Member: id, Stop: true}))
 	})
 }
 
 func (s *scene) checkDrained() {
 	if !s.isDrained(s.victim.row().ID) {
-		s.violate("the drain of %s does not end", s.victim.name)
+		s.violate("%s did not finish draining", s.victim.name)
 	}
 }
 

@@ -137,7 +137,7 @@ func (c *clusterPort) start(id *datadir.Identity) (err error) {
 		Isolate:   func() { w.net.breakConns(m.i, -1) },
 		Fatal:     p.fatal,
 		ReportRollback: func(context.Context, mail.Time) error {
-			w.violate("%s reports that mail may be missing, although no majority was rolled back", m.name)
+			w.violate("%s reports possible mail loss, but no majority was rolled back", m.name)
 			return nil
 		},
 		Logger: log,

@@ -61,7 +61,7 @@ func (c *counts) classifyDuplicate(first delivery, second *process) {
 	case first.by != second:
 		c.countDuplicate("the delivering member was declared down")
 	default:
-		c.countDuplicate("NOT EXPLAINED: delivered again by the same process")
+		c.countDuplicate("UNEXPLAINED: delivered again by the same process")
 	}
 }
 
@@ -99,7 +99,7 @@ func (r Result) String() string {
 			done = append(done, fmt.Sprintf("%d × %s", n, change))
 		}
 	}
-	return fmt.Sprintf("%v virtual, %d acknowledged, %d refused, %d delivered, %d faults (%s), %d crashes, %d stops, %d takeovers, %d snapshots, %d notices, %d marks, %d reads; duplicates: %s",
+	return fmt.Sprintf("%v virtual, %d acknowledged, %d rejected, %d delivered, %d faults (%s), %d crashes, %d stops, %d takeovers, %d snapshots, %d bounces, %d marks, %d reads; duplicates: %s",
 		r.Virtual.Round(time.Second), r.Acked, r.Refused, r.Delivered, faults, strings.Join(done, ", "),
 		r.Crashes, r.Stops, r.Takeovers, r.Snapshots, r.Notices, r.Marks, r.Reads, strings.Join(duplicates, ", "))
 }

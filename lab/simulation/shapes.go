@@ -76,7 +76,7 @@ func (p *process) stores(id mail.ContentID) bool {
 // checkNoWitness is called whenever a process talks to the mailbox server.
 func (p *process) checkNoWitness() {
 	if p.role.isWitness {
-		p.machine.world.violate("the witness %s connects to the mailbox server", p.machine.name)
+		p.machine.world.violate("witness %s connected to the mailbox server", p.machine.name)
 	}
 }
 
@@ -161,7 +161,7 @@ func (w *world) checkTwoCopies(leaving *machine) {
 	defer v.Close()
 	for id, c := range v.MessageContents(mail.ID{}) {
 		if d.countCopies(c.ID) < 2 && !d.hasExpired(id) {
-			w.violate("after a change of members, %s is not on two disks", id)
+			w.violate("%s is on fewer than two disks after a membership change", id)
 		}
 	}
 }
@@ -195,7 +195,7 @@ func (w *world) checkPlaces() {
 
 func (p *process) checkRole(row *tables.Member) {
 	if row.Witness != p.role.isWitness || !row.Witness && row.Shard != p.role.shard {
-		p.machine.world.violate("%s has joined as %+v, but has shard %d and witness %v", row.Name, p.role, row.Shard, row.Witness)
+		p.machine.world.violate("%s joined as %+v, but has shard %d and witness %v", row.Name, p.role, row.Shard, row.Witness)
 	}
 }
 
@@ -206,11 +206,11 @@ func (d disks) checkPlace(m *tables.Message, p *process, row *tables.Member) {
 		w.violate("the witness %s is the primary server of %s", row.Name, m.ID)
 	}
 	if row.Has(m) && !p.stores(m.Content.ID) && !p.dead() && !d.hasExpired(m.ID) {
-		w.violate("%s has %s according to the state, but not on its disk", row.Name, m.ID)
+		w.violate("%s is recorded as a holder of %s, but does not have it on disk", row.Name, m.ID)
 	}
 	couldNotStandIn := m.Accepted < row.Joined
 	if couldNotStandIn && !p.mustKeep(m) && p.stores(m.Content.ID) {
-		w.violate("%s has fetched %s, which belongs to shard %d", row.Name, m.ID, m.Shard.Number())
+		w.violate("%s fetched %s, which belongs to shard %d", row.Name, m.ID, m.Shard.Number())
 	}
 }
 
@@ -227,7 +227,7 @@ func (w *world) checkCalm() {
 	for _, m := range w.mailMembers() {
 		s := &submission{field: fmt.Sprintf("<%s@calm>", m.name), rcpts: []string{"user@example.test"}}
 		if err := m.sendOnce(s); err != nil {
-			w.violate("%s refuses mail although all members are well: %v", m.name, err)
+			w.violate("%s rejected mail while all members were healthy: %v", m.name, err)
 			continue
 		}
 		accepted = append(accepted, s)
@@ -236,7 +236,8 @@ func (w *world) checkCalm() {
 	w.forEachProcess(func(p *process) {
 		for _, s := range accepted {
 			if has := p.stores(s.content); has != p.role.isIn(s.shard) {
-				w.violate("all members are well, and %s is in shard %d; %s stores it: %v", s.field, s.shard.Number(), p.machine.name, has)
+				w.violate("%s (shard %d) is misplaced with all members healthy; stored on %s: %v",
+					s.field, s.shard.Number(), p.machine.name, has)
 			}
 		}
 	})

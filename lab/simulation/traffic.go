@@ -75,7 +75,7 @@ func (t *traffic) queueLetter(m *machine) *letter {
 	l := &letter{field: queuedField, sent: time.Now()}
 	l.send(m)
 	if l.err != nil {
-		t.violate("%s refuses mail before the fault: %v", m.name, l.err)
+		t.violate("%s rejected mail before the fault: %v", m.name, l.err)
 	}
 	return l
 }
@@ -99,7 +99,7 @@ func (t *traffic) checkAccepting(healthy []*machine, began time.Time) (longest t
 	for _, m := range healthy {
 		outage, last := findOutage(t.byMember[m.i], began)
 		if outage > acceptLimit {
-			t.violate("%s is still slow or refuses mail after %v (error: %v)", m.name, last.sent.Sub(began), last.err)
+			t.violate("%s is still slow or rejecting mail after %v (error: %v)", m.name, last.sent.Sub(began), last.err)
 		}
 		longest = max(longest, outage)
 	}
@@ -145,7 +145,7 @@ func (t *traffic) checkDelivering(letters ...*letter) (longest time.Duration) {
 			continue
 		}
 		if took > deliverLimit {
-			t.violate("%s, accepted at %v, is not delivered within %v", l.field, l.accepted.Sub(t.began), deliverLimit)
+			t.violate("%s, accepted at %v, was not delivered within %v", l.field, l.accepted.Sub(t.began), deliverLimit)
 		}
 		longest = max(longest, took)
 	}

@@ -249,7 +249,7 @@ func (w *world) propose(k command.Kind, body any) (a command.Answer, err error) 
 			return a, err
 		}
 	}
-	return a, errors.New("no member runs")
+	return a, errors.New("no members are running")
 }
 
 // expiration is long enough that no message expires before the end of a run,
@@ -283,7 +283,7 @@ func (w *world) createBoundary() error {
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
-			return fmt.Errorf("create the boundary: %w", err)
+			return fmt.Errorf("create cluster: %w", err)
 		}
 	}
 	return w.waitFor("all members accept mail", 2*time.Minute, w.ready)

@@ -30,15 +30,15 @@ func (r *run) heal() {
 	}
 	r.startStopped()
 	if err := r.awaitRecovery(); err != nil {
-		r.violation("the members do not recover: %v", err)
+		r.violation("members did not recover: %v", err)
 	}
-	r.eventually("no message is queued, and no resubmit request is open", func() error {
+	r.eventually("the queues are empty and all resubmit requests have finished", func() error {
 		var l api.List[api.Message]
 		if err := r.read(&l, "message", "list", "--limit", "5"); err != nil {
 			return err
 		}
 		if len(l.Items) > 0 {
-			return fmt.Errorf("queued, such as %s: %s", l.Items[0].ID, l.Items[0].Reason)
+			return fmt.Errorf("messages still queued, including %s: %s", l.Items[0].ID, l.Items[0].Reason)
 		}
 		var q api.List[api.Request]
 		if err := r.read(&q, "resubmit", "list"); err != nil {
@@ -63,7 +63,7 @@ func (r *run) eventually(what string, f func() error) {
 			return
 		}
 		if time.Now().After(end) || r.ctx.Err() != nil {
-			r.violation("not within %s: %s: %v", settleTime, what, err)
+			r.violation("timed out after %s waiting until %s: %v", settleTime, what, err)
 			return
 		}
 		r.pause(300 * time.Millisecond)
@@ -85,7 +85,7 @@ func (r *run) check() {
 		return nil
 	})
 	if err := r.awaitRecovery(); err != nil {
-		r.violation("some members do not have all content: %v", err)
+		r.violation("some members are missing content: %v", err)
 	}
 	for i, was := range r.baseline {
 		r.eventually("resource usage is back to normal", func() error { return r.measureOne(i).compare(was, r.b.Members[i].Name) })
@@ -94,7 +94,7 @@ func (r *run) check() {
 		r.checkLog(m)
 	}
 	if n := r.ledger.Refusals(); len(n) > 0 {
-		r.violation("%d permanent replies to sound mail, such as %q", len(n), n[0])
+		r.violation("%d permanent rejections of valid mail, such as %q", len(n), n[0])
 	}
 }
 
@@ -110,7 +110,7 @@ func (r *run) checkMail() {
 	defer c.Close()
 	for _, e := range r.ledger.Entries() {
 		if len(r.report.Violations) > 20 {
-			r.log("too many violations; the remaining messages are not checked")
+			r.log("too many violations; skipping the remaining messages")
 			return
 		}
 		for _, s := range r.sinks {
@@ -138,7 +138,7 @@ func (r *run) checkState(c *api.Client, e ledger.Entry) {
 	ctx, cancel := context.WithTimeout(r.ctx, 10*time.Second)
 	defer cancel()
 	if err := c.Get(ctx, "/v1/messages/"+e.QueueID, nil, &one); err != nil {
-		r.violation("message %s (%s) was acknowledged, but the boundary cannot show it: %v", e.Marker, e.QueueID, err)
+		r.violation("message %s (%s) was acknowledged, but looking it up in the cluster failed: %v", e.Marker, e.QueueID, err)
 		return
 	}
 	m := &one.Message
@@ -152,7 +152,7 @@ func (r *run) checkState(c *api.Client, e ledger.Entry) {
 			return
 		}
 	}
-	r.violation("message %s is %q at copy %q according to the state, but the copy does not have it", e.QueueID, rc.State, rc.Copy)
+	r.violation("message %s is recorded as %q on copy %q, but is missing from that copy", e.QueueID, rc.State, rc.Copy)
 }
 
 // slack is the time after a fault in which it can still cause duplicates, by a
@@ -180,7 +180,7 @@ func (r *run) countDuplicates(s *sink, e ledger.Entry) {
 func (r *run) explainDuplicate(s *sink, e ledger.Entry, first, again time.Time) {
 	for _, v := range r.events {
 		if v.at.Before(again) && v.until.Add(slack).After(first) {
-			r.report.Duplicates["in flight at: "+string(v.fault)]++
+			r.report.Duplicates["in flight during: "+string(v.fault)]++
 			return
 		}
 	}
@@ -205,7 +205,7 @@ func (r *run) checkLog(m *loopback.Member) {
 type usage struct{ goroutines, descriptors float64 }
 
 func (l usage) String() string {
-	return fmt.Sprintf("%.0f goroutines, %.0f descriptors", l.goroutines, l.descriptors)
+	return fmt.Sprintf("%.0f goroutines, %.0f file descriptors", l.goroutines, l.descriptors)
 }
 
 // A member may use somewhat more than at the start, because it has more segments and
@@ -217,7 +217,7 @@ const (
 
 func (l usage) compare(was usage, name string) error {
 	if l.goroutines == 0 || l.goroutines > was.goroutines+moreGoroutines || l.descriptors > was.descriptors+moreDescriptors {
-		return fmt.Errorf("%s uses %s; at the start it used %s", name, l, was)
+		return fmt.Errorf("%s is using %s; baseline was %s", name, l, was)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func (r *run) damageDisk(s Step) {
 	out, err := exec.CommandContext(r.ctx, r.Exe, "disk", "check", "--dir", m.Dir).CombinedOutput()
 	unusable := bytes.Contains(out, []byte("DAMAGED log")) || bytes.Contains(out, []byte("DAMAGED state"))
 	if err != nil && !unusable && !bytes.Contains(out, []byte("DAMAGED content")) {
-		r.violation("the verification failed for %s without naming the damage: %v: %s", m.Name, err, out)
+		r.violation("verify failed on %s without identifying the corruption: %v: %s", m.Name, err, out)
 	}
 	r.log("verify: %.200s", strings.Join(strings.Fields(string(out)), " "))
 	r.logError(m.Start())
@@ -51,9 +51,9 @@ func (r *run) damageDisk(s Step) {
 	}
 	r.pause(aliveTime)
 	if m.Running() {
-		r.log("%s has repaired itself, or has not read the damaged part yet; replacing it", m.Name)
+		r.log("%s has repaired itself or has not read the corrupt data yet; replacing it", m.Name)
 	} else if !strings.Contains(memberlog.LastLine(m), "boundary token --replace") {
-		r.violation("%s does not name the remedy: %s", m.Name, memberlog.LastLine(m))
+		r.violation("%s did not log how to recover: %s", m.Name, memberlog.LastLine(m))
 	}
 	r.replace(s.Member, m)
 }
@@ -140,13 +140,13 @@ func (r *run) checkMember(i int, m *loopback.Member, upTo uint64) error {
 	case s.Member.AppliedIndex < upTo:
 		return fmt.Errorf("applied %d of %d", s.Member.AppliedIndex, upTo)
 	case s.Member.Refill.IsPending():
-		return fmt.Errorf("the content of %d messages is missing", s.Member.Refill.Missing)
+		return fmt.Errorf("content is missing for %d messages", s.Member.Refill.Missing)
 	case s.Member.Scrub.Urgent, damaged && !s.Member.Scrub.Finished.Std().After(at):
-		return errors.New("the disk was not checked since it was damaged")
+		return errors.New("disk has not been scrubbed since it was corrupted")
 	}
 	for _, x := range s.Members {
 		if x.ID == s.Member.ID && (x.Progress == nil || x.Progress.CompleteIndex < upTo) {
-			return errors.New("its content is not confirmed as complete")
+			return errors.New("content not yet confirmed complete")
 		}
 	}
 	return nil

@@ -58,7 +58,7 @@ type episode struct {
 func RunEpisode(ctx context.Context, o Options, which Episode) (Outcome, error) {
 	i := slices.IndexFunc(partialFaults, func(f partialFault) bool { return f.name == which.Fault })
 	if i < 0 {
-		return Outcome{}, fmt.Errorf("the fault %q is unknown", which.Fault)
+		return Outcome{}, fmt.Errorf("unknown fault %q", which.Fault)
 	}
 	e := &episode{run: newRun(ctx, o), fault: partialFaults[i], undo: func() {}}
 	if err := e.setUp(nil, "a"); err != nil { // a second copy without replication would be a warning of its own
@@ -99,7 +99,7 @@ func (e *episode) chooseVictim(role Role) error {
 			}
 		}
 		if e.Shape.IsWitness(e.leader) {
-			return errors.New("the witness leads")
+			return errors.New("the witness is the leader")
 		}
 		return nil
 	})
@@ -150,11 +150,11 @@ func (e *episode) play(role Role) (observation, error) {
 	e.pause(warmUpTime)
 	term := e.findTerm()
 
-	e.log("%s of %s begins; %s leads", e.fault.name, e.Shape.Name(e.victim), e.Shape.Name(e.leader))
+	e.log("injecting %s on %s; leader is %s", e.fault.name, e.Shape.Name(e.victim), e.Shape.Name(e.leader))
 	began := time.Now()
 	defer time.AfterFunc(e.fault.hold, release).Stop()
 	defer func() {
-		e.log("%s ends", e.fault.name)
+		e.log("clearing %s", e.fault.name)
 		e.undo()
 		e.mayStop[e.victim] = true
 		e.events = append(e.events, event{at: began, until: time.Now(), fault: Fault(e.fault.name), member: e.victim})
@@ -181,7 +181,7 @@ func (e *episode) supervise(began time.Time) observation {
 			kills++
 		}
 		if !m.Running() {
-			e.log("%s has stopped: %.200s", m.Name, memberlog.LastLine(m))
+			e.log("%s stopped: %.200s", m.Name, memberlog.LastLine(m))
 			e.logError(m.Start())
 		}
 		e.pause(superviseStep)

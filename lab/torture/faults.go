@@ -22,15 +22,15 @@ func (r *run) whyUnsupported(f Fault) string {
 	switch f {
 	case Isolate, Deaf, Mute:
 		if r.net == nil {
-			return "cutting links requires root and network namespaces"
+			return "network partitions require root and network namespaces"
 		}
 	case Lossy:
 		if r.net == nil || r.net.loss == nil {
-			return "losing packets requires root, network namespaces, and tc (netem) or nft"
+			return "packet loss requires root, network namespaces, and tc (netem) or nft"
 		}
 	case Full, Tight:
 		if !r.disks {
-			return "small disks require root and mount namespaces"
+			return "disk space faults require root and mount namespaces"
 		}
 	}
 	return ""
@@ -237,7 +237,7 @@ func (r *run) active() (*sink, error) {
 			return s, nil
 		}
 	}
-	return nil, fmt.Errorf("the active copy %q is unknown", d.Item.Active)
+	return nil, fmt.Errorf("unknown active copy %q", d.Item.Active)
 }
 
 func (r *run) other(s *sink) *sink {
@@ -258,14 +258,14 @@ func (r *run) startStopped() {
 			continue
 		}
 		if !r.mayStop[i] {
-			r.violation("%s stopped although no fault requires it: %s", m.Name, memberlog.LastLine(m))
+			r.violation("%s stopped unexpectedly: %s", m.Name, memberlog.LastLine(m))
 		} else {
 			r.log("%s stopped as expected: %.300s", m.Name, memberlog.LastLine(m))
 		}
 		r.logError(m.Start())
 		r.pause(aliveTime)
 		if !m.Running() {
-			r.violation("%s does not start again: %s", m.Name, memberlog.LastLine(m))
+			r.violation("%s failed to restart: %s", m.Name, memberlog.LastLine(m))
 			r.replace(i, m)
 		}
 	}

@@ -26,7 +26,7 @@ func RunInNamespaces() (ran bool, err error) {
 		return false, nil
 	}
 	if out, err := exec.Command("unshare", "--net", "--mount", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "no namespaces: %v: %s\n", err, out)
+		fmt.Fprintf(os.Stderr, "namespaces unavailable: %v: %s\n", err, out)
 		return false, nil
 	}
 	cmd := exec.Command("unshare", append([]string{"--net", "--mount"}, os.Args...)...)
@@ -94,7 +94,7 @@ func newNetwork(hosts int) (*network, error) {
 		}
 	}
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0); err != nil {
-		return nil, fmt.Errorf("make a router: %w", err)
+		return nil, fmt.Errorf("enable IP forwarding: %w", err)
 	}
 	for _, l := range losses {
 		if command(l.begin, 0) == nil {
@@ -124,7 +124,7 @@ func mountDisks(dir string, s shape.Shape) (bool, error) {
 	for i := range s.Hosts() {
 		d := filepath.Join(dir, s.Name(i))
 		if err := os.MkdirAll(d, 0o700); err != nil {
-			return false, fmt.Errorf("make a disk: %w", err)
+			return false, fmt.Errorf("create disk: %w", err)
 		}
 		if err := command("mount -t tmpfs -o size=%d tmpfs %s", diskSize, d); err != nil {
 			return false, err

@@ -114,7 +114,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	stop()
 	clients.Wait()
 	r.report.Refusals = count
-	r.eventually("each member accepts mail at the first attempt", func() error {
+	r.eventually("every member accepts mail on the first attempt", func() error {
 		_, reasons := once.SendRound(ctx)
 		return reasons
 	})
@@ -155,11 +155,11 @@ func (r *run) setUp(params map[string]string, copies ...string) (err error) {
 	for i := range r.Shape.Hosts() {
 		for _, file := range []string{r.clockFile(i), r.diskFile(i), r.logDiskFile(i)} {
 			if err := os.WriteFile(file, nil, 0o600); err != nil {
-				return fmt.Errorf("make %s: %w", file, err)
+				return fmt.Errorf("create %s: %w", file, err)
 			}
 		}
 		if err := os.WriteFile(r.clockFile(i), []byte("0s"), 0o600); err != nil {
-			return fmt.Errorf("set a clock: %w", err)
+			return fmt.Errorf("set clock: %w", err)
 		}
 	}
 	if r.b, err = loopback.Start(r.ctx, o); err != nil {
@@ -169,7 +169,7 @@ func (r *run) setUp(params map[string]string, copies ...string) (err error) {
 		return err
 	}
 	r.baseline = r.measure()
-	r.log("seed %d: shape %v, %s", r.Seed, r.Shape, r.baseline)
+	r.log("seed %d: topology %v, %s", r.Seed, r.Shape, r.baseline)
 	return nil
 }
 
@@ -239,7 +239,7 @@ func (r *run) injectFaults() {
 		if why := r.whyUnsupported(s.Fault); why != "" {
 			if !slices.Contains(r.report.Unsupported, s.Fault) {
 				r.report.Unsupported = append(r.report.Unsupported, s.Fault)
-				r.log("%s is skipped: %s", s.Fault, why)
+				r.log("skipping %s: %s", s.Fault, why)
 			}
 			continue
 		}
@@ -251,7 +251,7 @@ func (r *run) injectFaults() {
 func (r *run) step(s Step, end time.Time) {
 	if s.Fault.damages() {
 		if err := r.awaitRecovery(); err != nil {
-			r.violation("before %s: the members do not recover: %v", s.Fault, err)
+			r.violation("members did not recover before %s: %v", s.Fault, err)
 			return
 		}
 		if time.Now().After(end) {
@@ -259,7 +259,7 @@ func (r *run) step(s Step, end time.Time) {
 		}
 	}
 	r.report.Faults[s.Fault]++
-	r.log("%s of %s for %s%s", s.Fault, r.Shape.Name(s.Member), s.For, describeSecond(s.Second))
+	r.log("injecting %s on %s for %s%s", s.Fault, r.Shape.Name(s.Member), s.For, describeSecond(s.Second))
 	at := time.Now()
 	after := r.begin(s)
 	undo := r.beginSecond(s)

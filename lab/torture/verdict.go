@@ -104,11 +104,11 @@ func (o observation) judge() (out Outcome) {
 		}
 	}
 	if out.Outage > acceptLimit {
-		violation("a healthy member accepted no mail promptly for %s", out.Outage.Round(time.Second))
+		violation("a healthy member was slow or unavailable for %s", out.Outage.Round(time.Second))
 	}
 	if i := slices.IndexFunc(o.attempts, o.isLateRefusal); i >= 0 {
 		a := o.attempts[i]
-		violation("the healthy member %s still refused mail after %s: %v", o.shape.Name(a.member), since(a.begin), a.err)
+		violation("healthy member %s was still rejecting mail after %s: %v", o.shape.Name(a.member), since(a.begin), a.err)
 	}
 	out.Wait = o.measureWait()
 	if out.Wait > deliverLimit {
@@ -117,12 +117,12 @@ func (o observation) judge() (out Outcome) {
 
 	if i := slices.IndexFunc(o.samples, o.hidesHarm); i >= 0 {
 		s := o.samples[i]
-		violation("check is OK on %s after %s, although mail was refused or has waited for a minute",
+		violation("check is OK on %s after %s, even though mail has been rejected or delayed for a minute",
 			o.shape.Name(s.member), since(s.begin))
 	}
 	if i := slices.IndexFunc(o.samples, o.deniesFlow); i >= 0 {
 		s := o.samples[i]
-		violation("mail flows after %s, but status on %s says that it does not: %s", since(s.begin), o.shape.Name(s.member), s.headline)
+		violation("mail is flowing after %s, but status on %s reports an outage: %s", since(s.begin), o.shape.Name(s.member), s.headline)
 	}
 	isWarning := func(s sample) bool { return s.member != o.victim && s.end.After(o.began) && s.health != api.Healthy }
 	if i := slices.IndexFunc(o.samples, isWarning); i >= 0 {

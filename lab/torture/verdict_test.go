@@ -65,11 +65,11 @@ func TestVerdictFindsEachViolationAndNoOther(t *testing.T) {
 		want     string // part of the only violation; empty if there is none
 	}{
 		"short outage":                    {attempts: refuse(healthy, 0, 30), samples: sayStopped(35)},
-		"stopped long after the outage":   {attempts: refuse(healthy, 0, 30), samples: sayStopped(45), want: "says that it does not"},
-		"stopped for a refusing victim":   {attempts: refuse(victim, 0, 180), samples: sayStopped(180), want: "says that it does not"},
+		"stopped long after the outage":   {attempts: refuse(healthy, 0, 30), samples: sayStopped(45), want: "reports an outage"},
+		"stopped for a refusing victim":   {attempts: refuse(victim, 0, 180), samples: sayStopped(180), want: "reports an outage"},
 		"stopped during a quick election": {attempts: refuse(victim, 0, 20), samples: elect},
-		"slow acceptance":                 {attempts: crawl, samples: warn, want: "accepted no mail promptly"},
-		"second outage":                   {attempts: refuse(healthy, 50, 55), samples: warn, want: "still refused mail"},
+		"slow acceptance":                 {attempts: crawl, samples: warn, want: "slow or unavailable"},
+		"second outage":                   {attempts: refuse(healthy, 50, 55), samples: warn, want: "still rejecting mail"},
 		"victim refuses, with warning":    {attempts: refuse(victim, 0, 180), samples: warn},
 		"victim refuses, without warning": {attempts: refuse(victim, 0, 180), samples: sayOK, want: "check is OK"},
 		"victim refuses briefly":          {attempts: refuse(victim, 0, 50), samples: sayOK},

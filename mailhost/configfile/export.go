@@ -14,7 +14,7 @@ import (
 // compared, and files that no longer have the digest that the admin confirmed.
 func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) {
 	if state := in.Entry(name).State; state != Custom && state != Default {
-		return File{}, fmt.Errorf("%s is not a compared file", name)
+		return File{}, fmt.Errorf("%s is not included in the comparison", name)
 	}
 	f, err := read(name)
 	if err != nil {

@@ -80,7 +80,7 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 	affected := map[string]bool{}
 	for _, f := range incoming {
 		if !scope.Covers(f.Path) {
-			return fmt.Errorf("%s is not a compared path on this server", f.Path)
+			return fmt.Errorf("%s is not included in the comparison on this server", f.Path)
 		}
 
 		usage := scope.Included[f.Path]

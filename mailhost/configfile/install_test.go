@@ -86,11 +86,11 @@ func TestInstall(t *testing.T) {
 
 func TestInstallRollsBack(t *testing.T) {
 	for want, sabotage := range map[string]func(h *testHost, last *File){
-		"postmap failed":      func(h *testHost, _ *File) { h.failing = "postmap" },
-		"rspamadm failed":     func(h *testHost, _ *File) { h.failing = "rspamadm" },
-		"systemctl":           func(h *testHost, _ *File) { h.failing = "systemctl" },
-		"owner no-such-user":  func(_ *testHost, last *File) { last.Access.User = "no-such-user" },
-		"not a compared path": func(_ *testHost, last *File) { last.Path = "/etc/postfix/../sudoers" },
+		"postmap failed":                 func(h *testHost, _ *File) { h.failing = "postmap" },
+		"rspamadm failed":                func(h *testHost, _ *File) { h.failing = "rspamadm" },
+		"systemctl":                      func(h *testHost, _ *File) { h.failing = "systemctl" },
+		"owner no-such-user":             func(_ *testHost, last *File) { last.Access.User = "no-such-user" },
+		"not included in the comparison": func(_ *testHost, last *File) { last.Path = "/etc/postfix/../sudoers" },
 	} {
 		t.Run(want, func(t *testing.T) {
 			h, incoming := preparePull(t)

@@ -36,7 +36,7 @@ func IsOneUser(name string) bool { return name != "" && !strings.ContainsAny(nam
 // LookUp returns the account of a user. It returns an error unless IsOneUser accepts the name.
 func (s Server) LookUp(ctx context.Context, user string) (Account, error) {
 	if !IsOneUser(user) {
-		return Account{}, fmt.Errorf("%q is not the name of one user", user)
+		return Account{}, fmt.Errorf("%q is not a valid username", user)
 	}
 
 	// The doveadm server answers in JSON, and has no exit code. So only its success counts.

@@ -41,7 +41,7 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	}
 	// s.Moved has the ports as they were when HAProxy took them over.
 	if !reflect.DeepEqual(ports, s.Moved) {
-		return errors.New("the ports for mail programs have changed")
+		return errors.New("the mail client ports have changed")
 	}
 
 	// Plan the setup again, without asking the user database. The plan lists only the files that would change.
@@ -110,7 +110,7 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 	case strings.HasPrefix(name, "imapsieve_"), name == "sieve_script_type":
 		return errors.New("the imapsieve rules have changed since setup, so moving mail or spam training may fail")
 	case name != "":
-		return fmt.Errorf("the setting %s in %s does not fit", name, f.Path)
+		return fmt.Errorf("setting %s in %s differs from what mailraft expects", name, f.Path)
 	}
 	return nil
 }
@@ -137,7 +137,7 @@ func IsConfigError(err error) bool { return err != nil && configErrorPlace.Match
 // hideSettings keeps only the place of an error in the settings, because doveconf may quote a password.
 func hideSettings(err error) error {
 	if place := configErrorPlace.FindStringSubmatch(err.Error()); place != nil {
-		return fmt.Errorf(`"doveconf -n" finds an error in %s`, place[1])
+		return fmt.Errorf(`"doveconf -n" reports an error in %s`, place[1])
 	}
 	return err
 }

@@ -97,7 +97,7 @@ func TestDirectoryWithTheSocketOfAnotherProgramIsKept(t *testing.T) {
 	if settings := h.DescribeFiles("/etc"); !strings.Contains(settings, "sieve_execute_socket_dir = filters") {
 		t.Errorf("the rules of the site cannot reach the socket:\n%s", settings)
 	}
-	if notes := strings.Join(plan.Notes, "\n"); !strings.Contains(notes, "each boot creates it") {
+	if notes := strings.Join(plan.Notes, "\n"); !strings.Contains(notes, "it is created at boot") {
 		t.Errorf("no note names the need for the directory:\n%s", notes)
 	}
 }

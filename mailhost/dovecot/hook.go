@@ -28,7 +28,7 @@ func (a *additions) addHook(ctx context.Context) error {
 	}
 	content, err := system.ReadFile(filepath.Join(filepath.Dir(self), doveadm.Hook))
 	if err != nil {
-		return fmt.Errorf("our program %s is missing: %w; install it beside mailraft, from the same package or archive", doveadm.Hook, err)
+		return fmt.Errorf("%s is missing: %w; install it next to mailraft, from the same package or archive", doveadm.Hook, err)
 	}
 	a.hookProgram = string(content)
 
@@ -54,8 +54,8 @@ func (a *additions) addLookup() {
 	if _, err := strconv.Atoi(a.MailUser); err == nil {
 		owner, err := system.LookupUserID(a.MailUser)
 		if err != nil {
-			a.addNote("mail_uid has no name, so the hook of mailraft may be unable to look up users. "+
-				"Run \"useradd --system --uid %s vmail\", and this command again.", a.MailUser)
+			a.addNote("mail_uid has no system account, so mailraft's hook may be unable to look up users. "+
+				`Run "useradd --system --uid %s vmail", then rerun this command.`, a.MailUser)
 			a.MailUser = ""
 			return
 		}

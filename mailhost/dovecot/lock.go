@@ -90,11 +90,11 @@ func (a *additions) addLock(ctx context.Context) error {
 	failure := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
 	if failure != nil && a.isPair() {
-		return explainEach("a pair must keep users out of the folder "+a.Expunged+", but", failure)
+		return explainEach("replication requires blocking user access to folder "+a.Expunged+", but", failure)
 	}
 	if a.LacksLock = failure != nil; a.LacksLock {
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.listFilesWithoutRules()}, nil
-		a.addNote("Users can see and change the folder %s, because %v. Then run this command again.", a.Expunged, failure)
+		a.addNote("Users can see and modify folder %s because %v. Then rerun this command.", a.Expunged, failure)
 	}
 	return nil
 }
@@ -116,17 +116,17 @@ func (a *additions) checkACLSettings() error {
 	var found preflightErrors
 	for _, s := range a.own {
 		if s.name == "mail_full_filesystem_access" && s.value == "yes" {
-			found.add("mail_full_filesystem_access rules out ACLs; turn it off")
+			found.add("mail_full_filesystem_access is incompatible with ACLs; disable it")
 		}
 
 		isConditional := len(s.sections) > 0 && otherFilter.MatchString(s.sections[0])
 		if isConditional && s.concernsACL() {
-			found.add(`"%s" has settings for ACLs; set them outside of it, or in a section such as "protocol imap"`, s.sections[0])
+			found.add(`"%s" contains ACL settings; move them to the top level or to a section such as "protocol imap"`, s.sections[0])
 		}
 
 		matchesPrefix := s.value != "" && strings.HasPrefix(a.Prefix, strings.TrimSuffix(s.value, "*"))
 		if strings.HasPrefix(s.name, "acl_ignore_namespace") && matchesPrefix {
-			found.add("%s turns ACLs off for %s; remove that setting", s.name, a.inbox)
+			found.add("%s disables ACLs for %s; remove that setting", s.name, a.inbox)
 		}
 	}
 	return found.join()
@@ -150,7 +150,7 @@ func (s setting) isACLRule() bool {
 // It also does so if that database adds namespaces, or if logins would not work as before with our hook.
 func (a *additions) checkUserFields(ctx context.Context) error {
 	if a.skipsUsers && a.LacksLock { // the cause may be in the user database, and our hook would then break logins
-		return errors.New("a preflight check of the last setup has failed")
+		return errors.New("a preflight check failed during the last setup")
 	}
 	if a.skipsUsers {
 		return nil
@@ -165,12 +165,12 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 		hasUID = hasUID || a.hasUIDField(ctx, user)
 
 		for _, field := range findNewFields(aclField, fields, isNamed) {
-			found.add("the user database gives %s the field %s; set it in the configuration instead", user, field)
+			found.add("the userdb entry for %s sets %s; move it to Dovecot's configuration", user, field)
 		}
 		if a.Version == "2.4" {
 			for _, field := range findNewFields(capitalField, fields, isNamed) {
-				found.add("the user database gives %s the field %s, which Dovecot loses in a login script; "+
-					"name that section in lower case", user, field)
+				found.add("the userdb entry for %s sets %s, which Dovecot drops when running a post-login script; "+
+					"give that section a lowercase name", user, field)
 			}
 		}
 	}
@@ -179,7 +179,7 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	for _, l := range a.Logins {
 		hasOwnUID := l.User != "" || a.own.get(l.Service, "mail_uid") != ""
 		if hasOwnUID && !hasUID {
-			found.add("our hook would not know the owner of the mail in %s; set mail_uid and mail_gid globally", l.Service)
+			found.add("mailraft's hook cannot determine the mail owner in %s; set mail_uid and mail_gid globally", l.Service)
 		}
 	}
 	return found.join()
@@ -204,10 +204,11 @@ func (a *additions) lockBySettings() error {
 	hasRules := slices.ContainsFunc(a.own, setting.isACLRule)
 	hasDriver := slices.ContainsFunc(a.own, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
 	if hasRules && !a.own.lists("imap", "mail_plugins", "acl") { // they would take effect, or else LIST would show the folder
-		return errors.New("you have ACL rules that IMAP does not use; load the plugin acl for imap, or remove the rules")
+		return errors.New("your ACL rules aren't enabled for IMAP; load the acl plugin for imap, or remove the rules")
 	}
 	if path := a.own.get("imap", "acl_global_path"); path != "" {
-		a.addNote("A line of %s that matches %s lets users into that folder. Move such lines into your settings.", path, a.Expunged)
+		a.addNote("Any line in %s that matches %s gives users access to that folder. Move those rules into Dovecot's configuration.",
+			path, a.Expunged)
 	}
 
 	// After an upgrade, that file still has our rules for Dovecot 2.3, which would now keep the service out of the folder too.
@@ -215,7 +216,7 @@ func (a *additions) lockBySettings() error {
 
 	hasUncopiedACLs := a.own.lists("imap", "mail_plugins", "imap_acl") && !a.own.lists("doveadm", "mail_plugins", "acl")
 	if a.isPair() && hasUncopiedACLs {
-		a.addNote("A pair cannot copy a folder whose ACL a user has changed, unless doveadm has the plugin acl. Load it there too.")
+		a.addNote("Folders with user-modified ACLs can't be replicated unless you also load the acl plugin for doveadm.")
 	}
 
 	hasSettings := hasRules || hasDriver
@@ -238,8 +239,8 @@ func (a *additions) lockBySettings() error {
 	}
 
 	if len(unprotected) > 0 {
-		a.addNote("A shared namespace has no ACLs in %s, so users can reach all folders through it, including %s. "+
-			"Load the plugin acl there, and set acl_driver.", strings.Join(slices.Compact(unprotected), ", "), a.Expunged)
+		a.addNote("A shared namespace has no ACLs in %s, so it gives users access to all folders, including %s. "+
+			"Load the acl plugin there and set acl_driver.", strings.Join(slices.Compact(unprotected), ", "), a.Expunged)
 	}
 	return nil
 }
@@ -271,7 +272,8 @@ func (a *additions) lockByFiles() error {
 		case errors.Is(err, fs.ErrNotExist):
 			texts[site.path] = rules + createdRemark
 		case err != nil:
-			return fmt.Errorf("mailraft cannot add rules to your global ACLs: %w; let the setting acl name one file for all users", err)
+			return fmt.Errorf("mailraft cannot add rules to your global ACLs: %w; point the acl setting to a single file for all users",
+				err)
 		default:
 			texts[site.path] = rules + siteRules
 		}
@@ -287,7 +289,7 @@ func (a *additions) lockByFiles() error {
 		siteRules := strings.TrimPrefix(texts[site.path], rules)
 		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, original: site.path}
 		a.DoveadmACL, a.aclFiles = "vfile:"+copied.Path+site.options, append(a.aclFiles, copied)
-		a.addNote("doveadm reads a copy of %s. Run this command again after you change that file.", site.path)
+		a.addNote("doveadm uses a copy of %s. Rerun this command whenever you change that file.", site.path)
 	}
 	return nil
 }
@@ -327,17 +329,17 @@ func (s *Setup) findGlobalACL(protocol string) globalACL {
 // readRules returns the text of the file without our rules.
 func (g globalACL) readRules() (string, error) {
 	if strings.Contains(g.path, "%") {
-		return "", fmt.Errorf("%s differs by user", g.path)
+		return "", fmt.Errorf("%s is a per-user path", g.path)
 	}
 	text, err := system.ReadFile(g.path)
 	return ourRules.ReplaceAllString(string(text), ""), err
 }
 
 // ourRules matches the text of the template "acl".
-var ourRules = regexp.MustCompile(`(?ms)^# Begin of the rules of mailraft.*?^# End of the rules of mailraft\.\n`)
+var ourRules = regexp.MustCompile(`(?ms)^# BEGIN mailraft rules.*?^# END mailraft rules\.\n`)
 
 // createdRemark marks a global ACL file that the site has named, but did not have.
-const createdRemark = "# mailraft has created this file. You can add rules of your own.\n"
+const createdRemark = "# Created by mailraft. You can add your own rules.\n"
 
 // listFilesWithoutRules returns the site's global ACL files that have our rules, with their text without these.
 func (s *Setup) listFilesWithoutRules() (files []File) {

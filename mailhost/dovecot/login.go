@@ -66,12 +66,12 @@ func (a *additions) addLogin(ctx context.Context, service string) (failures erro
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
 	if l.EndsAfterSession && get("client_limit") != "1" {
-		return errors.Join(failures, fmt.Errorf("a process of %s serves several clients, and could not reach our hook; "+
-			"set user in that service to the owner of the mail", service))
+		return errors.Join(failures, fmt.Errorf("%s processes that serve multiple clients cannot reach mailraft's hook; "+
+			"set that service's user to the mail owner", service))
 	}
 	if l.EndsAfterSession {
-		a.addNote("Each session of %s now gets a new process, because a used one could not reach our hook. "+
-			"To reuse them, set user in that service to the owner of the mail, and run this command again.", service)
+		a.addNote("Each %s session now gets a new process, because reused processes can't reach mailraft's hook. "+
+			"To allow reuse, set that service's user to the mail owner and rerun this command.", service)
 	}
 
 	a.Logins = append(a.Logins, l)
@@ -97,7 +97,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	words := strings.Fields(get("executable"))
 	runsScripts := len(words) > 1 && filepath.Base(words[0]) == "script-login"
 	if !runsScripts || get("chroot") != "" {
-		return fmt.Errorf("%s has the post-login service %s, which mailraft cannot continue; let it run script-login, without chroot",
+		return fmt.Errorf("%s uses post-login service %s, which mailraft cannot chain to; configure it to run script-login without chroot",
 			l.Service, socket)
 	}
 
@@ -114,7 +114,7 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	caller, user := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
 	if caller != "root" && user != "root" {
 		if caller != user {
-			return fmt.Errorf("%s runs as %s, and its post-login service %s as %s; set user = %[2]s in both",
+			return fmt.Errorf("%s runs as %s while its post-login service %s runs as %s; set user = %[2]s in both",
 				l.Service, caller, socket, user)
 		}
 		l.Command, l.ExtraGroups = "script-login "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
@@ -125,8 +125,8 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
 	if l.RunsAsMailUser = words[1] == "-d"; l.RunsAsMailUser {
 		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
-		a.addNote(`Your post-login service %s runs "script-login -d", by which a mail user with a shell can become root. `+
-			"If you have such users, remove -d, give that service a user of its own, and run this command again.", socket)
+		a.addNote(`Your post-login service %s runs "script-login -d", which allows mail users with shell access to become root. `+
+			"If you have such users, remove -d, run the service as a dedicated user, and rerun this command.", socket)
 		return nil
 	}
 

@@ -181,8 +181,9 @@ func (a *additions) checkFolderKeys() error {
 		return nil
 	}
 
-	return fmt.Errorf("a pair does not support mail_crypt folder keys (%s), because merging folders after a failover would make "+
-		`their mail unreadable; use a global key (%s) instead; see "Encrypted mail" in docs/install/plugins.md`, curve, globalKey)
+	return fmt.Errorf("replication does not support mail_crypt folder keys (%s), "+
+		"because merging folders after a failover would make their mail unreadable; use a global key (%s) instead; "+
+		`see "Encrypted mail" in docs/install/plugins.md`, curve, globalKey)
 }
 
 // pluginField matches the userdb fields, as printed by "doveadm user", that would

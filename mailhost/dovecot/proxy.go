@@ -55,14 +55,15 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 				continue
 			}
 			if get("haproxy") == "yes" {
-				return nil, fmt.Errorf("port %d of Dovecot is behind a proxy already; let that one follow the active copy", port.Port)
+				return nil, fmt.Errorf("port %d in Dovecot is already behind a proxy; configure that proxy to route to the active copy",
+					port.Port)
 			}
 			ports = append(ports, port)
 		}
 	}
 
 	if len(ports) == 0 {
-		return nil, errors.New(`"doveconf service" shows no port for IMAP or POP3`)
+		return nil, errors.New(`"doveconf service" shows no IMAP or POP3 port`)
 	}
 	return ports, err
 }
@@ -90,7 +91,7 @@ func (s *Setup) ListOwnNetworks(ctx context.Context, port int) (networks []strin
 			}
 			addrs, err := net.DefaultResolver.LookupHost(ctx, name)
 			if err != nil {
-				return nil, fmt.Errorf("find the address of Dovecot's port %d: %w", port, err)
+				return nil, fmt.Errorf("resolve listen address for Dovecot port %d: %w", port, err)
 			}
 			networks = append(networks, addrs...)
 		}

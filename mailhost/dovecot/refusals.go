@@ -31,14 +31,15 @@ func (l preflightErrors) join() error { return errors.Join(l...) }
 func (a *additions) checkStorage() error {
 	var found preflightErrors
 	if a.Format == "mbox" {
-		found.add("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
-			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
-			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/standalone/dovecot.md")
+		found.add("replication does not support mbox, because Dovecot cannot merge it after a failover; " +
+			`set "separator = /" in the inbox namespace, stop all mail delivery, ` +
+			`run "doveadm backup -u USER maildir:~/Maildir" for each user, then set the mail location to maildir:~/Maildir; ` +
+			`see "Convert mbox" in docs/standalone/dovecot.md`)
 	}
 
 	for _, n := range a.namespaces {
 		if n.kind == personal && n.hasOwnLocation {
-			found.add("%s has a location of its own, which a pair would not copy; move its folders into %s", n.section, a.inbox)
+			found.add("%s has its own location, which would not be replicated; move its folders into %s", n.section, a.inbox)
 		}
 	}
 	return found.join()
@@ -53,8 +54,8 @@ func (s *Setup) CheckPublicFolders() error {
 
 	for _, kind := range slices.Concat(s.own.find("namespace*/type"), s.own.find("*/namespace*/type")) {
 		if kind.value == "public" {
-			return fmt.Errorf("a pair does not copy the public folders of namespace %s, so after a failover users see only "+
-				"what the other server has in them", kind.nameSection())
+			return fmt.Errorf("public folders in namespace %s are not replicated, "+
+				"so after a failover users will only see the other server's version of them", kind.nameSection())
 		}
 	}
 	return nil
@@ -83,8 +84,8 @@ func (a *additions) checkReplicator() error {
 		return nil
 	}
 	slices.Sort(parts)
-	return fmt.Errorf("a pair does not work beside the replicator of Dovecot, which would bring deleted mail back; "+
-		`on both servers, remove these settings: %s; see "Leave the replicator" in docs/install/behind-postfix.md`,
+	return fmt.Errorf("mailraft's replication conflicts with Dovecot's replicator, which would restore deleted mail; "+
+		`on both servers, remove these settings: %s; see "Migrate from the Dovecot replicator" in docs/install/behind-postfix.md`,
 		strings.Join(slices.Compact(parts), ", "))
 }
 
@@ -93,7 +94,7 @@ func (a *additions) checkReplicator() error {
 func (a *additions) checkPrefixes() error {
 	var found preflightErrors
 	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
-		found.add("a pair cannot copy %s, because it has the prefix %s; use no prefix, or INBOX and the separator",
+		found.add("cannot replicate %s with prefix %s; use an empty prefix, or INBOX followed by the separator",
 			a.inbox, a.Prefix)
 	}
 
@@ -102,9 +103,9 @@ func (a *additions) checkPrefixes() error {
 		isUndeclaredAlias := n.showsOwnFolders() && !n.isAlias
 		switch {
 		case n.prefix == "":
-			found.add("a pair would copy %s instead of %s, because it has no prefix; give it one, or remove it", n.section, a.inbox)
+			found.add("%s has no prefix, so it would be replicated instead of %s; add a prefix or remove the namespace", n.section, a.inbox)
 		case isUndeclaredAlias && a.Version == "2.3":
-			found.add("%s shows the folders of %s again, so a pair would copy them twice; add to it: alias_for = %s",
+			found.add("%s exposes the same folders as %s, so they would be replicated twice; declare it as an alias: alias_for = %s",
 				n.section, a.inbox, a.Prefix)
 		}
 	}
@@ -121,8 +122,8 @@ func (a *additions) checkHiddenNamespaces() error {
 	for _, n := range a.namespaces {
 		looksPersonal := n.isHidden && n.isListed // LIST shows its folders, but NAMESPACE does not show their owner
 		if n.kind != personal && looksPersonal {
-			found.add("%s is hidden but listed, so a master user that asks for missing mail would take its folders for "+
-				"the user's own; set hidden = no or list = no there", n.section)
+			found.add("%s is hidden but listed, so a master user checking for missing mail would mistake its folders for the user's "+
+				"own; set hidden = no or list = no in that namespace", n.section)
 		}
 	}
 	return found.join()
@@ -138,7 +139,7 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 	var found preflightErrors
 	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
 		if s.own.get("lda", name) == "yes" && s.own.get("lmtp", name) != "yes" {
-			found.add(`mail will arrive by LMTP instead of dovecot-lda; set %s = yes also in "protocol lmtp"`, name)
+			found.add(`mail will be delivered via LMTP instead of dovecot-lda; also set %s = yes in "protocol lmtp"`, name)
 		}
 	}
 
@@ -147,21 +148,22 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 			found.add("%w", err)
 		} else if s.isUnknownToLMTP(ctx, address) {
 			dropsDomain := map[string]string{"2.3": "%Ln", "2.4": "%{user | username | lower}"}[s.Version]
-			found.add("mail to %s would bounce, because Dovecot's LMTP knows no user with that name; "+
+			found.add("mail to %s would bounce because Dovecot's LMTP service can't find that user; "+
 				"for system users, set auth_username_format = %s", address, dropsDomain)
 		}
 	}
 
 	// Dovecot must know each delimiter of Postfix, such as the "+" in anna+lists@example.org. Trim leaves something if it does not.
 	if strings.Trim(delimiters, s.Naming.Delimiters) != "" {
-		found.add("mail to an address with a detail would bounce; give Dovecot the value of Postfix: recipient_delimiter = %s", delimiters)
+		found.add("mail to addresses with an extension would bounce; configure Dovecot to match Postfix: recipient_delimiter = %s",
+			delimiters)
 	}
 	return found.join()
 }
 
 // ErrDomainCut names a default of Debian 13 that suits only system users.
-var ErrDomainCut = errors.New("the LMTP of Dovecot cuts the domain off each address, and so finds no user; " +
-	`remove auth_username_format from "protocol lmtp", on Debian 13 in /etc/dovecot/conf.d/20-lmtp.conf, and reload Dovecot`)
+var ErrDomainCut = errors.New("user lookups fail because Dovecot's LMTP service strips the domain from each address; " +
+	`remove auth_username_format from "protocol lmtp" (/etc/dovecot/conf.d/20-lmtp.conf on Debian 13) and reload Dovecot`)
 
 // CheckDomainKept returns ErrDomainCut if LMTP cuts the domain off the address of one of these users, and then finds no user.
 func (l Layout) CheckDomainKept(ctx context.Context, users []string) error {
@@ -207,8 +209,9 @@ func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
 		}
 		if home := findHome(name); home != "" && home != findHome(lower) {
 			format := map[string]string{"2.3": "%Lu", "2.4": "%{user | lower}"}[s.Version]
-			return fmt.Errorf("users such as %s would get no mail, because mailraft delivers to %s; write their names in lower case, "+
-				"keep their home directories, and let logins ignore the case, as with auth_username_format = %s", name, lower, format)
+			return fmt.Errorf("users such as %s would not receive mail because mailraft delivers to %s; "+
+				"lowercase their usernames without changing their home directories, and make logins case-insensitive, "+
+				"for example with auth_username_format = %s", name, lower, format)
 		}
 	}
 	return nil
@@ -217,7 +220,7 @@ func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
 // CheckDeliveredTo returns an error unless LMTP adds Delivered-To with the address of the mailbox, as Postfix does at present.
 func (s *Setup) CheckDeliveredTo() error {
 	if value := s.own.get("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
-		return errors.New("mail would lose the field Delivered-To, which Postfix adds at present; " +
+		return errors.New("mail would lose the Delivered-To header that Postfix currently adds; " +
 			"in Dovecot, set lmtp_hdr_delivery_address = final")
 	}
 	return nil

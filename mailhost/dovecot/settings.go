@@ -231,7 +231,7 @@ func findInstallation(ctx context.Context, s doveadm.Server) (version, config st
 	}
 	out, err := doveadm.RunProgram(ctx, "doveconf", args...)
 	if err != nil {
-		return "", "", fmt.Errorf("read the settings of Dovecot: %w", cmp.Or(explainUpgrade(ctx, args), err))
+		return "", "", fmt.Errorf("read Dovecot configuration: %w", cmp.Or(explainUpgrade(ctx, args), err))
 	}
 
 	heading, _, _ := strings.Cut(out, "\n")
@@ -239,7 +239,7 @@ func findInstallation(ctx context.Context, s doveadm.Server) (version, config st
 		version, config = m[1], m[2]
 	}
 	if version != "2.3" && version != "2.4" {
-		return "", "", fmt.Errorf("mailraft has settings only for Dovecot 2.3 and 2.4, but doveconf prints %q", heading)
+		return "", "", fmt.Errorf("mailraft only supports Dovecot 2.3 and 2.4, but doveconf reports %q", heading)
 	}
 	return version, config, nil
 }

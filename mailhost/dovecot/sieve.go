@@ -68,7 +68,7 @@ func (a *additions) addSieve() {
 
 	a.LoadSieve = !a.own.lists("lmtp", "mail_plugins", "sieve")
 	if a.LoadSieve && !a.own.lists("lda", "mail_plugins", "sieve") {
-		a.addNote("Sieve was off. From now on, LMTP also runs the Sieve scripts that you or your users may have stored.")
+		a.addNote("Sieve was previously disabled. LMTP will now also run any Sieve scripts that you or your users have stored.")
 	}
 	a.SievePlugins = addWord(a.own.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
 	a.OwnGlobalExtensions = a.own.get("lmtp", "plugin/sieve_global_extensions")
@@ -123,7 +123,8 @@ func (a *additions) replaceUnusedDir(dir string) string {
 		return defaultSocketDir
 	}
 	if a.Version == "2.3" {
-		a.addNote("Dovecot now has a socket in %s, and does not start without that directory. Make sure that each boot creates it first.", path)
+		a.addNote("Dovecot now has a socket in %s and won't start without that directory. "+
+			"Make sure it is created at boot, before Dovecot starts.", path)
 	}
 	return dir
 }
@@ -150,7 +151,7 @@ func (a *additions) checkSieve() error {
 	var found preflightErrors
 	for _, dir := range slices.Compact([]string{a.findSocketDir(executeDir), a.findPipeDir()}) {
 		if strings.ContainsAny(dir, "%~") {
-			found.add("mailraft cannot add its socket to %s, which differs by user; let %s and %s name fixed directories",
+			found.add("mailraft cannot add its socket to the per-user directory %s; set %s and %s to fixed directories",
 				dir, executeDir, pipeDir)
 		}
 	}
@@ -161,7 +162,7 @@ func (a *additions) checkSieve() error {
 			continue
 		}
 		if filter := s.sections[0]; !plainProtocol.MatchString(filter) {
-			found.add(`%s in "%s" would replace the script of mailraft; set it outside of that section, or in "protocol lmtp"`,
+			found.add(`%s in "%s" would override mailraft's script; move it to the top level or to "protocol lmtp"`,
 				s.name, filter)
 		}
 	}

@@ -43,7 +43,7 @@ type Stage struct {
 }
 
 // ErrIMAPBroken means that the rehearsal couldn't start an IMAP session with the site's configuration.
-var ErrIMAPBroken = errors.New("the rehearsal could not start IMAP")
+var ErrIMAPBroken = errors.New("self-test could not start IMAP")
 
 // RehearsalDir returns the directory of a rehearsal.
 func (l Layout) RehearsalDir() string { return l.StateDir + "-rehearsal" }
@@ -60,13 +60,13 @@ func ReadStage(ctx context.Context, server doveadm.Server) (*Stage, error) {
 	var options Options
 	text, err := system.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
 	if err := cmp.Or(err, json.Unmarshal(text, &options)); err != nil {
-		return nil, fmt.Errorf("read the options of the last setup: %w", err)
+		return nil, fmt.Errorf("read saved setup options: %w", err)
 	}
 	s.IsPair = options.isPair()
 
 	text, err = system.ReadFile(filepath.Join(l.Server().OwnDir(), hook.SettingsFile))
 	if err := cmp.Or(err, json.Unmarshal(text, &s.HookSettings)); err != nil {
-		return nil, fmt.Errorf("read the settings of the hook: %w", err)
+		return nil, fmt.Errorf("read hook settings: %w", err)
 	}
 
 	// Dovecot 2.4 prints these defaults only on request.

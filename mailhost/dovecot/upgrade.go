@@ -19,7 +19,8 @@ type upgradeError struct{ config string }
 
 // Error names both commands, because the caller may not know how the server was set up.
 func (upgradeError) Error() string {
-	return `our settings are still for Dovecot 2.3; run "mailraft host connect", or "mailraft dovecot setup" if you have used only that`
+	return "mailraft's settings are still for Dovecot 2.3; " +
+		`run "mailraft host connect", or "mailraft dovecot setup" if that is all you ran originally`
 }
 
 // explainUpgrade returns an upgradeError if that is why doveconf fails with these arguments, and otherwise nil.

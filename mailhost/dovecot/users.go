@@ -22,14 +22,14 @@ import (
 // listingSettings has an example of the setting that lets a user database list its users, by version and driver.
 var listingSettings = map[string]map[string]string{
 	"2.3": {
-		"sql":         `in the file of a userdb with driver = sql: iterate_query = SELECT email AS user FROM users`,
-		"ldap":        `in the file of a userdb with driver = ldap: iterate_filter = (objectClass=mailUser), and iterate_attrs = mail=user`,
-		"passwd-file": `a userdb with driver = passwd-file, for a file that has all users, and no variable in its path`,
+		"sql":         "in the sql userdb's configuration file: iterate_query = SELECT email AS user FROM users",
+		"ldap":        "in the ldap userdb's configuration file: iterate_filter = (objectClass=mailUser), and iterate_attrs = mail=user",
+		"passwd-file": "a userdb with driver = passwd-file, using a single file for all users (no variables in the path)",
 	},
 	"2.4": {
 		"sql":         `in "userdb sql": iterate_query = SELECT email AS user FROM users`,
 		"ldap":        `in "userdb ldap": iterate_filter = (objectClass=mailUser), and iterate_fields { user = %{ldap:mail} }`,
-		"passwd-file": `a "userdb passwd-file", for a file that has all users, and no variable in its path`,
+		"passwd-file": `a "userdb passwd-file" using a single file for all users (no variables in the path)`,
 	},
 }
 
@@ -37,7 +37,7 @@ var listingSettings = map[string]map[string]string{
 func (a *additions) checkUserList(ctx context.Context) error {
 	// A static database knows each user of a passdb, and lists none. Dovecot hides this if another one lists any user.
 	if slices.Contains(a.own.listDrivers("userdb"), "static") {
-		cause := errors.New("a static userdb cannot list its users; replace it by one that has its values as default fields")
+		cause := errors.New("a static userdb cannot list its users; switch to another driver and set the static values as default fields")
 		return a.explainUserList(cause)
 	}
 
@@ -51,7 +51,7 @@ func (a *additions) checkUserList(ctx context.Context) error {
 		return err
 	}
 	if !isRunning {
-		a.addNote("Dovecot is not running, so its list of users was not tried. \"doveadm user '*'\" must list all of them.")
+		a.addNote(`Dovecot is not running, so the user list was not checked. Make sure "doveadm user '*'" lists all users.`)
 		return nil
 	}
 
@@ -84,8 +84,9 @@ func (a *additions) checkSystemAccounts(users []string) error {
 		ownsHome := err == nil && int(home.Sys().(*syscall.Stat_t).Uid) == uid
 		isProgram := uid < firstUID || uid > lastUID
 		if isProgram && !ownsHome {
-			return fmt.Errorf("the list of users has accounts that can have no mailbox, such as %s; "+
-				"set first_valid_uid = %d and last_valid_uid = %d, or remove the userdb passwd if no system user has mail", name, firstUID, lastUID)
+			return fmt.Errorf("the user list includes accounts that can't have a mailbox, such as %s; "+
+				"set first_valid_uid = %d and last_valid_uid = %d, or remove the passwd userdb if no system users have mail",
+				name, firstUID, lastUID)
 		}
 	}
 	return nil
@@ -107,14 +108,14 @@ func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
 			denied = append(denied, name)
 		}
 		for _, field := range findNewFields(overriding, fields, isNamed) {
-			found.add("the user database gives %s the field %s, which would override the settings of a pair; "+
-				"set it in the configuration instead", name, field)
+			found.add("the userdb entry for %s sets %s, which would override the replication settings; move it to Dovecot's configuration",
+				name, field)
 		}
 	}
 
 	if len(denied) > len(sample)/2 {
-		a.addNote("Dovecot lists users that it does not know, such as %s. Their mail is not copied. "+
-			"Unless they are disabled, let the list have the names with which users log in.", denied[0])
+		a.addNote("Dovecot lists users that it can't look up, such as %s. Their mail won't be replicated. "+
+			"Unless these accounts are disabled, change the user list to return login names.", denied[0])
 	}
 	return found.join()
 }
@@ -137,8 +138,9 @@ func (a *additions) checkHomes(ctx context.Context, users []string) error {
 
 		home = filepath.Clean(home)
 		if other, isShared := owners[home]; isShared && findInbox(other) != findInbox(name) {
-			return fmt.Errorf("%s and %s have different mailboxes, but the same home %s, in which a pair would mix their mail; "+
-				"give each user a home of its own, in the user database or with mail_home, and keep the path of the mail", other, name, home)
+			return fmt.Errorf("%s and %s have different mailboxes but share the home directory %s, "+
+				"where replication would mix their mail; give each user a separate home in the userdb or with mail_home, "+
+				"without changing the mail path", other, name, home)
 		}
 		owners[home] = name
 	}
@@ -195,7 +197,7 @@ func (a *additions) explainUserList(cause error) error {
 		remedies = "\n  " + examples["sql"]
 	}
 
-	return fmt.Errorf("a pair copies only the users that \"doveadm user '*'\" lists: %w\n"+
-		"Dovecot needs at least one user, and a setting like this, with your own names:%s\n"+
-		"Then reload Dovecot, and run this command again", cause, remedies)
+	return fmt.Errorf("only users listed by \"doveadm user '*'\" are replicated: %w\n"+
+		"Dovecot needs at least one user and a setting like this, adapted to your site:%s\n"+
+		"Then reload Dovecot and rerun this command", cause, remedies)
 }

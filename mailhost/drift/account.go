@@ -51,7 +51,7 @@ func (s *Server) TryAccount(ctx context.Context, peer Peer, a Account) (own, oth
 		err = s.callPeer(ctx, peer, "Drift.TryAccount", a, &other)
 	}
 	if err == nil && len(own) != len(other) {
-		err = errors.New("the servers have different versions of mailraft; update the older one")
+		err = errors.New("the servers run different versions of mailraft; upgrade the older one")
 	}
 	return own, other, err
 }
@@ -65,7 +65,7 @@ type trial struct {
 func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) {
 	// doveadm would take a pattern for many users, and LMTP would take a second line for a command.
 	if strings.ContainsAny(a.User, "*?<>") || strings.ContainsFunc(a.User, unicode.IsControl) {
-		return nil, fmt.Errorf("%q is not the name of one user", a.User)
+		return nil, fmt.Errorf("%q is not a valid username", a.User)
 	}
 
 	t := trial{Account: a}
@@ -75,16 +75,16 @@ func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) 
 
 	// doveadm would create an empty mailbox below the mount point.
 	if missing := doveadm.ReadDisks(t.layout.StateDir).ListUnmounted(); len(missing) > 0 {
-		return nil, fmt.Errorf("the disk %s is not mounted", missing[0])
+		return nil, fmt.Errorf("disk %s is not mounted", missing[0])
 	}
 
 	for _, step := range []struct {
 		name string
 		run  func(context.Context) (string, error)
 	}{
-		{name: "login at Dovecot", run: t.logInToDovecot},
-		{name: "login at submission", run: t.logInToPostfix},
-		{name: "address at LMTP", run: t.offerRecipient},
+		{name: "Dovecot login", run: t.logInToDovecot},
+		{name: "submission login", run: t.logInToPostfix},
+		{name: "LMTP recipient", run: t.offerRecipient},
 		{name: "quota", run: func(ctx context.Context) (string, error) { return readLimit(ctx, t.layout, t.User) }},
 		{name: "active Sieve script", run: t.describeScript},
 	} {
@@ -112,7 +112,7 @@ func (t trial) logInToDovecot(ctx context.Context) (string, error) {
 
 	_, err := program.Run(ctx, t.Password+"\n", "doveadm", "auth", "login", "-x", protocol, "-x", "rip=127.0.0.1", "--", t.User)
 	if exit, hasEnded := errors.AsType[*exec.ExitError](err); hasEnded && exit.ExitCode() == exitRefused {
-		return "", errors.New("refused")
+		return "", errors.New("rejected")
 	}
 	if err != nil {
 		return "", explainFailure("doveadm auth login " + t.User)
@@ -146,7 +146,7 @@ func (t trial) logInToPostfix(ctx context.Context) (string, error) {
 		results = append(results, fmt.Sprintf("%d %s", l.Port, result))
 	}
 	slices.Sort(results)
-	return cmp.Or(strings.Join(slices.Compact(results), ", "), "no port"), nil
+	return cmp.Or(strings.Join(slices.Compact(results), ", "), "no listener"), nil
 }
 
 // logInAt logs in at one port of Postfix, and names the mechanisms that the port offers.
@@ -177,12 +177,12 @@ func (t trial) logInAt(ctx context.Context, l postfix.Listener) (string, error) 
 	}
 	_, mechanisms := client.Extension("AUTH")
 	if err != nil || mechanisms == "" {
-		return "offers no login", err
+		return "AUTH not offered", err
 	}
 
 	const isUnordered = true
 	err = client.Auth(smtp.PlainAuth("", t.User, t.Password, "localhost"))
-	return "accepts (" + normalizeList(mechanisms, isUnordered) + ")", err
+	return "accepted (" + normalizeList(mechanisms, isUnordered) + ")", err
 }
 
 // offerRecipient begins a delivery, and ends it before DATA. It uses Dovecot's own socket, which exists before "host connect".

@@ -16,7 +16,7 @@ var anna = trial{Account: Account{User: "anna", Password: "4711"}}
 
 func TestTrialRefusesNamesThatMeanMoreThanOneUser(t *testing.T) {
 	for _, name := range []string{"*", "ann?", "anna>\r\nDATA", "anna\n"} {
-		if _, err := tryAccount(t.Context(), Account{User: name}); err == nil || !strings.Contains(err.Error(), "one user") {
+		if _, err := tryAccount(t.Context(), Account{User: name}); err == nil || !strings.Contains(err.Error(), "not a valid username") {
 			t.Errorf("%q gives %v", name, err)
 		}
 	}
@@ -36,8 +36,8 @@ read -r password && echo "pass=$password" && echo "Debug: $password" >&2
 
 	for code, want := range map[string]string{
 		"0":  "accepted <nil>",
-		"77": " refused",
-		"75": " this command fails, and says why: doveadm auth login anna",
+		"77": " rejected",
+		"75": " command failed; run it to see why: doveadm auth login anna",
 	} {
 		t.Setenv("RESULT", code)
 		text, err := anna.logInToDovecot(t.Context())
@@ -72,7 +72,7 @@ func serveReplies(t *testing.T, replies ...string) postfix.Listener {
 
 func TestLoginAtSubmissionNamesTheMechanisms(t *testing.T) {
 	got, err := anna.logInAt(t.Context(), serveReplies(t, "250-mx\r\n250 AUTH PLAIN LOGIN", "235 ok"))
-	if want := "accepts (LOGIN PLAIN)"; got != want || err != nil {
+	if want := "accepted (LOGIN PLAIN)"; got != want || err != nil {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 }

@@ -161,9 +161,9 @@ func TestEachRealDifferenceIsFoundOnce(t *testing.T) {
 	}
 
 	want := []string{
-		"Dovecot order of userdb | sql ldap | ldap sql",
 		"Dovecot passdb 2/driver | sql | ldap",
 		"Dovecot quota user | present | (none)",
+		"Dovecot userdb order | sql ldap | ldap sql",
 		"Postfix message_size_limit | 52428800 | 10240000",
 		"Postfix mynetworks | 127.0.0.0/8 192.0.2.1 192.0.2.100 | 127.0.0.0/8 192.0.2.12/32 192.0.2.1",
 		"Postfix service smtps/inet | n - y - - smtpd | n - n - - smtpd",
@@ -172,7 +172,7 @@ func TestEachRealDifferenceIsFoundOnce(t *testing.T) {
 		"Postfix smtps/inet/smtpd_client_restrictions | permit_sasl_authenticated reject | permit",
 		"certificate name imap.example.org in Dovecot | present | (none)",
 		"certificate name imap.example.org in Postfix | present | (none)",
-		"quota of bert | 1G | 2G",
+		"quota for bert | 1G | 2G",
 		"user carl | present | (none)",
 		"user dora | present | disabled",
 	}

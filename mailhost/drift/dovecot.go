@@ -105,8 +105,8 @@ func (in *Inventory) addDatabaseOrder(kind, section string) {
 	name, isNamed := strings.CutPrefix(section, kind+" ")
 	isNamedDatabase := isDatabase(kind) && isNamed
 	if isNamedDatabase && !dovecotOurs.MatchString(section) {
-		order := strings.TrimSpace(in.Items["Dovecot order of "+kind].Value + " " + name)
-		in.Items["Dovecot order of "+kind] = Item{Kind: dovecotItem, Value: order, Shown: order}
+		order := strings.TrimSpace(in.Items["Dovecot "+kind+" order"].Value + " " + name)
+		in.Items["Dovecot "+kind+" order"] = Item{Kind: dovecotItem, Value: order, Shown: order}
 	}
 }
 
@@ -172,11 +172,11 @@ func (in *Inventory) addUsers(text string) {
 			in.Items["user "+user] = Item{Kind: userItem, Value: present, Shown: present}
 
 		case quotaField.MatchString(strings.TrimSpace(field)):
-			quota := in.Items["quota of "+user]
+			quota := in.Items["quota for "+user]
 			quota.Kind, quota.Parent, quota.IsUnordered = quotaItem, "user "+user, true
 			quota.Value += " " + strings.TrimSpace(field) + "=" + value
 			quota.Shown = strings.TrimSpace(quota.Shown + " " + showQuota(value))
-			in.Items["quota of "+user] = quota
+			in.Items["quota for "+user] = quota
 		}
 	}
 }

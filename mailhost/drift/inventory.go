@@ -68,13 +68,13 @@ func readPrograms(ctx context.Context) (*Inventory, error) {
 
 	name, err := os.Hostname()
 	if err != nil {
-		return nil, fmt.Errorf("read the name of this host: %w", err)
+		return nil, fmt.Errorf("get hostname: %w", err)
 	}
 	inventory.addHostName(name)
 
 	addresses, err := net.InterfaceAddrs()
 	if err != nil {
-		return nil, fmt.Errorf("list the addresses of this host: %w", err)
+		return nil, fmt.Errorf("list local addresses: %w", err)
 	}
 	for _, address := range addresses {
 		if network, isIP := address.(*net.IPNet); isIP && !network.IP.IsLoopback() {
@@ -93,7 +93,7 @@ func readPrograms(ctx context.Context) (*Inventory, error) {
 
 // explainFailure returns the error for a command that has failed. It leaves out the command's messages, which can quote a secret.
 func explainFailure(command string) error {
-	return fmt.Errorf("this command fails, and says why: %s", command)
+	return fmt.Errorf("command failed; run it to see why: %s", command)
 }
 
 // addHostName adds a name of this host, and its first label.

@@ -32,7 +32,7 @@ func chooseSample(own, other *Inventory, known []Difference) (users []string) {
 
 	isCopied, isChosen := makeSet(other.Stored), map[[2]string]bool{}
 	for _, user := range slices.Sorted(slices.Values(own.Stored)) {
-		name := "quota of " + user
+		name := "quota for " + user
 		fields := [2]string{own.Items[name].Value, other.Items[name].Value}
 		isKnown := isPresent(own.Items["user "+user]) && isPresent(other.Items["user "+user])
 		if isKnown && isCopied[user] && !differs[name] && !isChosen[fields] {
@@ -70,7 +70,7 @@ func readLimits(ctx context.Context, users []string) (map[string]Item, error) {
 	items := map[string]Item{}
 	for _, user := range users {
 		if limit, err := readLimit(ctx, l, user); err == nil {
-			items["enforced quota of "+user] = Item{Kind: behaviorItem, Value: limit, Shown: limit}
+			items["enforced quota for "+user] = Item{Kind: behaviorItem, Value: limit, Shown: limit}
 		}
 	}
 	return items, nil
@@ -98,7 +98,7 @@ func describeLimits(out []byte) (string, error) {
 		Limit string `json:"limit"`
 	}
 	if err := json.Unmarshal(out, &rows); err != nil {
-		return "", fmt.Errorf("read the output of doveadm: %w", err)
+		return "", fmt.Errorf("parse doveadm output: %w", err)
 	}
 
 	var limits []string

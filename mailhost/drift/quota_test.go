@@ -58,8 +58,8 @@ func TestEnforcedQuotaDiffersDespiteEqualFields(t *testing.T) {
 	a.enforce("1048576 KiB")
 	b.enforce("300 KiB")
 	a.expect(false)
-	a.expect(false, "enforced quota of anna")
-	b.expect(false, "enforced quota of anna")
+	a.expect(false, "enforced quota for anna")
+	b.expect(false, "enforced quota for anna")
 
 	b.enforce("1048576 KiB")
 	a.expect(true)

@@ -181,7 +181,7 @@ func (s *Server) callPeer(ctx context.Context, peer Peer, method string, request
 	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout+time.Minute)
 	defer cancel()
 	if err := config.Call(ctx, peer.Addr, method, request, reply); err != nil {
-		return fmt.Errorf("ask the service mailraft-host on %s: %w", peer.Addr, err)
+		return fmt.Errorf("query mailraft-host on %s: %w", peer.Addr, err)
 	}
 	return nil
 }

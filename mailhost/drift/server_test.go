@@ -79,7 +79,7 @@ func (s *testServer) readQuota(_ context.Context, users []string) (map[string]It
 	if s.quota == "" {
 		return map[string]Item{}, nil
 	}
-	return map[string]Item{"enforced quota of " + users[0]: {Kind: behaviorItem, Value: s.quota}}, nil
+	return map[string]Item{"enforced quota for " + users[0]: {Kind: behaviorItem, Value: s.quota}}, nil
 }
 
 func (s *testServer) enforce(quota string) {

@@ -22,7 +22,7 @@ func TestBetweenVersionsOnlyComparableItemsDiffer(t *testing.T) {
 		"Postfix message_size_limit | 10240000 | 1",
 		"certificate name imap.example.org in Dovecot | present | (none)",
 		"certificate name imap.example.org in Postfix | present | (none)",
-		"quota of carl | 1024 bytes | 1 bytes",
+		"quota for carl | 1024 bytes | 1 bytes",
 		"user emil | present | (none)",
 	}
 	if got := compareSites(t, old, upgraded); !slices.Equal(got, want) {

@@ -59,7 +59,7 @@ func (a *account) lookUp(ctx context.Context) error {
 
 	a.home = found.Home
 	if a.owner, err = parseOwner(found.UID, found.GID); err != nil && isRoot() {
-		return fmt.Errorf("the user database must give %s a uid and a gid: %w", a.user, err)
+		return fmt.Errorf("userdb must return a uid and gid for %s: %w", a.user, err)
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func (a *account) lookUp(ctx context.Context) error {
 // requireHome returns an error if the user has no home directory.
 func (a *account) requireHome() error {
 	if a.home == "" {
-		return fmt.Errorf("the user database must give %s a home", a.user)
+		return fmt.Errorf("userdb must return a home directory for %s", a.user)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func parseOwner(uid, gid string) (owner, error) {
 	number, uidErr := strconv.ParseUint(uid, 10, 32)
 	group, gidErr := strconv.ParseUint(gid, 10, 32)
 	if uidErr != nil || gidErr != nil || number == 0 || max(number, group) == math.MaxUint32 {
-		return owner{}, fmt.Errorf("%q is no ordinary owner of mail", uid+":"+gid)
+		return owner{}, fmt.Errorf("%q is not a valid non-root mail owner", uid+":"+gid)
 	}
 	return owner{uid: int(number), gid: int(group)}, nil
 }
@@ -64,7 +64,7 @@ func (o owner) act(work func() error) error {
 		return work()
 	}
 	if o.uid == 0 {
-		return errors.New("the mailbox has no ordinary owner")
+		return errors.New("mailbox has no valid non-root owner")
 	}
 
 	ownGID := os.Getegid()
@@ -76,12 +76,12 @@ func (o owner) act(work func() error) error {
 	// A login goes on to further programs, which must get the rights that Dovecot has given to the hook.
 	defer func() {
 		if err := errors.Join(syscall.Seteuid(0), syscall.Setegid(ownGID), syscall.Setgroups(ownGroups)); err != nil {
-			panic(fmt.Sprint("cannot take the rights of root back: ", err))
+			panic(fmt.Sprint("cannot restore root privileges: ", err))
 		}
 	}()
 
 	if err := errors.Join(syscall.Setgroups(o.listGroups()), syscall.Setegid(o.gid), syscall.Seteuid(o.uid)); err != nil {
-		return fmt.Errorf("cannot act as the uid %d: %w", o.uid, err)
+		return fmt.Errorf("cannot switch to uid %d: %w", o.uid, err)
 	}
 	return work()
 }

@@ -18,7 +18,7 @@ import (
 // A reviewer must be able to read the change of a golden file. So these files have the state that a command leaves instead of
 // the order of its steps, no comments, and for most sites only what differs from BaseSite.
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 
 // BaseSite is lab/hosts/testdata/site.sh on Debian 12.
 const BaseSite = "dovecot-2.3"

@@ -125,7 +125,7 @@ func (h *Host) answer(words []string) string {
 			h.Answers["postconf -x"] = h.expand(h.Answers["postconf -x"])
 		}
 	default:
-		h.t.Errorf("no answer to %q was recorded; add it to mailhost/hosttest/testdata/questions.sh, and run record.sh", command)
+		h.t.Errorf("no recorded output for %q; add it to mailhost/hosttest/testdata/questions.sh and run record.sh", command)
 	}
 	return out
 }
@@ -151,7 +151,7 @@ func (h *Host) Postconf(flag, arg string) string {
 	case flag == "-MX":
 		h.replaceLine("postconf -M", service, "")
 	default:
-		h.t.Errorf("the fake postconf does not know %s", flag)
+		h.t.Errorf("fake postconf does not support %s", flag)
 	}
 	return ""
 }

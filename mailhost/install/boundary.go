@@ -58,7 +58,7 @@ func (h *host) limitRecipients() error {
 		hop.RecipientsMax = 1
 		order.NextHops = append(order.NextHops, hop)
 	}
-	return h.changeBoundary("give Dovecot one recipient at a time, so that it adds Delivered-To", "/v1/directory", &order)
+	return h.changeBoundary("deliver to Dovecot one recipient at a time so that it adds Delivered-To", "/v1/directory", &order)
 }
 
 // copyNextHop gives the new address of a server the settings of its old one.
@@ -68,14 +68,14 @@ func (h *host) copyNextHop(from, to string) error {
 		return err
 	}
 	hop.Address = to
-	return h.changeBoundary("give "+to+" the settings of "+from, "/v1/directory", &api.DirectoryOrder{NextHops: []api.NextHop{hop}})
+	return h.changeBoundary("copy settings from "+from+" to "+to, "/v1/directory", &api.DirectoryOrder{NextHops: []api.NextHop{hop}})
 }
 
 // readNextHop returns the settings for an address. If it has none, found is false, and hop has the defaults.
 func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error) {
 	var all api.List[api.NextHop]
 	if err := h.Member.Get(h.ctx, "/v1/next-hops", nil, &all); err != nil {
-		return hop, false, fmt.Errorf("read the settings for %s: %w", addr, err)
+		return hop, false, fmt.Errorf("cannot read next-hop settings for %s: %w", addr, err)
 	}
 	for _, known := range all.Items {
 		if strings.EqualFold(known.Address, addr) {
@@ -109,7 +109,7 @@ func (h *host) removeSyncClient(member string) error {
 
 	for _, c := range clients.Items {
 		if name, _, _ := strings.Cut(c.Name, "."); name == syncClientPrefix+member {
-			return h.changeBoundary("remove the client "+c.Name, "/v1/clients/"+url.PathEscape(c.Name)+"/remove", &api.PeerOrder{})
+			return h.changeBoundary("remove client "+c.Name, "/v1/clients/"+url.PathEscape(c.Name)+"/remove", &api.PeerOrder{})
 		}
 	}
 	return nil
@@ -117,7 +117,7 @@ func (h *host) removeSyncClient(member string) error {
 
 func (h *host) createToken(order api.TokenOrder) (token api.Token, err error) {
 	if err := h.Member.Post(h.ctx, "/v1/tokens", nil, order, &token); err != nil {
-		return token, fmt.Errorf("create a token: %w", err)
+		return token, fmt.Errorf("cannot create token: %w", err)
 	}
 	return token, nil
 }
@@ -127,7 +127,7 @@ func (h *host) createToken(order api.TokenOrder) (token api.Token, err error) {
 func (h *host) revokeTokens() error {
 	var tokens api.List[api.TokenInfo]
 	if err := h.Member.Get(h.ctx, "/v1/tokens", nil, &tokens); err != nil {
-		return fmt.Errorf("list the tokens: %w", err)
+		return fmt.Errorf("cannot list tokens: %w", err)
 	}
 
 	for _, t := range tokens.Items {
@@ -135,7 +135,7 @@ func (h *host) revokeTokens() error {
 			continue
 		}
 		if err := h.Member.Post(h.ctx, "/v1/tokens/"+t.ID+"/revoke", nil, api.Order{}, new(api.Change)); err != nil {
-			return fmt.Errorf("revoke an earlier token: %w", err)
+			return fmt.Errorf("cannot revoke old token: %w", err)
 		}
 	}
 	return nil
@@ -143,7 +143,7 @@ func (h *host) revokeTokens() error {
 
 func (h *host) changeDatabase(op ops.Op, copies ...api.Copy) error {
 	order := &api.DatabaseOrder{Op: op, Name: h.Database.Name, Copies: copies}
-	return h.changeBoundary(fmt.Sprintf("change the database %s (%s)", order.Name, op), "/v1/databases", order)
+	return h.changeBoundary(fmt.Sprintf("update database %s (%s)", order.Name, op), "/v1/databases", order)
 }
 
 // changeBoundary shows a step, and sends its order to the member.

@@ -16,13 +16,13 @@ import (
 
 // printFileChanges prints the diff of each file that other users may read.
 func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
-	fmt.Fprintf(w, "Dovecot %s with %s: %s to change.\n", setup.Version, setup.Config, english.Plural(len(plan.Files), "file", ""))
+	fmt.Fprintf(w, "Dovecot %s (%s): %s to change.\n", setup.Version, setup.Config, english.Plural(len(plan.Files), "file", ""))
 	for _, f := range plan.Files {
 		switch isSecret := f.Mode&0o004 == 0; { // other users may not read the file
 		case f.IsBinary:
-			fmt.Fprintf(w, "\n%s\n  (a copy of a program; only root can read it)\n", f.Path)
+			fmt.Fprintf(w, "\n%s\n  (binary file; readable only by root)\n", f.Path)
 		case isSecret:
-			fmt.Fprintf(w, "\n%s\n  (the secret; only root can read it)\n", f.Path)
+			fmt.Fprintf(w, "\n%s\n  (contains the secret; readable only by root)\n", f.Path)
 		default:
 			printDiff(w, f.Path, f.Old, f.New)
 		}

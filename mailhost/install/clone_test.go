@@ -57,7 +57,7 @@ func TestJoinListsLeftoversOfPartlyCleanedClone(t *testing.T) {
 	// Starting Postfix has to come after moving the queue.
 	text := s.joinError(t)
 	rest := text
-	for _, want := range []string{"hostnamectl", "must never run here", "sent twice", "no Postfix runs"} {
+	for _, want := range []string{"hostnamectl", "must never run here", "sent twice", "Postfix service is not running"} {
 		var found bool
 		if _, rest, found = strings.Cut(rest, want); !found {
 			t.Fatalf("%q is missing or out of order:\n%s", want, text)

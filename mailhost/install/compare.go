@@ -22,12 +22,12 @@ import (
 
 const notCompared = `
 Not compared: passwords, aliases and other data in SQL or LDAP, and Dovecot's query files.
-Keep these equal yourself. To try one account: mailraft host compare --try USER
+You need to keep these in sync yourself. To test an account: mailraft host compare --try USER
 `
 
 const notComparable = `
-The servers have different versions of Dovecot, so its settings are not compared, except for the
-mechanisms for logins. docs/install/debian-13.md shows how to check passwords and paths.
+The servers run different versions of Dovecot, so its settings other than the authentication
+mechanisms are not compared. See docs/install/debian-13.md for how to check passwords and paths.
 `
 
 // Compare shows the differences between the two servers. It returns an error if one of them is not accepted.
@@ -37,7 +37,7 @@ func Compare(ctx context.Context, o Options) error {
 	case o.TriedUser == "":
 		return runOnHost(ctx, o, (*host).compare)
 	case o.AcceptsAll || len(o.Accept) > 0:
-		return UsageError{errors.New("--try accepts no difference; use one flag at a time")}
+		return UsageError{errors.New("--try cannot be combined with --accept or --accept-all")}
 	}
 	return runOnHost(ctx, o, (*host).tryAccount)
 }
@@ -45,7 +45,7 @@ func Compare(ctx context.Context, o Options) error {
 // tryAccount shows side by side what the servers do for one user.
 func (h *host) tryAccount() error {
 	if len(h.saved.Servers) != 2 {
-		return errors.New(`this host has no second server yet; run "mailraft host init" or "mailraft host connect"`)
+		return errors.New(`no second server is configured; run "mailraft host init" or "mailraft host connect"`)
 	}
 	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
 
@@ -59,19 +59,19 @@ func (h *host) tryAccount() error {
 
 	password, err := h.ReadPassword()
 	if err != nil {
-		return fmt.Errorf("read the password: %w", err)
+		return fmt.Errorf("cannot read password: %w", err)
 	}
 	account := drift.Account{User: h.TriedUser, Password: password}
 	own, other, err := drift.NewServer(readLink, system.Path(site.AcceptedFile)).TryAccount(h.ctx, peer, account)
 	if err != nil {
-		return fmt.Errorf("cannot try the account: %w", err)
+		return fmt.Errorf("cannot test the account: %w", err)
 	}
 
 	if faulty := h.printOutcomes(own, other); len(faulty) > 0 {
-		return fmt.Errorf("move no users yet, because these steps fail or differ: %s; the mail logs may show why",
+		return fmt.Errorf("these steps failed or differ between the servers: %s; check the mail logs, and do not move any users yet",
 			strings.Join(faulty, ", "))
 	}
-	h.printf("\n%s works alike on both servers.\n", h.TriedUser)
+	h.printf("\n%s works the same on both servers.\n", h.TriedUser)
 	return nil
 }
 
@@ -84,7 +84,7 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
 			return o.Text
 		}
 		failures += fmt.Sprintf("\n%s %s: %s", o.Step, place, o.Text)
-		return "FAILS"
+		return "FAILED"
 	}
 
 	fmt.Fprintf(table, "STEP\tHERE\tON %s\n", peer)
@@ -105,7 +105,7 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
 // newDriftServer locates the other server and prepares to compare with it.
 func (h *host) newDriftServer() (*drift.Server, error) {
 	if h.findDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
-		return nil, errors.New("no database has one copy on this host and one on that of another member")
+		return nil, errors.New("no database has one copy on this host and one on another member's host")
 	}
 	return drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile)), nil
 }
@@ -139,9 +139,9 @@ func (h *host) compare() error {
 	case len(differences) > 0:
 		h.printDifferences(differences)
 	case isMixed:
-		h.println("The servers have the same settings of Postfix, users, quotas, and names in their certificates.")
+		h.println("Postfix settings, users, quotas and certificate names match.")
 	default:
-		h.println("The servers have the same settings of Postfix and Dovecot, users, quotas, and names in their certificates.")
+		h.println("Postfix and Dovecot settings, users, quotas and certificate names match.")
 	}
 	if len(files) > 0 {
 		h.println("\nTo copy files, run this on the server that is out of date: mailraft host pull-config")
@@ -155,7 +155,7 @@ func (h *host) compare() error {
 
 	open := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
 	if len(open) > 0 {
-		err = fmt.Errorf("the servers have %s; make them equal, or run: mailraft host compare --accept NAME",
+		err = fmt.Errorf("found %s; make the servers match, or run: mailraft host compare --accept NAME",
 			english.Plural(len(open), "unaccepted difference", ""))
 	}
 	if fallbackErr := postfix.CheckFallback(h.ctx, h.Servers.Self().Addr); fallbackErr != nil {
@@ -168,7 +168,7 @@ func (h *host) compare() error {
 func (h *host) acceptDifferences(server *drift.Server, differences []drift.Difference) error {
 	for _, name := range h.Accept {
 		if !slices.ContainsFunc(differences, func(d drift.Difference) bool { return d.Name == name }) {
-			return UsageError{fmt.Errorf(`no difference is called %q; "mailraft host compare" shows the names`, name)}
+			return UsageError{fmt.Errorf(`unknown difference %q; run "mailraft host compare" to list them`, name)}
 		}
 	}
 

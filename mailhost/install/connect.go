@@ -33,7 +33,7 @@ func (h *host) connect() error {
 		return h.endDryRun()
 	}
 	if err := h.changeServer(); err != nil {
-		return fmt.Errorf("%w\nThe steps before this one stay in effect, and are safe to repeat", err)
+		return fmt.Errorf("%w\nEarlier steps remain in effect and are safe to rerun", err)
 	}
 	if h.IsDryRun {
 		return h.endDryRun()
@@ -90,8 +90,8 @@ func (h *host) findPair() error {
 	isNamed, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
 	case !isNamed && !isSaved:
-		return errors.New("no database has one copy on this host and one on that of another member; " +
-			`begin with "mailraft host init", or add it with the addresses that "mailraft boundary members" shows`)
+		return errors.New("no database has one copy on this host and one on another member's host; " +
+			`run "mailraft host init" first, or add a database using the addresses from "mailraft boundary members"`)
 	case !isNamed || h.saved.Pairing != nil:
 		// During a pairing, the saved pair is the administrator's choice, and the boundary may not have its database yet.
 		h.findSavedPair()
@@ -101,8 +101,8 @@ func (h *host) findPair() error {
 	named, saved := joinAddresses(h.Servers), joinAddresses(h.saved.Servers)
 	hasMoved := isSaved && named != saved
 	if hasMoved && strings.Join(h.Consents, ",") != named {
-		return fmt.Errorf("the boundary says that the servers have moved from %s to %s; if you have not moved them, "+
-			"a member was attacked; if you have, add --confirm %[2]s", saved, named)
+		return fmt.Errorf("the cluster reports that the servers have moved from %s to %s; if you did not move them, "+
+			"a member has been compromised; if you did, add --confirm %[2]s", saved, named)
 	}
 
 	h.saved.Database, h.saved.Servers = h.Database.Name, h.Servers
@@ -130,9 +130,9 @@ func (h *host) checkOtherHosts() error {
 	todo := h.saved.Pairing
 	switch {
 	case todo == nil && h.setup.DoveadmPort == 0:
-		return errors.New(`this Dovecot is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
+		return errors.New(`this Dovecot server is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
 	case len(h.status.Members) < 3:
-		return errors.New(`the boundary has fewer than three members; first run "mailraft host join" on the witness and on the second server`)
+		return errors.New(`the cluster has fewer than three members; first run "mailraft host join" on the witness and the second server`)
 	case todo == nil || !todo.AddsDatabase:
 		return nil
 	}
@@ -140,8 +140,8 @@ func (h *host) checkOtherHosts() error {
 	// "host init" sets AddsDatabase, and saves both servers with it.
 	other := net.JoinHostPort(h.saved.Servers.Peer().Addr, strconv.Itoa(todo.DoveadmPort))
 	if err := logInToPeer(h.ctx, other, todo.Secret); err != nil {
-		return fmt.Errorf(`cannot log in to the second server: %w; let "mailraft host join" succeed there, `+
-			"and let its firewall admit this server", err)
+		return fmt.Errorf(`cannot log in to the second server: %w; check that "mailraft host join" succeeded there `+
+			"and that its firewall allows connections from this server", err)
 	}
 	return nil
 }
@@ -154,22 +154,22 @@ func (h *host) printSummary(done *site.Pairing) {
 	}
 
 	own, other := h.Servers.Self(), h.Servers.Peer()
-	h.printf("This server is connected, as copy %s of %s. The other server is %s.\n\n", own.Copy, h.Database.Name, other.Addr)
+	h.printf("This server is connected as copy %s of %s. The other server is %s.\n\n", own.Copy, h.Database.Name, other.Addr)
 	if len(h.saved.Postfix) > 0 {
-		h.println("  Postfix   passes the mail for mailboxes to mailraft")
+		h.println("  Postfix   delivers to mailboxes through mailraft")
 	}
-	h.printf("  HAProxy   has the ports %s, and leads users to the active Dovecot\n", strings.Join(ports, ", "))
-	h.printf("  Dovecot   has our settings in %s, and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
-	h.println("  nftables  closes the inner ports")
-	h.printf("  systemd   runs %s, which copies the mailboxes, and watches all these\n\n", site.Service)
+	h.printf("  HAProxy   listens on %s and routes users to the active Dovecot\n", strings.Join(ports, ", "))
+	h.printf("  Dovecot   loads mailraft's settings from %s and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
+	h.println("  nftables  restricts access to the internal ports")
+	h.printf("  systemd   runs %s, which replicates mailboxes and monitors these services\n\n", site.Service)
 
 	switch {
 	case done == nil:
 		// The command has only repaired the settings.
 	case len(h.Database.Copies) == 0 && !done.AddsDatabase:
-		h.printf("Now run \"mailraft host connect\" on %s.\n", other.Addr)
+		h.printf("Next, run \"mailraft host connect\" on %s.\n", other.Addr)
 	default:
-		h.println(`The mailboxes are being copied. "mailraft status" says when a failover would work.`)
+		h.println(`The initial sync is in progress. Check "mailraft status" to see when failover is available.`)
 	}
 }
 
@@ -200,7 +200,7 @@ func (h *host) checkIMAPAddresses() error {
 			continue
 		}
 		if port, _ := strconv.Atoi(u.Port()); port < dovecot.DirectBy {
-			return fmt.Errorf("the IMAP address of copy %s would lead to HAProxy; add %d to its port: "+
+			return fmt.Errorf("the IMAP address of copy %s would point to HAProxy; add %d to its port: "+
 				"mailraft database copy set %s %s --imap URL",
 				c.Name, dovecot.DirectBy, h.Database.Name, c.Name)
 		}
@@ -264,7 +264,7 @@ func (h *host) connectUsers() error {
 	}
 	if err := h.loadUserPorts(); err != nil {
 		// Users have no server now, so return to the ports that have worked.
-		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
+		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
 			err = errors.Join(err, files.WriteFile(system.Path(site.HAProxyFile), oldProxy))
 			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
@@ -289,7 +289,7 @@ func (h *host) loadUserPorts() error {
 		err := h.Member.Get(h.ctx, "/v1/status", nil, &now)
 		return now.Member.Leader != 0, err
 	}
-	if err := h.await("the boundary has a leader", hasLeader); err != nil {
+	if err := h.await("the cluster has a leader", hasLeader); err != nil {
 		return err
 	}
 

@@ -34,10 +34,10 @@ func (h *host) disconnect() error {
 	case len(h.Consents) > 0:
 		return UsageError{fmt.Errorf("--confirm must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
-		return fmt.Errorf("no database has a copy on the host of a member; to restore the settings nevertheless, add --confirm %s",
+		return fmt.Errorf("no database has a copy on a member's host; to restore the original configuration anyway, add --confirm %s",
 			h.member.Values.Name)
 	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
-		return fmt.Errorf("this server is active, so first run this command on %s; if that server will never return, run: "+
+		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
 	case isActive:
 		steps = []func() error{h.retireService, h.disconnectPostfix, h.awaitDelivery}
@@ -51,7 +51,7 @@ func (h *host) disconnect() error {
 		return err
 	}
 
-	h.printf("removing %s, the last line of %s, and our lines in a global ACL file\n", h.setup.Dir, h.setup.Config)
+	h.printf("removing %s, the last line of %s, and any mailraft entries in the global ACL file\n", h.setup.Dir, h.setup.Config)
 	restart := []string{"disable", "--now", "dovecot"}
 	if isActive {
 		restart = []string{"restart", "dovecot"}
@@ -66,13 +66,13 @@ func (h *host) disconnect() error {
 	}
 
 	h.printf(`
-This host no longer uses mailraft. These data are left:
-  %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
-  %s: checkpoints of the synchronization
-  in each mailbox: the folder %s with deleted mail, which users now see, which counts for the quota, and which never expires
-  in and beside each home: mailraft-used*, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
-To delete that folder: cd / && doveadm mailbox delete -A -s %[3]s
-That command prints a harmless error for each user who lacks the folder.
+This host no longer uses mailraft. The following data was left in place:
+  %s: recent mail; run "mailraft salvage DIR" to list undelivered messages
+  %s: replication checkpoints
+  in each mailbox: deleted mail in the %s folder, which is now visible to users, counts toward quota and never expires
+  in or next to each home directory: mailraft-used*, mailraft-locked, mailraft-removed, and NAME.mailraft-TIME after a repair
+To remove the deleted-mail folders: cd / && doveadm mailbox delete -A -s %[3]s
+You can ignore errors about users who don't have the folder.
 Remove "mailraft host is-active" from your cron jobs, or they will no longer run.
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
 	h.warnOfReplication()
@@ -86,8 +86,8 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 func (h *host) warnOfReplication() {
 	sources, _ := mariadb.ListSources(h.ctx) // the site may not use this MariaDB
 	for _, s := range sources {
-		h.printf("\nMariaDB still replicates from %s, so a database that you drop there is dropped here too.\n"+
-			"See \"End the replication\" in docs/install/second-server.md.\n", s.Host)
+		h.printf("\nMariaDB is still replicating from %s. Dropping a database there will also drop it here.\n"+
+			"See \"Stop MariaDB replication\" in docs/install/second-server.md.\n", s.Host)
 	}
 }
 
@@ -115,11 +115,11 @@ func (h *host) retirePostfix() error {
 	}
 
 	var drain postfix.Drain
-	return h.await(`Postfix has an empty queue; see "postqueue -p"`, func() (bool, error) {
+	return h.await(`the Postfix queue is empty; see "postqueue -p"`, func() (bool, error) {
 		n, stuck, err := drain.Flush(h.ctx)
 		if stuck > 0 { // such mail can wait for days
-			return false, fmt.Errorf(`the queue of Postfix still has %s that it has deferred or holds, as "postqueue -p" shows; `+
-				`give that mail to %s with "Pass on the queue" in docs/install/uninstall.md, and repeat this command`,
+			return false, fmt.Errorf(`the Postfix queue still has %s deferred or on hold (see "postqueue -p"); `+
+				`forward the mail to %s as shown in "Transfer the Postfix queue" in docs/install/uninstall.md, then rerun this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
 		}
 
@@ -147,7 +147,7 @@ func (h *host) removeCopy() error {
 	}
 
 	began, own := time.Now(), h.Servers.Self().Copy
-	err := h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
+	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
 		h.findDatabase()
 		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
 			if c.Name != own || c.Replication == nil {
@@ -174,7 +174,7 @@ func checkQuarantine(q *api.Quarantine) error {
 	if q == nil {
 		return nil
 	}
-	return fmt.Errorf("first decide about the %s; then repeat this command", api.DescribeQuarantine(q))
+	return fmt.Errorf("cannot disconnect yet: %s; then rerun this command", api.DescribeQuarantine(q))
 }
 
 // checkDisabledAccounts returns an error if the passive copy may be the only one with some mail of a disabled account. No
@@ -184,8 +184,8 @@ func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 	if x == nil {
 		return nil
 	}
-	return fmt.Errorf("only this server may have some mail of disabled accounts: %s; enable them until they are copied, "+
-		"or give up that mail with: %s; then repeat this command",
+	return fmt.Errorf("some mail for disabled accounts may exist only on this server: %s; enable them until they have been replicated, "+
+		"or abandon that mail with: %s; then rerun this command",
 		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--confirm", database))
 }
 
@@ -212,5 +212,5 @@ func (h *host) await(goal string, isReached func() (bool, error)) error {
 			return err
 		}
 	}
-	return fmt.Errorf("repeat this command when %s", goal)
+	return fmt.Errorf("timed out; rerun this command once %s", goal)
 }

@@ -44,7 +44,7 @@ func TestDisconnectRefusesSoonIfMailIsStuckInPostfix(t *testing.T) {
 
 		synctest.Test(t, func(t *testing.T) {
 			h.ctx = t.Context()
-			if err := h.retirePostfix(); err == nil || !strings.Contains(err.Error(), "Pass on the queue") {
+			if err := h.retirePostfix(); err == nil || !strings.Contains(err.Error(), "Transfer the Postfix queue") {
 				t.Errorf("with mail in %s, want a refusal that names the remedy, got %v", queue, err)
 			}
 		})

@@ -71,7 +71,7 @@ func (h *host) findProgramUsers() (users programUsers, err error) {
 	findUID := func(name string) int {
 		found, failure := system.LookupUser(cmp.Or(strings.TrimSpace(name), "root"))
 		if failure != nil {
-			err = errors.Join(err, fmt.Errorf("the firewall needs a system user: %w; create it with: useradd --system %s",
+			err = errors.Join(err, fmt.Errorf("cannot look up a user for the firewall rules: %w; create it with: useradd --system %s",
 				failure, strings.TrimSpace(name)))
 			return rootUID
 		}
@@ -126,7 +126,7 @@ func (h *host) findHosts() error {
 
 		addrs, err := net.DefaultResolver.LookupHost(h.ctx, hostOf(m.Address))
 		if err != nil {
-			return fmt.Errorf("find the address of %s: %w", m.Name, err)
+			return fmt.Errorf("cannot resolve the address of %s: %w", m.Name, err)
 		}
 		if m.Witness {
 			witnesses = append(witnesses, addrs...)
@@ -185,7 +185,7 @@ func (h *host) findInnerPorts() error {
 			return err
 		}
 		if at := strings.Join(inner[i].KeptAt, " and "); at != "" {
-			h.printf("Note: port %d stays open at %s, because your own settings of Dovecot open it there.\n", p.Number, at)
+			h.printf("Note: port %d remains open on %s because your own Dovecot configuration listens there.\n", p.Number, at)
 		}
 	}
 	h.Firewall.MemberUID, h.Firewall.Inner = users.member, inner
@@ -205,8 +205,8 @@ func (h *host) tryRules() error {
 	err := h.runProgram("nft", "-f", site.FirewallFile)
 	for _, p := range working {
 		if !p.works(h.ctx) {
-			err = errors.Join(err, fmt.Errorf("the firewall would keep the user %d from port %d, so it is unchanged; check that the "+
-				`proper program has that port ("ss -ltnp"), and that net.ipv4.tcp_syncookies is not 2`, p.uid, p.port))
+			err = errors.Join(err, fmt.Errorf("firewall not changed: the new rules would block UID %d from port %d; check that the "+
+				`right process is listening on it ("ss -ltnp") and that net.ipv4.tcp_syncookies is not 2`, p.uid, p.port))
 		}
 	}
 

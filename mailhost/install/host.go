@@ -144,8 +144,8 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 
 	err = h.readStatus()
 	if err != nil && h.member.Values.Name == "" {
-		return errors.New(`this host is not a member yet; run "mailraft host init" on the server that has the mail, ` +
-			`or "mailraft host replace" on a survivor, and then "mailraft host join" on each new host`)
+		return errors.New(`this host is not a member yet; run "mailraft host init" on the server that has the mail ` +
+			`(or "mailraft host replace" on the surviving server), then "mailraft host join" on each new host`)
 	}
 	if err != nil {
 		return err
@@ -156,7 +156,7 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 // newHost reads the files of mailraft on this host.
 func newHost(ctx context.Context, o Options) (h *host, err error) {
 	if system.Geteuid() != 0 || !program.HasUnit(firewallService) {
-		return nil, errors.New("this command needs root, systemd and the package of mailraft")
+		return nil, errors.New("this command requires root, systemd and the mailraft package")
 	}
 
 	h = &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedBy}
@@ -176,7 +176,7 @@ func (h *host) readMember() (err error) {
 	_, h.SMTPPort, _ = net.SplitHostPort(h.member.Values.SMTP.Listen)
 	_, h.HTTPPort, _ = net.SplitHostPort(h.member.Values.HTTP.Listen)
 	if h.SMTPPort == "" || h.HTTPPort == "" {
-		return ConfigError{fmt.Errorf("%s must set listen in [smtp] and in [http]", config.DefaultPath)}
+		return ConfigError{fmt.Errorf("%s must set listen in both [smtp] and [http]", config.DefaultPath)}
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (h *host) readDovecot() (err error) {
 
 // endDryRun ends a command that has only checked, or has only shown its changes.
 func (h *host) endDryRun() error {
-	h.println("dry run: nothing is in the way, and nothing was changed")
+	h.println("dry run: all checks passed; no changes made")
 	return nil
 }
 

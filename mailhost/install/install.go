@@ -52,11 +52,11 @@ func Init(ctx context.Context, o Options, second string) error {
 		return err
 	}
 	if site.IsConnected() {
-		return errors.New(`this server is installed already; "mailraft host connect" repairs its settings, ` +
-			`and "mailraft host replace" replaces the other server`)
+		return errors.New(`this server is already set up; run "mailraft host connect" to repair its configuration, ` +
+			`or "mailraft host replace" to replace the other server`)
 	}
 	if earlier := h.saved.Pairing; earlier != nil && !earlier.AddsDatabase {
-		return errors.New(`this server has begun to join another one; repeat "mailraft host join", or ` + beginAgain)
+		return errors.New(`this server has already started joining a cluster; rerun "mailraft host join", or ` + beginAgain)
 	}
 
 	own, err := findOwnAddress(second)
@@ -150,13 +150,13 @@ func (h *host) inviteHosts() error {
 	second := h.inviteServer(forServer.Token, forServer.Address)
 	second.Messages = h.countMessages()
 
-	h.printf(`This server can use mailraft, and has created the boundary. Postfix and Dovecot are not changed yet.
+	h.printf(`All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
 
-1. On the witness, run "mailraft host join", and paste this token:
+1. On the witness, run "mailraft host join" and paste this token:
 
 %s
 
-2. On %s, run "mailraft host join", and paste this token. Keep it secret for good, because it gives root on both servers:
+2. On %s, run "mailraft host join" and paste this token. It grants root access to both servers, so keep it secret even after use:
 
 %s
 
@@ -202,8 +202,8 @@ func Join(ctx context.Context, o Options) error {
 
 func (h *host) joinAsWitness(invited invitation, own string, failures error) error {
 	if own == invited.Servers.Self().Addr {
-		return fmt.Errorf(`this token is for the witness, but "mailraft host init" has named %s as the second server; `+
-			"paste the other token, or repeat that command with the right address", own)
+		return fmt.Errorf(`this token is for the witness, but "mailraft host init" specified %s as the second server; `+
+			"paste the other token, or rerun that command with the correct address", own)
 	}
 	if err := reportPreflight(failures); err != nil {
 		return err
@@ -215,14 +215,14 @@ func (h *host) joinAsWitness(invited invitation, own string, failures error) err
 	if err := h.createMember(MemberOptions{Address: own, Peer: invited.Member, Token: invited.Token}); err != nil {
 		return err
 	}
-	h.println(`This host is the witness. Now run "mailraft host join" on the second server.`)
+	h.println(`This host is now the witness. Next, run "mailraft host join" on the second server.`)
 	return nil
 }
 
 func (h *host) joinAsServer(invited invitation, own string, failures error) error {
 	if wanted := invited.Servers.Self().Addr; own != wanted {
-		return fmt.Errorf("the token is for the server %s, but this host has the address %s; "+
-			"if this is the right host, give its address to the command that has printed the token", wanted, own)
+		return fmt.Errorf("this token is for %s, but this host's address is %s; "+
+			"if this is the right host, rerun the command that printed the token with this host's address", wanted, own)
 	}
 	if err := h.readDovecot(); err != nil {
 		return err
@@ -264,7 +264,7 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		return err
 	}
 	if err := runSteps(h.readMember, h.readStatus, h.connect); err != nil {
-		return fmt.Errorf("%w\nThis server has joined the boundary. To go on, run: mailraft host connect", err)
+		return fmt.Errorf("%w\nThis server has joined the cluster. To continue, run: mailraft host connect", err)
 	}
 	return nil
 }
@@ -281,7 +281,7 @@ func (h *host) createMember(o MemberOptions) error {
 		}
 	}
 
-	fmt.Fprintln(h.Out, "create the member of this host, and start it")
+	fmt.Fprintln(h.Out, "create and start the local member")
 	return h.CreateMember(o)
 }
 
@@ -347,18 +347,18 @@ func findOwnAddress(other string) (string, error) {
 	addr, err := netip.ParseAddr(other)
 	isCanonical := err == nil && addr.String() == other // addresses are later compared as text
 	if !isCanonical || !addr.IsGlobalUnicast() {
-		return "", UsageError{fmt.Errorf("%q is not the IP address of another host, such as 192.0.2.12 or 2001:db8::12", other)}
+		return "", UsageError{fmt.Errorf("invalid address %q; expected another host's IP, such as 192.0.2.12 or 2001:db8::12", other)}
 	}
 
 	route, err := system.DialWith(new(net.Dialer), context.Background(), "udp", net.JoinHostPort(other, usualClusterPort))
 	if err != nil {
-		return "", fmt.Errorf("this host has no route to %s: %w", other, err)
+		return "", fmt.Errorf("no route to %s: %w", other, err)
 	}
 	defer route.Close()
 
 	own := route.LocalAddr().(*net.UDPAddr).IP.String()
 	if own == other {
-		return "", UsageError{fmt.Errorf("%s is the address of this host; this command belongs on the other one", other)}
+		return "", UsageError{fmt.Errorf("%s is this host's own address; run this command on the other host", other)}
 	}
 	return own, nil
 }

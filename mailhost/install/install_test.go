@@ -22,7 +22,7 @@ func TestEachFailedPreflightCheckIsListedOnce(t *testing.T) {
 	a, b, c := errors.New("a"), errors.New("b\nmore"), errors.New("c")
 	got := reportPreflight(nil, ConfigError{errors.Join(a, b)}, a, fmt.Errorf("%w because %w", a, c))
 
-	const want = "3 preflight checks failed, and nothing was changed:\n\n1. a\n\n2. b\n   more\n\n3. a because c"
+	const want = "3 preflight checks failed; no changes made:\n\n1. a\n\n2. b\n   more\n\n3. a because c"
 	if got.Error() != want {
 		t.Errorf("the failures are %q; want %q", got, want)
 	}

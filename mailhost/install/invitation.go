@@ -79,8 +79,8 @@ func (i invitation) String() string {
 func parseInvitation(token string) (i invitation, err error) {
 	encoded, isInvitation := strings.CutPrefix(token, invitationPrefix)
 	if !isInvitation {
-		return i, errors.New(`the token must begin with "` + invitationPrefix + `"; ` +
-			`take it from "mailraft host init" or "mailraft host replace"`)
+		return i, errors.New(`invalid token: must start with "` + invitationPrefix + `"; ` +
+			`use the one printed by "mailraft host init" or "mailraft host replace"`)
 	}
 
 	text, err := base64.RawURLEncoding.DecodeString(encoded)
@@ -88,7 +88,7 @@ func parseInvitation(token string) (i invitation, err error) {
 		err = json.Unmarshal(text, &i)
 	}
 	if err != nil || len(i.Servers) != 2 {
-		return i, errors.New("the token is incomplete; paste all of it, as one line")
+		return i, errors.New("the token is incomplete; paste the whole token on one line")
 	}
 	return i, nil
 }

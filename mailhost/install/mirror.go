@@ -33,7 +33,7 @@ func (h *host) openMirror() *spool.Mirror {
 // onMirror calls run for a command that needs neither a member nor Dovecot.
 func onMirror(ctx context.Context, o Options, run func(*host) error) (err error) {
 	if system.Geteuid() != 0 {
-		return errors.New("this command needs root")
+		return errors.New("this command must be run as root")
 	}
 	h := &host{Options: o, ctx: ctx}
 	if h.saved, err = site.ReadHost(); err != nil {
@@ -50,7 +50,7 @@ func TakeOver(ctx context.Context, o Options) error {
 	return onMirror(ctx, o, func(h *host) error {
 		messages, err := h.takeOverCopies()
 		if messages == 0 && err == nil {
-			h.println("Nothing was taken over: the other server still runs, or no mail has waited in its Postfix.")
+			h.println("Nothing to take over: the other server is still running, or no mail was queued in its Postfix.")
 		}
 		return err
 	})
@@ -79,7 +79,7 @@ func (h *host) takeOverCopies() (messages int, err error) {
 		}
 	}
 	if deleted > 0 {
-		h.printf("Deleted the copies of %s.\n", english.Plural(deleted, "message", ""))
+		h.printf("Deleted %s from the queue mirror.\n", english.Plural(deleted, "message", ""))
 	}
 
 	messages, err = h.openMirror().TakeOver(h.ctx, choice)
@@ -89,7 +89,7 @@ func (h *host) takeOverCopies() (messages int, err error) {
 		h.printf("Postfix has taken over %s from the other server.\n", english.Plural(messages, "message", ""))
 	}
 	if isStale {
-		err = fmt.Errorf("%w; to send them nevertheless, add --confirm %s; to delete them, add --confirm %s",
+		err = fmt.Errorf("%w; to send it anyway, add --confirm %s; to delete it, add --confirm %s",
 			err, consentSendStale, consentDiscard)
 	}
 	return deleted + messages, err
@@ -125,7 +125,7 @@ func (h *host) retireMirror() error {
 
 	err := h.openMirror().Retire(h.ctx)
 	if errors.Is(err, spool.ErrStranded) {
-		return fmt.Errorf("%w; start its service %s, or run: mailraft host takeover-queue", err, site.Service)
+		return fmt.Errorf("%w; start %s on the other server, or run: mailraft host takeover-queue", err, site.Service)
 	}
 	return err
 }
@@ -134,7 +134,7 @@ func (h *host) retireMirror() error {
 func (h *host) removeMirror() error {
 	if dir, err := h.openMirror().FindQueue(h.ctx); err == nil {
 		if left := spool.RemoveOwnFiles(dir); left != "" {
-			h.printf("%s has mail that the other server has taken over; you can delete it\n", left)
+			h.printf("%s contains mail that the other server has taken over; you can delete it\n", left)
 		}
 	}
 	return h.runSystemctl("disable", "--now", fenceService)

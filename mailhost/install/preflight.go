@@ -27,7 +27,7 @@ const (
 	consentOwnQueue = "own-queue"  // the mail in a new server's Postfix queue wasn't cloned
 )
 
-const beginAgain = `see "Give up or begin again" in docs/install/behind-postfix.md`
+const beginAgain = `see "Cancel an unfinished installation" in docs/install/uninstall.md`
 
 // reportPreflight returns one error that lists the given ones, and those that they join. It returns nil if there are none.
 func reportPreflight(found ...error) error {
@@ -36,7 +36,7 @@ func reportPreflight(found ...error) error {
 		return nil
 	}
 
-	list := fmt.Sprintf("%s failed, and nothing was changed:", english.Plural(len(texts), "preflight check", ""))
+	list := fmt.Sprintf("%s failed; no changes made:", english.Plural(len(texts), "preflight check", ""))
 	for i, text := range texts {
 		list += fmt.Sprintf("\n\n%d. %s", i+1, strings.ReplaceAll(text, "\n", "\n   "))
 	}
@@ -67,11 +67,11 @@ func describeFailures(texts []string, err error) []string {
 func (h *host) checkServer() error {
 	var noProxy, noPostfix error
 	if _, err := system.LookPath("haproxy"); err != nil {
-		noProxy = errors.New("HAProxy is missing; on Debian, run: apt install haproxy")
+		noProxy = errors.New("HAProxy is not installed; on Debian, run: apt install haproxy")
 	}
 	mustAskPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has saved its way to Dovecot
 	if mustAskPostfix && !postfix.IsRunning(h.ctx) {
-		noPostfix = errors.New("no Postfix runs here; start it: systemctl start postfix")
+		noPostfix = errors.New("the Postfix service is not running; run: systemctl start postfix")
 	}
 
 	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsError, h.checkDovecot(), h.checkTransports())
@@ -102,14 +102,14 @@ func (h *host) checkMember(invited invitation, own string) error {
 	// pass for one of another installation, because the remedy for that deletes its data.
 	knowsBoundary := func() bool { return h.status.Boundary.ID != "" }
 	if isMember && !knowsBoundary() {
-		if err := h.awaitStatus("the other members have reached this host", knowsBoundary); err != nil {
+		if err := h.awaitStatus("the other members have contacted this host", knowsBoundary); err != nil {
 			return err
 		}
 	}
 
 	switch {
 	case isMember && h.status.Boundary.ID != invited.Boundary:
-		return errors.New("this host belongs to another installation than the token; check both, or " + beginAgain)
+		return errors.New("this host and the token belong to different clusters; check both, or " + beginAgain)
 	case isMember:
 		return nil
 	case h.member.Values.Name == "":
@@ -128,7 +128,7 @@ func (h *host) checkCurrent(invited invitation) error {
 	}
 
 	if errors.Is(err, link.ErrSecret) {
-		return errors.New(`the secret in this token is out of date; only the token of the last "mailraft host replace" is valid`)
+		return errors.New(`the secret in this token is out of date; use the token from the most recent "mailraft host replace"`)
 	}
 	return nil
 }
@@ -145,8 +145,8 @@ func (h *host) checkOrder(invited invitation) error {
 	}
 
 	if own := h.countMessages(); own > invited.Messages {
-		return fmt.Errorf(`users would be moved to %s, which has %d messages in its inboxes, but this server has %d; "mailraft host init" `+
-			"belongs on the server that has the mail, so %s; if the mail here is only a replica, or not needed, add --confirm %s",
+		return fmt.Errorf(`users would be moved to %s, which has fewer inbox messages (%d) than this server (%d); "mailraft host init" `+
+			"must be run on the server that has the mail; %s; if the mail here is just a replica or isn't needed, add --confirm %s",
 			invited.Servers.Peer().Addr, invited.Messages, own, beginAgain,
 			strings.Join(append(slices.Clone(h.Consents), consentMoreMail), ","))
 	}
@@ -173,7 +173,7 @@ func (h *host) checkMemberPorts() (err error) {
 
 	for _, port := range []string{h.SMTPPort, usualClusterPort, h.HTTPPort, strconv.Itoa(proxyCheckPort)} {
 		if !isPortFree(port) {
-			err = errors.Join(err, fmt.Errorf(`mailraft needs port %s; move the program that "ss -ltnp sport = :%[1]s" shows`, port))
+			err = errors.Join(err, fmt.Errorf(`required port %s is in use; move the service shown by "ss -ltnp sport = :%[1]s"`, port))
 		}
 	}
 	return err
@@ -185,7 +185,7 @@ func isPortFree(port string) bool { return system.CheckPortFree(":"+port) == nil
 func (h *host) checkReachable(addr string) error {
 	c, err := system.Dial(h.ctx, addr, 5*time.Second)
 	if err != nil {
-		return fmt.Errorf("this host cannot reach %s: %w; if the hosts have a firewall, let all three reach each other", addr, err)
+		return fmt.Errorf("cannot reach %s: %w; check that your firewalls allow traffic between all three hosts", addr, err)
 	}
 	return c.Close()
 }
@@ -208,7 +208,7 @@ func checkNetwork(consents []string, addrs ...string) error {
 	if i < 0 || slices.Contains(consents, consentNetwork) {
 		return nil
 	}
-	return fmt.Errorf("%s is a public address, and mail and the passwords of webmail users cross the network between the hosts "+
-		"in plain text; give the hosts a tunnel as docs/install/second-server.md shows, and use its addresses, or add --confirm %s",
+	return fmt.Errorf("%s is a public address, and mail and webmail passwords are sent between the hosts in plain text; "+
+		"set up a tunnel (see docs/install/second-server.md) and use its addresses, or add --confirm %s",
 		addrs[i], strings.Join(append(slices.Clone(consents), consentNetwork), ","))
 }

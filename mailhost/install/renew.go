@@ -59,7 +59,7 @@ func loadHost(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 		return nil, err
 	}
 	if len(h.saved.MailHosts) == 0 { // the new rules would cut the other server off
-		return nil, fmt.Errorf(`%s lacks the addresses of the servers; run "mailraft host connect"`, site.HostFile)
+		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, site.HostFile)
 	}
 
 	h.setup, h.Ports = setup, setup.Moved
@@ -77,7 +77,7 @@ func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) e
 		return err
 	}
 	if err := plan.Apply(ctx); err != nil {
-		return fmt.Errorf("renew the files for Dovecot: %w", err)
+		return fmt.Errorf("cannot update Dovecot files: %w", err)
 	}
 
 	// A reload ends the sessions of users, and a new hook needs none.
@@ -88,7 +88,7 @@ func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) e
 		}
 	}
 
-	fmt.Fprintf(screen, "The files in %s were renewed.\n", setup.Dir)
+	fmt.Fprintf(screen, "Updated the files in %s.\n", setup.Dir)
 	return nil
 }
 
@@ -100,7 +100,7 @@ func (h *host) renewFirewall() error {
 		return err
 	}
 
-	h.println("The firewall was renewed.")
+	h.println("Updated the firewall rules.")
 	return nil
 }
 
@@ -118,7 +118,7 @@ func (h *host) renewProxy() error {
 
 	// Only the running process remembers the active server, so a new one would keep all users out while no member knows it.
 	if !slices.ContainsFunc(h.Servers, h.isKnownActive) {
-		return errors.New(`HAProxy was not reloaded, because no member names the active server; see why in "mailraft status"`)
+		return errors.New(`HAProxy was not reloaded: no member reports an active server; see "mailraft status"`)
 	}
 	if err := h.runSystemctl("reload", haproxyService); err != nil {
 		return err
@@ -127,11 +127,11 @@ func (h *host) renewProxy() error {
 	// If the new process fails, the old one goes on, and systemd reports no error.
 	for began := time.Now(); isOld(); time.Sleep(time.Second) {
 		if time.Since(began) > proxyReloadTimeout {
-			err := fmt.Errorf("HAProxy keeps its old settings, because its reload has failed; see: journalctl -u %s", haproxyService)
+			err := fmt.Errorf("HAProxy failed to reload and is still using its old configuration; see: journalctl -u %s", haproxyService)
 			return errors.Join(err, files.WriteFile(system.Path(site.HAProxyFile), old))
 		}
 	}
-	h.println("HAProxy was reloaded.")
+	h.println("HAProxy reloaded.")
 	return nil
 }
 
@@ -154,7 +154,7 @@ func (h *host) restartOldPrograms() (err error) {
 			// renewProxy has found that a new process would not work.
 		case config.ServiceName:
 			err = errors.Join(err, h.runSystemctl("start", "--no-block", "mailraft-restart"))
-			h.println("The member restarts in its turn. To follow it: journalctl -fu mailraft-restart")
+			h.println("Scheduled a rolling restart of this member. To follow its progress: journalctl -fu mailraft-restart")
 		default:
 			err = errors.Join(err, h.runSystemctl("restart", "--no-block", unit))
 		}
@@ -172,7 +172,7 @@ func ListOldPrograms(ctx context.Context) []string {
 func ListOldFiles(ctx context.Context) (names []string, err error) {
 	setup, err := dovecot.NewSetup(ctx, doveadm.Server{})
 	if err != nil {
-		return nil, errors.New("cannot read the settings of Dovecot") // the error of doveconf may quote a password
+		return nil, errors.New("cannot read the Dovecot configuration") // the error of doveconf may quote a password
 	}
 	plan, err := setup.PlanRenewal(ctx)
 	if err != nil {

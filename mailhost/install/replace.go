@@ -28,7 +28,8 @@ func Replace(ctx context.Context, o Options, addr string) error {
 
 func (h *host) replace(addr string) error {
 	if !site.IsConnected() {
-		return errors.New(`this server is not connected; run this command on the survivor, and "mailraft host join" on the new server`)
+		return errors.New(`this server is not connected; ` +
+			`run this command on the surviving server and "mailraft host join" on the new server`)
 	}
 	own, err := findOwnAddress(addr)
 	if err != nil {
@@ -73,9 +74,9 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 
-	h.printf(`This server now expects the other one at %s. Never start the lost one again.
+	h.printf(`This server now expects its peer at %s. Never start the old server again.
 
-On the new server, run "mailraft host join", and paste this token. Keep it secret for good, because it gives root on both servers:
+On the new server, run "mailraft host join" and paste this token. It grants root access to both servers, so keep it secret even after use:
 
 %s
 `, addr, invited)
@@ -90,7 +91,7 @@ func (h *host) observeOtherServer() (api.MemberInfo, error) {
 		return err != nil || !other.IsRunning() || other.Reach == api.ReachHeard
 	}
 	if !isKnown() {
-		if err := h.awaitStatus("the status shows whether the other server runs", isKnown); err != nil {
+		if err := h.awaitStatus("the other server's state is known", isKnown); err != nil {
 			return api.MemberInfo{}, err
 		}
 	}
@@ -104,7 +105,7 @@ func (h *host) findOtherServer() (api.MemberInfo, error) {
 		return !isServer || m.Name == h.member.Values.Name
 	})
 	if len(others) != 1 {
-		return api.MemberInfo{}, errors.New(`this command needs a boundary of two servers and a witness; ` +
+		return api.MemberInfo{}, errors.New(`this command requires a cluster of two servers and a witness; ` +
 			`see "A mailbox server has lost its disk" in docs/standalone/dovecot.md`)
 	}
 	return others[0], nil
@@ -120,10 +121,10 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 
 	var isRunning, isActive error
 	if lost.IsRunning() && !hasJoined {
-		isRunning = fmt.Errorf("%s still runs; to replace it, move the users away, and shut it down", lost.Name)
+		isRunning = fmt.Errorf("%s is still running; move its users to this server and shut it down before replacing it", lost.Name)
 	}
 	if h.Database.Active != own.Copy {
-		isActive = fmt.Errorf("the other server is still the active one; see why in \"mailraft status\", and then run: %s",
+		isActive = fmt.Errorf("the other server is still active; check \"mailraft status\" for the reason, then run: %s",
 			mail.ShellCommand("mailraft database activate", h.Database.Name, "--copy", own.Copy))
 	}
 	return errors.Join(isRunning, isActive, checkUnreplicated(other.Unreplicated, h.Consents))
@@ -137,8 +138,8 @@ func checkUnreplicated(u *api.Unreplicated, consents []string) error {
 	if u == nil || slices.Contains(consents, consentLastCopy) {
 		return nil
 	}
-	return fmt.Errorf("%s; activate that server again, and enable these accounts until they are copied; "+
-		"to give them up, add --confirm %s",
+	return fmt.Errorf("%s; reactivate that server and enable these accounts until they have been replicated; "+
+		"to abandon their mail instead, add --confirm %s",
 		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(consents), consentLastCopy), ","))
 }
 
@@ -148,9 +149,9 @@ func (h *host) checkNewAddress(own, addr string) error {
 	switch {
 	case own != h.Servers.Self().Addr:
 		return fmt.Errorf("this server reaches %s from %s, but the other hosts know it as %s; "+
-			"give the address that the new server has in their network", addr, own, h.Servers.Self().Addr)
+			"specify the new server's address on the cluster network", addr, own, h.Servers.Self().Addr)
 	case slices.ContainsFunc(h.status.Members, isWitness):
-		return fmt.Errorf("%s is the witness; give the address of the new server", addr)
+		return fmt.Errorf("%s is the witness; specify the new server's address", addr)
 	case addr == h.Servers.Peer().Addr:
 		return nil
 	}
@@ -219,7 +220,7 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	// If the lost server has handed its users over, they must not return to a new server that the administrator has not tried.
 	if h.Database.Designated != "" {
 		route, order := "/v1/databases/"+url.PathEscape(h.Database.Name)+"/activate", &api.ActivateOrder{Copy: h.Servers.Self().Copy}
-		if err := h.changeBoundary("keep the users on this server", route, order); err != nil {
+		if err := h.changeBoundary("keep users on this server", route, order); err != nil {
 			return err
 		}
 	}

@@ -36,8 +36,9 @@ const syncClientPrefix = "dovecot@"
 // secretMin is the least length of a pair's secret. Each client of the link can test guesses offline, against its public key.
 const secretMin = 16
 
-var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
-	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + postfix.FreePortsCommand)
+var errStoppedPostfix = errors.New("redirects and vacation replies would never be sent: Dovecot uses Postfix's sendmail, but Postfix " +
+	"is not running; start Postfix or set submission_host in Dovecot; " +
+	"to run Postfix without network listeners: " + postfix.FreePortsCommand)
 
 // These are the values of --confirm.
 const (
@@ -83,7 +84,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	switch hasUnit := isUsual && program.HasUnit(site.Service); {
 	case isPaired && hasUnit:
 		err = errors.Join(controlService(ctx, "enable"), controlService(ctx, "restart"))
-		fmt.Fprintf(o.Out, "The service %s connects the two servers. To watch it: journalctl -fu %[1]s\n", site.Service)
+		fmt.Fprintf(o.Out, "The %s service connects the two servers. To follow its log: journalctl -fu %[1]s\n", site.Service)
 	case isPaired:
 		command := "mailraft host serve"
 		if !isUsual {
@@ -115,7 +116,7 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	printFileChanges(o.Out, setup, plan)
 	printNotes(o.Out, plan)
 	if o.IsDryRun {
-		fmt.Fprintln(o.Out, "dry run: nothing was changed")
+		fmt.Fprintln(o.Out, "dry run: no changes made")
 		return nil
 	}
 
@@ -170,10 +171,10 @@ func (o SetupOptions) checkSecret(setup *dovecot.Setup) error {
 	switch {
 	case setup.DoveadmPort == 0:
 	case o.Secret != "" && o.Secret != setup.Secret:
-		return errors.New("the other server has another doveadm_password than your settings here; set the same one on both servers")
+		return errors.New("doveadm_password differs from the other server's; set the same password on both servers")
 	case len(setup.Secret) < secretMin:
-		return fmt.Errorf("your doveadm_password has fewer than %d characters, but in a pair it gives root on both servers; "+
-			`remove it, or set the same output of "openssl rand -hex 16" on both`, secretMin)
+		return fmt.Errorf("doveadm_password is shorter than %d characters, but grants root access to both servers in a pair; "+
+			`remove it, or generate one with "openssl rand -hex 16" and set it on both servers`, secretMin)
 	}
 	return nil
 }
@@ -193,7 +194,7 @@ func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) e
 // checkFolders returns an error for each kind of folder that needs a consent. plan is nil if other checks have failed.
 func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (failures error) {
 	if err := setup.CheckPublicFolders(); err != nil {
-		failures = fmt.Errorf("%w; to accept that, add --confirm %s", err, o.extendConsent(consentPublic))
+		failures = fmt.Errorf("%w; to continue anyway, add --confirm %s", err, o.extendConsent(consentPublic))
 		o.Consents = append(slices.Clone(o.Consents), consentPublic) // so that the last failure names all consents
 	}
 
@@ -201,7 +202,7 @@ func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, pl
 		return failures
 	}
 	if err := plan.CheckExpungedUnused(ctx); err != nil {
-		err = fmt.Errorf("%w; rename the folder, or add --confirm %s if it has only deleted mail", err, o.extendConsent(consentExpunged))
+		err = fmt.Errorf("%w; rename the folder, or add --confirm %s if it only holds deleted mail", err, o.extendConsent(consentExpunged))
 		return errors.Join(failures, err)
 	}
 	return failures
@@ -238,8 +239,8 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		err = logInToPeer(ctx, peer, setup.Secret)
 	}
 	if errors.Is(err, link.ErrSecret) && !setup.HasOwnSecret {
-		if setup.Secret, err = o.ReadSecret("Secret of " + peer + ": "); err != nil {
-			return fmt.Errorf("read the secret: %w", err)
+		if setup.Secret, err = o.ReadSecret("Secret for " + peer + ": "); err != nil {
+			return fmt.Errorf("cannot read secret: %w", err)
 		}
 		setup.Secret = strings.TrimSpace(setup.Secret)
 		err = logInToPeer(ctx, peer, setup.Secret)
@@ -247,9 +248,9 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 
 	switch {
 	case errors.Is(err, link.ErrSecret) && setup.HasOwnSecret:
-		return fmt.Errorf("%s refuses the doveadm_password in your settings; set the same one on both servers", peer)
+		return fmt.Errorf("%s rejected this server's doveadm_password; set the same password on both servers", peer)
 	case err != nil:
-		return fmt.Errorf("log in to %s: %w; this command opens the port there, and prints the secret: "+
+		return fmt.Errorf("cannot log in to %s: %w; to open the port and print the secret, run this on that server: "+
 			"mailraft dovecot setup --doveadm-port PORT", peer, err)
 	}
 	return nil
@@ -259,11 +260,11 @@ func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error
 	isRunning, err := setup.Reload(ctx)
 	switch {
 	case err != nil:
-		return fmt.Errorf("reload Dovecot: %w", err)
+		return fmt.Errorf("cannot reload Dovecot: %w", err)
 	case isRunning:
-		fmt.Fprintln(w, "Dovecot was reloaded.")
+		fmt.Fprintln(w, "Dovecot reloaded.")
 	default:
-		fmt.Fprintln(w, "Dovecot is not running. It uses the settings when it starts.")
+		fmt.Fprintln(w, "Dovecot is not running. The new settings will take effect when it starts.")
 	}
 	return nil
 }
@@ -277,23 +278,23 @@ func rehearse(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 	case err != nil:
 		return ConfigError{err}
 	default:
-		fmt.Fprintln(w, "The rehearsal has succeeded: a message that was delivered twice was stored once.")
+		fmt.Fprintln(w, "Self-test passed: a message delivered twice was stored only once.")
 	}
 	return nil
 }
 
 // printPorts says which hosts may reach the new ports. The secret comes last, so that a script can take it.
 func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
-	fmt.Fprintf(w, "Let only the members reach port %d, because LMTP asks for no password.\n", setup.LMTPPort)
+	fmt.Fprintf(w, "Restrict port %d to cluster members: LMTP has no authentication.\n", setup.LMTPPort)
 	if setup.DoveadmPort == 0 {
 		return
 	}
-	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, because the secret gives full access to this host. "+
-		"The synchronization is encrypted, but LMTP is not.\n",
+	fmt.Fprintf(w, "Restrict ports %d and %d to the other mailbox server: the secret grants full access to this host. "+
+		"Replication traffic is encrypted, but LMTP is not.\n",
 		setup.DoveadmPort, setup.DoveadmPort+1)
 
 	if setup.HasOwnSecret {
-		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")
+		fmt.Fprintln(w, "The secret is your existing doveadm_password.")
 	} else if !isDriver {
 		fmt.Fprintf(w, "Paste this secret when \"mailraft dovecot setup --peer\" asks for it on the other server:\n\n%s\n", setup.Secret)
 	}
@@ -303,8 +304,8 @@ func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 func (o SetupOptions) enrollSync(ctx context.Context) error {
 	dir := system.Path(o.Sync.IdentityDir)
 	if _, err := boundary.DialAPI(dir); err == nil {
-		fmt.Fprintf(o.Out, "The certificate in %s is kept. "+
-			"To get a new one, delete this directory, and run this command again.\n", dir)
+		fmt.Fprintf(o.Out, "Keeping the existing certificate in %s. "+
+			"To get a new one, delete that directory and rerun this command.\n", dir)
 		return nil
 	}
 
@@ -315,11 +316,12 @@ func (o SetupOptions) enrollSync(ctx context.Context) error {
 		err = boundary.Enroll(ctx, dir, name, o.Sync.Members[0], token)
 	}
 	if err != nil {
-		return fmt.Errorf("get a certificate: %w; Dovecot is unchanged; run \"mailraft boundary token --role mailbox\" on a member, "+
-			"and this command again; if this host was set up before, first run: mailraft boundary client remove %s", err, name)
+		return fmt.Errorf("cannot get a certificate: %w; Dovecot is unchanged; "+
+			`run "mailraft boundary token --role mailbox" on a member, `+
+			"then rerun this command; if this host was set up before, first run: mailraft boundary client remove %s", err, name)
 	}
 
-	fmt.Fprintf(o.Out, "The certificate of the service is in %s.\n", dir)
+	fmt.Fprintf(o.Out, "Saved the replication service's certificate in %s.\n", dir)
 	return nil
 }
 

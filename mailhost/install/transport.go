@@ -46,8 +46,8 @@ func (h *host) checkTransports() error {
 	return errors.Join(err, h.setup.CheckLMTP(h.ctx, ways.Samples, ways.Delimiters), postfix.CheckNoticePort(h.ctx))
 }
 
-var errNoTransport = errors.New("no running Postfix passes mail to Dovecot here; " +
-	"start it, and set its virtual_transport or mailbox_transport")
+var errNoTransport = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +
+	"start it and set virtual_transport or mailbox_transport")
 
 // listRecipients returns the users of Dovecot. The list begins with an enabled account, because the first user serves as a sample.
 func (h *host) listRecipients() ([]string, error) {
@@ -101,7 +101,7 @@ func (h *host) reachLMTP() error {
 	addr := net.JoinHostPort(h.Servers.Self().Addr, strconv.Itoa(h.setup.LMTPPort))
 	c, err := system.DialWith(new(net.Dialer), context.Background(), "tcp", addr)
 	if err != nil {
-		return fmt.Errorf("connect to Dovecot: %w; start it, and let its LMTP listen on that address", err)
+		return fmt.Errorf("cannot connect to Dovecot: %w; check that it is running and listening for LMTP on that address", err)
 	}
 	return c.Close()
 }
@@ -125,7 +125,7 @@ func (h *host) connectPostfix() error {
 	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
 	plan := ways.Plan(h.saved.Postfix, postfix.Transport(members))
-	fmt.Fprintf(h.Out, "\nPostfix gets the services mailraft and %s in master.cf, and in main.cf:\n", postfix.NoticeService)
+	fmt.Fprintf(h.Out, "\nPostfix: add the mailraft and %s services to master.cf, and set in main.cf:\n", postfix.NoticeService)
 	for _, name := range slices.Sorted(maps.Keys(plan)) {
 		fmt.Fprintf(h.Out, "+ %s = %s\n", name, plan[name])
 	}
@@ -145,8 +145,9 @@ func (h *host) connectPostfix() error {
 	}
 
 	if ways.Filter != "" && postfix.AskFilter(ways.Filter) != postfix.SMTPBackend {
-		h.printf("ONE STEP IS LEFT, and mail waits in Postfix until then. Let the filter at %s deliver to %s instead of Dovecot\n"+
-			"(spampd: DESTPORT in /etc/default/spampd), and restart it. When it listens again, run: postqueue -f\n\n", ways.Filter, members[0])
+		h.printf("ACTION REQUIRED: mail will stay queued in Postfix until you configure the filter at %s "+
+			"to deliver to %s instead of Dovecot\n"+
+			"(spampd: DESTPORT in /etc/default/spampd) and restart it. Once it is up, run: postqueue -f\n\n", ways.Filter, members[0])
 	}
 	return h.routeNotices()
 }
@@ -169,10 +170,10 @@ func (h *host) findFilterUsers() {
 		// The filter is stopped, or has not changed.
 	case len(h.saved.FilterUsers) == 0 || slices.Contains(h.Consents, consent):
 		h.saved.FilterUsers = found
-		h.printf("Note: the filter on port %s runs as %s, so this user may pass mail to mailraft.\n", port, names)
+		h.printf("Note: the filter on port %s runs as %s, so that user is allowed to submit mail to mailraft.\n", port, names)
 	default:
-		h.printf("WARNING: %s has port %s of your filter, which has run as %s. See the program with \"ss -ltnp\". "+
-			"If it is your filter, mail waits until you run: mailraft host firewall --confirm %s\n",
+		h.printf("WARNING: user %s is listening on filter port %s, but the filter used to run as %s. Check the process with \"ss -ltnp\". "+
+			"If it is your filter, mail will stay queued until you run: mailraft host firewall --confirm %s\n",
 			names, port, nameUsers(h.saved.FilterUsers), consent)
 	}
 	h.saved.HasFilter = true
@@ -211,7 +212,7 @@ func (h *host) routeNotices() error {
 	const parameter = "notice-next-hop"
 	var shown api.List[api.Parameter]
 	if err := h.Member.Get(h.ctx, "/v1/parameters", url.Values{"name": {parameter}}, &shown); err != nil {
-		return fmt.Errorf("read %s: %w", parameter, err)
+		return fmt.Errorf("cannot read %s: %w", parameter, err)
 	}
 
 	if slices.ContainsFunc(shown.Items, func(p api.Parameter) bool { return p.Value != "" }) {
@@ -229,11 +230,11 @@ func (h *host) disconnectPostfix() error {
 	// The member would refuse the LMTP of Postfix, and the mail would bounce.
 	filter := postfix.FindFilter(h.ctx, h.setup.ListLMTPPorts())
 	if filter != "" && postfix.AskFilter(filter) == postfix.SMTPBackend {
-		return fmt.Errorf("first let the filter at %s deliver to Dovecot again, and restart it; "+
-			"mail then waits until you repeat this command", filter)
+		return fmt.Errorf("first point the filter at %s back to Dovecot and restart it; "+
+			"mail will then stay queued until you rerun this command", filter)
 	}
 
-	h.println("Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
+	h.println("Postfix: remove the mailraft service from master.cf, and restore in main.cf:")
 	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
 		h.printf("+ %s = %s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"))
 	}

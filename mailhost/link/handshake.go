@@ -20,7 +20,7 @@ const (
 )
 
 // ErrSecret means that the other server has another doveadm password.
-var ErrSecret = errors.New("the secret is wrong")
+var ErrSecret = errors.New("shared secret mismatch")
 
 // lastKey caches the key of the last secret. A key is costly, and a server that is down is dialled every few seconds.
 var lastKey struct {

@@ -99,7 +99,7 @@ func (c *Conn) Call(ctx context.Context, method string, request, reply any) erro
 		err = client.Call(method, request, reply)
 	}
 	if err != nil && !errors.As(err, new(rpc.ServerError)) {
-		return fmt.Errorf("the connection to the peer has failed: %w", cmp.Or(ctx.Err(), err))
+		return fmt.Errorf("connection to peer failed: %w", cmp.Or(ctx.Err(), err))
 	}
 	return err
 }

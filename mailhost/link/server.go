@@ -56,7 +56,7 @@ func (s Server) Serve(ctx context.Context) {
 
 		isNewFailure := err != nil && !hasWarned
 		if isNewFailure && ctx.Err() == nil {
-			s.Logger.Warn("cannot set up the link for the other server, will retry", "error", err)
+			s.Logger.Warn("cannot set up link to the other server, will retry", "error", err)
 		}
 		hasWarned = err != nil
 

@@ -14,7 +14,7 @@ import (
 const queryTimeout = 15 * time.Second
 
 // ErrDenied means that root cannot log in by the socket. MariaDB logs each such attempt.
-var ErrDenied = errors.New("MariaDB denies root a login by its socket")
+var ErrDenied = errors.New("MariaDB denied root login via its socket")
 
 // Source is a server whose changes this MariaDB should fetch. It lacks the texts of errors, because they can quote a password.
 type Source struct {
@@ -30,7 +30,7 @@ func ListSources(ctx context.Context) ([]Source, error) {
 
 	// A connection would let mariadb.socket start a MariaDB that the administrator has stopped.
 	if state, _ := program.Run(ctx, "", "systemctl", "show", "--property=ActiveState", "--value", "mariadb"); state != "active\n" {
-		return nil, errors.New("no MariaDB runs on this host")
+		return nil, errors.New("MariaDB is not running on this host")
 	}
 
 	// A service has no HOME, without which the client would miss a password in /root/.my.cnf.

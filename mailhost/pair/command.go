@@ -117,7 +117,7 @@ func (c Control) ask(ctx context.Context, order Order) (result Answer, err error
 
 	switch {
 	case ctx.Err() != nil:
-		return result, errors.New(`interrupted; "mailraft dovecot quarantine" lists the mail that still needs a decision`)
+		return result, errors.New(`interrupted; run "mailraft dovecot quarantine" to see which mail still needs a decision`)
 	case result.Failure != "":
 		return result, fmt.Errorf("mailbox %s: %s", order.User, result.Failure)
 	}
@@ -130,7 +130,8 @@ func (c Control) execute(ctx context.Context, o Order) (result Answer, err error
 		return c.readMailboxes()
 	}
 	if !replication.ReadSummary(c.files, o.User).AwaitsDecision() {
-		return result, fmt.Errorf(`no mailbox %s is suspended or has quarantined mail; "mailraft dovecot quarantine" lists them`, o.User)
+		return result, fmt.Errorf("mailbox %s is not suspended and has no quarantined mail; "+
+			`run "mailraft dovecot quarantine" to list affected mailboxes`, o.User)
 	}
 
 	for reachedAt := time.Now(); time.Since(reachedAt) < restartTime && await.Sleep(ctx, 100*time.Millisecond); {
@@ -147,7 +148,7 @@ func (c Control) execute(ctx context.Context, o Order) (result Answer, err error
 		}
 		reachedAt = time.Now()
 	}
-	return result, fmt.Errorf("the synchronization does not run: %w; on both servers, run: systemctl restart mailraft-host", err)
+	return result, fmt.Errorf("the replication service is not running: %w; on both servers, run: systemctl restart mailraft-host", err)
 }
 
 // readMailboxes answers an order without a user from the files of the driver.

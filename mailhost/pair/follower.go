@@ -46,7 +46,7 @@ func FollowActivations(ctx context.Context, server doveadm.Server, member *api.C
 		}
 
 		if err := mailbox.Server(layout.Server().Execute).AdvanceRole(ctx, block); err != nil {
-			logger.Warn("cannot update the UID range of this server, will retry", "error", err)
+			logger.Warn("cannot update this server's UID range, will retry", "error", err)
 			await.Sleep(ctx, retryDelay)
 			continue
 		}

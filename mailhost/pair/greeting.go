@@ -59,7 +59,7 @@ func (c Control) SetCleanedFolders(ctx context.Context, names []string) error {
 		return err
 	}
 	if err := c.greet(ctx, other); err != nil {
-		return fmt.Errorf("only this server has the new list so far: %w", err)
+		return fmt.Errorf("the list has only been updated on this server so far: %w", err)
 	}
 	return nil
 }
@@ -87,7 +87,8 @@ func (c Control) mergeCleaned(d Declaration) error {
 func (c Control) findPeer() (knownPeer, error) {
 	other := statedir.Load[knownPeer](c.files, peerFile)
 	if other.Addr == "" {
-		return other, errors.New(`this command needs root, and two servers that have been in contact; see "mailraft status"`)
+		return other, errors.New("this command must be run as root, after the two servers have connected at least once; " +
+			`see "mailraft status"`)
 	}
 	return other, nil
 }
@@ -95,7 +96,8 @@ func (c Control) findPeer() (knownPeer, error) {
 func (c Control) callPeer(ctx context.Context, other knownPeer, method string, request, reply any) error {
 	err := c.link.Call(ctx, other.Addr, ControlService+"."+method, request, reply)
 	if err != nil && !errors.As(err, new(rpc.ServerError)) {
-		return fmt.Errorf("cannot reach the other server: %w; start its service mailraft-host, and let its firewall admit this server", err)
+		return fmt.Errorf("cannot reach the other server: %w; check that it is running mailraft-host "+
+			"and that its firewall allows connections from this server", err)
 	}
 	return err
 }

@@ -22,7 +22,8 @@ func (p *Pair) submitOrder(ctx context.Context, o Order) (Answer, error) {
 	}
 
 	if _, isTaken := p.orders.LoadOrStore(o.User, pending); isTaken {
-		return Answer{Answer: replication.Answer{Failure: "another command about it is running; repeat this one afterwards"}}, nil
+		return Answer{Answer: replication.Answer{Failure: "another command is in progress for this mailbox; " +
+			"try again when it finishes"}}, nil
 	}
 	defer p.orders.CompareAndDelete(o.User, pending)
 

@@ -16,7 +16,7 @@ import (
 // rateWindow is the shortest time over which the speed of a long seeding is averaged.
 const rateWindow = 5 * time.Minute
 
-var errStalled = errors.New("it has made no progress for a long time, and was ended")
+var errStalled = errors.New("sync stalled and was canceled")
 
 // replicateUntilStalled does a job, and cancels it after replication.StallTimeout without progress.
 func replicateUntilStalled(ctx context.Context, r replicator, request replication.Request) replication.Result {

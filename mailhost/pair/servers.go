@@ -69,13 +69,13 @@ func (d *dovecots) checkPeer(ctx context.Context) error {
 	d.disconnect()
 	conn, err := d.link.Dial(ctx, d.peerAddr)
 	if err != nil {
-		return fmt.Errorf("the peer does not answer on the port after %s, which its mailraft-host opens: %w", d.peerAddr, err)
+		return fmt.Errorf("the peer is not responding on the mailraft-host port (the one after %s): %w", d.peerAddr, err)
 	}
 
 	other := &remote.Peer{Conn: conn}
 	if err := other.Check(ctx); err != nil {
 		conn.Close()
-		return fmt.Errorf("the peer does not answer commands: %w", err)
+		return fmt.Errorf("the peer is not responding to commands: %w", err)
 	}
 	d.peer.Store(other)
 	d.onConnect(ctx)

@@ -79,6 +79,6 @@ func (p *Pair) waiveRaises(ctx context.Context, all []*account, current round) {
 	block := replication.FirstBlock(current.activation, current.active)
 	err := p.reach(current.active).WaiveRaises(ctx, block, next.Waivers)
 	if err := errors.Join(err, statedir.Store(p.files, waiversFile, next)); err != nil {
-		p.Logger.Warn("cannot spare the first logins the raise of their UIDs", "error", err)
+		p.Logger.Warn("cannot update UID bump exemptions", "error", err)
 	}
 }

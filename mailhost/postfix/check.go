@@ -127,10 +127,10 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 		}
 	}
 	if words := strings.Fields(entry); len(words) <= commandColumn || words[commandColumn] != "smtp" {
-		return errors.New("master.cf lacks the service mailraft")
+		return errors.New("the mailraft service is missing from master.cf")
 	}
 	if !hasService(ctx, NoticeService) && ctx.Err() == nil {
-		return fmt.Errorf("master.cf lacks the service %s, by which bounces leave", noticeAddress)
+		return fmt.Errorf("bounce listener %s is missing from master.cf", noticeAddress)
 	}
 
 	ways, err := FindWays(ctx, users, lmtpPorts)
@@ -158,7 +158,7 @@ func CheckFallback(ctx context.Context, ownAddr string) error {
 func (w Ways) findBypass() error {
 	for _, name := range transports {
 		if _, isFound := w.Settings[name]; isFound {
-			return fmt.Errorf("%s leads to Dovecot", name)
+			return fmt.Errorf("%s delivers directly to Dovecot", name)
 		}
 	}
 
@@ -166,12 +166,12 @@ func (w Ways) findBypass() error {
 	for _, list := range tableLists {
 		isTranslated := plan[list] == w.own[list] && plan[translationsList] == w.own[translationsList]
 		if len(w.rows[list]) > 0 && !isTranslated {
-			return fmt.Errorf("%s leads to Dovecot, by %s", list, strings.Join(w.rows[list], " and "))
+			return fmt.Errorf("%s delivers directly to Dovecot via %s", list, strings.Join(w.rows[list], " and "))
 		}
 	}
 
 	if w.Filter != "" && AskFilter(w.Filter) == LMTPBackend {
-		return fmt.Errorf("the filter at %s delivers to Dovecot, so mail waits in Postfix", w.Filter)
+		return fmt.Errorf("the filter at %s delivers to Dovecot, so mail is stuck in the Postfix queue", w.Filter)
 	}
 	return nil
 }

@@ -73,8 +73,8 @@ func TestEachBypassIsFound(t *testing.T) {
 		connected: "<nil>",
 		connected + "transport_maps = hash:/nonexistent\n":            "<nil>",
 		"virtual_transport = dovecot\n":                               `virtual_transport is "dovecot"`,
-		connected + "mailbox_transport = lmtp:unix:private/lmtp\n":    "mailbox_transport leads to Dovecot",
-		connected + "transport_maps = inline:{example.org=dovecot}\n": "transport_maps leads to Dovecot",
+		connected + "mailbox_transport = lmtp:unix:private/lmtp\n":    "mailbox_transport delivers directly to Dovecot",
+		connected + "transport_maps = inline:{example.org=dovecot}\n": "transport_maps delivers directly to Dovecot",
 	} {
 		useConfig(t, text)
 		addServices(t, service+"\n"+noticeAddress+noticeListener+"\n")
@@ -84,11 +84,11 @@ func TestEachBypassIsFound(t *testing.T) {
 	}
 
 	useConfig(t, connected)
-	if got := check(); !strings.Contains(got, "master.cf lacks") {
+	if got := check(); !strings.Contains(got, "mailraft service is missing from master.cf") {
 		t.Errorf("without our service: got %q", got)
 	}
 	addServices(t, service+"\n")
-	if got := check(); !strings.Contains(got, "bounces") {
+	if got := check(); !strings.Contains(got, "bounce listener") {
 		t.Errorf("without the listener for bounces: got %q", got)
 	}
 }

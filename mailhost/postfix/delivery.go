@@ -85,7 +85,7 @@ func ReadLifetime(ctx context.Context) (time.Duration, error) {
 	number := strings.TrimRight(value, "smhdw")
 	n, err := strconv.Atoi(number)
 	if err != nil {
-		return 0, fmt.Errorf("maximal_queue_lifetime = %s is not a time; correct it in main.cf", value)
+		return 0, fmt.Errorf("maximal_queue_lifetime = %s is not a valid time value; fix it in main.cf", value)
 	}
 	return min(max(time.Duration(n)*timeUnits[value[len(number):]], time.Hour), 90*day), nil
 }

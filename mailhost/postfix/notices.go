@@ -40,11 +40,11 @@ func CheckNoticePort(ctx context.Context) error {
 		return nil
 	}
 	if protocols, _ := program.Run(ctx, "", "postconf", "-xh", "inet_protocols"); protocols == "ipv6\n" {
-		return fmt.Errorf("bounces need %s, but Postfix uses only IPv6; run: postconf -e inet_protocols=all", noticeAddress)
+		return fmt.Errorf("the bounce listener needs %s, but Postfix is IPv6-only; run: postconf -e inet_protocols=all", noticeAddress)
 	}
 
 	if err := system.CheckPortFree(noticeAddress); err != nil {
-		return fmt.Errorf("bounces need port %d: %w; give the program that has it another port", NoticePort, err)
+		return fmt.Errorf("the bounce listener needs port %d: %w; move the service using it to another port", NoticePort, err)
 	}
 	return nil
 }

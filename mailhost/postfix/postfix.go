@@ -136,8 +136,8 @@ func (s *search) searchLocalAgent() {
 		return err == nil
 	})
 	if a == otherAgent && i >= 0 {
-		s.refuse("system users such as %s get their mail from Postfix or procmail, also on the passive server; hide them from Dovecot, "+
-			"or give up these ways with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
+		s.refuse("Postfix or procmail delivers directly to system users such as %s, even on the passive server; hide them from Dovecot, "+
+			"or replace that delivery method with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
 		s.addSamples(false) // so that this run also finds the failures that follow
 	}
 }
@@ -149,7 +149,7 @@ func (s *search) addParameter(name string, a agent) {
 
 	switch {
 	case a == wrappedAgent:
-		s.refuse("mail passes another program on its way to dovecot-lda, which %s = mailraft would leave out; "+
+		s.refuse("mail passes through another program on its way to dovecot-lda, and %s = mailraft would bypass it; "+
 			"run that program as a milter or a content filter", name)
 	case a == directAgent:
 		s.Settings[name] = s.own[name]
@@ -157,7 +157,7 @@ func (s *search) addParameter(name string, a agent) {
 	case usesFilter && isVirtual:
 		s.Settings[name] = s.own[name]
 	case usesFilter && s.own[name] != "$virtual_transport":
-		s.refuse("%s names the filter at %s too; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
+		s.refuse("%s also points to the filter at %s; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
 	case a == lmtpAgent && leadsHere(s.all[name], s.lmtpPorts):
 		s.Settings[name] = s.own[name]
 		s.keepVerification(name)

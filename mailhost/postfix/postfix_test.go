@@ -165,7 +165,7 @@ fallback_transport = lmtp:[127.0.0.1]:10025
 mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda
 `)
 	_, err := FindWays(t.Context(), testUsers, nil)
-	for _, cause := range []string{"example.org to lmtp:192.0.2.99", "several tables", "fallback_transport names", "way to dovecot-lda"} {
+	for _, cause := range []string{"example.org to lmtp:192.0.2.99", "several tables", "fallback_transport also", "way to dovecot-lda"} {
 		if !strings.Contains(fmt.Sprint(err), cause) {
 			t.Errorf("got %v, want an error with %q", err, cause)
 		}

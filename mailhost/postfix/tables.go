@@ -87,13 +87,13 @@ func (s *search) searchTables(ctx context.Context, list string) {
 			key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t")
 			if !isSeen[transport] {
 				isSeen[transport] = true
-				s.addRow(ctx, list, fmt.Sprintf("the table %s sends the mail of %s to %s", table, key, transport), transport)
+				s.addRow(ctx, list, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport)
 			}
 		}
 	}
 
 	if len(s.rows[list]) > 0 && len(tables) != len(splitTables(removeTranslators(s.own[list]))) {
-		s.refuse("%s has a variable that stands for several tables; name each table there", list)
+		s.refuse("%s contains a variable that expands to several tables; list each table explicitly", list)
 	}
 }
 
@@ -103,7 +103,9 @@ func (s *search) addRow(ctx context.Context, list, description, transport string
 	case a == otherAgent:
 		return
 	case a == wrappedAgent, a == lmtpAgent && !leadsHere(transport, s.lmtpPorts):
-		s.refuse("%s, which is not just Dovecot; remove such entries, and run a filter as a milter or a content filter", description)
+		s.refuse("%s, which does not deliver directly to the local Dovecot; "+
+			"remove such entries and run filters as milters or content filters",
+			description)
 		return
 	case a == directAgent:
 		s.addSamples(list == "transport_maps")

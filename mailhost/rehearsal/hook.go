@@ -42,7 +42,7 @@ func (r *rehearsal) tryLogin(ctx context.Context) error {
 }
 
 func explainLogin(owner, output string, err error) error {
-	return fmt.Errorf("the rehearsal could not run our hook as a login does: %s; repair this for the system user %s",
+	return fmt.Errorf("self-test could not run the login hook: %s; fix this for system user %s",
 		findCause(debugLine.ReplaceAllString(cmp.Or(output, err.Error()), "")), owner)
 }
 

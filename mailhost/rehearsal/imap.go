@@ -41,12 +41,12 @@ func (r *rehearsal) tryIMAP(ctx context.Context) error {
 	case strings.Contains(string(out), "\na OK "):
 		return nil
 	case ctx.Err() != nil: // an overloaded server isn't a broken one
-		return fmt.Errorf("the rehearsal timed out waiting for IMAP: %w", ctx.Err())
+		return fmt.Errorf("self-test timed out waiting for IMAP: %w", ctx.Err())
 	}
 
 	log := debugLine.ReplaceAllString(string(out), "") + fmt.Sprintf("\nError: INBOX was not opened (%s)", cmd.ProcessState)
 	if cmd.ProcessState == nil {
 		log = err.Error()
 	}
-	return fmt.Errorf("%w: %s; check mail_plugins and the other settings for IMAP", dovecot.ErrIMAPBroken, findCause(log))
+	return fmt.Errorf("%w: %s; check mail_plugins and the other IMAP settings", dovecot.ErrIMAPBroken, findCause(log))
 }

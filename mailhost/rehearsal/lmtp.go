@@ -66,7 +66,7 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 	input.Close()
 	_ = cmd.Wait() // the replies and the mailbox show the result
 	if err != nil {
-		err = fmt.Errorf("LMTP answers %w", err)
+		err = fmt.Errorf("LMTP replied %w", err)
 	}
 	return messages.String(), err
 }
@@ -76,7 +76,7 @@ func (r *rehearsal) listCommands() []string {
 	commands := []string{"LHLO localhost"}
 	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
 	for _, stamp.Repeated = range []bool{false, true} {
-		message := string(stamp.Field()) + "Subject: Rehearsal\r\n\r\nThis message is deleted at once.\r\n."
+		message := string(stamp.Field()) + "Subject: Self-test\r\n\r\nThis message will be deleted immediately.\r\n."
 		commands = append(commands, "MAIL FROM:<>", "RCPT TO:<"+r.user.name+">", "DATA", message)
 	}
 	return append(commands, "QUIT")

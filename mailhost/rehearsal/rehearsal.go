@@ -23,7 +23,7 @@ import (
 // This file has the steps of a rehearsal, and turns a failure into one line for the administrator.
 
 // ErrSkipped means that nothing could be tried, and that this is no fault of the settings.
-var ErrSkipped = errors.New("no delivery was rehearsed")
+var ErrSkipped = errors.New("self-test skipped")
 
 const (
 	attempts    = 3 // a reload or a setup can disturb an attempt
@@ -67,21 +67,21 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 	stage, err := dovecot.ReadStage(ctx, s)
 	switch {
 	case err != nil:
-		return fmt.Errorf(`the rehearsal cannot read the settings: %s; run "mailraft dovecot setup"`, findCause(err.Error()))
+		return fmt.Errorf(`self-test could not read the configuration: %s; run "mailraft dovecot setup"`, findCause(err.Error()))
 	case !stage.IsRunning:
-		return fmt.Errorf("%w, because Dovecot is not running", ErrSkipped)
+		return fmt.Errorf("%w because Dovecot is not running", ErrSkipped)
 	case os.Geteuid() != 0:
-		return fmt.Errorf("%w, because that needs root", ErrSkipped)
+		return fmt.Errorf("%w because it requires root", ErrSkipped)
 	case dovecot.CheckPaths(filepath.Dir(stage.Dir)) != nil: // our files could be swapped for symlinks
-		return fmt.Errorf("%w, because another account can modify %s", ErrSkipped, filepath.Dir(stage.Dir))
+		return fmt.Errorf("%w because another account can modify %s", ErrSkipped, filepath.Dir(stage.Dir))
 	case unix.Access(stage.Hook(), unix.X_OK) != nil:
-		return fmt.Errorf(`the rehearsal cannot execute %s; mount its file system without noexec, and run "mailraft dovecot setup"`,
+		return fmt.Errorf(`self-test could not execute %s; remount its filesystem without noexec and run "mailraft dovecot setup"`,
 			stage.Hook())
 	}
 
 	r := &rehearsal{Stage: stage}
 	if err := r.readServiceIDs(ctx); err != nil {
-		return fmt.Errorf("the rehearsal cannot start LMTP: %w; create the user of the service lmtp", err)
+		return fmt.Errorf("self-test could not start LMTP: %w; create the lmtp service's user", err)
 	}
 
 	err = r.chooseUser(ctx)
@@ -89,15 +89,15 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 	case errors.Is(err, dovecot.ErrDomainCut) && r.IsPair:
 		return err
 	case err != nil && !r.IsPair:
-		return fmt.Errorf("%w, because Dovecot lists no user that it knows", ErrSkipped)
+		return fmt.Errorf("%w because Dovecot lists no valid users", ErrSkipped)
 	case err != nil:
-		return fmt.Errorf(`the rehearsal found no user: %s; "doveadm user '*'" must list users that "doveadm user NAME" knows`,
+		return fmt.Errorf(`self-test found no users: %s; "doveadm user '*'" must list users that "doveadm user NAME" can look up`,
 			findCause(err.Error()))
 	}
 
 	cleanUp, err := r.prepare(ctx)
 	if err != nil {
-		return fmt.Errorf("the rehearsal cannot create its mailbox: %w; let root write to %s", err, filepath.Dir(r.Dir))
+		return fmt.Errorf("self-test could not create its mailbox: %w; make %s writable by root", err, filepath.Dir(r.Dir))
 	}
 	defer cleanUp()
 	return r.perform(ctx)
@@ -126,17 +126,17 @@ func (r *rehearsal) perform(ctx context.Context) error {
 	case err != nil:
 		return r.explain("could not read its message", err.Error())
 	case len(uids) != 1:
-		return r.explain(fmt.Sprintf("delivered a message twice, and found %d copies instead of one", len(uids)), log)
+		return r.explain(fmt.Sprintf("delivered a message twice and found %d copies instead of one", len(uids)), log)
 	case !r.IsPair:
 		return r.tryLogin(ctx)
 	}
 
 	if uid, _ := strconv.Atoi(uids[0]); uid < raisedUID {
-		return r.explain("could not raise UIDs", log)
+		return r.explain("could not bump UIDs", log)
 	}
 
 	if marker, _ := r.runHook(ctx, "", r.root(), mailbox.OpMarker, r.user.name); !strings.Contains(marker, "2 done") {
-		return r.explain("could not raise the UIDs of all folders", log+"\n"+marker)
+		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}
 	return r.tryLogin(ctx)
 }
@@ -163,10 +163,10 @@ func (r *rehearsal) listOptions(protocol string) []string {
 func (r *rehearsal) explain(failure, messages string) error {
 	messages = debugLine.ReplaceAllString(messages, "")
 	if !errorLine.MatchString(messages) {
-		return fmt.Errorf(`the rehearsal %s, because our Sieve script did not run first, or failed; `+
-			`remove fields for Sieve and mail_plugins from the user database, and run "mailraft dovecot setup"`, failure)
+		return fmt.Errorf("self-test %s because mailraft's Sieve script failed or did not run first; "+
+			`remove any Sieve and mail_plugins fields from the userdb and run "mailraft dovecot setup"`, failure)
 	}
-	return fmt.Errorf("the rehearsal %s: %s; repair this for the system user %s, which owns the mail",
+	return fmt.Errorf("self-test %s: %s; fix this for system user %s, which owns the mail",
 		failure, findCause(messages), r.user.owner)
 }
 
@@ -175,7 +175,7 @@ var debugLine = regexp.MustCompile(`(?m)^.*\bDebug: .*\n?`)
 
 // errorLine matches an error of Dovecot, of our hook, or of a step in this package. Its group leaves out Dovecot's prefixes.
 var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic)|mailraft-hook): (.+)|` +
-	`^(.*(?:Permission denied|not found|LMTP answers).*)`)
+	`^(.*(?:Permission denied|not found|LMTP replied).*)`)
 
 // findCause returns the first error among messages. If it is long, its middle is left out, because the end has the reason.
 func findCause(messages string) string {

@@ -11,9 +11,9 @@ func TestDebugLinesAreNeverTheCause(t *testing.T) {
 
 	for log, want := range map[string]string{
 		debug + fatal + debug: "sql.conf: Permission denied",
-		debug:                 "our Sieve script did not run first",
+		debug:                 "mailraft's Sieve script failed or did not run first",
 	} {
-		if err := new(rehearsal).explain("could not raise UIDs", log); !strings.Contains(err.Error(), want) {
+		if err := new(rehearsal).explain("could not bump UIDs", log); !strings.Contains(err.Error(), want) {
 			t.Errorf("got %q, want %q", err, want)
 		}
 	}

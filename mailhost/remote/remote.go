@@ -84,7 +84,7 @@ func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (found dovea
 	}
 
 	if err = p.Call(ctx, Service+".Survey", r, &found); err == nil && len(found.Fingerprints) != len(p.locations) {
-		err = fmt.Errorf("the peer has looked at %d of %d mailboxes", len(found.Fingerprints), len(p.locations))
+		err = fmt.Errorf("the peer scanned %d of %d mailboxes", len(found.Fingerprints), len(p.locations))
 	}
 	return found, err
 }
@@ -142,7 +142,7 @@ func (f *farEnd) Check(struct{}, *struct{}) error {
 	text, _ := os.ReadFile(filepath.Join(f.baseDir, "master.pid"))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil || syscall.Kill(pid, 0) != nil {
-		return errors.New("its Dovecot does not run")
+		return errors.New("its Dovecot service is not running")
 	}
 	return f.ctx.Err()
 }

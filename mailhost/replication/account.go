@@ -199,7 +199,7 @@ func (a *account) on(s Side) mailbox.Client {
 func (a *account) confirmRoles(ctx context.Context) error {
 	now, err := a.ReadActivation(ctx)
 	if err != nil {
-		return fmt.Errorf("cannot ask the boundary which copy is active: %w", err)
+		return fmt.Errorf("cannot query the cluster for the active copy: %w", err)
 	}
 	if now != a.activation {
 		return errors.New("another copy was activated")

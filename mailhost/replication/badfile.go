@@ -28,7 +28,7 @@ var badFiles = []struct {
 }{
 	{
 		pattern: regexp.MustCompile(`(?m)missing \+[rx] perm: (/.*?)(?:, |\)$|\)[; ])`),
-		advice:  `on the %s server, the owner of the mailbox cannot read %q; correct that with chown or chmod`,
+		advice:  "on the %s server, the mailbox owner cannot read %q; fix it with chown or chmod",
 	},
 	{
 		pattern: regexp.MustCompile(`failed: \w+\.read\((/.*?/(?:cur|new)/[^/)]+)\): `),
@@ -36,7 +36,7 @@ var badFiles = []struct {
 	},
 	{
 		pattern: regexp.MustCompile(`Mailbox (.*?): Failed to lookup mailbox status: Invalid mailbox name`),
-		advice:  `on the %s server, the folder %q has an invalid name; rename its directory, without "~", ".." or a final dot`,
+		advice:  `on the %s server, the folder %q has an invalid name; remove any "~", ".." or trailing dot from its directory name`,
 	},
 }
 

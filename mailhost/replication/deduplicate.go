@@ -140,7 +140,7 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 	var losers copies
 	byFlags, byFolder := map[string]copies{}, map[string]copies{}
 	for _, s := range steps {
-		a.Logger.Info("removing a duplicate", "mailbox", a.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
+		a.Logger.Info("removing duplicate message", "mailbox", a.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
 		losers = append(losers, s.loser...)
 		for _, m := range s.keeper {
 			if flags := s.findMissingFlags(m); flags != "" {

@@ -12,8 +12,8 @@ import (
 
 // These errors mark the failure of a mailbox that no user can work with.
 var (
-	errDenied   = errors.New("both servers deny the user")
-	errUnusable = errors.New("the active server denies the user, or cannot read the mailbox")
+	errDenied   = errors.New("user is unknown or disabled on both servers")
+	errUnusable = errors.New("the active server rejects the user or cannot read the mailbox")
 )
 
 // markUnused adds errDenied or errUnusable to the error of a job if it applies. The active server decides, because a user who
@@ -35,7 +35,7 @@ func (j *job) markUnused(ctx context.Context, err error) error {
 		return fmt.Errorf("%w: %w", errDenied, err)
 	case isDenied && j.last.IsOnlyOn[j.passive]:
 		// The user was not deleted here, but left behind by a failover.
-		return fmt.Errorf("the active server does not know this user, whose mail is on the passive one; create the user on both: %w", err)
+		return fmt.Errorf("user is unknown on the active server but has mail on the passive server; create the user on both: %w", err)
 	case isDenied:
 		return fmt.Errorf("%w: %w", errUnusable, err)
 	case answer != nil:
@@ -43,7 +43,7 @@ func (j *job) markUnused(ctx context.Context, err error) error {
 	case isNeverCopied && j.isUnreadable(ctx):
 		return fmt.Errorf("%w: %w", errUnusable, err)
 	case isDeniedByPassive:
-		return fmt.Errorf("the passive server does not know this user; create the user there too: %w", err)
+		return fmt.Errorf("user is unknown on the passive server; create the user there too: %w", err)
 	}
 	return err
 }

@@ -47,13 +47,13 @@ func checkDisks(ctx context.Context, c mailbox.Client, role string) error {
 		var remedy string
 		switch {
 		case d.Inodes > 0 && d.FreeInodes < freeInodesMin:
-			remedy = "free inodes"
+			remedy = "free up inodes"
 		case d.FreeBytes < freeBytesMin:
-			remedy = "free space"
+			remedy = "free up space"
 		default:
 			continue
 		}
-		return fmt.Errorf("the disk %s of the %s server %s is full; %s there, and the copying resumes", d.MountPoint, role, d.Host, remedy)
+		return fmt.Errorf("disk %s on the %s server %s is full; %s to resume replication", d.MountPoint, role, d.Host, remedy)
 	}
 	return nil
 }

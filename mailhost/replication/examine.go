@@ -74,7 +74,7 @@ func (j *job) listActiveAgain(ctx context.Context, all copies, before folders) (
 	// A folder that is renamed can escape both listings, and leaves no copies.
 	isSame := func(one, other folder) bool { return one.GUID == other.GUID }
 	if !maps.EqualFunc(before[j.active], after[j.active], isSame) {
-		return nil, after, errors.New("the user has changed folders while their messages were listed")
+		return nil, after, errors.New("folders changed while their messages were being listed")
 	}
 
 	isListed := map[place]bool{}

@@ -16,7 +16,7 @@ import (
 const bulkBytes, bulkMessages = 100 << 20, 5000
 
 // errPostponed ends a job that has found a large first copy, so that small mailboxes get its place. It is no failure.
-var errPostponed = errors.New("the mailbox waits for a place among the large copies")
+var errPostponed = errors.New("initial sync is queued behind other large mailboxes")
 
 func (j *job) isFirstCopy() bool { return j.last.Folders[j.passive] == nil }
 
@@ -165,7 +165,7 @@ func (j seeder) resetFolder(ctx context.Context, f folder) error {
 	if err := errors.Join(storedErr, removedErr, j.confirmRoles(ctx)); err != nil {
 		return err
 	}
-	j.Logger.Info("resuming the first copy of a folder that has a gap", "mailbox", j.user, "folder", f.Name)
+	j.Logger.Info("resuming initial sync of a partially copied folder", "mailbox", j.user, "folder", f.Name)
 
 	// Repeated resets must not fill the disk, so the tombstones of the last one go first.
 	isStored := map[string]bool{} // by GUID

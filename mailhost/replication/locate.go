@@ -67,7 +67,7 @@ func (j *job) checkMounts(ctx context.Context) error {
 		}
 
 		if dir := l.FindMount(j.Unmounted[s]); dir != "" {
-			return errors.Join(fmt.Errorf("the disk %s of the %s server is not mounted; %s", dir, s.NameRole(j.active), DiskRemedy), err)
+			return errors.Join(fmt.Errorf("disk %s on the %s server is not mounted; %s", dir, s.NameRole(j.active), DiskRemedy), err)
 		}
 	}
 	return nil

@@ -100,6 +100,6 @@ func (j *job) checkClaim(ctx context.Context) error {
 	if err := j.readClaim(ctx, isUsed); err != nil || !j.last.IsUnclaimed {
 		return err
 	}
-	return errors.New(`its mail is copied, but the active server has not raised its UIDs, so mail programs may miss new mail; ` +
-		`look for "` + doveadm.Hook + `" in Dovecot's log, and run "mailraft dovecot setup" there`)
+	return errors.New("mail is replicated, but the active server has not bumped its UIDs, so mail clients may miss new mail; " +
+		`look for "` + doveadm.Hook + `" in that server's Dovecot log and run "mailraft dovecot setup" there`)
 }

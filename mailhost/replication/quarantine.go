@@ -44,7 +44,7 @@ func (j *job) quarantine(ctx context.Context, lost copies) error {
 		return err
 	}
 
-	j.Logger.Warn("messages have vanished on the active server; the passive one quarantines them",
+	j.Logger.Warn("messages disappeared from the active server, quarantining them on the passive server",
 		"mailbox", j.user, "messages", len(lost))
 	if err := j.hideMessages(ctx, bySilentMove, quarantinePrefix, lost); err != nil {
 		return err

@@ -26,7 +26,7 @@ func (j recoverer) copyMissing(ctx context.Context) (count int, f folders, err e
 		}
 		count += len(missing)
 	}
-	return count, f, errors.New("the active server still lacks mail")
+	return count, f, errors.New("the active server is still missing mail")
 }
 
 // findMissing returns the mail that only the passive server has, and the status of the folders before the comparison.

@@ -162,7 +162,7 @@ func (j remover) finishRemoval(ctx context.Context) error {
 	if r.Activation != j.activation {
 		answer := j.on(r.Side).CheckUser(ctx)
 		if answer == nil {
-			j.Logger.Warn("the name of a removed user is in use again, but its old mailbox may still be in place", "mailbox", j.user)
+			j.Logger.Warn("a removed username was reused, but its old mailbox may still exist", "mailbox", j.user)
 			j.last.noteNewOwner()
 			return j.save()
 		}
@@ -174,18 +174,18 @@ func (j remover) finishRemoval(ctx context.Context) error {
 	// Either server may get the former owner's mail again from the Safety Net.
 	for _, s := range BothSides {
 		if err := j.on(s).NoteRemoval(ctx, r.Stamp); err != nil {
-			return fmt.Errorf("the user was removed, but that cannot be recorded: %w", err)
+			return fmt.Errorf("cannot record the user's removal: %w", err)
 		}
 	}
 
 	var err error
 	if r.Path, err = j.on(r.Side).Server.Retire(ctx, r.Storage, r.Stamp); err != nil {
-		return fmt.Errorf("the user was removed, but the mailbox cannot be archived on %s: %w", r.Server, err)
+		return fmt.Errorf("cannot archive removed user's mailbox on %s: %w", r.Server, err)
 	}
 
 	if r.Path != "" {
 		r.DeleteAt = time.Now().Add(removedKeepTime)
-		j.Logger.Warn("archived the mailbox of a removed user", "mailbox", j.user, "server", r.Server, "path", r.Path)
+		j.Logger.Warn("archived removed user's mailbox", "mailbox", j.user, "server", r.Server, "path", r.Path)
 		if err := j.changeRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
 			return err
 		}
@@ -216,7 +216,7 @@ func (s *Site) DeleteRemoved(ctx context.Context) {
 			err = s.changeRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
 		}
 		if err != nil {
-			s.Logger.Warn("cannot delete the mailbox of a removed user, will retry", "server", r.Server, "path", r.Path, "error", err)
+			s.Logger.Warn("cannot delete removed user's mailbox, will retry", "server", r.Server, "path", r.Path, "error", err)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 // administrator decides (order.go). A recovery then copies that mail to the active server before step 3 (recover.go).
 
 // errReseedPending means that a damaged mailbox waits until the boundary has got a report about the damage.
-var errReseedPending = errors.New("the passive mailbox is damaged, and will be reseeded")
+var errReseedPending = errors.New("the passive mailbox is damaged and will be reseeded")
 
 // logPassiveDamage logs the damage of the passive mailbox, because its reseed hides the damage.
 func (j *job) logPassiveDamage(found findings) {
@@ -27,13 +27,13 @@ func (j *job) logPassiveDamage(found findings) {
 	if len(lost) > 0 {
 		fields = append(fields, "first_folder", lost[0].Folder, "first_uid", lost[0].UID)
 	}
-	j.Logger.Info("found damage on the passive server", fields...)
+	j.Logger.Info("found damaged mailbox on the passive server", fields...)
 }
 
 // reseedsMax limits the reseeds of a mailbox, whatever their cause, because each keeps the whole mailbox for a week.
 const reseedsMax = 3
 
-const overLimit = "the passive mailbox was reseeded too often, which would fill its disk"
+const overLimit = "the passive mailbox was reseeded too often and could fill the disk"
 
 // reseedWithinLimit schedules a reseed, or suspends the mailbox after reseedsMax of them. Its error ends the job.
 func (j *job) reseedWithinLimit(d Damage) error {
@@ -65,7 +65,7 @@ func (j *job) archivePassive(ctx context.Context, remaining status) error {
 		return err
 	}
 
-	j.Logger.Warn("archiving a damaged mailbox of the passive server, will reseed it", "mailbox", j.user)
+	j.Logger.Warn("archiving damaged mailbox on the passive server before reseeding", "mailbox", j.user)
 	if err := j.on(j.passive).Archive(ctx); err != nil {
 		return err
 	}

@@ -95,7 +95,7 @@ func (j pusher) reseedFolder(ctx context.Context, f folder) error {
 	if err := j.checkInheritedACL(ctx, f.Name); err != nil {
 		return err
 	}
-	j.Logger.Info("reseeding a folder of the passive server", "mailbox", j.user, "folder", f.Name)
+	j.Logger.Info("reseeding folder on the passive server", "mailbox", j.user, "folder", f.Name)
 
 	spare := j.Prefix + spareName + rand.Text()[:8]
 	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: j.passive}

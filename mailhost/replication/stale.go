@@ -204,7 +204,7 @@ func (j pusher) reseedReplaced(ctx context.Context, before status, after folders
 		if hasOldValidity || hasOldMail {
 			validity := max(f.UIDValidity+1, number(time.Now().Unix()))
 			failure := j.on(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
-			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
+			err = errors.Join(err, failure, fmt.Errorf("folder %s was replaced during sync", f.Name))
 		}
 	}
 	return err

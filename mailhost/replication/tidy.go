@@ -124,7 +124,7 @@ func (j cleaner) tidy(ctx context.Context, isThorough bool) error {
 		return nil
 	}
 	if err := j.on(j.passive).Purge(ctx); err != nil {
-		j.Logger.Warn("cannot free the disk space of deleted mail on the passive server, will retry", "mailbox", j.user, "error", err)
+		j.Logger.Warn("cannot purge deleted mail on the passive server, will retry", "mailbox", j.user, "error", err)
 		return nil
 	}
 	j.last.notePurge()

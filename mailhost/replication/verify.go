@@ -89,7 +89,7 @@ func (j pusher) compareMessages(ctx context.Context, before status, after folder
 	for _, m := range samples {
 		isOwn := now[m.Folder].GUID != "" || before[m.Folder].GUID != ""
 		if !isOwn && !j.IsForeign(m.Folder) { // no job would copy such a folder
-			return fmt.Errorf("the folder %s is outside of the namespace with INBOX", m.Folder)
+			return fmt.Errorf("folder %s is outside the INBOX namespace", m.Folder)
 		}
 	}
 
@@ -141,7 +141,7 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 		isStale := isUnchanged && !isEqual
 
 		if isMissing || isStale {
-			difference = fmt.Sprintf("UID %d of the folder %s differs", m.UID, m.Folder)
+			difference = fmt.Sprintf("UID %d in folder %s differs", m.UID, m.Folder)
 			if f, exists := copied[m.FolderGUID]; exists {
 				diverged[f.Name] = f
 			}

@@ -62,7 +62,7 @@ func keepSendingBans(ctx context.Context, log hclog.Logger, outgoing <-chan []ne
 		err := sendBans(ctx, bans)
 		isNewFailure := err != nil && !hasFailed
 		if isNewFailure && ctx.Err() == nil {
-			log.Warn("cannot send the bans of fail2ban to the other server, will retry", "error", err)
+			log.Warn("cannot send fail2ban bans to the other server, will retry", "error", err)
 		}
 		hadBans, hasFailed = len(bans) > 0, err != nil
 	}
@@ -106,7 +106,7 @@ func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []net
 				case addr.IsLoopback() || slices.Contains(hosts, addr.String()):
 					_, notIgnored := fail2ban("set", name, "addignoreip", text)
 					_, notEnded := fail2ban("set", name, "unbanip", text)
-					log.Warn("fail2ban has banned a host of this site, ending that ban", "address", text, "jail", name,
+					log.Warn("fail2ban banned one of this site's hosts, lifting the ban", "address", text, "jail", name,
 						"error", errors.Join(notIgnored, notEnded))
 				default:
 					bans = append(bans, addr)

@@ -43,22 +43,22 @@ func HandOver(ctx context.Context, o Options) error {
 	defer cancel()
 	change, err := o.changeOwnHost(limited, ops.Shutdown, "")
 	if err == nil {
-		change, err = o.changeOwnHost(limited, ops.Handover, "it has shut down")
+		change, err = o.changeOwnHost(limited, ops.Handover, "server shutdown")
 	}
 	if err != nil && limited.Err() != nil { // the client would blame the member
-		err = fmt.Errorf("the switchover has not ended within %s", handoverTimeout)
+		err = fmt.Errorf("switchover timed out after %s", handoverTimeout)
 	}
 	if err != nil {
-		return fmt.Errorf("shutting down without a handover: %w", err)
+		return fmt.Errorf("shutting down without a switchover: %w", err)
 	}
 
 	for _, item := range change.Items {
 		switch item.Action {
 		case ops.Activate:
-			o.Logger.Info("users were handed over", "database", item.Name, "to", item.To)
+			o.Logger.Info("switchover completed", "database", item.Name, "to", item.To)
 			await.Sleep(ctx, lingerTime)
 		case ops.Skip:
-			o.Logger.Warn("shutting down without a handover", "database", item.Name, "reason", item.Reason)
+			o.Logger.Warn("shutting down without a switchover", "database", item.Name, "reason", item.Reason)
 		}
 	}
 	return nil
@@ -89,15 +89,15 @@ func (o Options) reclaimUsers(ctx context.Context) {
 	}
 
 	for ctx.Err() == nil {
-		change, err := o.changeOwnHost(ctx, ops.Failback, "it has booted")
+		change, err := o.changeOwnHost(ctx, ops.Failback, "server startup")
 
 		// The status shows each obstacle, so only the results of switchovers are logged.
 		pause := failbackPause
 		switch problem, isProblem := errors.AsType[*api.Problem](err); {
 		case isProblem && problem.Forceable:
-			o.Logger.Warn("users cannot return to this server", "error", err)
+			o.Logger.Warn("cannot fail back to this server", "error", err)
 		case change.Count > 0:
-			o.Logger.Info("users have returned to this server")
+			o.Logger.Info("failback to this server completed")
 		case err == nil && len(change.Items) == 0:
 			pause = idlePause
 		}

@@ -36,7 +36,7 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 	}
 
 	if err := awaitRoute(ctx, saved.Servers.Peer().Addr); err != nil {
-		log.Warn("the network has no route to the other server", "error", err)
+		log.Warn("no route to the other server", "error", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
@@ -47,7 +47,7 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 	go link.Server{Logger: log, ReadConfig: site.ReadLink, Methods: methods}.Serve(ctx)
 
 	if err := mirror.Fence(ctx); err != nil {
-		log.Warn("cannot ask the other server whether it has taken over mail; Postfix starts anyway", "error", err)
+		log.Warn("cannot check whether the other server took over queued mail, starting Postfix anyway", "error", err)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved site.Host) {
 			cancel()
 		}
 		if err := postfix.RetryMailboxMail(ctx, users, saved.Servers.Peer().Addr); err != nil {
-			log.Warn("cannot let Postfix retry the mail for mailboxes", "error", err)
+			log.Warn("cannot retry mailbox deliveries queued in Postfix", "error", err)
 		}
 		retriedAt = time.Now()
 	}

@@ -49,7 +49,7 @@ type Options struct {
 // Serve runs the service of this server until the context ends.
 func Serve(ctx context.Context, o Options) error {
 	if system.Geteuid() != 0 {
-		return errors.New("this command needs root")
+		return errors.New("this command must be run as root")
 	}
 	saved, hostErr := site.ReadHost()
 	driven, syncErr := site.ReadSync(o.Dovecot)

@@ -32,7 +32,7 @@ func (o Options) superviseSync(ctx context.Context, s site.Sync) {
 		err := o.runSync(ctx, nil, "--peer", s.Peer, "--database", s.Database, "--copy", s.Copy, "--peer-copy", s.PeerCopy,
 			"--addr", strings.Join(s.Members, ","), "--identity", s.IdentityDir)
 		if ctx.Err() == nil {
-			o.Logger.Warn("the synchronization has ended, will restart it", "error", err)
+			o.Logger.Warn("replication service exited, will restart", "error", err)
 		}
 		await.Sleep(ctx, restartDelay)
 	}
@@ -42,7 +42,7 @@ func (o Options) superviseSync(ctx context.Context, s site.Sync) {
 func (o Options) runFarEnd(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	defer channel.Close()
 	if err := o.runSync(ctx, channel, "--peer", "-"); err != nil && ctx.Err() == nil {
-		o.Logger.Warn("cannot run the commands of the other server", "address", from, "error", err)
+		o.Logger.Warn("cannot run commands for the other server", "address", from, "error", err)
 	}
 }
 
@@ -51,7 +51,7 @@ func (o Options) serveControl(ctx context.Context, channel io.ReadWriteCloser, f
 	defer channel.Close()
 	control, err := pair.OpenControl(ctx, o.Dovecot)
 	if err != nil {
-		o.Logger.Warn("cannot answer the other server", "address", from, "error", err)
+		o.Logger.Warn("cannot respond to the other server", "address", from, "error", err)
 		return
 	}
 	control.ServePeer(ctx, channel, from)

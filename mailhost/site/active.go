@@ -27,7 +27,7 @@ const activeTimeout = 5 * time.Second
 // Errors returned by IsActive.
 var (
 	ErrNotConnected = errors.New(`this host is not a connected mailbox server; see "mailraft host connect"`)
-	ErrMemberDown   = errors.New(`the local member isn't answering; see "systemctl status mailraft"`)
+	ErrMemberDown   = errors.New(`the local member isn't responding; see "systemctl status mailraft"`)
 	ErrNoQuorum     = errors.New(`the local member has no quorum; see "mailraft status"`)
 )
 

@@ -26,7 +26,7 @@ const (
 )
 
 // ErrNoPostfix means that this host has no mail to mirror.
-var ErrNoPostfix = errors.New(`no Postfix is connected on this host; see "mailraft host connect"`)
+var ErrNoPostfix = errors.New(`mailraft is not connected to Postfix on this host; see "mailraft host connect"`)
 
 // HasMirror reports whether this server copies the mail of its Postfix.
 func (s Host) HasMirror() bool { return s.HasPostfixPair() && !s.IsMirrorOff }

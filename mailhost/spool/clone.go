@@ -41,7 +41,7 @@ func (st store) takeOrBlock(s set) error {
 		return err
 	}
 	if !isRepeated {
-		return st.takeSet(s, "the other server has lost its spool")
+		return st.takeSet(s, "the other server lost its spool")
 	}
 
 	st.Logger.Warn("not taking over the other server's Postfix queue again; check whether a clone of it is running", "messages", s.messages)

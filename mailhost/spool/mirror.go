@@ -103,12 +103,12 @@ type Status struct {
 
 // The reasons for Status.Trouble. The status prints them after "the mail gets no copy".
 var (
-	errNoAnswer = errors.New("the service mailraft-host of the other server does not answer, or cannot store them")
-	errNoQueue  = errors.New("the queue of Postfix cannot be read")
-	errNoRoom   = errors.New("there is too much mail, or too little room on the other server")
-	errSkipped  = errors.New("some files are unreadable or too large, or Postfix does not pick them up")
-	errSlow     = errors.New("copying is too slow")
-	errHashed   = errors.New("hash_queue_names of Postfix may have none of incoming, hold, bounce and trace")
+	errNoAnswer = errors.New("mailraft-host on the other server is not responding or cannot store messages")
+	errNoQueue  = errors.New("cannot read the Postfix queue")
+	errNoRoom   = errors.New("too much queued mail, or not enough space on the other server")
+	errSkipped  = errors.New("some queue files are unreadable, too large, or not being picked up by Postfix")
+	errSlow     = errors.New("mirroring is too slow")
+	errHashed   = errors.New("hash_queue_names in Postfix must not include incoming, hold, bounce or trace")
 )
 
 // digest is the hash of an encoded message. The zero value stands for no message.
@@ -133,12 +133,12 @@ func (m *Mirror) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() {
-		m.repeat(ctx, "cannot look after the copies of the other server, will retry", tendInterval, m.tend)
+		m.repeat(ctx, "cannot maintain the mirror of the other server's queue, will retry", tendInterval, m.tend)
 	})
 
 	s := newSender(m)
 	defer s.reset()
-	m.repeat(ctx, "cannot copy the mail that waits in Postfix, will retry", roundInterval, s.runRound)
+	m.repeat(ctx, "cannot mirror the Postfix queue, will retry", roundInterval, s.runRound)
 }
 
 // repeat runs work at each interval, and logs only the first of a series of failures.

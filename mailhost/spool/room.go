@@ -18,7 +18,7 @@ const (
 	blockBytes = 4096 // is added to each copy, for its inode and its last block
 )
 
-var errRoomExceeded = errors.New("the copies would take too much of the other server's disk")
+var errRoomExceeded = errors.New("the queue mirror would use too much disk space on the other server")
 
 // isWithinRoom reports whether the copies may grow by some bytes. The room is negative if other files have filled the disk.
 // A copy that does not grow is replaced even then, so that finished recipients get no duplicates.

@@ -332,9 +332,9 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 		for _, t := range welcome.Takeovers {
 			moved, err := sp.moveAside(t)
 			if err != nil {
-				return fmt.Errorf("move aside the mail that the other server has taken over: %w", err)
+				return fmt.Errorf("move aside mail taken over by the other server: %w", err)
 			}
-			s.Logger.Warn("moved aside mail that the other server has taken over", "messages", moved, "to", path.Join(sp.Name(), asideDir))
+			s.Logger.Warn("moved aside mail taken over by the other server", "messages", moved, "to", path.Join(sp.Name(), asideDir))
 			greeting.MovedAside = append(greeting.MovedAside, t.Name)
 		}
 

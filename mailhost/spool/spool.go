@@ -149,7 +149,7 @@ func (sp *spool) prepare() error {
 	sp.incoming, sp.postfix = info, ownerOf(info)
 
 	if info, err := sp.Lstat(ownDir); err == nil && ownerOf(info).uid != os.Geteuid() {
-		return fmt.Errorf("its entry %s must belong to root", ownDir)
+		return fmt.Errorf("%q in the Postfix queue directory must be owned by root", ownDir)
 	}
 
 	// An administrator or a backup program may have dropped an empty directory.

@@ -6,5 +6,5 @@ import (
 )
 
 func readState(*os.File) (fileState, error) {
-	return fileState{}, errors.New("copying the queue of Postfix needs Linux")
+	return fileState{}, errors.New("mirroring the Postfix queue requires Linux")
 }

@@ -31,7 +31,7 @@ const (
 	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time; its mtime is our last look at that server
 )
 
-var errSessionEnded = errors.New("the other server has restarted, or has taken over mail")
+var errSessionEnded = errors.New("the other server restarted or took over the queue")
 
 // Greeting begins a session.
 type Greeting struct {
@@ -122,7 +122,7 @@ type receiver struct {
 // Greet returns the takeovers from the sender's spool, or else begins a session.
 func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	if !isName(g.Spool) {
-		return fmt.Errorf("%q is no id of a spool", g.Spool)
+		return fmt.Errorf("invalid spool ID %q", g.Spool)
 	}
 
 	if r.mirror.IsOff {
@@ -226,7 +226,7 @@ func (r *receiver) Put(d Delivery, _ *struct{}) error {
 
 		for name, encoded := range d.Copies {
 			if !isName(name) {
-				return fmt.Errorf("%q is no queue id", name)
+				return fmt.Errorf("invalid queue ID %q", name)
 			}
 			file := path.Join(dir, name)
 			growth := measureCopy(encoded) - st.measureStored(file)
@@ -294,7 +294,7 @@ func (m *Mirror) findOrigin(ctx context.Context) (Origin, error) {
 // copies of their mail.
 func (m *Mirror) forgetPeer(peer Origin) error {
 	if !isName(peer.Spool) {
-		return fmt.Errorf("%q is no id of a spool", peer.Spool)
+		return fmt.Errorf("invalid spool ID %q", peer.Spool)
 	}
 
 	return m.useStore(func(st store) error {

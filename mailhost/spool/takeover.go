@@ -45,7 +45,8 @@ type StaleError struct {
 
 // Error names the age of the copies.
 func (e StaleError) Error() string {
-	return fmt.Sprintf("the copies of %s from the other server's Postfix are %s old, and that server may have sent or deleted them since",
+	return fmt.Sprintf("the mirror of the other server's Postfix queue (%s) is %s old, "+
+		"and that server may have sent or deleted the mail since",
 		english.Plural(e.Messages, "message", ""), e.Age.Round(time.Second))
 }
 
@@ -171,7 +172,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	case isDead && isJustSilent:
 		return true, errors.Join(st.replace(path.Join(s.dir(), setFailed), nil), st.noteWatched(s), st.sync(s.dir()))
 	case isDead:
-		return false, st.takeSet(s, "the other server has not returned")
+		return false, st.takeSet(s, "the other server is still down")
 	}
 	return s.hasFailed || s.age() > staleAfter, nil
 }
@@ -205,7 +206,7 @@ func (st store) takeSet(s set, reason string) error {
 	if s.messages == 0 {
 		return st.remove(s.dir())
 	}
-	st.Logger.Warn("taking over the mail that waited in the other server's Postfix", "messages", s.messages, "reason", reason)
+	st.Logger.Warn("taking over the other server's Postfix queue", "messages", s.messages, "reason", reason)
 	return st.rename(s.dir(), path.Join(takingDir, s.name+"."+rand.Text()))
 }
 
@@ -217,7 +218,7 @@ func (st store) restoreAll(ctx context.Context) (left int, err error) {
 		if failure := st.restoreSet(ctx, name); failure != nil {
 			copies, _ := st.listCopies(path.Join(takingDir, name)) // the failure is reported already
 			left += len(copies)
-			err = errors.Join(err, fmt.Errorf("give the mail of the other server to Postfix: %w", failure))
+			err = errors.Join(err, fmt.Errorf("move mirrored mail into the Postfix queue: %w", failure))
 		}
 	}
 	return left, err
@@ -264,7 +265,7 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 	file, staged := path.Join(takingDir, set, name), set+"."+name
 	msg, err := st.readCopy(file)
 	if errors.Is(err, errDamaged) { // without a note, the other server keeps its file
-		st.Logger.Error("cannot take over a message, because its copy is damaged", "id", name)
+		st.Logger.Error("cannot take over message, mirrored file is corrupt", "id", name)
 		return st.rename(file, file+".damaged")
 	}
 	if err != nil {
@@ -283,12 +284,12 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 		if err := errors.Join(st.writeCopy(file, note), st.sync(path.Dir(file))); err != nil {
 			return err
 		}
-		st.Logger.Info("took over a message of the other server", "id", id, "was", name)
+		st.Logger.Info("took over message from the other server", "id", id, "was", name)
 	}
 	return sp.release(staged, msg)
 }
 
-var errDamaged = errors.New("the copy is damaged")
+var errDamaged = errors.New("mirrored file is corrupt")
 
 // readCopy returns a copy or a note, or errDamaged if it does not match its digest.
 func (st store) readCopy(name string) (msg message, err error) {
@@ -404,7 +405,7 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 				err = errors.Join(err, st.remove(s.dir()), st.sync(copiesDir))
 			case choice == SendAll || s.isCurrent():
 				messages += s.messages
-				err = errors.Join(err, st.takeSet(s, "an administrator has ordered it"))
+				err = errors.Join(err, st.takeSet(s, "requested by an administrator"))
 			default:
 				stale = StaleError{Messages: stale.Messages + s.messages, Age: max(stale.Age, s.age())}
 			}
@@ -420,14 +421,15 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 }
 
 // ErrStranded means that this server may have the last copies of some mail.
-var ErrStranded = errors.New("this server has copies of mail from the other server's Postfix, which does not confirm that it has that mail")
+var ErrStranded = errors.New("this server holds mail mirrored from the other server's Postfix queue and cannot confirm that the other " +
+	"server still has it")
 
 // Retire deletes the copies on both servers, so that none can become stale. It must not run beside Run. It returns
 // ErrStranded if that could lose mail. Files that were moved aside stay.
 func (m *Mirror) Retire(ctx context.Context) error {
 	peer, err := m.leave(ctx)
 	if err != nil { // that server deletes its copies when it next greets this one
-		m.Logger.Warn("cannot delete the copies on the other server", "error", err)
+		m.Logger.Warn("cannot delete the queue mirror on the other server", "error", err)
 	} else if err := m.forgetPeer(peer); err != nil {
 		return err
 	}

@@ -128,7 +128,7 @@ func (w *Watchdog) runOnce(ctx context.Context, c *check, t turn) []api.Finding 
 
 	found, err := await(ctx, &w.guard, string(c.kind), func() ([]api.Finding, error) { return c.run(ctx, t), nil })
 	if err != nil {
-		return newFinding(c.kind, "its check does not finish within %s", c.timeout)
+		return newFinding(c.kind, "check timed out after %s", c.timeout)
 	}
 	return mergeKinds(found)
 }
@@ -160,12 +160,12 @@ func (w *Watchdog) confirm(c *check, found []api.Finding, began time.Time) (conf
 
 	for _, f := range confirmed {
 		if !hasKind(c.confirmed, f.Kind) {
-			w.Logger.Warn("found a fault", "kind", f.Kind, "detail", f.Detail)
+			w.Logger.Warn("problem detected", "kind", f.Kind, "detail", f.Detail)
 		}
 	}
 	for _, f := range c.confirmed {
 		if !hasKind(confirmed, f.Kind) {
-			w.Logger.Info("a fault has ended", "kind", f.Kind)
+			w.Logger.Info("problem resolved", "kind", f.Kind)
 		}
 	}
 	c.confirmed = confirmed
@@ -181,7 +181,7 @@ func newFinding(kind api.FindingKind, format string, args ...any) []api.Finding 
 	return []api.Finding{{Kind: kind, Detail: fmt.Sprintf(format, args...)}}
 }
 
-var errNoAnswer = errors.New("no answer in time")
+var errNoAnswer = errors.New("no response in time")
 
 // guard has the keys of the calls that await has started, and that have not returned yet.
 type guard struct{ running sync.Map }

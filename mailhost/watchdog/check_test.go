@@ -71,7 +71,7 @@ func TestHangingCheckIsAFindingAndIsNotStartedAgain(t *testing.T) {
 			return nil
 		})
 
-		expect(t, "it hangs", watchReports(w, 170*time.Second), api.FindingPostfixDown, "does not finish")
+		expect(t, "it hangs", watchReports(w, 170*time.Second), api.FindingPostfixDown, "check timed out")
 		if runs.Load() != 1 {
 			t.Errorf("%d runs hang", runs.Load())
 		}
@@ -157,7 +157,7 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 
 		isBroken.Store(true)
 		c.force()
-		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no answer")
+		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no response")
 		if runs.Load() != 15 {
 			t.Errorf("%d comparisons; want 2, and then one, its confirmation, and a retry each minute", runs.Load())
 		}

@@ -40,14 +40,14 @@ func TestEachFaultOfThePortsNamesItsProgram(t *testing.T) {
 	stop()
 
 	stop = s.startProxy("127.0.0.1", 50000)
-	expect(t, "HAProxy leads nowhere", try(), api.FindingProxyMisleads, "although the active Dovecot greets")
+	expect(t, "HAProxy leads nowhere", try(), api.FindingProxyMisleads, "although the active Dovecot responds")
 	stop()
 
 	s.startProxy("127.0.0.1", dovecot.MovedBy)
 	expect(t, "all works", try(), "", "")
 
 	must(t, os.Rename(s.ProxySocket, s.ProxySocket+".away"))
-	expect(t, "another program has the ports", try(), api.FindingProxyDown, "another program")
+	expect(t, "another program has the ports", try(), api.FindingProxyDown, "a program other than")
 	must(t, os.Rename(s.ProxySocket+".away", s.ProxySocket))
 
 	s.write("cert.pem", newCertificate(t, time.Now().AddDate(0, 0, 3)))
@@ -90,7 +90,7 @@ func TestOnlyEditsThatDefeatOurSettingsAreFound(t *testing.T) {
 	for text, want := range map[string]string{
 		strings.Replace(original, "!include_try", "#!include_try", 1):               "no longer includes",
 		original + "haproxy_trusted_networks = 192.0.2.1\n":                         "haproxy_trusted_networks",
-		strings.Replace(original, fmt.Sprint("port = ", s.ports[2]), "port = 0", 1): "ports for mail programs",
+		strings.Replace(original, fmt.Sprint("port = ", s.ports[2]), "port = 0", 1): "mail client ports",
 	} {
 		s.write(main, text)
 		expect(t, want, try(), api.FindingDovecotSettings, want)

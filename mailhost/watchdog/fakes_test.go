@@ -145,7 +145,7 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 		"220-wait\r\n220 mx\r\n|250-mx\r\n250 DSN\r\n|221 bye\r\n":    "",
 		"421 4.3.2 no ports\r\n":                                      "no ports",
 		"220-wait\r\n":                                                "the connection was closed",
-		"220 mx\r\n|250-STARTTLS\r\n250 DSN\r\n|454 4.7.0 no key\r\n": "STARTTLS: it answers",
+		"220 mx\r\n|250-STARTTLS\r\n250 DSN\r\n|454 4.7.0 no key\r\n": "STARTTLS: server replied",
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		must(t, err)

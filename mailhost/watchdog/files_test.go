@@ -45,7 +45,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 
 		failure = errNoAnswer
 		expect(t, "a short outage", after(59), "", "")
-		expect(t, "a long outage", after(10), api.FindingFilesUncompared, "no answer")
+		expect(t, "a long outage", after(10), api.FindingFilesUncompared, "no response")
 		failure = nil
 		expect(t, "after the outage", after(1), "", "")
 	})

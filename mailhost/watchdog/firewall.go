@@ -25,15 +25,15 @@ func (c *firewallCheck) run(ctx context.Context, _ turn) []api.Finding {
 			return newFinding(api.FindingFirewallMissing, "%s", firstLine(err))
 		}
 		if !isFirewallLoaded(ctx) {
-			return newFinding(api.FindingFirewallMissing, "%s closes no port", c.FirewallFile)
+			return newFinding(api.FindingFirewallMissing, "%s does not block any ports", c.FirewallFile)
 		}
 		c.restored = time.Now()
-		c.Logger.Warn("the table of the firewall was missing, and is loaded again", "file", c.FirewallFile)
+		c.Logger.Warn("reloaded missing firewall table", "file", c.FirewallFile)
 	}
 
 	// The finding must last long enough for the monitoring to see it.
 	if time.Since(c.restored) < max(c.Every, 3*reportEvery) {
-		return newFinding(api.FindingFirewallRestored, "loaded %s again at %s", c.FirewallFile, c.restored.UTC().Format("15:04:05 MST"))
+		return newFinding(api.FindingFirewallRestored, "reloaded %s at %s", c.FirewallFile, c.restored.UTC().Format("15:04:05 MST"))
 	}
 	return nil
 }

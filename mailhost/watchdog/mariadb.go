@@ -37,7 +37,7 @@ func (c *replicationCheck) run(ctx context.Context, t turn) []api.Finding {
 
 	// After a boot, MariaDB and the member may still be starting. A suspicion delays the first report until the next run.
 	if t.number == 0 && c.isOverdue && found == nil {
-		return newFinding(api.FindingUserReplication, "it did not work before the last start")
+		return newFinding(api.FindingUserReplication, "replication was failing before the last restart")
 	}
 	return found
 }
@@ -64,7 +64,7 @@ func (c *replicationCheck) findFault(ctx context.Context, t turn) []api.Finding 
 	}
 	if i := slices.IndexFunc(broken, func(s mariadb.Source) bool { return s.Failure != "" }); i >= 0 {
 		c.setOverdue(ctx, true)
-		return newFinding(api.FindingUserReplication, "error %s has stopped it", broken[i].Failure)
+		return newFinding(api.FindingUserReplication, "stopped by error %s", broken[i].Failure)
 	}
 
 	// The replication tries to connect, or was stopped by hand. It misses nothing while the other server is down.
@@ -80,7 +80,7 @@ func (c *replicationCheck) findFault(ctx context.Context, t turn) []api.Finding 
 	}
 
 	c.setOverdue(ctx, true)
-	return newFinding(api.FindingUserReplication, "it is stopped, or cannot connect to %s", broken[0].Host)
+	return newFinding(api.FindingUserReplication, "stopped or unable to connect to %s", broken[0].Host)
 }
 
 func (c *replicationCheck) setOverdue(ctx context.Context, isOverdue bool) {

@@ -38,9 +38,9 @@ func setReplication(t *testing.T, c *replicationCheck, rows string) {
 
 func TestFailedReplicationIsAFindingAtOnce(t *testing.T) {
 	for rows, want := range map[string]string{
-		"peer Yes No 0 1060 password":          "error 1060 has stopped it",
-		"peer No Yes 1236 0 -":                 "error 1236 has stopped it",
-		working + "\nother Yes No 0 1146 text": "error 1146 has stopped it",
+		"peer Yes No 0 1060 password":          "stopped by error 1060",
+		"peer No Yes 1236 0 -":                 "stopped by error 1236",
+		working + "\nother Yes No 0 1146 text": "stopped by error 1146",
 	} {
 		c := newReplicationCheck(t, new(bool))
 		setReplication(t, c, rows)
@@ -66,14 +66,14 @@ func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
 		expect(t, "the other server is down", runAfter(time.Hour), "", "")
 		isPeerUp = true
 		expect(t, "it has just returned", runAfter(time.Minute), "", "")
-		expect(t, "it has been up for long", runAfter(4*time.Minute), api.FindingUserReplication, "cannot connect to peer")
+		expect(t, "it has been up for long", runAfter(4*time.Minute), api.FindingUserReplication, "unable to connect to peer")
 
 		c = &replicationCheck{Watchdog: c.Watchdog}
 		writeState(t, c.Watchdog, "state", "activating\n")
-		expect(t, "this server boots", c.run(t.Context(), turn{}), api.FindingUserReplication, "before the last start")
+		expect(t, "this server boots", c.run(t.Context(), turn{}), api.FindingUserReplication, "before the last restart")
 		expect(t, "MariaDB does not start", c.run(t.Context(), turn{number: 1}), "", "")
 		writeState(t, c.Watchdog, "state", "active\n")
-		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "cannot connect to peer")
+		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "unable to connect to peer")
 
 		setReplication(t, c, working)
 		expect(t, "the replication works", runAfter(time.Hour), "", "")

@@ -69,7 +69,7 @@ func readMountState(d doveadm.Disks) (s mountState) {
 	case len(unmounted) > 0:
 		s.fault, s.hitsMost = "nothing is mounted on "+strings.Join(unmounted, ", "), mailboxes > d.Mailboxes/2
 	case d.Loss.Dir != "":
-		s.fault, s.hitsMost = "most mailboxes have vanished from "+d.Loss.Dir, true
+		s.fault, s.hitsMost = "most mailboxes have disappeared from "+d.Loss.Dir, true
 		s.lostSince = mail.At(d.Loss.Since)
 	}
 	return s

@@ -28,7 +28,7 @@ const (
 )
 
 var (
-	errNoProxy      = errors.New("another program than our HAProxy answers")
+	errNoProxy      = errors.New("a program other than mailraft's HAProxy is listening")
 	sessionIdentity = regexp.MustCompile(`(?m)^(0x[0-9a-f]+): .*\bsrc=(\S+):(\d+) `)
 	sessionServer   = regexp.MustCompile(`(?m)^\s+server=.* addr=(\S+):\d+`)
 )
@@ -102,7 +102,7 @@ func (c *portCheck) tryThroughProxy(ctx context.Context, site Site, port dovecot
 	isUnreachable := !direct.isConnected && !errors.Is(direct.err, syscall.ECONNREFUSED)
 	switch {
 	case direct.err == nil:
-		return blame(api.FindingProxyMisleads, describe(o.err)+", although the active Dovecot greets at "+site.ActiveAddr)
+		return blame(api.FindingProxyMisleads, describe(o.err)+", although the active Dovecot responds at "+site.ActiveAddr)
 	case isUnreachable && !site.isActive():
 		return blame(api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, describe(direct.err)))
 	}
@@ -211,9 +211,9 @@ func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, act
 		server := sessionServer.FindStringSubmatch(details)
 		switch {
 		case server == nil:
-			return misledError{errors.New("HAProxy names no server for the connection")}
+			return misledError{errors.New("HAProxy reports no backend server for the connection")}
 		case activeAddr != "" && !isSameAddress(server[1], activeAddr):
-			return misledError{fmt.Errorf("it leads to %s instead of %s", server[1], activeAddr)}
+			return misledError{fmt.Errorf("routed to %s instead of %s", server[1], activeAddr)}
 		}
 		return nil
 	}

@@ -45,7 +45,7 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 
 	var faults []portFault
 	if !slices.ContainsFunc(listeners, func(l postfix.Listener) bool { return l.Port == smtpPort }) {
-		text := "master.cf and inet_interfaces open it to no other host"
+		text := "not open to other hosts in master.cf or inet_interfaces"
 		faults = append(faults, portFault{kind: api.FindingPostfixDown, port: smtpPort, text: text})
 	}
 
@@ -141,9 +141,9 @@ func (c *postfixCheck) findBacklog(ctx context.Context, t turn) []api.Finding {
 	case q.Overdue < backlogMin:
 		return nil
 	case q.Reason == "":
-		return newFinding(api.FindingPostfixBacklog, "%d messages have waited for more than %s", q.Overdue, age)
+		return newFinding(api.FindingPostfixBacklog, "%d messages queued for more than %s", q.Overdue, age)
 	}
-	return newFinding(api.FindingPostfixBacklog, "%d messages have waited for more than %s: %s", q.Overdue, age, q.Reason)
+	return newFinding(api.FindingPostfixBacklog, "%d messages queued for more than %s: %s", q.Overdue, age, q.Reason)
 }
 
 // listUsers returns the users of Dovecot, as they were some minutes ago or when Dovecot last listed them.

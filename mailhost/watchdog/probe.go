@@ -207,7 +207,7 @@ func (s *session) ask(command, last string) (reply string, err error) {
 type refusalError struct{ reply string }
 
 func (e refusalError) Error() string {
-	return fmt.Sprintf("it answers %.80q", strings.TrimSpace(e.reply))
+	return fmt.Sprintf("server replied %.80q", strings.TrimSpace(e.reply))
 }
 
 // siteRule matches the replies by which Postfix enforces its restrictions and limits, or asks for a client certificate.

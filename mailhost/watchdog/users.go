@@ -213,12 +213,12 @@ func (p *userProbe) learnUsers(ctx context.Context) {
 // tryUser looks up a user, and remembers one who works.
 func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	if strings.ContainsAny(name, "*?") {
-		return &doveadm.Outcome{Failure: "doveadm takes the name of a user for a pattern", ExitCode: doveadm.ExitUnknownUser}
+		return &doveadm.Outcome{Failure: "doveadm would treat the username as a wildcard pattern", ExitCode: doveadm.ExitUnknownUser}
 	}
 
 	fields, err := p.askDovecot(ctx, "-f", "tab", "user", "--", name)
 	if isDenied(err) {
-		return &doveadm.Outcome{Failure: "the user database does not know " + name, ExitCode: doveadm.ExitUnknownUser}
+		return &doveadm.Outcome{Failure: "userdb has no entry for " + name, ExitCode: doveadm.ExitUnknownUser}
 	}
 	if err != nil {
 		return err
@@ -281,12 +281,12 @@ func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, err
 	isInterrupted := err != nil && ctx.Err() != nil
 	if isInterrupted || errors.Is(err, errNoAnswer) {
 		p.hasTimedOut = true
-		return nil, fmt.Errorf("look up a user: %w", errNoAnswer)
+		return nil, fmt.Errorf("user lookup: %w", errNoAnswer)
 	}
 	return out, err
 }
 
-var errSlowLookup = fmt.Errorf("no answer within %s", usersTimeout)
+var errSlowLookup = fmt.Errorf("no response within %s", usersTimeout)
 
 // connectFailure matches the error of a driver that cannot reach its database. It is anchored, because other errors quote strangers.
 var connectFailure = regexp.MustCompile(`(?m)^\w+ +\d+ \S+ Error: auth\S*: (mysql|pgsql|ldap)\(\S*\): (Connect failed|Can't connect)`)
@@ -316,7 +316,7 @@ func (w *Watchdog) checkUserList(ctx context.Context, _ turn) []api.Finding {
 	}
 
 	if _, err := w.Dovecot.ListUsers(ctx); err != nil && !dovecot.IsConfigError(err) {
-		return newFinding(api.FindingUserList, "%s", strings.TrimPrefix(firstLine(err), "cannot list the users: "))
+		return newFinding(api.FindingUserList, "%s", strings.TrimPrefix(firstLine(err), "cannot list users: "))
 	}
 	return nil
 }

@@ -168,10 +168,10 @@ func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Cont
 		err := w.sendReport(ctx)
 		isNewFailure := err != nil && !hasFailed
 		if isNewFailure && ctx.Err() == nil {
-			w.Logger.Warn("cannot report to the member of this host, will keep trying", "error", err)
+			w.Logger.Warn("cannot report to the local member, will retry", "error", err)
 		}
 		if err == nil && hasFailed {
-			w.Logger.Info("the member of this host accepts reports again")
+			w.Logger.Info("resumed reporting to the local member")
 		}
 		hasFailed = err != nil
 
@@ -196,10 +196,10 @@ func (w *Watchdog) recordUsers(service api.UserService, failure error) {
 	}
 
 	if service == api.UsersFailed && !hasFailed {
-		w.Logger.Warn("Dovecot serves no user", "error", failure)
+		w.Logger.Warn("Dovecot cannot serve any users", "error", failure)
 	}
 	if service == api.UsersServed && hasFailed {
-		w.Logger.Info("Dovecot serves users again")
+		w.Logger.Info("Dovecot is serving users again")
 	}
 }
 
@@ -299,6 +299,6 @@ func (w *Watchdog) save(ctx context.Context, name string, value any) {
 	// await gives up at the timeout even if the write blocks, and starts no second write to this path until that one returns.
 	_, err := await(ctx, &w.guard, path, func() (struct{}, error) { return struct{}{}, files.WriteFile(path, text) })
 	if err != nil {
-		w.Logger.Warn("cannot save the state of the checks", "file", path, "error", err)
+		w.Logger.Warn("cannot save watchdog state", "file", path, "error", err)
 	}
 }

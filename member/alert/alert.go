@@ -60,7 +60,7 @@ func New(c Config) *Alerter {
 		err = json.Unmarshal(text, &a.last)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		c.Logger.Warn("cannot read the last alert, may repeat it", "error", err)
+		c.Logger.Warn("cannot read the last alert; it may be sent again", "error", err)
 	}
 	return a
 }
@@ -180,7 +180,7 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 		err = files.WriteFile(a.File, text)
 	}
 	if err != nil {
-		a.Logger.Warn("cannot record the last alert, may repeat it after a restart", "error", err)
+		a.Logger.Warn("cannot save the last alert; it may be sent again after a restart", "error", err)
 	}
 }
 
@@ -199,7 +199,7 @@ func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.
 		}
 		failing = true
 		if !a.failing {
-			a.Logger.Error("cannot send an alert", "to", r.To, "health", m.Health, "error", r.Error)
+			a.Logger.Error("cannot send alert", "to", r.To, "health", m.Health, "error", r.Error)
 		}
 	}
 	a.failing = failing
@@ -210,7 +210,7 @@ func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.
 }
 
 // ErrNowhere means that neither alert-address nor alert-command is set.
-var ErrNowhere = errors.New("alerts are off: neither alert-address nor alert-command is set")
+var ErrNowhere = errors.New("alerts are disabled: neither alert-address nor alert-command is set")
 
 // Test sends a test alert with the present status, and returns the results. For a dry run, it
 // only returns the text.

@@ -117,7 +117,7 @@ func TestAlerts(t *testing.T) {
 			problems: func(int) (string, string) { return degraded, "copy a is dead" }}, []string{"1 " + failedOver, "2 degraded"}},
 		{"a new leader reports only the failovers that the old one has not", world{problems: down(0, 0), failovers: []int{10, 20, 30},
 			others: []api.Alert{{Failover: ours.At(time.Date(2000, 1, 1, 0, 10, 0, 0, time.UTC))}}, // virtual time begins on this day
-			leader: func(minute int) ours.MemberID { return ours.MemberID(2 - min(minute/100, 1)) }}, []string{"100 There were 2 failovers."}},
+			leader: func(minute int) ours.MemberID { return ours.MemberID(2 - min(minute/100, 1)) }}, []string{"100 2 failovers occurred."}},
 		{"a short loss of the quorum is reported, and further ones an hour later",
 			world{problems: down(0, 0), leader: always(self), outages: []int{10, 15, 20}},
 			[]string{"10 Mail had stopped.", "70 Mail had stopped."}},
@@ -204,7 +204,7 @@ func TestMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"Date: ", "Message-Id: <", "Auto-Submitted: auto-generated\r\n", "To: <ops@example.net>\r\n", "From: mailraft <MAILER-DAEMON@mx1.example.org>\r\n",
-		"Subject: mailraft example: Mail has stopped.\r\n", "\r\n\r\nMail has stopped.\r\n", "Boundary example is critical: ", "see: mailraft boundary members", "It cannot reach m2 and m3.", "12:00 new: m2"} {
+		"Subject: mailraft example: Mail has stopped.\r\n", "\r\n\r\nMail has stopped.\r\n", "Cluster example is critical: ", "see: mailraft boundary members", "which cannot reach m2 and m3.", "12:00 new: m2"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("no %q in\n%s", want, text)
 		}
@@ -235,7 +235,7 @@ func TestCommand(t *testing.T) {
 		output, err := runCommand(ctx, c.command, m)
 		cancel()
 		if strings.Contains(c.command, "sleep 60") {
-			if err == nil || !strings.Contains(err.Error(), "did not end in time") || len(output) > outputMax {
+			if err == nil || !strings.Contains(err.Error(), "timed out") || len(output) > outputMax {
 				t.Errorf("%s: %d bytes, %v", c.command, len(output), err)
 			}
 			continue

@@ -44,7 +44,7 @@ func runCommand(ctx context.Context, command string, m *api.AlertMessage) (strin
 		err = nil // it succeeded, and has left a process in the background
 	}
 	if ctx.Err() != nil {
-		err = errors.New("it did not end in time")
+		err = errors.New("timed out")
 	}
 
 	text := strings.TrimSpace(string(out))

@@ -115,7 +115,7 @@ func (m *Mailer) sign(text []byte) []byte {
 	}
 	var signed bytes.Buffer
 	if err := dkim.Sign(&signed, bytes.NewReader(text), key); err != nil {
-		m.Logger.Warn("cannot sign an alert, sending it without a DKIM signature", "error", err)
+		m.Logger.Warn("cannot sign alert, sending it without a DKIM signature", "error", err)
 		return text
 	}
 	return signed.Bytes()

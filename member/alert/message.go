@@ -27,13 +27,14 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 	var b strings.Builder
 	st.WriteSummary(&b)
 	if unreachable := findUnreachable(st); unreachable != "" {
-		fmt.Fprintf(&b, "\nThis is what %s sees. It cannot reach %s.\n", st.Member.Name, unreachable)
+		fmt.Fprintf(&b, "\nThis is the status as seen by %s, which cannot reach %s.\n", st.Member.Name, unreachable)
 	}
 	if len(changes) > 0 {
 		fmt.Fprintf(&b, "\nChanges since the last alert (UTC):\n  %s\n", strings.Join(changes, "\n  "))
 	}
-	fmt.Fprintf(&b, "\nReported by %s. To see the present state, run: mailraft status\n", st.Member.Name)
-	b.WriteString("Alerts about further problems may wait for an hour. A critical state, a failover and the all-clear do not wait.\n")
+	fmt.Fprintf(&b, "\nReported by %s. For the current status, run: mailraft status\n", st.Member.Name)
+	b.WriteString("Alerts about further problems may be delayed by up to an hour. " +
+		"This does not apply when the cluster becomes critical, fails over or is healthy again.\n")
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC)
 	return m
 }
@@ -42,14 +43,14 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.AlertMessage {
 	var b strings.Builder
 	for _, e := range failovers {
-		fmt.Fprintf(&b, "%s has failed over from copy %s to copy %s at %s: %s\n",
+		fmt.Fprintf(&b, "%s failed over from copy %s to copy %s at %s: %s\n",
 			e.Name, e.From, e.To, e.Time, e.Reason)
-		fmt.Fprintf(&b, "It does not return by itself. To see the mail that is sent again, run: mailraft resubmit show %s\n\n",
+		fmt.Fprintf(&b, "It will not switch back automatically. To check on resubmitted mail, run: mailraft resubmit show %s\n\n",
 			e.Request)
 	}
 	m := newMessage(st, nil)
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + m.Text
-	m.Subject = formatSubject(st, fmt.Sprintf("There were %d failovers.", len(failovers)))
+	m.Subject = formatSubject(st, fmt.Sprintf("%d failovers occurred.", len(failovers)))
 	if e := failovers[0]; len(failovers) == 1 {
 		m.Subject = formatSubject(st, fmt.Sprintf("%s has failed over to copy %s.", e.Name, e.To))
 	}
@@ -60,7 +61,7 @@ func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.Aler
 func newOutageMessage(st *api.Status, outages []api.BoundaryEvent) *api.AlertMessage {
 	var b strings.Builder
 	for _, e := range outages[:min(len(outages), changesMax)] {
-		fmt.Fprintf(&b, "%s. The quorum returned at %s.\n", e.Text, e.Time)
+		fmt.Fprintf(&b, "%s. Quorum was restored at %s.\n", e.Text, e.Time)
 	}
 	m := newMessage(st, nil)
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + "\n" + m.Text

@@ -70,7 +70,7 @@ func (w *watch) observe(now time.Time, st *api.Status) {
 		text := w.lasting[key]
 		if _, exists := present[key]; !exists && w.hasSettled(now, key) {
 			delete(w.lasting, key)
-			w.addChange(now, key, "over: "+text)
+			w.addChange(now, key, "resolved: "+text)
 		}
 	}
 }

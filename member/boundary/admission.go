@@ -46,7 +46,7 @@ func (auth *Authority) answerJoin(ctx context.Context, from string, r enroll.Req
 	defer cancel()
 	a, err := admit(ctx, r)
 	if err != nil {
-		auth.Logger.Warn("rejected request to join", "name", name, "from", from, "error", err)
+		auth.Logger.Warn("join request rejected", "name", name, "from", from, "error", err)
 		return enroll.Response{Error: err.Error()}
 	}
 	return a
@@ -58,7 +58,7 @@ func (auth *Authority) answerJoin(ctx context.Context, from string, r enroll.Req
 func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	b, at := auth.boundaryAt()
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
-		return enroll.Response{}, errors.New("the request to join does not name a member")
+		return enroll.Response{}, errors.New("join request is missing the member's ID, name or address")
 	}
 	if b.Format > max(req.Format, 1) { // the new member could not read the log entries that are in use
 		return enroll.Response{}, datadir.ErrTooOld
@@ -208,7 +208,7 @@ func (auth *Authority) waitForCA(ctx context.Context) (tables.Boundary, mail.Tim
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return b, now, fmt.Errorf("the boundary has no CA yet: %w", cluster.ErrNoQuorum)
+			return b, now, fmt.Errorf("the cluster has no CA yet: %w", cluster.ErrNoQuorum)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	settings := auth.State.Settings()
 	b := settings.Boundary
 	if b.CA == nil {
-		return c, errors.New("the state has no CA yet")
+		return c, errors.New("the cluster state has no CA yet")
 	}
 
 	ca, sealed, secret, err := newCA(b.Boundary, auth.certTime())

@@ -42,7 +42,7 @@ func (auth *Authority) MaintainCertificate(ctx context.Context) {
 			lastAttempt = time.Now()
 		}
 		if err := auth.followCA(ctx); err != nil && ctx.Err() == nil {
-			auth.Logger.Warn("cannot follow the rotation of the CA, will retry", "error", err)
+			auth.Logger.Warn("cannot apply CA rotation, will retry", "error", err)
 			await.Sleep(ctx, renewPause)
 		}
 		if !await.Sleep(ctx, caEvery) {
@@ -59,7 +59,7 @@ func (auth *Authority) renewIfDue() bool {
 		return false
 	}
 	if err := auth.RenewCertificate(now); err != nil && !now.Before(pki.WarnAt(leaf)) {
-		auth.Logger.Error("cannot renew the certificate, it expires soon", "expires", leaf.NotAfter, "error", err)
+		auth.Logger.Error("certificate expires soon and cannot be renewed", "expires", leaf.NotAfter, "error", err)
 	} else if err != nil {
 		auth.Logger.Warn("cannot renew the certificate, will retry", "expires", leaf.NotAfter, "error", err)
 	}
@@ -71,7 +71,7 @@ func (auth *Authority) renewIfDue() bool {
 func (auth *Authority) RenewCertificate(now time.Time) error {
 	b, _ := auth.boundaryAt()
 	if b.CA == nil {
-		return errors.New("the state has no CA yet")
+		return errors.New("the cluster state has no CA yet")
 	}
 	req, err := enroll.NewRenewRequest(auth.Identity.Credentials())
 	if err != nil {
@@ -106,7 +106,7 @@ func (auth *Authority) recordCertificate(ctx context.Context) {
 	defer cancel()
 	change := command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}
 	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, change); err != nil {
-		auth.Logger.Debug("cannot record the certificate and the trusted CAs, will retry", "error", err)
+		auth.Logger.Debug("cannot record certificate and trusted CAs, will retry", "error", err)
 	}
 }
 
@@ -158,7 +158,7 @@ func (auth *Authority) trustCAs(cas [][]byte, at uint64) error {
 	if err := auth.Identity.SetCAs(cas, at); err != nil {
 		return err
 	}
-	auth.Logger.Info("trusted CAs have changed", "count", len(cas))
+	auth.Logger.Info("trusted CAs changed", "count", len(cas))
 	auth.Recheck()
 	return nil
 }

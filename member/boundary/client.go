@@ -27,7 +27,7 @@ func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make directory: %w", err)
+		return fmt.Errorf("create directory: %w", err)
 	}
 	unlock, err := lockClient(dir)
 	if err != nil {
@@ -54,7 +54,8 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 		remove := mail.ShellCommand("mailraft boundary client remove", self.Name)
 		enrollAgain := mail.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT")
 		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: %s; "+
-			"mailraft boundary token --role ROLE, with the role that it had; then run here: %s", dir, ErrExpired, remove, enrollAgain)
+			"mailraft boundary token --role ROLE (the client's previous role); then on this host, run: %s",
+			dir, ErrExpired, remove, enrollAgain)
 	}
 	p, err := port.Dialer(port.Config{Credentials: creds.Current})
 	if err != nil {

@@ -117,10 +117,11 @@ func checkParameters(set map[string]string) error {
 	for name, text := range set {
 		d, ok := params.FindParameter(name)
 		if !ok {
-			return fmt.Errorf("there is no parameter %q", name)
+			return fmt.Errorf("unknown parameter %q", name)
 		}
 		if d.SinceFormat > 1 { // a new boundary begins with the first format
-			return fmt.Errorf("%s: set it when the boundary is running: %s", name, mail.ShellCommand("mailraft config set", name+"="+text))
+			return fmt.Errorf("%s: can only be set once the cluster is running: %s",
+				name, mail.ShellCommand("mailraft config set", name+"="+text))
 		}
 		if err := d.Set(&p, text); err != nil {
 			return err

@@ -82,7 +82,7 @@ func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make identity: %w", err)
+		return nil, fmt.Errorf("create identity: %w", err)
 	}
 	return id, files.WriteFile(path, b)
 }

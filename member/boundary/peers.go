@@ -15,7 +15,7 @@ import (
 )
 
 // ErrFormer reports a member that was removed from the boundary or replaced.
-var ErrFormer = errors.New("is no longer a member of this boundary")
+var ErrFormer = errors.New("is no longer a member of this cluster")
 
 // Peers decides which members and API clients may connect to this member. A valid certificate is not
 // enough, because it stays valid after its owner was removed. And the thief of a member's disk can sign
@@ -40,7 +40,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	settings := p.State.Settings()
 	row := settings.Member(peer.Member)
 	if row != nil && row.Key != peer.Key {
-		return fmt.Errorf("the certificate does not have the key with which %s has joined", row.Name)
+		return fmt.Errorf("certificate does not match the key that %s joined with", row.Name)
 	}
 	if protocol == port.Raft {
 		return nil
@@ -51,7 +51,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	}
 	hasState := settings.Boundary.Boundary != "" // a new member knows no other member yet
 	if row == nil && hasState {
-		return fmt.Errorf("%s (%s) is not a member of this boundary, or not yet", peer.Name, peer.Member)
+		return fmt.Errorf("%s (%s) is not currently a member of this cluster", peer.Name, peer.Member)
 	}
 	if protocol == port.API {
 		return nil
@@ -73,7 +73,7 @@ func (p *Peers) checkFormer(peer pki.Identity) error {
 	if f.Cause != tables.CauseRemoved { // the name is not free
 		command = mail.ShellCommand(command+" --replace", f.Name)
 	}
-	return fmt.Errorf("%s (%s) was %s and %w; join anew with: %s", f.Name, f.ID, f.Cause, ErrFormer, command)
+	return fmt.Errorf("%s (%s) was %s and %w; rejoin with a token from: %s", f.Name, f.ID, f.Cause, ErrFormer, command)
 }
 
 // isRemoved reports whether a peer must lose its open connections.
@@ -113,7 +113,7 @@ func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
 	if !ok || f.Key != peer.Key || !f.HasSerial(peer.Serial) {
-		return "", fmt.Errorf("client %s is not enrolled, or was removed; "+
+		return "", fmt.Errorf("client %s is not enrolled or was removed; "+
 			"enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil

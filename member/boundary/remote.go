@@ -49,7 +49,7 @@ func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 func (cl Clients) Renew(r *http.Request, csr []byte) (any, error) {
 	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
 	if !ok || c.Peer().Role != pki.RoleClient {
-		return nil, mail.Replyf(501, "5.5.4", "this is not the certificate of a client")
+		return nil, mail.Replyf(501, "5.5.4", "not a client certificate")
 	}
 	return cl.Authority.RenewClient(r.Context(), c.Peer(), c.PeerCertificates()[0], csr)
 }

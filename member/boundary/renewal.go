@@ -22,11 +22,11 @@ func (auth *Authority) RenewClient(
 ) (r enroll.Renewal, err error) {
 	switch {
 	case !pki.SameKey(csr, leaf):
-		return r, mail.Replyf(501, "5.5.4", "the request is not for this certificate's key")
+		return r, mail.Replyf(501, "5.5.4", "request does not match the certificate's key")
 	case auth.certTime().Before(pki.RenewAt(leaf)) || auth.renewedLately(peer):
-		return r, mail.Replyf(450, "4.5.0", "this certificate is too new to be renewed")
+		return r, mail.Replyf(450, "4.5.0", "certificate is not due for renewal yet")
 	case auth.isStateOutdated():
-		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another")
+		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another member")
 	}
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime)
 	defer cancel() // a command that is applied later could undo a renewal by another member

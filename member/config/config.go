@@ -189,11 +189,11 @@ func (c *Config) Check() error {
 // Warnings returns problems that do not prevent the member from running.
 func (c *Config) Warnings() (list []string) {
 	if name := cmp.Or(c.Deliver.Hello, c.Hostname); !strings.Contains(name, ".") {
-		list = append(list, fmt.Sprintf("other servers refuse mail from a host that calls itself %q, without a domain; "+
-			"set hostname or deliver.hello to a full name such as mx1.example.org", name))
+		list = append(list, fmt.Sprintf("HELO name %q is not fully qualified, so other servers will reject mail from this host; "+
+			"set hostname or deliver.hello to a name such as mx1.example.org", name))
 	}
 	if _, err := os.Stat(c.SMTP.Auth.Dovecot); c.SMTP.Auth.Dovecot != "" && err != nil {
-		list = append(list, fmt.Sprintf("smtp.auth.dovecot: users cannot log in: %v; check the path, and start Dovecot", err))
+		list = append(list, fmt.Sprintf("smtp.auth.dovecot: users cannot log in: %v; check the path and start Dovecot", err))
 	}
 	return list
 }
@@ -205,26 +205,26 @@ func (c *Config) Complete() error {
 		return ErrNoMember
 	}
 	if c.Name == "" || !mail.IsSafeName(c.Name) {
-		return fmt.Errorf("name: %q: want a single word of letters, digits, dot, - and _", c.Name)
+		return fmt.Errorf("name: %q: must be a single word of letters, digits, dots, hyphens and underscores", c.Name)
 	}
 	if !mail.IsSafeName(c.Site) {
-		return fmt.Errorf("site: %q: want a single word of letters, digits, dot, - and _", c.Site)
+		return fmt.Errorf("site: %q: must be a single word of letters, digits, dots, hyphens and underscores", c.Site)
 	}
 	if !filepath.IsAbs(c.Dir) {
-		return fmt.Errorf(`dir: %q is not an absolute path; name the data directory, such as dir = "/var/lib/mailraft"`, c.Dir)
+		return fmt.Errorf(`dir: %q is not an absolute path; specify the data directory, such as dir = "/var/lib/mailraft"`, c.Dir)
 	}
 
 	if c.Hostname == "" {
 		h, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("hostname: not set, and cannot get the name of the host: %w", err)
+			return fmt.Errorf("hostname: not set, and the system hostname is unavailable: %w", err)
 		}
 		c.Hostname = h
 	}
 	c.Socket = cmp.Or(c.Socket, filepath.Join(c.Dir, "mailraft.sock"))
 	c.LogLevel = cmp.Or(c.LogLevel, "info")
 	if hclog.LevelFromString(c.LogLevel) == hclog.NoLevel {
-		return fmt.Errorf("log-level: %q: want trace, debug, info, warn, error or off", c.LogLevel)
+		return fmt.Errorf("log-level: %q: must be trace, debug, info, warn, error or off", c.LogLevel)
 	}
 
 	c.HTTP.Listen = cmp.Or(c.HTTP.Listen, "127.0.0.1:8125")
@@ -232,7 +232,7 @@ func (c *Config) Complete() error {
 		{"http.listen", c.HTTP.Listen}, {"cluster.listen", c.Cluster.Listen},
 	} {
 		if _, _, err := net.SplitHostPort(a.addr); err != nil {
-			return fmt.Errorf("%s: %q: want host:port", a.key, a.addr)
+			return fmt.Errorf("%s: %q: must be host:port", a.key, a.addr)
 		}
 	}
 
@@ -240,7 +240,7 @@ func (c *Config) Complete() error {
 	host, port, err := net.SplitHostPort(c.Cluster.Advertise)
 	isAnyHost := host == "" || net.ParseIP(host).IsUnspecified()
 	if err != nil || isAnyHost || port == "0" {
-		return fmt.Errorf("cluster.advertise: %q: want an address that the other members can dial", c.Cluster.Advertise)
+		return fmt.Errorf("cluster.advertise: %q: must be an address that the other members can reach", c.Cluster.Advertise)
 	}
 
 	if err := c.SMTP.Complete(); err != nil {
@@ -266,7 +266,7 @@ func (c *Config) parseQuantities() error {
 
 	c.Log.EraseEvery = cmp.Or(c.Log.EraseEvery, 6*time.Hour)
 	if c.Content.RefillBytes < 1 || c.Log.MaxBytes < 1 {
-		return errors.New("content.refill-rate and log.size-max: want more than 0")
+		return errors.New("content.refill-rate and log.size-max: must be greater than 0")
 	}
 
 	if err := c.parseLevels(); err != nil {
@@ -276,7 +276,7 @@ func (c *Config) parseQuantities() error {
 	c.Content.ScrubEvery = cmp.Or(c.Content.ScrubEvery, "1d")
 	d, err := mail.ParseDuration(c.Content.ScrubEvery)
 	if err == nil && d == 0 {
-		err = errors.New("want more than 0")
+		err = errors.New("must be greater than 0")
 	}
 	if err != nil {
 		return fmt.Errorf("content.scrub-every: %w", err)
@@ -309,12 +309,12 @@ func (c *Config) parseLevels() error {
 	p.QueueMedium, p.QueueHigh = cmp.Or(p.QueueMedium, 100_000), cmp.Or(p.QueueHigh, 1_000_000)
 	switch {
 	case c.Disk.MediumBytes < c.Disk.MinBytes:
-		return fmt.Errorf("disk.space-medium: %s is less than space-min, %s", c.Disk.SpaceMedium, c.Disk.SpaceMin)
+		return fmt.Errorf("disk.space-medium: %s is less than space-min (%s)", c.Disk.SpaceMedium, c.Disk.SpaceMin)
 	case p.MemoryMedium < 1 || p.MemoryHigh < p.MemoryMedium || p.MemoryHigh > 100:
-		return fmt.Errorf("pressure.memory-medium and memory-high: %d and %d: want percentages, the second not below the first",
+		return fmt.Errorf("pressure.memory-medium and memory-high: %d and %d: must be percentages, with memory-high >= memory-medium",
 			p.MemoryMedium, p.MemoryHigh)
 	case p.QueueMedium < 1 || p.QueueHigh < p.QueueMedium:
-		return fmt.Errorf("pressure.queue-medium and queue-high: %d and %d: want more than 0, the second not below the first",
+		return fmt.Errorf("pressure.queue-medium and queue-high: %d and %d: must be greater than 0, with queue-high >= queue-medium",
 			p.QueueMedium, p.QueueHigh)
 	}
 	return nil

@@ -49,7 +49,7 @@ func TestDeliverConfig(t *testing.T) {
 	if got, _ := c.Deliver.Login("old", "relay.test:587"); got.Password != "" {
 		t.Error("a credential without hosts gives its password away")
 	}
-	if err := c.Deliver.Check(); err == nil || !strings.Contains(err.Error(), "credential.old: want hosts") {
+	if err := c.Deliver.Check(); err == nil || !strings.Contains(err.Error(), "credential.old: requires hosts") {
 		t.Errorf("a credential without hosts is not reported: %v", err)
 	}
 	if _, err := c.Deliver.Login("other", "relay.test:587"); err == nil {
@@ -147,8 +147,8 @@ func TestKeyForNotices(t *testing.T) {
 		{"the domain above", "mx1.example.org", []string{"example.org"}, "example.org"},
 		{"the closest domain", "MX1.eu.example.org", []string{"example.org", "eu.example.org", "example.net"}, "eu.example.org"},
 		{"the hostname", "mx1.example.org", []string{"MX1.example.org", "example.org"}, "mx1.example.org"},
-		{"only a similar name", "mx1.example.org", []string{"ample.org", "a.mx1.example.org"}, "there is no key for the hostname mx1.example.org"},
-		{"no domain", "mx1.example.org", []string{""}, "want domain, selector and key-file"},
+		{"only a similar name", "mx1.example.org", []string{"ample.org", "a.mx1.example.org"}, "no key for hostname mx1.example.org"},
+		{"no domain", "mx1.example.org", []string{""}, "requires domain, selector and key-file"},
 		{"two keys for a domain", "mx1.example.org", []string{"example.org", "EXAMPLE.org"}, "two keys for example.org"},
 	} {
 		c := Config{Name: "m1", Hostname: tt.host, Dir: dir, Cluster: Cluster{Listen: "127.0.0.1:1"}}

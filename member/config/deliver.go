@@ -49,7 +49,7 @@ func (d *Deliver) complete() error {
 		a, err := netip.ParseAddr(s)
 		isSameFamily := func(b netip.Addr) bool { return a.Is4() == b.Is4() }
 		if err != nil || slices.ContainsFunc(d.Sources, isSameFamily) {
-			return fmt.Errorf("deliver.source-address: %q: want one address of IPv4 and one of IPv6 at most", s)
+			return fmt.Errorf("deliver.source-address: %q: expected at most one IPv4 and one IPv6 address", s)
 		}
 		d.Sources = append(d.Sources, a)
 	}
@@ -59,19 +59,19 @@ func (d *Deliver) complete() error {
 			s = net.JoinHostPort(strings.Trim(s, "[]"), "53")
 		}
 		if a, err := netip.ParseAddrPort(s); err != nil || a.Port() == 0 {
-			return fmt.Errorf("deliver.resolvers: %q: want an address, with a port if it is not 53", d.Resolvers[i])
+			return fmt.Errorf("deliver.resolvers: %q: must be an IP address with an optional port (default 53)", d.Resolvers[i])
 		}
 		d.Resolvers[i] = s
 	}
 
 	if d.ConnectionsMax < 0 || d.ConnectionsHost < 0 || d.MessagesMax < 0 {
-		return fmt.Errorf("deliver.connections-max, connections-per-host and messages-per-connection: want more than 0")
+		return fmt.Errorf("deliver.connections-max, connections-per-host and messages-per-connection: must be greater than 0")
 	}
 
 	for name, c := range d.Credentials {
 		hasOneSecret := (c.PasswordFile == "") != (c.TokenFile == "")
 		if c.User == "" || !hasOneSecret {
-			return fmt.Errorf("deliver.credential.%s: want user, and either password-file or token-file", name)
+			return fmt.Errorf("deliver.credential.%s: requires user and exactly one of password-file and token-file", name)
 		}
 	}
 
@@ -83,7 +83,7 @@ func (d *Deliver) Check() error {
 	for _, name := range slices.Sorted(maps.Keys(d.Credentials)) {
 		c := d.Credentials[name]
 		if len(c.Hosts) == 0 {
-			return fmt.Errorf("deliver.credential.%s: want hosts, the servers that may get the password", name)
+			return fmt.Errorf("deliver.credential.%s: requires hosts, the list of servers the password may be sent to", name)
 		}
 		// A token may not have been fetched yet. That must not keep the member from starting.
 		if _, err := c.readPassword(); err != nil && c.TokenFile == "" {
@@ -102,10 +102,10 @@ func (d *Deliver) Check() error {
 func (d *Deliver) Login(name, addr string) (remote.Credential, error) {
 	c, ok := d.Credentials[name]
 	if !ok {
-		return remote.Credential{}, fmt.Errorf("the configuration has no [deliver.credential.%s]", name)
+		return remote.Credential{}, fmt.Errorf("[deliver.credential.%s] is missing from the configuration", name)
 	}
 	if !c.isFor(addr) {
-		return remote.Credential{}, fmt.Errorf("%s is not among the hosts of [deliver.credential.%s]", addr, name)
+		return remote.Credential{}, fmt.Errorf("%s is not listed under hosts in [deliver.credential.%s]", addr, name)
 	}
 	password, err := c.readPassword()
 	return remote.Credential{User: c.User, Password: password, IsToken: c.TokenFile != ""}, err

@@ -37,11 +37,11 @@ func (d *Deliver) completeDKIM() error {
 		name, err := mail.ParseAddress("x@" + k.Selector + "._domainkey." + k.Domain)
 		isValidName := err == nil && !name.UTF8()
 		if !isValidName || k.Domain == "" || k.KeyFile == "" {
-			return errors.New("deliver.dkim: want domain, selector and key-file, such as " +
+			return errors.New("deliver.dkim: requires domain, selector and key-file, such as " +
 				`domain = "example.org", selector = "mailraft", key-file = "/etc/mailraft/dkim.pem"`)
 		}
 		if seen[k.Domain] {
-			return fmt.Errorf("deliver.dkim: two keys for %s; a notice has one signature", k.Domain)
+			return fmt.Errorf("deliver.dkim: two keys for %s; only one is allowed per domain", k.Domain)
 		}
 		seen[k.Domain] = true
 	}
@@ -64,13 +64,13 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 		}
 	}
 	if best.Domain == "" {
-		return nil, fmt.Errorf("deliver.dkim: notices are not signed, "+
-			"because there is no key for the hostname %s or a domain above it", c.Hostname)
+		return nil, fmt.Errorf("deliver.dkim: DSNs will not be signed: "+
+			"no key for hostname %s or any parent domain", c.Hostname)
 	}
 
 	key, err := readPrivateKey(best.KeyFile)
 	if err != nil {
-		return nil, fmt.Errorf("deliver.dkim: notices are not signed: key-file %s: %w", best.KeyFile, err)
+		return nil, fmt.Errorf("deliver.dkim: DSNs will not be signed: key-file %s: %w", best.KeyFile, err)
 	}
 	return &dkim.SignOptions{
 		Domain:                 best.Domain,
@@ -101,7 +101,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 		return nil, err
 	}
 	if info.Mode().Perm()&0o004 != 0 {
-		return nil, fmt.Errorf("other users can read it; run: %s", mail.ShellCommand("chmod o=", file))
+		return nil, fmt.Errorf("file is world-readable; run: %s", mail.ShellCommand("chmod o=", file))
 	}
 
 	text, err := os.ReadFile(file)
@@ -110,7 +110,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 	}
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil, errors.New("contains no key in PEM format")
+		return nil, errors.New("no PEM-encoded key found")
 	}
 
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
@@ -118,19 +118,19 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 		key, err = pkcs1, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("contains no private key without a password: %w", err)
+		return nil, fmt.Errorf("no unencrypted private key found: %w", err)
 	}
 
 	switch key := key.(type) {
 	case *rsa.PrivateKey:
 		if key.N.BitLen() < rsaBitsMin {
-			return nil, fmt.Errorf("has only %d bits; create one with 2048 bits", key.N.BitLen())
+			return nil, fmt.Errorf("key is only %d bits; generate a 2048-bit key", key.N.BitLen())
 		}
 		return key, nil
 	case ed25519.PrivateKey:
 		return key, nil
 	}
-	return nil, fmt.Errorf("contains a key of the type %T; want RSA or Ed25519", key)
+	return nil, fmt.Errorf("unsupported key type %T; use RSA or Ed25519", key)
 }
 
 // FormatRecord returns the DNS record with the public key, as a line of a zone file.

@@ -18,7 +18,7 @@ import (
 // ErrNoMember reports a configuration file without the name and the address of the host, as
 // the packages install it.
 var ErrNoMember = errors.New(`this host is not a member yet; ` +
-	`run "mailraft boundary init" or "mailraft boundary join", which set name, hostname and cluster.listen`)
+	`run "mailraft boundary init" or "mailraft boundary join" to set name, hostname and cluster.listen`)
 
 // Draft is a configuration file in which values may still be missing. "mailraft boundary init" and "join" use it
 // to fill in the file that the package has installed, without losing the comments and settings of the operator.
@@ -75,7 +75,7 @@ func (d *Draft) setLiteral(key, value string) error {
 	// such a table, the full key goes to the top of the file, where it belongs to no other table.
 	if n := ingress.FindKeyLine(d.text, key); n > 0 {
 		if !assignedText.MatchString(lines[n-1]) {
-			return fmt.Errorf("%s:%d: cannot change this line; set %s to %s yourself", d.path, n, key, value)
+			return fmt.Errorf("%s:%d: cannot change this line; set %s to %s manually", d.path, n, key, value)
 		}
 		lines[n-1] = assignedText.ReplaceAllLiteralString(lines[n-1], "= "+value)
 	} else if n := ingress.FindKeyLine(d.text, table); inTable && n > 0 {

@@ -21,7 +21,7 @@ type IMAP struct {
 func (d *Deliver) completeIMAP() error {
 	for _, c := range d.IMAP {
 		if len(c.Hosts) == 0 || c.User == "" || c.PasswordFile == "" {
-			return errors.New("deliver.imap: want hosts, user and password-file")
+			return errors.New("deliver.imap: requires hosts, user and password-file")
 		}
 	}
 	return nil
@@ -34,8 +34,8 @@ func (d *Deliver) MasterLogin(host, port string) (inventory.Login, error) {
 			return c.readLogin()
 		}
 	}
-	return inventory.Login{}, fmt.Errorf("no password may be sent to %s; "+
-		"add it to the hosts of [[deliver.imap]] in the member's configuration", host)
+	return inventory.Login{}, fmt.Errorf("not allowed to send a password to %s; "+
+		"add it to hosts under [[deliver.imap]] in the member's configuration", host)
 }
 
 func (c IMAP) readLogin() (inventory.Login, error) {
@@ -50,7 +50,7 @@ func (c IMAP) readLogin() (inventory.Login, error) {
 	}
 	login.Roots = x509.NewCertPool()
 	if !login.Roots.AppendCertsFromPEM(pem) {
-		return login, fmt.Errorf("ca-file %s has no certificate in PEM format", c.CAFile)
+		return login, fmt.Errorf("ca-file %s contains no PEM-encoded certificates", c.CAFile)
 	}
 	return login, nil
 }

@@ -75,8 +75,8 @@ func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string)
 func (in *Inventories) FindIMAPFaults() (faults []string) {
 	for _, c := range in.findIMAPCopies() {
 		if err := in.Reader.Failure(c.IMAP); err != nil {
-			faults = append(faults, fmt.Sprintf("cannot ask copy %s of %s which mail it has, "+
-				"so resubmissions to it wait %s, and may then arrive twice: %v",
+			faults = append(faults, fmt.Sprintf("cannot check copy %s of %s for existing messages, "+
+				"so resubmitted mail will be delayed by %s and may be duplicated: %v",
 				c.Name, c.database, mail.FormatDuration(inventory.WaitMax), err))
 		}
 	}

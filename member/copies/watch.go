@@ -117,7 +117,7 @@ func (w WatchConfig) sendFindings(ctx context.Context, found []resubmit.Finding)
 	leader, addr := w.Leader()
 	switch leader {
 	case 0:
-		return nil, errors.New("there is no leader")
+		return nil, errors.New("no leader")
 	case w.Self:
 		w.Manager.RecordReport(w.Self, found, w.Pressure())
 		return w.Manager.Suspects(), nil

@@ -41,7 +41,7 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	}()
 
 	if _, err := os.Stat(filepath.Join(dir, DirState)); err != nil {
-		return nil, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
+		return nil, fmt.Errorf("%s is not a mailraft data directory: %w", dir, err)
 	}
 	if err := checkLayout(dir); err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func (a *Archive) openState(dir string) error {
 	last := at
 	if log != nil {
 		if last, err = log.LastIndex(); err != nil {
-			return fmt.Errorf("read the last index of the log: %w", err)
+			return fmt.Errorf("read last log index: %w", err)
 		}
 	}
 

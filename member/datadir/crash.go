@@ -20,16 +20,16 @@ func OpenCrashReport(dir string) (last string, err error) {
 	if info, err := os.Stat(path); err == nil && info.Size() > 0 {
 		last = path + ".last"
 		if err := os.Rename(path, last); err != nil {
-			return "", fmt.Errorf("keep crash report: %w", err)
+			return "", fmt.Errorf("save crash report: %w", err)
 		}
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return "", fmt.Errorf("create file for crash reports: %w", err)
+		return "", fmt.Errorf("create crash report file: %w", err)
 	}
 	defer f.Close() // the runtime has duplicated the file descriptor
 	if err := debug.SetCrashOutput(f, debug.CrashOptions{}); err != nil {
-		return "", fmt.Errorf("set file for crash reports: %w", err)
+		return "", fmt.Errorf("set crash report file: %w", err)
 	}
 	return last, nil
 }

@@ -83,11 +83,11 @@ func (h Healing) isRecent(within time.Duration) bool {
 // MayHeal returns why the member must not put its log and its state aside, or nil.
 func (id *Identity) MayHeal() error {
 	if _, waits := id.Mark(MarkWaiting); waits {
-		return errors.New("it waits for an operator")
+		return errors.New("it is waiting for an administrator")
 	}
 	h, err := id.LastHealing()
 	if _, isRolledBack := id.Mark(MarkRolledBack); h.isRecent(healPause) || h.At != 0 && isRolledBack {
-		return fmt.Errorf("it has repaired other damage at %s, so its disk is unreliable", h.At)
+		return fmt.Errorf("it already repaired corruption at %s, so its disk is unreliable", h.At)
 	}
 	return err
 }
@@ -113,17 +113,17 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 		return err
 	}
 	// The state of an earlier healing is of no use, because MayHeal has shown that the member has caught up since.
-	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkRolledBack, "its log or its state was damaged")); err != nil {
+	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkRolledBack, "its log or state was corrupt")); err != nil {
 		return err
 	}
 	if err := linkContent(c, fs); err != nil {
-		return fmt.Errorf("keep the content for the damaged state: %w", err)
+		return fmt.Errorf("preserve message content for the corrupt state: %w", err)
 	}
 	if err := id.SetMark(markHealing, string(text)); err != nil {
 		return err
 	}
 	if err := errors.Join(fs.MkdirAll(c.Path(dirMoving), 0o700), syncDir(fs, c.Dir)); err != nil {
-		return fmt.Errorf("put the damaged files aside: %w", err)
+		return fmt.Errorf("move corrupt files aside: %w", err)
 	}
 	return id.FinishHealing(c, fs)
 }
@@ -163,7 +163,7 @@ func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 
 	for _, move := range []struct{ from, to string }{{dirLinking, DirContent}, {DirState, DirState}, {DirLog, DirLog}} {
 		if err := fs.Rename(c.Path(move.from), c.Path(dirMoving, move.to)); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("put the damaged files aside: %w", err)
+			return fmt.Errorf("move corrupt files aside: %w", err)
 		}
 	}
 
@@ -173,7 +173,7 @@ func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 		err = errors.Join(fs.Rename(c.Path(dirMoving), c.Path(DirDamaged)), syncDir(fs, c.Dir))
 	}
 	if err != nil {
-		return fmt.Errorf("put the damaged files aside: %w", err)
+		return fmt.Errorf("move corrupt files aside: %w", err)
 	}
 	return nil
 }
@@ -203,8 +203,8 @@ func (id *Identity) ForgetHealing(c *config.Config) error {
 func (id *Identity) DescribeDamage(voters int) (notices []string) {
 	replace := mail.ShellCommand("mailraft boundary token --replace", id.Name)
 	if h, _ := id.LastHealing(); h.isRecent(24 * time.Hour) {
-		notices = append(notices, fmt.Sprintf("has repaired its damaged log or state at %s (%s); "+
-			`if "journalctl --dmesg --priority=err" shows errors of its disk, replace the disk and the member: %s`, h.At, h.Damage, replace))
+		notices = append(notices, fmt.Sprintf("repaired its corrupt log or state at %s (%s); "+
+			`if "journalctl --dmesg --priority=err" shows disk errors, replace the disk and the member: %s`, h.At, h.Damage, replace))
 	}
 
 	damage := id.KnownDamage()
@@ -215,17 +215,17 @@ func (id *Identity) DescribeDamage(voters int) (notices []string) {
 	var remedy string
 	switch reason := id.MayHeal(); {
 	case voters == 1:
-		remedy = `it is the only voter, so it cannot repair itself; run "mailraft snapshot save FILE", and stop it; ` +
+		remedy = `it is the only voter, so it cannot repair itself; run "mailraft snapshot save FILE", stop the member, ` +
 			`move its data directory aside, run "mailraft snapshot restore FILE" with this backup or an older one, and salvage its mail`
 	case voters == 2:
-		remedy = `one of two voters cannot repair itself; stop both, and run "mailraft boundary recover" on the other one; ` +
-			"then let this member join again with an empty data directory, and salvage its mail: " + replace
+		remedy = `automatic repair is impossible with only two voters; stop both and run "mailraft boundary recover" on the other one; ` +
+			"then rejoin this member with an empty data directory and salvage its mail: " + replace
 	case reason != nil:
-		remedy = fmt.Sprintf("%v; replace it, and salvage its mail: %s", reason, replace)
+		remedy = fmt.Sprintf("%v; replace it and salvage its mail: %s", reason, replace)
 	case id.HasJustRestartedToHeal():
-		remedy = "it tries again within an hour, and its log has the reason; if this stays, replace it, and salvage its mail: " + replace
+		remedy = "it will retry within an hour (see its log for the cause); if this persists, replace it and salvage its mail: " + replace
 	default:
-		remedy = "it repairs both by itself as soon as the other members have a quorum without it; start those that are down"
+		remedy = "it will repair itself once the other members have a quorum without it; start any that are down"
 	}
-	return append(notices, fmt.Sprintf("could not repair its damaged log or state (%v); %s", damage, remedy))
+	return append(notices, fmt.Sprintf("could not repair its corrupt log or state (%v); %s", damage, remedy))
 }

@@ -15,7 +15,7 @@ func TestRemedyForDamageFitsTheNumberOfVoters(t *testing.T) {
 	}
 	id.RecordDamage(raftlog.ErrDamaged)
 
-	for voters, want := range map[int]string{1: "mailraft snapshot restore", 2: "mailraft boundary recover", 3: "by itself"} {
+	for voters, want := range map[int]string{1: "mailraft snapshot restore", 2: "mailraft boundary recover", 3: "will repair itself"} {
 		if notice := strings.Join(id.DescribeDamage(voters), "\n"); !strings.Contains(notice, want) {
 			t.Errorf("with %d voters, %q is missing in %q", voters, want, notice)
 		}

@@ -64,10 +64,10 @@ const (
 
 // ErrNoIdentity reports a data directory without a member. The message does not suggest to create
 // one, because the disk of an existing member may only be missing.
-var ErrNoIdentity = errors.New("the data directory contains no member")
+var ErrNoIdentity = errors.New("no member found in the data directory")
 
 // ErrIdentityDamaged reports a file of the identity that is missing or damaged. No other member has these files.
-var ErrIdentityDamaged = errors.New("the identity of this member is damaged")
+var ErrIdentityDamaged = errors.New("this member's identity is corrupt")
 
 // ErrOtherMember reports a data directory that belongs to a member with another name.
 var ErrOtherMember = errors.New("the data directory belongs to another member")
@@ -78,7 +78,7 @@ func IdentityDir(dir string) string { return filepath.Join(dir, "identity") }
 // CheckName returns an error if the identity is not that of the configured member.
 func (id *Identity) CheckName(c *config.Config) error {
 	if id.Name != c.Name {
-		return fmt.Errorf("%w: %s is the directory of %s, but name is %q in the configuration; correct name or dir",
+		return fmt.Errorf("%w: %s belongs to %s, but the configured name is %q; fix name or dir",
 			ErrOtherMember, c.Dir, id.Name, c.Name)
 	}
 	return nil
@@ -129,8 +129,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 	_, logErr := os.Stat(filepath.Join(dir, DirLog))
 	if errors.Is(err, os.ErrNotExist) && (secretErr != nil || logErr != nil) {
 		return nil, fmt.Errorf("%w: %s is missing."+
-			" If this member has run before, its disk is not mounted, or dir is wrong in the configuration."+
-			" See \"%s\". To set up a new member, see \"mailraft boundary --help\"",
+			" If this member has run before, either its disk is not mounted or the dir setting is wrong."+
+			" Check with \"%s\". To set up a new member, see \"mailraft boundary --help\"",
 			ErrNoIdentity, path, mail.ShellCommand("findmnt --target", dir))
 	}
 
@@ -229,7 +229,7 @@ func unmarshalChecked(text []byte, v any) error {
 	sum, hasSum := fields[fieldChecksum]
 	delete(fields, fieldChecksum)
 	if hasSum && !bytes.Equal(sum, sumFields(fields)) {
-		return errors.New("wrong checksum")
+		return errors.New("checksum mismatch")
 	}
 	return json.Unmarshal(text, v)
 }
@@ -256,7 +256,7 @@ func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
 func CheckUnused(dir string) error {
 	if _, err := os.Stat(filepath.Join(IdentityDir(dir), fileMember)); err == nil {
 		return fmt.Errorf("data directory %s already belongs to a member: "+
-			"start it, or rename the directory to begin with an empty one", dir)
+			"start that member, or rename the directory to start from scratch", dir)
 	}
 	return nil
 }
@@ -270,7 +270,7 @@ func (id *Identity) Create(dir string, contents map[string][]byte) error {
 		return err
 	}
 	if err := os.MkdirAll(id.dir, 0o700); err != nil {
-		return fmt.Errorf("make identity: %w", err)
+		return fmt.Errorf("create identity: %w", err)
 	}
 	for _, name := range []string{enroll.FileKey, enroll.FileCert, enroll.FileCA, FileSecret, FileFound} {
 		if b, ok := contents[name]; ok {

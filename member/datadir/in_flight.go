@@ -47,7 +47,7 @@ const (
 func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error) {
 	f, err := os.OpenFile(filepath.Join(dir, inFlightName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open file of deliveries in flight: %w", err)
+		return nil, fmt.Errorf("open in-flight deliveries file: %w", err)
 	}
 	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1), shortRunsPath: filepath.Join(dir, shortRunsName)}
 	interrupted, err := readReports(f)
@@ -58,7 +58,7 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 	}
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("read file of deliveries in flight: %w", err)
+		return nil, fmt.Errorf("read in-flight deliveries file: %w", err)
 	}
 	fl.watchRestarts(filepath.Join(dir, interruptedName), interrupted)
 	return fl, nil
@@ -73,7 +73,7 @@ func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
 		}
 		id, faults := mail.ID(record[:recordSize-1]), int(record[recordSize-1])
 		if !id.IsZero() {
-			fault := &mail.Fault{Count: faults, Text: "the member crashed while it delivered this message"}
+			fault := &mail.Fault{Count: faults, Text: "the member crashed while delivering this message"}
 			reports = append(reports, mail.AttemptResult{ID: id, Fault: fault})
 		}
 	}

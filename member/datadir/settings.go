@@ -32,7 +32,7 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	}
 	dir := config.FindDir(string(text))
 	if !filepath.IsAbs(dir) {
-		return config.Config{}, fmt.Errorf("%s: dir: want one line with an absolute path", path)
+		return config.Config{}, fmt.Errorf("%s: dir: must be set exactly once, to an absolute path", path)
 	}
 	saved, err := os.ReadFile(filepath.Join(dir, fileConfig))
 	if err != nil {
@@ -41,7 +41,7 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	c, err := config.Parse(path, string(saved))
 	c.Restored = true
 	if err == nil && filepath.Clean(c.Dir) != filepath.Clean(dir) {
-		err = fmt.Errorf("the last valid configuration in %s is for the data directory %s; correct %s", dir, c.Dir, path)
+		err = fmt.Errorf("the last valid configuration in %s is for data directory %s; fix %s", dir, c.Dir, path)
 	}
 	return c, err
 }
@@ -51,7 +51,7 @@ func LoadSavedConfig(path string) (config.Config, error) {
 func CheckConfigFile(c *config.Config, id *Identity) string {
 	next, changed, err := c.LoadChanged()
 	if err != nil {
-		return fmt.Sprintf("the configuration file is invalid, and the member uses its last valid version: %v", err)
+		return fmt.Sprintf("the configuration file is invalid, so the last valid version is in use: %v", err)
 	}
 	if !changed {
 		return ""
@@ -63,14 +63,14 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 		err = id.CheckName(&next)
 	}
 	if err != nil {
-		return fmt.Sprintf("the configuration file was changed, and the member will not start again: %v", err)
+		return fmt.Sprintf("the configuration file has changed and the member will fail to restart: %v", err)
 	}
 
 	if err := next.Check(); err != nil {
-		return fmt.Sprintf("the configuration file was changed, and names a file that cannot be used: %v", err)
+		return fmt.Sprintf("the configuration file has changed and refers to an unusable file: %v", err)
 	}
 	if c.Restored {
-		return "the configuration file is valid again, but not in use yet; run: systemctl reload mailraft"
+		return "the configuration file is valid again but has not been loaded; run: systemctl reload mailraft"
 	}
 	return ""
 }

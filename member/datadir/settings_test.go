@@ -36,11 +36,11 @@ func TestSavedConfigurationIsForTheSameDirectory(t *testing.T) {
 	}{
 		"same directory":          {line(current), ""},
 		"same directory, slash":   {line(current + "/"), ""},
-		"copied directory":        {line(copied), "is for the data directory " + current},
-		"no directory":            {"", "want one line"},
-		"error in the line":       {"dir = " + copied, "want one line"},
-		"relative directory":      {line("."), "want one line"},
-		"old and new directories": {line(current) + "\n" + line(copied), "want one line"},
+		"copied directory":        {line(copied), "is for data directory " + current},
+		"no directory":            {"", "must be set exactly once"},
+		"error in the line":       {"dir = " + copied, "must be set exactly once"},
+		"relative directory":      {line("."), "must be set exactly once"},
+		"old and new directories": {line(current) + "\n" + line(copied), "must be set exactly once"},
 	} {
 		if err := os.WriteFile(path, []byte(text(c.dir)+"[smtp\n"), 0o600); err != nil {
 			t.Fatal(err)

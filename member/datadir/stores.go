@@ -120,7 +120,7 @@ func (s *Stores) Close() (err error) {
 // OpenLog opens the log, and does not reconcile it with the state.
 func (s *Stores) OpenLog() (err error) {
 	if err := os.MkdirAll(s.config.Path(DirLog), 0o700); err != nil {
-		return fmt.Errorf("make log directory: %w", err)
+		return fmt.Errorf("create log directory: %w", err)
 	}
 	var salt [8]byte
 	_, _ = rand.Read(salt[:]) // never fails: crypto/rand ends the process instead
@@ -170,9 +170,9 @@ func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool)
 		return false, err
 	}
 	if discard {
-		s.logger.Warn("the log conflicts with the installed snapshot and is emptied", "index", index, "term", term)
+		s.logger.Warn("discarding the Raft log because it conflicts with the installed snapshot", "index", index, "term", term)
 		if err := raftlog.Empty(l); err != nil {
-			return false, fmt.Errorf("empty the log: %w", err)
+			return false, fmt.Errorf("discard log: %w", err)
 		}
 	}
 	if installing {
@@ -190,7 +190,7 @@ func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool)
 func (s *Stores) FinishRecovery() error {
 	last, err := s.Log.LastIndex()
 	if err != nil {
-		return fmt.Errorf("read the last index of the log: %w", err)
+		return fmt.Errorf("read last log index: %w", err)
 	}
 	at, _ := s.FSM.Applied()
 	if last <= at {
@@ -198,13 +198,13 @@ func (s *Stores) FinishRecovery() error {
 	}
 	var l raft.Log
 	if err := s.Log.GetLog(last, &l); err != nil {
-		return fmt.Errorf("read the last entry of the log: %w", err)
+		return fmt.Errorf("read last log entry: %w", err)
 	}
 	if command.KindOf(&l) != command.KindRecover {
 		return nil
 	}
 	s.FSM.Replay(s.Entries(at+1, last))
-	s.logger.Warn("the boundary was recovered, this member is its only member", "index", last)
+	s.logger.Warn("cluster recovered; this is now its only member", "index", last)
 	return nil
 }
 

@@ -61,7 +61,7 @@ func (id *Identity) Mark(mark string) (reason string, ok bool) {
 // ClearMark removes a mark.
 func (id *Identity) ClearMark(mark string) error {
 	if err := os.Remove(id.Path(mark)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove mark: %w", err)
+		return fmt.Errorf("remove marker file: %w", err)
 	}
 	return files.SyncDir(id.dir)
 }
@@ -135,7 +135,7 @@ func rejoinHelp(c *config.Config) string {
 		" To replace this member, run \"%s\" on another member."+
 		" Then move %s to %s on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
 		" and start the member."+
-		" Finally, run \"%s\" to send the messages that the other members lack.",
+		" Finally, run \"%s\" to send the messages that the other members are missing.",
 		list, replace, c.Dir, oldDir, send)
 }
 
@@ -147,8 +147,8 @@ func AddRemedy(c *config.Config, err error) error {
 		return fmt.Errorf("%w\n%s", err, rejoinHelp(c))
 	}
 	if IsDamage(err) {
-		return fmt.Errorf("%w\nUnless the next start repairs it, this data directory must not be used again. "+
-			"%s \"%s\" shows what is damaged", err, rejoinHelp(c), mail.ShellCommand("mailraft disk check --dir", c.Dir))
+		return fmt.Errorf("%w\nUnless it is repaired at the next startup, this data directory must not be used again. "+
+			"%s To see what is corrupt, run \"%s\"", err, rejoinHelp(c), mail.ShellCommand("mailraft disk check --dir", c.Dir))
 	}
 	return err
 }

@@ -47,7 +47,7 @@ func (s *Stores) CountDeliveries(ctx context.Context) {
 			return ctx.Err()
 		})
 		if err == nil {
-			s.logger.Debug("counted the deliveries in the Safety Net")
+			s.logger.Debug("counted Safety Net deliveries")
 		}
 	}
 }
@@ -68,7 +68,7 @@ func (s *Stores) CompactState(ctx context.Context) {
 			continue
 		}
 		if err := s.State.Compact(ctx); err != nil && ctx.Err() == nil {
-			s.logger.Error("cannot compact the state, disk space is not freed yet", "error", err)
+			s.logger.Error("state compaction failed; disk space has not been reclaimed yet", "error", err)
 		}
 		compacted = freed
 	}
@@ -101,7 +101,7 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 			err = s.recordErasure()
 		}
 		if err != nil && ctx.Err() == nil {
-			s.logger.Warn("cannot erase expired mail from the files, will retry", "error", err, "in", interval)
+			s.logger.Warn("cannot erase expired mail from disk, will retry", "error", err, "in", interval)
 		}
 	}
 }

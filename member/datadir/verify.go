@@ -55,7 +55,7 @@ func (v *verifier) printf(format string, a ...any) { fmt.Fprintf(v.out, format+"
 func Verify(dir string, out io.Writer) (found int, err error) {
 	v := &verifier{dir: dir, out: out}
 	if _, err := os.Stat(IdentityDir(dir)); err != nil {
-		return 0, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
+		return 0, fmt.Errorf("%s is not a mailraft data directory: %w", dir, err)
 	}
 	if err := checkLayout(dir); err != nil {
 		return 0, err
@@ -63,7 +63,7 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 
 	unlock, err := files.LockForReading(dir)
 	if err != nil {
-		return 0, fmt.Errorf("%w; a running member checks its content itself, see \"mailraft status\"", err)
+		return 0, fmt.Errorf("%w; a running member checks its own content (see \"mailraft status\")", err)
 	}
 	defer unlock()
 
@@ -88,7 +88,7 @@ func (v *verifier) checkIdentity() {
 		return
 	}
 	v.identity = *id
-	v.printf("identity  member %s, queue database id %s, started %d times", id.Name, id.ID, id.Starts)
+	v.printf("identity  member %s, queue database ID %s, started %d times", id.Name, id.ID, id.Starts)
 }
 
 // checkState checks the state tables. It returns the contents that this member keeps, each with whether
@@ -129,7 +129,7 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	if err := v.identity.CheckSecret(view.Tables); err != nil {
 		v.reportDamage("identity", err)
 	}
-	v.printf("state     applied entry %d of term %d; %d messages, which need %d contents",
+	v.printf("state     applied entry %d of term %d; %d messages, %d content blobs required on this member",
 		applied.Index, applied.Term, messages, len(wanted))
 	return wanted, applied, nil
 }
@@ -142,10 +142,10 @@ func (v *verifier) checkLog(applied tables.Applied) {
 		return
 	}
 	if r.First > applied.Index+1 {
-		v.reportDamage("log", fmt.Errorf("it begins at entry %d, but the state ends at entry %d", r.First, applied.Index))
+		v.reportDamage("log", fmt.Errorf("log starts at entry %d, but the state ends at entry %d", r.First, applied.Index))
 	}
 	if r.Term < applied.Term {
-		v.reportDamage("log", fmt.Errorf("it ends in term %d, but the state is already in term %d", r.Term, applied.Term))
+		v.reportDamage("log", fmt.Errorf("log ends in term %d, but the state is already in term %d", r.Term, applied.Term))
 	}
 	v.printf("log       entries %d to %d, term %d", r.First, r.Last, r.Term)
 }
@@ -164,12 +164,12 @@ func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 		return err
 	}
 
-	v.printf("content   %d contents in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
+	v.printf("content   %d blobs in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
 	if n := tables.Count(slices.Collect(maps.Values(wanted)), func(wasHere bool) bool { return wasHere }); n > 0 {
-		bad(fmt.Errorf("%d contents were stored here, and are missing", n))
+		bad(fmt.Errorf("%d previously stored blobs are missing", n))
 	}
 	if len(wanted) > 0 {
-		v.printf("content   %d more contents are needed, but missing or damaged here; "+
+		v.printf("content   %d required blobs are missing or corrupt; "+
 			"the member will fetch them from other members", len(wanted))
 	}
 	return nil

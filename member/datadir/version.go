@@ -17,11 +17,11 @@ import (
 const layout = 1
 
 // ErrTooOld reports that the boundary uses a format of log entries or a layout of files that this version does not know.
-var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; " +
-	"install the version that the other members run, or a newer one")
+var ErrTooOld = errors.New("this version of mailraft is too old for the cluster; " +
+	"install the same version as the other members, or a newer one")
 
-var errOldDirectory = errors.New("the data directory is too old, because a version before 0.9.0 has written it; " +
-	"deliver its mail with that version, and then create a new boundary")
+var errOldDirectory = errors.New("the data directory is too old (written by a version before 0.9.0); " +
+	"deliver its mail using that version, then create a new cluster")
 
 // checkLayout returns an error if this version cannot read the files in a data directory. If the identity is missing
 // or damaged, it returns nil, because the mail in the stores may still be readable.
@@ -34,7 +34,7 @@ func checkLayout(dir string) error {
 	case id.Layout < layout:
 		return fmt.Errorf("%s: %w", dir, errOldDirectory)
 	case id.Layout > layout:
-		return fmt.Errorf("a newer version has written %s: %w", dir, ErrTooOld)
+		return fmt.Errorf("%s was written by a newer version: %w", dir, ErrTooOld)
 	}
 	return nil
 }
@@ -42,7 +42,7 @@ func checkLayout(dir string) error {
 // checkFormat returns ErrTooOld if this version may not understand the state or the log entries that follow.
 func checkFormat(machine *fsm.FSM) error {
 	if format := machine.Settings().Boundary.Format; format > fsm.Format {
-		return fmt.Errorf("the state has format %d, but this version knows only formats up to %d: %w", format, fsm.Format, ErrTooOld)
+		return fmt.Errorf("the state uses format %d, but this version only supports formats up to %d: %w", format, fsm.Format, ErrTooOld)
 	}
 	return nil
 }

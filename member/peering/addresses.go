@@ -73,7 +73,7 @@ func readAddresses(id *datadir.Identity, log hclog.Logger) map[mail.MemberID]str
 		err = json.Unmarshal(b, &reached)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		log.Warn("cannot read the last addresses of the other members, will find them again", "error", err)
+		log.Warn("cannot read saved member addresses, will rediscover them", "error", err)
 	}
 	return reached
 }
@@ -142,7 +142,7 @@ func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id ma
 	}
 	if who := identityOf(c); who.Member != 0 && who.Member != id {
 		c.Close()
-		return nil, fmt.Errorf("%s answers at %s, expected member %s", who.Name, addr, id)
+		return nil, fmt.Errorf("found %s at %s, expected member %s", who.Name, addr, id)
 	}
 	return c, nil
 }
@@ -204,7 +204,7 @@ func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 	}
 
 	if recorded := a.recorded(id); recorded != "" && addr != recorded {
-		a.log.Info("a member has moved", "member", id, "from", recorded, "to", addr)
+		a.log.Info("member address changed", "member", id, "from", recorded, "to", addr)
 	}
 	a.reached[id] = remote
 
@@ -213,7 +213,7 @@ func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)
 	}
 	if err != nil {
-		a.log.Warn("cannot save the addresses of the other members", "error", err)
+		a.log.Warn("cannot save member addresses", "error", err)
 	}
 }
 

@@ -97,7 +97,7 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		}
 	}
 	if len(denials) > len(self.voters)/2 {
-		reason := "the other members continue without this data directory (" + strings.Join(denials, "; ") + ")"
+		reason := "the other members have continued without this data directory (" + strings.Join(denials, "; ") + ")"
 		return condition{kind: unusable, reason: reason}
 	}
 
@@ -115,7 +115,7 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		}
 		isBelieved := !majorityWorks || rivals > 1
 		if p.wasRecovered(self.generation) && isBelieved {
-			return condition{kind: waiting, reason: "the boundary was recovered on " + p.name + " without this member"}
+			return condition{kind: waiting, reason: "the cluster was recovered on " + p.name + " without this member"}
 		}
 	}
 
@@ -130,7 +130,7 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 	}
 	if len(informants) > 0 {
 		slices.Sort(informants)
-		reason := "its disk was rolled back to an older image, as " + strings.Join(informants, " and ") + " can tell"
+		reason := "its disk was rolled back to an older image, according to " + strings.Join(informants, " and ")
 		return condition{kind: rolledBack, reason: reason}
 	}
 
@@ -142,7 +142,7 @@ func (g *Greeter) remember(id mail.MemberID, p peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if p.refused != "" && p.refused != g.peers[id].refused {
-		g.Logger.Warn("a member is refused", "member", p.name, "address", p.Address, "reason", p.refused)
+		g.Logger.Warn("member rejected", "member", p.name, "address", p.Address, "reason", p.refused)
 	}
 	g.peers[id] = p
 	g.review()
@@ -188,13 +188,13 @@ func (g *Greeter) enter(next condition) {
 		g.Fatal(g.Identity.MarkUnusable(fmt.Errorf("%s: %w", next.reason, datadir.ErrUnusable)))
 		return
 	case waiting:
-		g.Logger.Error("this member waits for an operator", "reason", next.reason,
+		g.Logger.Error("this member is waiting for an administrator", "reason", next.reason,
 			"help", "stop this member, then list its undelivered messages with: "+
 				mail.ShellCommand("mailraft salvage", g.Identity.DataDir()))
 		err = g.Identity.SetMark(datadir.MarkWaiting, next.reason)
 	case rolledBack:
 		g.wasRolledBack = true
-		g.Logger.Warn("this member does not vote until it has caught up", "reason", next.reason)
+		g.Logger.Warn("this member will not vote until it has caught up", "reason", next.reason)
 		err = errors.Join(g.markRevert(), g.Identity.SetMark(datadir.MarkRolledBack, next.reason))
 	}
 
@@ -436,7 +436,7 @@ func (g *Greeter) greetAll(ctx context.Context, dial DialFunc, contacts ...strin
 func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 	c, err := dial(ctx, contact, port.Raft)
 	if err != nil {
-		g.Logger.Debug("cannot greet a member", "member", contact, "error", err)
+		g.Logger.Debug("cannot connect to member to exchange greetings", "member", contact, "error", err)
 		return
 	}
 	defer c.Close()
@@ -454,7 +454,7 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 		return nil // a new member, which has nothing to compare
 	}
 	if id == g.Identity.ID {
-		return errors.New("this member has reached itself, or a clone of itself, at the address of another member")
+		return errors.New("this member reached itself or its own clone at another member's address")
 	}
 
 	if err := g.checkPeer(id); err == nil {
@@ -474,7 +474,7 @@ func (g *Greeter) checkPeer(id mail.MemberID) error {
 	case !ok:
 		return errors.New("the two members have not compared their histories yet")
 	case g.condition.kind == waiting:
-		return errors.New("this member waits for an operator: " + g.condition.reason)
+		return errors.New("this member is waiting for an administrator: " + g.condition.reason)
 	case p.refused != "":
 		return errors.New(p.refused)
 	case p.denies != "":

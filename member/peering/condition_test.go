@@ -40,7 +40,7 @@ func TestDecide(t *testing.T) {
 		{"a majority without a quorum denies it", member{id: m1, voters: three}, peers{m2: denies, m3: powerless}, normal, ""},
 		{"two of five deny it", member{id: m1, voters: five}, peers{m2: denies, m3: denies, m4: accepts}, normal, ""},
 		{"members that are no voters deny it", member{id: m1, voters: three}, peers{m2: denies, m4: denies, m5: denies}, normal, ""},
-		{"one member knows that it had more", member{id: m1, voters: three}, peers{m2: knows, m3: accepts}, rolledBack, "as m2 can tell"},
+		{"one member knows that it had more", member{id: m1, voters: three}, peers{m2: knows, m3: accepts}, rolledBack, "according to m2"},
 		{"the boundary was recovered without it", member{id: m1, generation: 1, voters: three}, peers{m2: recovered(1)}, waiting, "recovered on m2"},
 		{"its majority works beside a recovered member", member{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
 		{"it was restarted while its majority works", member{id: m1, voters: three}, peers{m2: recovered(1), m3: atWork}, normal, ""},
@@ -49,7 +49,7 @@ func TestDecide(t *testing.T) {
 		{"two members that were each recovered alone", working, peers{m2: recovered(1), m3: recovered(1)}, normal, ""},
 		{"two members of a drill without a quorum", working, peers{m2: drill, m4: drill}, normal, ""},
 		{"a removed member claims a recovery", member{id: m1, voters: three}, peers{m4: removed}, normal, ""},
-		{"recovered, but the majority continues", member{id: m1, generation: 2, served: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continue without"},
+		{"recovered, but the majority continues", member{id: m1, generation: 2, served: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continued without"},
 	} {
 		c.self.generation = max(c.self.generation, 1)
 		if got := decide(c.self, c.peers); got.kind != c.kind || !strings.Contains(got.reason, c.reason) {

@@ -130,7 +130,7 @@ func New(c Config) *Greeter {
 }
 
 // errQuestion ends a connection whose other side only wanted our greeting, and no Raft connection; see ask.
-var errQuestion = errors.New("the other side only asked")
+var errQuestion = errors.New("peer only requested a greeting")
 
 // Dialled greets the member to which this member has connected. It implements transport.Greeter.
 func (g *Greeter) Dialled(c net.Conn) error {
@@ -169,7 +169,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	if !theirs.Question {
 		if addr := g.findOriginal(who, &theirs); addr != "" {
 			isClone = true
-			mine.Denied = fmt.Sprintf("%s already runs, and answers at %s", who.Name, addr)
+			mine.Denied = fmt.Sprintf("%s is already running at %s", who.Name, addr)
 		}
 	}
 
@@ -246,7 +246,7 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 			continue
 		}
 		if err != nil {
-			g.Logger.Error("cannot read the end of the log", "error", err)
+			g.Logger.Error("cannot read the last log entry", "error", err)
 		}
 		return last, l
 	}
@@ -321,9 +321,9 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	case isFormer:
 		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, former.Cause, former.At)
 	case fork != 0:
-		mine.Denied = fmt.Sprintf("it has another history since entry %d", fork)
+		mine.Denied = fmt.Sprintf("its history diverged at entry %d", fork)
 	case serving && hasNewerGeneration:
-		mine.Denied = "it was recovered alone, while the boundary continued"
+		mine.Denied = "it was recovered on its own while the cluster kept running"
 	}
 	mine.Behind = !known
 	return mine
@@ -381,7 +381,7 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 		waits:    back.Waiting,
 	}
 	if mine.Behind && back.Behind { // neither history contains the other
-		p.denies, p.refused = "this member has another history", "it has another history"
+		p.denies, p.refused = "this member's history has diverged", "its history has diverged"
 	}
 
 	v := g.State.View()
@@ -402,7 +402,7 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	// directory out of use.
 	isStranger := !isListed && p.refused == ""
 	if isStranger && g.isServing() {
-		return fmt.Errorf("%s is not a member of this boundary, or not yet", who.Name)
+		return fmt.Errorf("%s is not currently a member of this cluster", who.Name)
 	}
 
 	// back.Commit is the highest index that this member has reported as committed, as the peer remembers it.
@@ -415,13 +415,13 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 
 	switch {
 	case p.refused != "":
-		return fmt.Errorf("%s is refused: %s", who.Name, p.refused)
+		return fmt.Errorf("%s was rejected: %s", who.Name, p.refused)
 	case p.denies != "":
-		return fmt.Errorf("%s refuses this member: %s", who.Name, p.denies)
+		return fmt.Errorf("%s rejected this member: %s", who.Name, p.denies)
 	case mine.Waiting != "":
-		return fmt.Errorf("this member waits for an operator: %s", mine.Waiting)
+		return fmt.Errorf("this member is waiting for an administrator: %s", mine.Waiting)
 	case back.Waiting != "":
-		return fmt.Errorf("%s waits for an operator: %s", who.Name, back.Waiting)
+		return fmt.Errorf("%s is waiting for an administrator: %s", who.Name, back.Waiting)
 	}
 	return nil
 }

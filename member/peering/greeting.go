@@ -73,7 +73,7 @@ const messageMax = 4 << 10
 func sendMessage(w io.Writer, v any) error {
 	b, err := cbor.Marshal(v)
 	if err == nil && len(b) > messageMax {
-		err = fmt.Errorf("%d bytes are too many", len(b))
+		err = fmt.Errorf("message too large (%d bytes)", len(b))
 	}
 	if err == nil {
 		_, err = w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...))
@@ -90,7 +90,7 @@ func readMessage(r io.Reader, v any) error {
 		return fmt.Errorf("read greeting: %w", err)
 	}
 	if n > messageMax {
-		return fmt.Errorf("read greeting: %d bytes are too many", n)
+		return fmt.Errorf("read greeting: message too large (%d bytes)", n)
 	}
 
 	b := make([]byte, n)

@@ -40,14 +40,14 @@ func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, dama
 	}
 
 	h.Damage = damage.Error()
-	log.Error("the log or the state is damaged, both are put aside and fetched from the other members",
+	log.Error("log or state is corrupt; moving both aside and fetching them from the other members",
 		"error", damage, "to", c.Path(datadir.DirDamaged))
 	return id.Heal(c, fs, h)
 }
 
-var errNoQuorum = errors.New("the other members have no quorum without it; start them, name them in the setting peers if they " +
-	`have moved, or run "mailraft boundary recover" on the best one if a majority is lost or there are only two voters; ` +
-	`a single voter needs "mailraft snapshot restore"`)
+var errNoQuorum = errors.New("the other members have no quorum without it; start them, list them in the peers setting if they " +
+	`have moved, or run "mailraft boundary recover" on the most up-to-date one if a majority is lost or there are only two voters; ` +
+	`with a single voter, use "mailraft snapshot restore"`)
 
 // stepDownTime is longer than a leader stays in office without a quorum.
 const stepDownTime = 3 * time.Second
@@ -102,7 +102,7 @@ func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, d
 		if err == nil {
 			return true
 		}
-		log.Warn("cannot prepare the repair of the log and the state, will retry", "error", err)
+		log.Warn("cannot prepare to repair the log and state, will retry", "error", err)
 	}
 	return false
 }

@@ -53,7 +53,7 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 		return false
 	}
 	if a.Refused != nil {
-		g.Logger.Warn("the boundary refuses this member's configuration", "reason", a.Refused.String())
+		g.Logger.Warn("cluster rejected this member's configuration", "reason", a.Refused.String())
 		return true
 	}
 

@@ -36,15 +36,15 @@ func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error
 	if err != nil {
 		host = c.RemoteAddr().String()
 	}
-	notice := api.Notice{Member: who.Member, Name: who.Name, Text: "a clone of this member at " + host + " was refused: " + reason}
+	notice := api.Notice{Member: who.Member, Name: who.Name, Text: "a clone of this member at " + host + " was rejected: " + reason}
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.clones[notice].IsZero() {
-		g.Logger.Warn("a clone of a member is refused", "member", who.Name, "host", host, "reason", reason)
+		g.Logger.Warn("member clone rejected", "member", who.Name, "host", host, "reason", reason)
 	}
 	g.clones[notice] = time.Now()
-	return fmt.Errorf("a clone of %s is refused", who.Name)
+	return fmt.Errorf("a clone of %s was rejected", who.Name)
 }
 
 // Notices returns the unusual conditions of all members that this member knows about.
@@ -64,7 +64,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	isFirstSurveyOver := time.Since(g.started) > 2*surveyTime // the first attempt to greet all voters has ended
 	if !g.greeted && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,
-			"waits up to a minute for the other members before it votes, because it was down for long")
+			"waiting up to a minute for the other members before voting, because it was down for some time")
 	}
 
 	for id, p := range g.peers {
@@ -78,19 +78,19 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		// Most reasons are shown only after a recent greeting. Those that need an operator stay while the peer is a member.
 		switch isRecent := p.isRecent(); {
 		case isMember && p.refused != "":
-			add(id, p.name, "is refused: "+p.refused+
-				"; replace it, and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
+			add(id, p.name, "rejected: "+p.refused+
+				"; replace it and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
 		case isRecent && p.refused != "":
-			add(id, p.name, "is refused: "+p.refused)
+			add(id, p.name, "rejected: "+p.refused)
 		case isRecent && p.denies != "":
-			add(g.Identity.ID, g.Identity.Name, "is refused by "+p.name+": "+p.denies)
+			add(g.Identity.ID, g.Identity.Name, "rejected by "+p.name+": "+p.denies)
 		case isRecent && p.waits != "":
 			add(id, p.name, describe(waiting, p.waits))
 		case isRecent && p.RolledBack:
-			add(id, p.name, describe(rolledBack, "its disk was rolled back to an older image, or was damaged"))
+			add(id, p.name, describe(rolledBack, "its disk was corrupted or rolled back to an older image"))
 		case isMember && namesOtherAddress:
-			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; "+
-				"if this does not change, check advertise in [cluster] of its configuration")
+			add(id, p.name, "advertises "+p.Address+", but its recorded address is "+recorded+"; "+
+				"if this persists, check advertise under [cluster] in its configuration")
 		}
 	}
 
@@ -106,9 +106,9 @@ func (g *Greeter) Notices() (list []api.Notice) {
 func describe(k kind, reason string) string {
 	switch k {
 	case rolledBack:
-		return "does not vote until it has caught up: " + reason
+		return "will not vote until it has caught up: " + reason
 	case waiting:
-		return "waits for an operator: " + reason + "; see: mailraft boundary reinstate --help"
+		return "waiting for an administrator: " + reason + "; see: mailraft boundary reinstate --help"
 	}
 	return ""
 }

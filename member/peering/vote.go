@@ -52,15 +52,15 @@ func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 
 	switch {
 	case term <= g.healing.Term:
-		return errors.New("this member may have voted in this term before its log was damaged")
+		return errors.New("this member may have voted in this term before its log was corrupted")
 	case !g.greeted:
-		return errors.New("this member has not asked the others yet whether it may vote")
+		return errors.New("this member has not yet confirmed with the others that it can vote")
 	case g.condition.kind == normal:
 		return nil
 	case g.condition.kind == rolledBack && g.votes.allows(term, candidate):
 		return nil
 	}
-	return fmt.Errorf("this member does not vote: %s", g.condition.reason)
+	return fmt.Errorf("this member is not voting: %s", g.condition.reason)
 }
 
 // allows reports whether a member whose disk was rolled back may give this vote, although it has not caught up.
@@ -168,7 +168,7 @@ func (g *Greeter) resumeVoting() {
 		p.knowsMore = false
 		g.peers[id] = p
 	}
-	g.Logger.Info("this member has caught up and votes again")
+	g.Logger.Info("this member has caught up and resumed voting")
 }
 
 // findNewest returns the members with the newest log, and the highest term

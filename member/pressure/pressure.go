@@ -87,9 +87,9 @@ func (g *Gauge) Run(ctx context.Context) {
 			g.Change()
 		}
 		if now.Level > was.Level {
-			g.Logger.Warn("back pressure has risen", "level", now.Level, "reason", now.Reason())
+			g.Logger.Warn("back pressure increased", "level", now.Level, "reason", now.Reason())
 		} else if now.Level < was.Level {
-			g.Logger.Info("back pressure has fallen", "level", now.Level, "reason", now.Reason())
+			g.Logger.Info("back pressure decreased", "level", now.Level, "reason", now.Reason())
 		}
 
 		if !await.Sleep(ctx, interval) {

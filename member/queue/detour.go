@@ -123,7 +123,7 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 	if cause == nil || len(ids) == 0 {
 		return
 	}
-	q.Logger.Warn("cannot connect to a destination, other members get its mail", "destination", key, "error", cause)
+	q.Logger.Warn("cannot connect to destination, handing its mail over to other members", "destination", key, "error", cause)
 	d.EndHanging(key) // a message in flight cannot be handed over, so the next look moves these
 	select {
 	case q.detours <- command.HandOver{IDs: ids, To: helpers, Queue: key}:

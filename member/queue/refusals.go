@@ -96,11 +96,11 @@ func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 	isStuck := r.isTrying(now) && now.Sub(r.trying) >= slotTime
 	switch {
 	case isStuck && r.failed.IsZero():
-		return "its clients wait in vain for their messages to be stored", true
+		return "its clients are stuck waiting for their messages to be stored", true
 	case isStuck, r.inARow >= inARowMax && balance < 0:
-		return "its last messages were refused: " + r.refusal, true
+		return "its most recent messages were deferred: " + r.refusal, true
 	case balance < 0:
-		return "most messages of the last minute were refused: " + r.refusal, false
+		return "most messages in the last minute were deferred: " + r.refusal, false
 	}
 	return "", false
 }

@@ -12,7 +12,7 @@ func TestRefusalIsReportedWhileItPrevails(t *testing.T) {
 	var r results
 	start := time.Unix(1_000_000, 0)
 	temporary, permanent := reply.NoShadow.Reply(), reply.MessageWithoutRecipients.Reply()
-	most := "most messages of the last minute were refused: " + temporary.Error()
+	most := "most messages in the last minute were deferred: " + temporary.Error()
 	for _, step := range []struct {
 		name  string
 		after time.Duration

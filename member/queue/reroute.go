@@ -108,10 +108,10 @@ func (q *Queue) findMoved(from mail.ID) (moved []mail.ID, next mail.ID, more boo
 func (q *Queue) proposeReroute(ids []mail.ID) bool {
 	a, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindReroute, command.Reroute{IDs: ids}))
 	if err != nil {
-		q.Logger.Debug("cannot reroute messages after a change of the directory, will retry",
+		q.Logger.Debug("cannot reroute messages after a directory change, will retry",
 			"messages", len(ids), "error", err)
 		return false
 	}
-	q.Logger.Info("messages were rerouted, because the directory has changed", "messages", a.Count)
+	q.Logger.Info("rerouted messages after a directory change", "messages", a.Count)
 	return true
 }

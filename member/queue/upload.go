@@ -200,7 +200,7 @@ func (q *Queue) withdrawLater(id mail.ContentID) {
 		a, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
 		if err == nil && !a.ID.IsZero() {
 			q.tooLate.Add(1)
-			q.Logger.Warn("message was accepted after its client had been told to try again, it may arrive twice",
+			q.Logger.Warn("message accepted after the client was told to retry; it may be delivered twice",
 				"id", a.ID.String())
 		}
 	})
@@ -218,7 +218,7 @@ func (q *Queue) Salvage(ctx context.Context, c command.Accept, content io.Reader
 	}
 	n, err := io.Copy(u, content)
 	if err == nil && n != c.Submission.Content.Size {
-		err = fmt.Errorf("received %d bytes of %d", n, c.Submission.Content.Size)
+		err = fmt.Errorf("received %d of %d bytes", n, c.Submission.Content.Size)
 	}
 	if err != nil {
 		u.Abort()

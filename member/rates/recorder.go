@@ -115,7 +115,7 @@ func (r *Recorder) proposePending(ctx context.Context) {
 		batch := r.pending[:min(len(r.pending), command.MailCountsMax)]
 		answer, err := r.Propose(ctx, command.KindMailCounts, command.MailCounts{Counts: batch})
 		if err != nil || answer.Refused != nil {
-			r.Logger.Debug("cannot store the counts of mail, will retry", "error", err, "refusal", answer.Refused)
+			r.Logger.Debug("cannot store mail statistics, will retry", "error", err, "refusal", answer.Refused)
 			return
 		}
 		r.pending = r.pending[len(batch):]

@@ -33,7 +33,7 @@ type RecoverOrder struct {
 
 // ErrConsent reports that Recover needs the consent of the operator. It is wrapped in an error that
 // says why.
-var ErrConsent = errors.New("nothing was changed")
+var ErrConsent = errors.New("no changes made")
 
 // Recover makes this member the only member of its boundary, after a majority of the
 // voters was lost for good. It begins a new generation of the boundary, to which all
@@ -48,11 +48,11 @@ var ErrConsent = errors.New("nothing was changed")
 // cluster/DESIGN.md for why this is safe.
 func Recover(c config.Config, o RecoverOrder, log hclog.Logger) (r Recovery, err error) {
 	dir, err := datadir.OpenOffline(&c, log, func(err error) {
-		fmt.Fprintf(os.Stderr, "mailraft: cannot recover the boundary with this member: %v\n", err)
+		fmt.Fprintf(os.Stderr, "mailraft: cannot recover the cluster from this member: %v\n", err)
 		os.Exit(1)
 	})
 	if err != nil {
-		return r, fmt.Errorf("cannot recover the boundary with this member: %w", err)
+		return r, fmt.Errorf("cannot recover the cluster from this member: %w", err)
 	}
 	defer func() { logCloseError(log, dir.Close()) }()
 	return RecoverOpened(dir, o)
@@ -116,14 +116,14 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v.Close()
 	last, err := dir.Log.LastIndex()
 	if err != nil {
-		return nil, fmt.Errorf("read the last index of the log: %w", err)
+		return nil, fmt.Errorf("read last log index: %w", err)
 	}
 	last = max(last, at.Index)
 
 	// With an old state, the member would delete the content of all newer messages.
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
-		return nil, fmt.Errorf("this member has not received its state again since it was damaged: recover on another member, "+
-			"or create a new boundary and run: %s",
+		return nil, fmt.Errorf("this member has not caught up since its state was corrupted: recover on another member, "+
+			"or create a new cluster and run: %s",
 			mail.ShellCommand("mailraft salvage", filepath.Join(dir.Identity.DataDir(), datadir.DirDamaged)))
 	}
 
@@ -202,16 +202,16 @@ func (r *Recovery) probeMembers() {
 func (r *Recovery) checkConsent(o RecoverOrder) error {
 	for _, l := range r.Lost {
 		if l.Answers && !o.Alive && !o.DryRun {
-			return fmt.Errorf("%s answers at %s: %w. If it is still running, try to start the other members instead of recovering;"+
-				" if the boundary must go on without it, stop it first."+
-				" If another program answers at this address, add --force", l.Name, l.Address, ErrConsent)
+			return fmt.Errorf("%s is responding at %s: %w. If it is still running, try starting the other members instead of recovering;"+
+				" if the cluster must continue without it, stop it first."+
+				" If a different program is using this address, add --force", l.Name, l.Address, ErrConsent)
 		}
 	}
 	switch {
 	case o.DryRun:
 		return fmt.Errorf("dry run: %w", ErrConsent)
 	case o.Consent != r.Name:
-		return fmt.Errorf("recovering needs your consent: %w. Read what may be lost, then add %s, the name of the boundary",
+		return fmt.Errorf("recovery requires confirmation: %w. Review what may be lost, then add %s (the cluster name)",
 			ErrConsent, mail.ShellCommand("--confirm", r.Name))
 	}
 	return nil
@@ -225,14 +225,14 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 	p.self = row
 	switch {
 	case b.Boundary == "":
-		return errors.New("this member has not received the state of the boundary yet: recover on another member")
+		return errors.New("this member has not received the cluster state yet: recover on another member")
 	case !ok || row.Retired != 0:
 		return fmt.Errorf("this member was removed or replaced: %w", datadir.ErrUnusable)
 	case !slices.Equal(b.Voters, []mail.MemberID{self}): // the usual case: there are other voters to give up
 	case b.Recovery != nil && b.Recovery.Survivor == self:
 		p.report.Done = true
 	default:
-		return errors.New("this member is the only voter: there is nothing to recover; start it")
+		return errors.New("this member is the only voter, so there is nothing to recover; start it normally")
 	}
 	return nil
 }

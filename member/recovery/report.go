@@ -124,18 +124,18 @@ func UnstoredOf(e *tables.Message) api.Unstored {
 
 // Warnings returns what the operator should know in addition to the figures.
 func (r *Recovery) Warnings() (text []string) {
-	text = append(text, fmt.Sprintf("everything committed after entry %d of term %d (%s) is lost: "+
-		"accepted messages, and changes by administrators; messages delivered since then are delivered again",
+	text = append(text, fmt.Sprintf("everything committed after entry %d of term %d (%s) will be lost, "+
+		"including accepted messages and administrative changes; messages delivered since then will be delivered again",
 		r.LastIndex, r.LastTerm, r.LastTime))
 	if n := r.LastIndex - r.CertainIndex; n > 0 {
-		text = append(text, fmt.Sprintf("the log of %s has %s with %s that may not have been committed; "+
-			"they count as committed, so a message may be delivered although its client was answered 4xx",
+		text = append(text, fmt.Sprintf("the log on %s has %s containing %s that may not have been committed; "+
+			"they will be treated as committed, so a message may be delivered even though the client received a 4xx reply",
 			r.Member, english.Plural(int(n), "entry", ""), english.Plural(r.Uncertain, "message", "")))
 	}
 	if r.Elsewhere > 0 {
-		text = append(text, fmt.Sprintf("%s for other members, because only they store the content; "+
-			"let the members of their shards join again with their old content directories, or these messages are lost",
-			english.Plural(r.Elsewhere, "message waits", "messages wait")))
+		text = append(text, fmt.Sprintf("%s for content that is only stored on other members; "+
+			"rejoin the members of the affected shards with their old content directories, or this mail will be lost",
+			english.Plural(r.Elsewhere, "message is waiting", "messages are waiting")))
 	}
 	return text
 }

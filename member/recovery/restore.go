@@ -87,8 +87,8 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 // files of an unfinished restore.
 func clearForRestore(c *config.Config) error {
 	if _, err := os.Stat(datadir.IdentityDir(c.Dir)); err == nil {
-		return fmt.Errorf("data directory %s already belongs to a member, or to a host that is joining: "+
-			"choose another dir, or remove this one if its queues may be lost", c.Dir)
+		return fmt.Errorf("data directory %s already belongs to a member or a joining host: "+
+			"choose another dir, or remove this one if you can afford to lose its queued mail", c.Dir)
 	}
 	if _, err := os.Stat(c.Path(fileRestoring)); err != nil {
 		for _, name := range restoredDirs {
@@ -208,8 +208,8 @@ func (rs *restorer) checkRestored(h backup.Head) error {
 	b, _ := v.Boundary()
 	at := v.Applied()
 	if at.Index != h.Index || at.Term != h.Term || b.Boundary != h.Boundary {
-		return fmt.Errorf("the backup cannot be restored: its state is of entry %d of term %d of boundary %s, "+
-			"and should be of entry %d of term %d of %s",
+		return fmt.Errorf("the backup cannot be restored: its state is at entry %d, term %d of cluster %s; "+
+			"expected entry %d, term %d of cluster %s",
 			at.Index, at.Term, b.Boundary, h.Index, h.Term, h.Boundary)
 	}
 	return nil
@@ -253,7 +253,7 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	defer v.Close()
 	b, _ := v.Boundary()
 	if b.Boundary != f.Identity.Boundary {
-		return nil, errors.New("the backup cannot be restored: its state cannot become that of a new boundary")
+		return nil, errors.New("the backup cannot be restored: cannot create a new cluster from its state")
 	}
 
 	r.Boundary, r.Name = b.Boundary, b.Name

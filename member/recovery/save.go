@@ -48,7 +48,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	defer unpin()
 	b, ok := v.Boundary()
 	if !ok || b.Boundary == "" {
-		return errors.New("this member has not received the state of the boundary yet: run the backup on another member")
+		return errors.New("this member has not received the cluster state yet: run the backup on another member")
 	}
 
 	at := v.Applied()
@@ -155,7 +155,7 @@ func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Conten
 	v := s.State.View()
 	defer v.Close()
 	if _, wanted := v.HasContent(c.ID); wanted {
-		s.Logger.Warn("content is missing in the backup, because no running member has it", "content", c.ID.String())
+		s.Logger.Warn("content omitted from the backup because no running member has it", "content", c.ID.String())
 		w.Absent(c.ID)
 	} else {
 		w.Expired()

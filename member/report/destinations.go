@@ -39,7 +39,7 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 		f.Rate += d.PerSecond
 		switch byMX := queue != d.Key; { // FlowQueue renames only the queues of MX domains
 		case byMX && !dnsFailingSince.IsZero() && d.Failures > 0:
-			f.State, f.Note = api.FlowDown, "no DNS resolver answers"
+			f.State, f.Note = api.FlowDown, "no DNS resolver is responding"
 		case byMX:
 		case d.Failures > 0:
 			f.State, f.Note = api.FlowDown, d.Reply.String()
@@ -60,18 +60,18 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 // Deliveries to a database that hang get a notice, too, because they fail only after minutes.
 func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []string) {
 	if q.KeepsRestarting() {
-		notices = append(notices, "keeps restarting during deliveries, so other members deliver its mail if they can; "+
-			`see what ends it with "journalctl -u mailraft" on its host`)
+		notices = append(notices, "keeps restarting during deliveries, so other members are delivering its mail where possible; "+
+			`run "journalctl -u mailraft" on its host to find out why`)
 	}
 	for _, d := range all {
 		if cause := q.DetourCause(d.Key); cause != nil {
-			const text = "cannot connect to %s, so other members deliver this mail; check firewall, routes and DNS of its host (%v)"
+			const text = "cannot connect to %s, so other members are delivering that mail; check the host's firewall, routing and DNS (%v)"
 			notices = append(notices, fmt.Sprintf(text, destinationName(d.Key), cause))
 			continue
 		}
 		own = append(own, d)
 		if d.Stalled && d.Key.Kind() == mail.QueueDatabase {
-			notices = append(notices, "its deliveries to "+destinationName(d.Key)+" hang")
+			notices = append(notices, "its deliveries to "+destinationName(d.Key)+" are stalled")
 		}
 	}
 	return own, notices
@@ -113,7 +113,7 @@ func UnusableDestinations(
 	}
 	if domains >= failingDomainsMin {
 		list = append(list, api.UnusableDestination{
-			Name:  fmt.Sprintf("%d domains (no DNS resolver answers)", domains),
+			Name:  fmt.Sprintf("%d domains (no DNS resolver is responding)", domains),
 			Since: mail.At(dnsFailingSince),
 		})
 	}

@@ -20,7 +20,7 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 		"expired":   d.Expired,
 	}
 	for result, n := range results {
-		w.Counter("delivery_recipients_total", "Recipients of delivery attempts, by result.", float64(n), "result", result)
+		w.Counter("delivery_recipients_total", "Per-recipient delivery attempts, by result.", float64(n), "result", result)
 	}
 
 	w.Counter("duplicates_suppressed_total", "Deliveries skipped because the mailbox already had the message.",
@@ -30,51 +30,51 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 			float64(n), "encrypted", encrypted)
 	}
 	w.Counter("delivery_uncertain_total",
-		"Deliveries that were not answered after the end of the message, which may arrive twice.",
+		"Deliveries that received no reply after the end of data and may be duplicated.",
 		float64(d.Uncertain))
-	w.Counter("delivery_aborted_total", "Deliveries aborted because the lease ended.", float64(d.Aborted))
-	w.Counter("dsn_total", "Delivery status notifications created, for failures, delays and successes.", float64(d.Notices))
+	w.Counter("delivery_aborted_total", "Deliveries aborted because the member lost its lease.", float64(d.Aborted))
+	w.Counter("dsn_total", "Delivery status notifications generated for failures, delays and successes.", float64(d.Notices))
 
 	all, late := q.Withdrawals()
-	w.Counter("withdrawals_total", "Submissions answered 4xx because the result was not known in time.", float64(all))
+	w.Counter("withdrawals_total", "Submissions deferred with a 4xx reply because the outcome was not known in time.", float64(all))
 	w.Counter("withdrawals_late_total",
-		"Submissions answered 4xx that had been accepted, so that the message may arrive twice.",
+		"Submissions that were accepted despite a 4xx reply and may be duplicated.",
 		float64(late))
 }
 
 // WriteContentMetrics writes how the content of messages is stored, sent to other members, and repaired.
 func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repairer *repair.Repairer) {
-	w.Counter("content_syncs_total", "Syncs of content segments.", float64(s.Syncs))
+	w.Counter("content_syncs_total", "Content segment syncs.", float64(s.Syncs))
 	w.Counter("content_records_total", "Records written to content segments.", float64(s.Records))
 	w.Counter("content_written_bytes_total", "Bytes written to content segments.", float64(s.Written))
-	w.Counter("content_damages_total", "Damaged places found in content segments.", float64(s.Damages))
+	w.Counter("content_damages_total", "Corrupt regions found in content segments.", float64(s.Damages))
 
-	w.Counter("replica_sent_bytes_total", "Content sent to other members.", float64(r.SentBytes))
-	w.Counter("replica_received_bytes_total", "Content received from other members.", float64(r.ReceivedBytes))
-	w.Counter("replica_left_out_total", "Uploads that continued without a member, because it failed or was too slow.",
+	w.Counter("replica_sent_bytes_total", "Bytes of message content sent to other members.", float64(r.SentBytes))
+	w.Counter("replica_received_bytes_total", "Bytes of message content received from other members.", float64(r.ReceivedBytes))
+	w.Counter("replica_left_out_total", "Uploads that continued without a failed or slow member.",
 		float64(r.LeftOut))
-	w.Counter("replica_pulls_total", "Contents fetched from other members.", float64(r.Pulls))
+	w.Counter("replica_pulls_total", "Content blobs fetched from other members.", float64(r.Pulls))
 	for _, p := range r.Peers {
 		w.Gauge("replica_queued_bytes", "Bytes of content queued for sending, by member.",
 			float64(p.QueuedBytes), "member", p.ID.String())
 	}
 
 	sc := repairer.ScrubProgress()
-	w.Gauge("scrub_bytes", "Bytes read by the current check for damage.", float64(sc.Bytes))
-	w.Counter("scrub_passes_total", "Checks of everything stored for damage, including the current one.", float64(sc.Pass))
-	w.Counter("scrub_found_total", "Damaged contents found by these checks since the start.", float64(sc.Damaged))
+	w.Gauge("scrub_bytes", "Bytes read by the current scrub (integrity check).", float64(sc.Bytes))
+	w.Counter("scrub_passes_total", "Scrub passes over all stored data, including the current pass.", float64(sc.Pass))
+	w.Counter("scrub_found_total", "Corrupt content blobs found by scrubbing since startup.", float64(sc.Damaged))
 
 	f := repairer.Progress()
-	w.Gauge("refill_missing_bytes", "Bytes of content that this member lacks and must fetch.", float64(f.MissingBytes))
-	w.Gauge("refill_left_seconds", "Estimated time until missing content is fetched, 0 if unknown.",
+	w.Gauge("refill_missing_bytes", "Bytes of missing content that this member needs to fetch.", float64(f.MissingBytes))
+	w.Gauge("refill_left_seconds", "Estimated time to fetch the missing content, or 0 if unknown.",
 		f.RemainingTime.Std().Seconds())
-	w.Gauge("refill_unavailable", "Missing contents that could not be fetched yet.", float64(f.Unavailable))
-	w.Gauge("content_lost", "Messages whose content no member has, counted up to 50,000.", float64(repairer.CountLost()))
+	w.Gauge("refill_unavailable", "Missing content blobs that could not be fetched yet.", float64(f.Unavailable))
+	w.Gauge("content_lost", "Messages whose content is missing from all members, capped at 50,000.", float64(repairer.CountLost()))
 	w.Counter("refill_looked_total", "Messages checked for missing content.", float64(repairer.Checked()))
-	w.Counter("refill_fetched_total", "Missing contents fetched from other members.", float64(f.Fetched))
+	w.Counter("refill_fetched_total", "Missing content blobs fetched from other members.", float64(f.Fetched))
 	w.Counter("refill_fetched_bytes_total", "Bytes of missing content fetched from other members.", float64(f.FetchedBytes))
-	w.Counter("content_damaged_total", "Damaged contents found on this member.", float64(f.Damaged))
-	w.Counter("content_repaired_total", "Damaged contents that were fetched again from another member.", float64(f.Repaired))
+	w.Counter("content_damaged_total", "Corrupt content blobs found on this member.", float64(f.Damaged))
+	w.Counter("content_repaired_total", "Corrupt content blobs repaired from another member.", float64(f.Repaired))
 }
 
 // WriteMilterMetrics writes the decisions and the state of each mail filter.
@@ -83,13 +83,13 @@ func WriteMilterMetrics(w metric.Writer, milters []*milter.Filter) {
 		s := f.State()
 		for verdict, n := range s.Verdicts {
 			w.Counter("milter_verdicts_total",
-				"Decisions of milters. The verdict \"failed\" means that a milter was unreachable, too slow, or gave an invalid "+
-					"answer.",
+				"Milter verdicts. The verdict \"failed\" means that the milter was unreachable, timed out or sent an invalid "+
+					"response.",
 				float64(n), "milter", s.Name, "verdict", verdict)
 		}
 		w.Counter("milter_messages_total", "Messages checked by a milter.", float64(s.Messages), "milter", s.Name)
 		w.Counter("milter_seconds_total", "Time spent waiting for a milter.", s.Took.Seconds(), "milter", s.Name)
 		w.Gauge("milter_away", "1 if a milter is unreachable.", metric.Bool(s.Away), "milter", s.Name)
-		w.Gauge("milter_connections", "Connections to a milter.", float64(s.Open), "milter", s.Name)
+		w.Gauge("milter_connections", "Open connections to a milter.", float64(s.Open), "milter", s.Name)
 	}
 }

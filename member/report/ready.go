@@ -38,11 +38,11 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Reason:  fmt.Sprintf("%d of %d voters (min-voters) have joined", len(b.Voters), v.Params().MinVoters),
 			Command: "mailraft boundary token",
 		},
-		{Name: api.CheckMember, OK: self.Up, Reason: "the boundary has marked this member as down", Command: listMembers},
+		{Name: api.CheckMember, OK: self.Up, Reason: "the cluster has marked this member as down", Command: listMembers},
 		{
 			Name:    api.CheckDisk,
 			OK:      free == api.DiskUnknown || free >= cfg.Disk.MinBytes,
-			Reason:  fmt.Sprintf("%d bytes are free in %s, space-min is %s", free, cfg.Dir, cfg.Disk.SpaceMin),
+			Reason:  fmt.Sprintf("only %d bytes are free in %s (space-min is %s)", free, cfg.Dir, cfg.Disk.SpaceMin),
 			Command: mail.ShellCommand("df -h", cfg.Dir),
 		},
 		{
@@ -58,7 +58,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Reason:  "it is being drained or shut down",
 			Command: listMembers,
 		},
-		{Name: api.CheckVoter, OK: settings.Voter(q.Self), Reason: "this member has no vote yet", Command: listMembers},
+		{Name: api.CheckVoter, OK: settings.Voter(q.Self), Reason: "this member is not a voter yet", Command: listMembers},
 		{
 			Name: api.CheckShadow,
 			OK:   canBeShadowed(settings, q.Self) || self.Witness,
@@ -90,14 +90,14 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	c := api.Check{
 		Name:    api.CheckQuorum,
 		OK:      lease.Valid(),
-		Reason:  "no lease: no contact to a quorum, or the state lags behind",
+		Reason:  "no lease: this member cannot reach a quorum or has fallen behind",
 		Command: listMembers,
 	}
 	// The greeter knows whether this member waits for an operator, or has an older disk and may not vote yet.
 	if why, waits := greeter.Limits(); waits {
 		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
 	} else if why != "" {
-		c.Reason = "it does not vote until it has caught up: " + why
+		c.Reason = "it will not vote until it has caught up: " + why
 	}
 	return c
 }
@@ -120,7 +120,7 @@ func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports,
 
 	for _, f := range milters {
 		if f.Away && f.WhenAway == milter.Tempfail.String() {
-			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) does not answer: %s", f.Name, f.Address, f.Error)}
+			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) is not responding: %s", f.Name, f.Address, f.Error)}
 		}
 	}
 
@@ -128,7 +128,7 @@ func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports,
 		return &api.Check{Reason: why}
 	}
 	if diskDelay >= limit.HangTime {
-		return &api.Check{Reason: "its disk hangs"}
+		return &api.Check{Reason: "its disk is not responding"}
 	}
 	if reason, refusesAll := q.Refusal(); refusesAll {
 		return &api.Check{Reason: reason}
@@ -142,7 +142,7 @@ const slowWrite = 2 * time.Second
 // FindHandicaps returns notices about a member that accepts mail only slowly or in part.
 func FindHandicaps(q *queue.Queue, diskDelay time.Duration) (notices []string) {
 	if diskDelay >= slowWrite {
-		notices = append(notices, "its disk is slow: a write takes "+mail.FormatDuration(diskDelay.Round(time.Second)))
+		notices = append(notices, "its disk is slow: writes are taking "+mail.FormatDuration(diskDelay.Round(time.Second)))
 	}
 	if reason, refusesAll := q.Refusal(); reason != "" && !refusesAll {
 		notices = append(notices, reason)

@@ -76,9 +76,9 @@ func Shortages(server *smtpd.Server, clusterPort *port.Port, d *deliver.Delivere
 	}
 	handshakes, joins := clusterPort.Shortages()
 	add("all SMTP sessions are in use (smtp.limits.sessions-max)", server.Shortage())
-	add("too many hosts connect to the cluster port without an identity; allow only your own hosts in the firewall", handshakes)
-	add("too many hosts join at once; allow only your own hosts on the cluster port in the firewall", joins)
-	add("too many mail servers of others do not answer (deliver.connections-max)", d.Shortage())
+	add("too many unauthenticated connections to the cluster port (restrict it to your own hosts in the firewall)", handshakes)
+	add("too many concurrent join requests (restrict the cluster port to your own hosts in the firewall)", joins)
+	add("too many remote mail servers are not responding (deliver.connections-max)", d.Shortage())
 	return list
 }
 

@@ -43,7 +43,7 @@ type Scheduler struct {
 func (s *Scheduler) Run(ctx context.Context) {
 	for await.Sleep(ctx, checkPause+rand.N(checkPause)) {
 		if err := s.markIfDue(ctx); err != nil && ctx.Err() == nil {
-			s.Logger.Debug("cannot start a comparison of the states, will retry", "error", err)
+			s.Logger.Debug("cannot start state comparison, will retry", "error", err)
 		}
 	}
 }

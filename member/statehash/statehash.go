@@ -70,12 +70,12 @@ func (c *Collector) ownHash(ctx context.Context, index uint64) (string, error) {
 	hash := c.State.HashAt(index)
 	if hash == nil {
 		return "", mail.Replyf(450, "4.3.0",
-			"this member did not apply entry %d itself, because it was restarted or received a snapshot; ask again", index)
+			"this member has no hash for entry %d because it restarted or received a snapshot; try again", index)
 	}
 	select {
 	case <-hash.Done:
 		if !hash.IsComplete {
-			return "", mail.Replyf(450, "4.3.0", "this member computes no hash, because it is stopping or has a damaged state")
+			return "", mail.Replyf(450, "4.3.0", "this member cannot compute a hash because it is stopping or its state is corrupt")
 		}
 		return hex.EncodeToString(hash.Sum[:]), nil
 	case <-ctx.Done():

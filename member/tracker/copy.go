@@ -124,7 +124,7 @@ func (t *Tracker) endGap(copied gap) {
 	}
 	at.Missing = gap{}
 	if err := t.store(nil, at); err != nil {
-		t.Logger.Warn("cannot record that the tracking records are complete, will retry", "error", err)
+		t.Logger.Warn("cannot mark tracking records as complete, will retry", "error", err)
 	}
 }
 

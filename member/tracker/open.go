@@ -19,7 +19,7 @@ import (
 func Open(c Config, dir string) (*Tracker, error) {
 	t, err := openOnDisk(c, dir)
 	if isDamage(err) {
-		c.Logger.Error("the tracking records are damaged, will copy them from other members", "error", err)
+		c.Logger.Error("tracking records are corrupt, will copy them from other members", "error", err)
 		if err = os.RemoveAll(dir); err == nil {
 			t, err = openOnDisk(c, dir)
 		}
@@ -27,7 +27,7 @@ func Open(c Config, dir string) (*Tracker, error) {
 	if err == nil {
 		return t, nil
 	}
-	c.Logger.Error("cannot open the tracking records; new ones are kept in memory until this member is restarted",
+	c.Logger.Error("cannot open tracking records; new records will be kept in memory until this member restarts",
 		"error", err)
 	c.SizeMax = func(int64) int64 { return sizeMin }
 	c.MayCopy = func() bool { return false }

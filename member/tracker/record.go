@@ -80,11 +80,11 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 	k.Fields.Date, k.Trace.Helo, k.Trace.By = "", "", ""
 	var outcomes []outcome
 	if err := tables.Dec.Unmarshal(k.Recipients, &outcomes); err != nil {
-		return tracking.Record{}, fmt.Errorf("decode the recipients of %s: %w", k.id, err)
+		return tracking.Record{}, fmt.Errorf("decode recipients of %s: %w", k.id, err)
 	}
 	body, err := tables.Enc.Marshal(k)
 	if err != nil {
-		return tracking.Record{}, fmt.Errorf("encode the tracking record of %s: %w", k.id, err)
+		return tracking.Record{}, fmt.Errorf("encode tracking record for %s: %w", k.id, err)
 	}
 	return tracking.Record{ID: k.id, Terms: termsOf(k, outcomes), Body: body}, nil
 }

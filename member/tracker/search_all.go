@@ -82,7 +82,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 	replies, failures := searchMethod.CallAll(callCtx, t.Caller, peers, q)
 	searching.Wait()
 	if err != nil {
-		t.Logger.Warn("cannot search the own tracking records", "error", err)
+		t.Logger.Warn("cannot search local tracking records", "error", err)
 		found.Unreachable = []string{t.Name}
 	}
 
@@ -90,7 +90,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 	names := view.NamesOf(v)
 	v.Close()
 	for id, err := range failures {
-		t.Logger.Debug("cannot search the tracking records of a member", "member", names.Name(id), "error", err)
+		t.Logger.Debug("cannot search another member's tracking records", "member", names.Name(id), "error", err)
 		found.Unreachable = append(found.Unreachable, names.Name(id))
 		delete(peers, id)
 	}
@@ -142,7 +142,7 @@ func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.Filter
 func (t *Tracker) SearchHere(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
 	page, err := t.Search(ctx, q)
 	if err != nil {
-		return found, fmt.Errorf("search the tracking records: %w", err)
+		return found, fmt.Errorf("search tracking records: %w", err)
 	}
 	v := t.State.View()
 	defer v.Close()

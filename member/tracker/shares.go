@@ -49,7 +49,7 @@ func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isFirst b
 		t.shares.used[client] = used
 	}
 	if used.bytes > t.shares.size {
-		t.Logger.Warn("a network has used up its share of the tracking records for today", "network", client.Name)
+		t.Logger.Warn("network has exceeded its daily quota of tracking records", "network", client.Name)
 	}
 	return true
 }

@@ -92,7 +92,7 @@ func New(c Config) (*Tracker, error) {
 		return t, err
 	}
 	if err := tables.Dec.Unmarshal(b, &t.at); err != nil {
-		return nil, fmt.Errorf("decode the position of tracking records: %w", err)
+		return nil, fmt.Errorf("decode tracking position: %w", err)
 	}
 	return t, nil
 }
@@ -128,7 +128,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			err = t.trim()
 		}
 		if err != nil && ctx.Err() == nil {
-			t.Logger.Warn("cannot record what became of messages, will retry", "error", err, "in", errorPause)
+			t.Logger.Warn("cannot update tracking records, will retry", "error", err, "in", errorPause)
 			await.Sleep(ctx, errorPause)
 		}
 	}
@@ -139,7 +139,7 @@ func (t *Tracker) Run(ctx context.Context) {
 func (t *Tracker) flushRegularly(ctx context.Context) {
 	for await.Sleep(ctx, flushEvery) {
 		if err := t.flush(changedRecords); err != nil {
-			t.Logger.Warn("cannot write the tracking records to disk, will retry", "error", err, "in", flushEvery)
+			t.Logger.Warn("cannot write tracking records to disk, will retry", "error", err, "in", flushEvery)
 		}
 	}
 }
@@ -165,7 +165,7 @@ func (t *Tracker) replaceDamaged() error {
 	if err := t.renew(); err != nil {
 		return err
 	}
-	t.Logger.Error("the tracking records were damaged; began new ones, and will copy them from other members")
+	t.Logger.Error("tracking records were corrupt and have been reset, will copy them from other members")
 	return t.flush(allRecords)
 }
 
@@ -308,7 +308,7 @@ func (t *Tracker) reached() position {
 func (t *Tracker) store(records []tracking.Record, at position) error {
 	b, err := tables.Enc.Marshal(at)
 	if err != nil {
-		return fmt.Errorf("encode the position of tracking records: %w", err)
+		return fmt.Errorf("encode tracking position: %w", err)
 	}
 	if err := t.Store.Write(records, b); err != nil {
 		return err

@@ -75,7 +75,7 @@ func (c *certificate) refresh() (*tls.Config, error) {
 	isNews := c.files.Reload(c.load, c.certFile, c.keyFile)
 	switch {
 	case isNews && c.files.Err == nil:
-		c.log.Info("SMTP certificate was replaced", "file", c.certFile, "expires", c.until)
+		c.log.Info("SMTP certificate reloaded", "file", c.certFile, "expires", c.until)
 	case isNews && c.tlsConfig != nil:
 		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.files.Err, "expires", c.until)
 	}

@@ -83,15 +83,15 @@ func (l *Limits) complete() error {
 	}
 	switch {
 	case out.Sessions < 1 || out.Hops < 1 || out.OwnHops < 1:
-		return fmt.Errorf("sessions-max, hops-max, own-hops-max: %d, %d, %d: want more than 0",
+		return fmt.Errorf("sessions-max, hops-max, own-hops-max: %d, %d, %d: must be greater than 0",
 			out.Sessions, out.Hops, out.OwnHops)
 	case out.Recipients < 1 || out.Recipients > recipientsMost:
-		return fmt.Errorf("recipients-max: %d: want 1 to %d", out.Recipients, recipientsMost)
+		return fmt.Errorf("recipients-max: %d: must be between 1 and %d", out.Recipients, recipientsMost)
 	}
 
 	l.EarlyTalkers = cmp.Or(l.EarlyTalkers, "refuse")
 	if l.EarlyTalkers != "refuse" && l.EarlyTalkers != "allow" {
-		return fmt.Errorf("early-talkers: %q: want refuse or allow", l.EarlyTalkers)
+		return fmt.Errorf("early-talkers: %q: must be refuse or allow", l.EarlyTalkers)
 	}
 	out.EarlyTalkers = l.EarlyTalkers == "allow"
 
@@ -150,7 +150,7 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 			return fmt.Errorf("%s: %w", setting.key, err)
 		}
 		if d < setting.least || d > setting.most {
-			return fmt.Errorf("%s: %s: want %s to %s", setting.key, *setting.text,
+			return fmt.Errorf("%s: %s: must be between %s and %s", setting.key, *setting.text,
 				mail.FormatDuration(setting.least), mail.FormatDuration(setting.most))
 		}
 
@@ -169,7 +169,7 @@ func parseNetworks(texts []string, danger string) (list []netip.Prefix, err erro
 			return nil, err
 		}
 		if p.Bits() == 0 && danger != "" {
-			return nil, fmt.Errorf("%q contains all addresses, %s", text, danger)
+			return nil, fmt.Errorf("%q matches all addresses, %s", text, danger)
 		}
 		list = append(list, p)
 	}
@@ -184,9 +184,9 @@ func parseNetwork(text string) (netip.Prefix, error) {
 	}
 	switch {
 	case err != nil || p.Addr().Zone() != "" || p.Addr().Is4In6():
-		return p, fmt.Errorf("%q is not a network; want a form such as 192.0.2.0/24 or 2001:db8::/64", text)
+		return p, fmt.Errorf("%q is not a network; use CIDR notation, such as 192.0.2.0/24 or 2001:db8::/64", text)
 	case p != p.Masked():
-		return p, fmt.Errorf("%q has address bits after the prefix; did you mean %s?", text, p.Masked())
+		return p, fmt.Errorf("%q has host bits set; did you mean %s?", text, p.Masked())
 	}
 	return p, nil
 }

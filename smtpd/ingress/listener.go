@@ -83,13 +83,13 @@ func (c *Config) Complete() error {
 		c.Listen = cmp.Or(c.Listen, "127.0.0.1:2525")
 	}
 	if c.Listen == "" && len(c.RelayNetworks) > 0 {
-		return errors.New("relay-networks: needs listen in [smtp]; each listener has relay-networks of its own")
+		return errors.New("relay-networks: requires listen in [smtp]; each listener has its own relay-networks")
 	}
 	if (c.TLSCert == "") != (c.TLSKey == "") {
-		return errors.New("tls-cert and smtp.tls-key: want both or none")
+		return errors.New("tls-cert and smtp.tls-key: must be set together")
 	}
 	if c.Auth.Users != "" && c.Auth.Dovecot != "" {
-		return errors.New("auth: want either users or dovecot, not both")
+		return errors.New("auth: set either users or dovecot, not both")
 	}
 
 	if err := c.Limits.complete(); err != nil {
@@ -111,13 +111,13 @@ func (c *Config) Complete() error {
 
 func (l *Listener) complete(c *Config) error {
 	if _, _, err := net.SplitHostPort(l.Listen); err != nil {
-		return errors.New("listen: want host:port")
+		return errors.New("listen: must be host:port")
 	}
 	if err := l.role.UnmarshalText([]byte(l.Role)); err != nil {
 		return fmt.Errorf("role: %w", err)
 	}
 	if (l.TLSCert == "") != (l.TLSKey == "") {
-		return errors.New("tls-cert and tls-key: want both or none")
+		return errors.New("tls-cert and tls-key: must be set together")
 	}
 
 	// The role and the certificate decide the default for TLS.
@@ -136,12 +136,12 @@ func (l *Listener) complete(c *Config) error {
 
 	switch {
 	case l.tls != smtpd.TLSOff && l.TLSCert == "":
-		return fmt.Errorf("tls: %s needs tls-cert and tls-key, here or in [smtp]", l.TLS)
+		return fmt.Errorf("tls: policy %q needs tls-cert and tls-key, here or in [smtp]", l.TLS)
 	case l.role == smtpd.Submission && l.tls < smtpd.TLSRequired:
-		return fmt.Errorf("tls: %s would allow passwords in clear text; want required or implicit for submission", l.TLS)
+		return fmt.Errorf("tls: policy %q would allow cleartext passwords; use required or implicit for submission", l.TLS)
 	case l.role == smtpd.Submission && len(l.RelayNetworks)+len(l.RelayClients) > 0:
 		return errors.New("relay-networks and relay-clients: all clients of a submission listener must authenticate; " +
-			"use another listener with the role internal")
+			"use a separate listener with the internal role")
 	}
 
 	if err := l.completeAuth(c); err != nil {
@@ -163,18 +163,18 @@ func (l *Listener) completeAuth(c *Config) error {
 	l.SenderLoginCheck = cmp.Or(l.SenderLoginCheck, new(l.role == smtpd.Submission))
 	switch {
 	case l.role == smtpd.Submission && l.auth != smtpd.AuthRequired:
-		return fmt.Errorf("auth: %s: want required for submission", l.Auth)
+		return fmt.Errorf(`auth: must be "required" for submission, got %q`, l.Auth)
 	case l.auth != smtpd.AuthOff && l.tls == smtpd.TLSOff:
-		return fmt.Errorf("auth: %s needs TLS, but tls is off", l.Auth)
+		return fmt.Errorf("auth: policy %q needs TLS, but tls is off", l.Auth)
 	case l.auth != smtpd.AuthOff && c.Auth.Users == "" && c.Auth.Dovecot == "":
-		return fmt.Errorf("auth: %s needs users or dovecot in [smtp.auth]", l.Auth)
+		return fmt.Errorf("auth: policy %q needs users or dovecot in [smtp.auth]", l.Auth)
 	}
 	return nil
 }
 
 // completeRelay checks the settings for clients that may relay without a password.
 func (l *Listener) completeRelay() (err error) {
-	if l.relay, err = parseNetworks(l.RelayNetworks, "which would make an open relay"); err != nil {
+	if l.relay, err = parseNetworks(l.RelayNetworks, "which would create an open relay"); err != nil {
 		return fmt.Errorf("relay-networks: %w", err)
 	}
 
@@ -186,20 +186,20 @@ func (l *Listener) completeRelay() (err error) {
 			continue
 		}
 		if sum, err := hex.DecodeString(fingerprint); err != nil || len(sum) != sha256.Size {
-			return fmt.Errorf("relay-clients: %q: want %s and 64 hexadecimal digits", client, fingerprintPrefix)
+			return fmt.Errorf("relay-clients: %q: must be %s followed by 64 hexadecimal digits", client, fingerprintPrefix)
 		}
 	}
 
 	switch {
 	case len(l.RelayClients) > 0 && l.tls == smtpd.TLSOff:
-		return errors.New("relay-clients: client certificates need TLS, but tls is off")
+		return errors.New("relay-clients: client certificates require TLS, but tls is off")
 	case hasNames && l.ClientCA == "":
-		return errors.New("relay-clients: names need client-ca, the CA that has issued the certificates")
+		return errors.New("relay-clients: names require client-ca, the CA that issued the client certificates")
 	case l.ClientCA != "" && !hasNames:
-		return errors.New("client-ca: want names of clients in relay-clients, too")
+		return errors.New("client-ca: requires client names in relay-clients")
 	}
 
-	if l.proxyFrom, err = parseNetworks(l.ProxyFrom, "so any client could claim a false address"); err != nil {
+	if l.proxyFrom, err = parseNetworks(l.ProxyFrom, "so any client could spoof its address"); err != nil {
 		return fmt.Errorf("proxy-from: %w", err)
 	}
 	return nil

@@ -39,7 +39,7 @@ func (c *Config) completeMilters() error {
 			return fmt.Errorf("milter: %q: %w", m.Name, err)
 		}
 		if slices.Contains(names, m.Name) {
-			return fmt.Errorf("milter: %q: the name is used twice", m.Name)
+			return fmt.Errorf("milter: %q: duplicate name", m.Name)
 		}
 		names = append(names, m.Name)
 	}
@@ -51,7 +51,7 @@ func (c *Config) completeMilters() error {
 		}
 		for _, name := range l.Milters {
 			if !slices.Contains(names, name) {
-				return fmt.Errorf("listener: %q: milters: there is no [[smtp.milter]] with the name %q", l.Listen, name)
+				return fmt.Errorf("listener: %q: milters: no [[smtp.milter]] named %q", l.Listen, name)
 			}
 		}
 	}
@@ -60,7 +60,7 @@ func (c *Config) completeMilters() error {
 
 func (m *Milter) complete() error {
 	if m.Name == "" || strings.ContainsAny(m.Name, " \t\r\n\"") {
-		return errors.New("name: want a word")
+		return errors.New("name: must be a single word")
 	}
 	m.cfg = milter.Config{Name: m.Name, Address: m.Address, OpenMax: m.ConnectionsMax}
 	if err := m.cfg.WhenAway.UnmarshalText([]byte(cmp.Or(m.WhenAway, "tempfail"))); err != nil {
@@ -83,13 +83,13 @@ func (m *Milter) complete() error {
 			return fmt.Errorf("%s: %w", timeout.key, err)
 		}
 		if d < 100*time.Millisecond || d > 10*time.Minute { // clients give up after ten minutes
-			return fmt.Errorf("%s: want 100ms to 10m", timeout.key)
+			return fmt.Errorf("%s: must be between 100ms and 10m", timeout.key)
 		}
 		*timeout.value = d
 	}
 
 	if m.ConnectionsMax < 0 {
-		return fmt.Errorf("connections-max: %d: want 0 or more", m.ConnectionsMax)
+		return fmt.Errorf("connections-max: %d: must not be negative", m.ConnectionsMax)
 	}
 	if m.SizeMax != "" {
 		n, err := mail.ParseSize(m.SizeMax)

@@ -80,9 +80,9 @@ func (p *Ports) checkPort(l *port) string {
 	case !l.worksWithoutTLS():
 		return fmt.Sprintf("SMTP listener %s will not open after a restart: %v", l.Listen, err)
 	case rules.Certificate() == nil:
-		return fmt.Sprintf("SMTP listener %s offers no TLS: %v", l.Listen, err)
+		return fmt.Sprintf("SMTP listener %s is not offering TLS: %v", l.Listen, err)
 	}
-	return fmt.Sprintf("SMTP listener %s will offer no TLS after a restart: %v", l.Listen, err)
+	return fmt.Sprintf("SMTP listener %s will not offer TLS after a restart: %v", l.Listen, err)
 }
 
 // worksWithoutTLS reports whether the listener may open without its certificate, which is then

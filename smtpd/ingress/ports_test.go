@@ -43,8 +43,8 @@ func TestListenerWithFaultyFile(t *testing.T) {
 		open           bool   // the listener opens nevertheless
 		later          string // reported if the file becomes faulty while the listener is open
 	}{
-		{"optional certificate", `role = "mx"`, "cert.pem", true, "will offer no TLS after a restart"},
-		{"key of an optional certificate", `role = "mx"`, "key.pem", true, "will offer no TLS after a restart"},
+		{"optional certificate", `role = "mx"`, "cert.pem", true, "will not offer TLS after a restart"},
+		{"key of an optional certificate", `role = "mx"`, "key.pem", true, "will not offer TLS after a restart"},
 		{"required certificate", "role = \"mx\"\ntls = \"required\"", "cert.pem", false, "will not open after a restart"},
 		{"certificate of a listener that offers AUTH", "role = \"mx\"\nauth = \"may\"", "cert.pem", false, "will not open after a restart"},
 		{"certificate of a listener for relay clients", `role = "internal"` + relay, "key.pem", false, "will not open after a restart"},

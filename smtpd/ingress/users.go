@@ -58,7 +58,7 @@ func (a Auth) checkSocket() error {
 	info, err := os.Stat(a.Dovecot)
 	isOtherFile := err == nil && info.Mode().Type() != os.ModeSocket
 	if a.Dovecot != "" && (!filepath.IsAbs(a.Dovecot) || isOtherFile) {
-		return fmt.Errorf("smtp.auth.dovecot: %q: want the absolute path of a Unix socket, such as /run/dovecot/auth-client", a.Dovecot)
+		return fmt.Errorf("smtp.auth.dovecot: %q: must be the absolute path of a Unix socket, such as /run/dovecot/auth-client", a.Dovecot)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bo
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	})
 	if err != nil {
-		c.log.Warn("client may not relay: its certificate has a listed name, but is not valid for the client CA",
+		c.log.Warn("client may not relay: certificate name is listed, but verification against the client CA failed",
 			"name", chain[0].Subject.String(), "error", err)
 	}
 	return err == nil
@@ -150,7 +150,7 @@ func (c *relayClients) refresh() (*x509.CertPool, error) {
 		return c.pool, nil
 	}
 	if isNews := c.file.Reload(c.loadCA, c.ca); isNews && c.file.Err != nil {
-		c.log.Error("cannot read the new CA of clients, still using the old one", "error", c.file.Err)
+		c.log.Error("cannot read the new client CA, still using the old one", "error", c.file.Err)
 	}
 	return c.pool, c.file.Err
 }

@@ -108,7 +108,7 @@ func TestRelayClients(t *testing.T) {
 	check("of the new CA", foreign.sign(&x509.Certificate{DNSNames: []string{"app.example"}, ExtKeyUsage: client}), "app.example")
 	write(t, file, []byte("nonsense"))
 	check("the file is no good", foreign.sign(&x509.Certificate{DNSNames: []string{"app.example"}, ExtKeyUsage: client}), "app.example")
-	if !strings.Contains(log.String(), "cannot read the new CA of clients") || !strings.Contains(log.String(), "client may not relay") {
+	if !strings.Contains(log.String(), "cannot read the new client CA") || !strings.Contains(log.String(), "client may not relay") {
 		t.Errorf("log:\n%s", &log)
 	}
 }

@@ -97,7 +97,7 @@ const chunkMax = 65535
 // packets. The client gives up after ten minutes (RFC 5321 §4.5.3.2.6).
 const progressMax = 9 * time.Minute
 
-var errProtocol = errors.New("not the milter protocol")
+var errProtocol = errors.New("milter protocol violation")
 
 // conn is a connection to a filter.
 type conn struct {
@@ -146,7 +146,7 @@ func (c *conn) negotiate(timeout time.Duration) error {
 		return err
 	}
 	if code != cmdOptions || len(data) < 12 {
-		return fmt.Errorf("answer %q of %d bytes to the options: %w", code, len(data), errProtocol)
+		return fmt.Errorf("unexpected options response %q (%d bytes): %w", code, len(data), errProtocol)
 	}
 
 	c.version = binary.BigEndian.Uint32(data)

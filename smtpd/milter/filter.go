@@ -39,7 +39,7 @@ func (p Policy) String() string { return policies[p] }
 func (p *Policy) UnmarshalText(b []byte) error {
 	i := slices.Index(policies, string(b))
 	if i < 0 {
-		return fmt.Errorf("%q is none of tempfail, accept and quarantine", b)
+		return fmt.Errorf("%q: must be tempfail, accept or quarantine", b)
 	}
 	*p = Policy(i)
 	return nil
@@ -122,14 +122,14 @@ func parseAddress(s string) (network, address string, err error) {
 			return "tcp", rest, nil
 		}
 	}
-	return "", "", fmt.Errorf("%q: want inet:HOST:PORT or unix:/PATH", s)
+	return "", "", fmt.Errorf("%q: must be inet:HOST:PORT or unix:/PATH", s)
 }
 
 // reconnectDelay is the time after a failed attempt to connect in which other
 // sessions fail immediately, so that they do not all wait for the same timeout.
 const reconnectDelay = 2 * time.Second
 
-var errRecentFailure = errors.New("connecting to it has just failed")
+var errRecentFailure = errors.New("a recent connection attempt failed")
 
 // open waits for a free slot, which is the right to have a connection, and connects to the
 // filter. The connection keeps its slot until the session gives it back.
@@ -199,7 +199,7 @@ func (f *Filter) recordAnswer() {
 	f.state.Away, f.state.Since, f.state.Error = false, time.Time{}, ""
 	f.mu.Unlock()
 	if wasAway {
-		f.log.Info("milter works again", "downtime", time.Since(since).Round(time.Second))
+		f.log.Info("milter recovered", "downtime", time.Since(since).Round(time.Second))
 	}
 }
 

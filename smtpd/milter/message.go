@@ -141,7 +141,7 @@ func (s *Session) sendBody(p *peer) error {
 	for sent := int64(0); sent < s.body.size && !p.done && !p.skipsBody; sent += chunkMax {
 		piece := buffer[:min(s.body.size-sent, chunkMax)]
 		if _, err := s.spool.ReadAt(piece, s.body.start+sent); err != nil {
-			return fmt.Errorf("%w: read the message: %w", errNotApplied, err)
+			return fmt.Errorf("%w: read message: %w", errNotApplied, err)
 		}
 		if err := p.ask(cmdBody, piece, nil); err != nil {
 			return err

@@ -74,7 +74,7 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 }
 
 // errDisconnected means that the connection was lost earlier in the same message.
-var errDisconnected = errors.New("the connection was lost earlier in this message")
+var errDisconnected = errors.New("connection lost earlier in this transaction")
 
 // lockConn keeps other sessions from taking the connection. It returns an error if
 // there is no connection any more.
@@ -124,7 +124,7 @@ func (p *peer) ask(cmd byte, data []byte, macros []string) error {
 	code, answer, err := p.conn.receive(timeout)
 	p.took += time.Since(begun)
 	if err != nil {
-		return fmt.Errorf("answer to %q: %w", cmd, err)
+		return fmt.Errorf("response to %q: %w", cmd, err)
 	}
 	p.filter.recordAnswer()
 	return p.handleAnswer(cmd, code, answer)
@@ -142,13 +142,13 @@ func (p *peer) askFinal(macros []string, collect func(change) error) error {
 	p.conn.addPacket(cmdEnd, nil)
 	begun := time.Now()
 	if err := p.conn.flush(p.filter.cfg.Content); err != nil {
-		return fmt.Errorf("send the end of the message: %w", err)
+		return fmt.Errorf("send end of message: %w", err)
 	}
 
 	for {
 		code, data, err := p.conn.receive(p.filter.cfg.Content)
 		if err != nil {
-			return fmt.Errorf("answer to the end of the message: %w", err)
+			return fmt.Errorf("response to end of message: %w", err)
 		}
 		if !isChange(code) {
 			p.filter.recordAnswer()
@@ -213,7 +213,7 @@ func (p *peer) handleAnswer(cmd, code byte, data []byte) error {
 	case rspReject, rspTempfail, rspReply, rspShutdown:
 		return p.handleRefusal(cmd, code, data)
 	}
-	return fmt.Errorf("answer %q to %q: %w", code, cmd, errProtocol)
+	return fmt.Errorf("unexpected response %q to %q: %w", code, cmd, errProtocol)
 }
 
 // handleRefusal returns the reply for the client. After the refusal of a recipient,

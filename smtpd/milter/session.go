@@ -169,7 +169,7 @@ func (s *Session) replyTo(p *peer, err error) error {
 		return refusal
 	}
 	if errors.Is(err, errNotApplied) {
-		p.filter.log.Warn("message deferred because the changes of a milter cannot be applied",
+		p.filter.log.Warn("message deferred because milter changes cannot be applied",
 			"session", s.client.Session, "message", s.id, "error", err)
 		p.quit() // the filter may still be sending changes
 		return reply.FilterChangesInvalid.Reply(p.filter.Name())
@@ -178,7 +178,7 @@ func (s *Session) replyTo(p *peer, err error) error {
 		return s.away // the message gets the same reply as at the first failure
 	}
 	if s.ctx.Err() != nil {
-		return fmt.Errorf("ask milter %s: %w", p.filter.Name(), err)
+		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
 	// The policy does not apply to a busy filter: all its connections are in use (errBusy), or
 	// another session has taken ours (errRevoked). Otherwise a client could bypass the filter by

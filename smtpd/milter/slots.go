@@ -36,8 +36,8 @@ type slot struct {
 const idleMax = 10 * time.Second
 
 var (
-	errBusy    = errors.New("all connections to it are in use")
-	errRevoked = errors.New("another session has taken the connection")
+	errBusy    = errors.New("all milter connections are in use")
+	errRevoked = errors.New("connection was reassigned to another session")
 )
 
 func newSlots(n int) *slots {

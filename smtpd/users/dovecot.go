@@ -57,14 +57,14 @@ func (d Dovecot) logIn(ctx context.Context, l Login) (User, error) {
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", d.Socket)
 	if err != nil {
-		return User{}, fmt.Errorf("ask Dovecot: %w", err)
+		return User{}, fmt.Errorf("query Dovecot: %w", err)
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) }) // ends reads and writes
 	defer stop()
 	u, err := askDovecot(conn, l)
 	if err != nil && !errors.Is(err, ErrDenied) {
-		err = fmt.Errorf("ask Dovecot on %s: %w", d.Socket, err)
+		err = fmt.Errorf("query Dovecot at %s: %w", d.Socket, err)
 	}
 	return u, err
 }
@@ -119,12 +119,12 @@ func readHandshake(lines *bufio.Scanner) error {
 			plain = plain || len(fields) > 1 && fields[1] == "PLAIN"
 		case "DONE":
 			if !plain {
-				return errors.New("the mechanism PLAIN is missing in auth_mechanisms")
+				return errors.New("PLAIN is missing from auth_mechanisms")
 			}
 			return nil
 		}
 	}
-	return errors.New("the handshake does not end")
+	return errors.New("handshake is too long")
 }
 
 func nextLine(lines *bufio.Scanner) (string, error) {
@@ -138,7 +138,7 @@ func nextLine(lines *bufio.Scanner) (string, error) {
 func parseResult(line string) (User, error) {
 	fields := strings.Split(line, "\t")
 	if len(fields) < 2 || fields[1] != "1" {
-		return User{}, errors.New("unexpected answer")
+		return User{}, errors.New("unexpected response")
 	}
 
 	switch fields[0] {
@@ -148,14 +148,14 @@ func parseResult(line string) (User, error) {
 				return User{Name: name}, nil
 			}
 		}
-		return User{}, errors.New("the answer contains no valid user")
+		return User{}, errors.New("no valid username in response")
 	case "FAIL":
 		if slices.Contains(fields[2:], "temp") || slices.Contains(fields[2:], "code=temp_fail") {
 			return User{}, errors.New("temporary failure")
 		}
 		return User{}, ErrDenied
 	}
-	return User{}, errors.New("unexpected answer")
+	return User{}, errors.New("unexpected response")
 }
 
 // escapes decodes the characters that Dovecot writes as the byte 1 and a letter or digit.

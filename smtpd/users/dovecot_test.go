@@ -69,18 +69,18 @@ func TestDovecotAcceptsLogin(t *testing.T) {
 
 func TestDovecotErrors(t *testing.T) {
 	for _, c := range []struct{ name, handshake, answer, want string }{
-		{"wrong password", dovecotHandshake, "FAIL\t1\tuser=anna\tauthz\n", "wrong name or password"},
+		{"wrong password", dovecotHandshake, "FAIL\t1\tuser=anna\tauthz\n", "invalid username or password"},
 		{"temporary failure", dovecotHandshake, "FAIL\t1\tuser=anna\ttemp\n", "temporary failure"},
 		{"temporary failure, newer version", dovecotHandshake, "FAIL\t1\tuser=anna\tcode=temp_fail\n", "temporary failure"},
-		{"answer to another request", dovecotHandshake, "OK\t2\tuser=anna\n", "unexpected answer"},
-		{"question", dovecotHandshake, "CONT\t1\t\n", "unexpected answer"},
+		{"answer to another request", dovecotHandshake, "OK\t2\tuser=anna\n", "unexpected response"},
+		{"question", dovecotHandshake, "CONT\t1\t\n", "unexpected response"},
 		{"no user", dovecotHandshake, "OK\t1\n", "no valid user"},
 		{"invalid user", dovecotHandshake, "OK\t1\tuser=an\x01\x01na\n", "no valid user"},
 		{"no answer", dovecotHandshake, "", "unexpected EOF"},
 		{"endless line", dovecotHandshake, strings.Repeat("x", dovecotLineMax+1), "token too long"},
 		{"other version", "VERSION\t2\t0\nDONE\n", "", "unsupported protocol version"},
 		{"no PLAIN", "VERSION\t1\t2\nMECH\tCRAM-MD5\nDONE\n", "", "PLAIN is missing"},
-		{"endless handshake", "VERSION\t1\t2\n" + strings.Repeat("MECH\tPLAIN\n", dovecotLinesMax), "", "handshake does not end"},
+		{"endless handshake", "VERSION\t1\t2\n" + strings.Repeat("MECH\tPLAIN\n", dovecotLinesMax), "", "handshake is too long"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d, _ := startDovecot(t, c.handshake, c.answer)

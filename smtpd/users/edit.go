@@ -25,7 +25,7 @@ var (
 // Add adds a user to the file. It creates the file if necessary, and can be repeated with the same values.
 func Add(path string, u User, password string) error {
 	if !isValidName(u.Name) {
-		return fmt.Errorf("invalid user name %q: want 1 to %d bytes without spaces and colons", u.Name, nameMax)
+		return fmt.Errorf("invalid username %q: must be 1 to %d bytes with no spaces or colons", u.Name, nameMax)
 	}
 	if err := errors.Join(checkSenders(u.Senders), checkPassword(password)); err != nil {
 		return err
@@ -46,7 +46,7 @@ func Add(path string, u User, password string) error {
 // checkPassword returns an error for a password that Authenticate would always deny.
 func checkPassword(password string) error {
 	if password == "" || len(password) > passwordMax || strings.Contains(password, "\x00") {
-		return fmt.Errorf("invalid password: want 1 to %d bytes without NUL", passwordMax)
+		return fmt.Errorf("invalid password: must be 1 to %d bytes with no NUL characters", passwordMax)
 	}
 	return nil
 }
@@ -115,11 +115,11 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	// Lock the directory, because the file itself is replaced.
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
-		return fmt.Errorf("change users: %w", err)
+		return fmt.Errorf("update users: %w", err)
 	}
 	defer dir.Close()
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX); err != nil {
-		return fmt.Errorf("change users: lock %s: %w", dir.Name(), err)
+		return fmt.Errorf("update users: lock %s: %w", dir.Name(), err)
 	}
 
 	old, _, err := readFile(path)

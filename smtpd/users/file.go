@@ -41,7 +41,7 @@ func parseFile(text string) (list []entry, err error) {
 		}
 		e, err := parseEntry(line)
 		if err == nil && slices.ContainsFunc(list, func(x entry) bool { return x.user.Name == e.user.Name }) {
-			err = fmt.Errorf("user %q exists twice", e.user.Name)
+			err = fmt.Errorf("duplicate user %q", e.user.Name)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", i+1, err)
@@ -66,11 +66,11 @@ func readFile(path string) (text string, entries []entry, err error) {
 func parseEntry(line string) (e entry, err error) {
 	fields := strings.Split(line, ":")
 	if len(fields) != 2 && len(fields) != 3 {
-		return e, errors.New("want NAME:HASH or NAME:HASH:SENDERS")
+		return e, errors.New("expected NAME:HASH or NAME:HASH:SENDERS")
 	}
 	e.user.Name = fields[0]
 	if !isValidName(e.user.Name) {
-		return e, fmt.Errorf("invalid user name %q", e.user.Name)
+		return e, fmt.Errorf("invalid username %q", e.user.Name)
 	}
 	if e.hash, err = ParseHash(fields[1]); err != nil {
 		return e, fmt.Errorf("user %q: %w", e.user.Name, err)
@@ -87,7 +87,7 @@ func checkSenders(list []string) error {
 		local, domain, _ := strings.Cut(s, "@")
 		isAddress := domain != "" && !strings.ContainsAny(domain, "@* ") && !strings.ContainsAny(local, "*: ,")
 		if s != "*" && !isAddress {
-			return fmt.Errorf("invalid sender %q: want user@domain, @domain or *", s)
+			return fmt.Errorf("invalid sender %q: must be user@domain, @domain or *", s)
 		}
 	}
 	return nil
@@ -173,7 +173,7 @@ func (f *File) read() error {
 	slices.SortFunc(list, func(a, b entry) int { return strings.Compare(a.user.Name, b.user.Name) })
 	f.entries = list
 	if info.Mode().Perm()&0o007 != 0 {
-		f.log.Warn("the users file is readable by all users of this host", "file", f.path)
+		f.log.Warn("users file is world-accessible", "file", f.path)
 	}
 	return nil
 }
@@ -187,9 +187,9 @@ func (f *File) currentEntries() []entry {
 	isNews := f.file.Reload(f.read, f.path)
 	switch {
 	case isNews && f.file.Err == nil:
-		f.log.Info("users file was read", "file", f.path, "users", len(f.entries))
+		f.log.Info("users file loaded", "file", f.path, "users", len(f.entries))
 	case isNews:
-		f.log.Error("cannot read the users file; the old users stay valid", "error", f.file.Err)
+		f.log.Error("cannot read the users file, still using the previous version", "error", f.file.Err)
 	}
 	return f.entries
 }

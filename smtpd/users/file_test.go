@@ -171,13 +171,13 @@ func TestFileIsReadAgainAfterPassingError(t *testing.T) {
 func TestParseErrorNamesLineButNoPassword(t *testing.T) {
 	hash := NewHash("x").String()
 	for text, want := range map[string]string{
-		"a:" + hash + "\nb":                  "line 2: want NAME:HASH",
+		"a:" + hash + "\nb":                  "line 2: expected NAME:HASH",
 		"a:s3cret":                           `line 1: user "a": not an argon2id hash`,
-		"\n\na:" + hash + "\na:" + hash:      `line 4: user "a" exists twice`,
+		"\n\na:" + hash + "\na:" + hash:      `line 4: duplicate user "a"`,
 		"a:" + hash + ":x":                   `line 1: invalid sender "x"`,
 		"a:" + hash + ":x@y,":                `line 1: invalid sender ""`,
-		"a:" + hash + ":x@y:z":               "line 1: want NAME:HASH",
-		" a:" + hash:                         `line 1: invalid user name " a"`,
+		"a:" + hash + ":x@y:z":               "line 1: expected NAME:HASH",
+		" a:" + hash:                         `line 1: invalid username " a"`,
 		"a:" + strings.Repeat("s3cret", 100): `line 1: user "a": not an argon2id hash`,
 	} {
 		_, err := parseFile(text)
@@ -206,8 +206,8 @@ func TestEditErrors(t *testing.T) {
 		{Add(path, User{Name: "anna"}, "y"), ErrUserExists.Error()},
 		{Add(path, User{Name: "anna"}, "one"), ErrUserExists.Error()},
 		{Add(path, User{Name: "bob"}, "y"), ErrUserExists.Error()},
-		{Add(path, User{Name: "a b"}, "y"), "invalid user name"},
-		{Add(path, User{Name: "#a"}, "y"), "invalid user name"},
+		{Add(path, User{Name: "a b"}, "y"), "invalid username"},
+		{Add(path, User{Name: "#a"}, "y"), "invalid username"},
 		{Add(path, User{Name: "carol", Senders: []string{"x"}}, "y"), "invalid sender"},
 		{Add(path, User{Name: "carol"}, strings.Repeat("y", passwordMax+1)), "invalid password"},
 		{Add(path, User{Name: "carol"}, ""), "invalid password"},

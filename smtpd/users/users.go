@@ -41,7 +41,7 @@ type User struct {
 // ErrDenied means that the user does not exist or that the password is wrong. The error
 // does not tell which, so that a client cannot find out which users exist. Any other
 // error means that the login could not be checked.
-var ErrDenied = errors.New("wrong name or password")
+var ErrDenied = errors.New("invalid username or password")
 
 // Limits in bytes. RFC 4616 §2 allows 255 characters each.
 const (

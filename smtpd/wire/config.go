@@ -21,7 +21,7 @@ var (
 	ErrTooLarge = errors.New("message is too large")
 	ErrSlow     = errors.New("timeout while receiving the message")
 	ErrLost     = errors.New("connection lost before the end of the message")
-	ErrAborted  = errors.New("client has aborted the message")
+	ErrAborted  = errors.New("client aborted the message")
 )
 
 // Timeouts limit how long the server waits.

@@ -53,7 +53,7 @@ func readProxyHeader(r io.Reader) (proxyHeader, error) {
 		return readProxyBinary(r)
 	}
 	if !bytes.HasPrefix(start[:], []byte("PROXY ")) {
-		return proxyHeader{}, fmt.Errorf("%w: begins with %q", errProxyHeader, start)
+		return proxyHeader{}, fmt.Errorf("%w: starts with %q", errProxyHeader, start)
 	}
 	return readProxyLine(r, start[:])
 }
@@ -62,7 +62,7 @@ func readProxyHeader(r io.Reader) (proxyHeader, error) {
 func readProxyBytes(r io.Reader, b []byte) error {
 	_, err := io.ReadFull(r, b)
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
-		return fmt.Errorf("%w: the connection has ended", errProxyHeader)
+		return fmt.Errorf("%w: connection closed", errProxyHeader)
 	}
 	return err
 }

@@ -39,7 +39,7 @@ const (
 )
 
 // ErrDamaged means that a file is damaged, incomplete or not a backup.
-var ErrDamaged = errors.New("the backup is damaged or incomplete")
+var ErrDamaged = errors.New("the backup is corrupt or incomplete")
 
 // Head describes the origin of a backup.
 type Head struct {

@@ -42,12 +42,12 @@ func NewReader(in io.Reader) (*Reader, error) {
 	r := &Reader{in: bufio.NewReaderSize(in, pieceMax), sum: sha256.New(), buf: make([]byte, pieceMax)}
 	m := make([]byte, len(magic))
 	if _, err := io.ReadFull(r.in, m); err != nil || string(m) != magic {
-		return nil, fmt.Errorf("%w: the file does not begin like a backup", ErrDamaged)
+		return nil, fmt.Errorf("%w: missing backup file signature", ErrDamaged)
 	}
 	r.sum.Write(m)
 	r.readRecord()
 	if r.err == nil && r.next.kind != kindHead {
-		r.fail("the first record is not a head")
+		r.fail("the first record is not a header")
 	}
 	r.decodeJSON(&r.Head)
 	r.readRecord()
@@ -75,7 +75,7 @@ func (r *Reader) readRecord() {
 	}
 	n := binary.BigEndian.Uint32(head[1:])
 	if n > pieceMax {
-		r.fail("a record has %d bytes, but at most %d are allowed", n, pieceMax)
+		r.fail("record too large: %d bytes, limit is %d", n, pieceMax)
 		return
 	}
 
@@ -92,7 +92,7 @@ func (r *Reader) readRecord() {
 
 	computed := crc32.Update(crc32.Checksum(head[:], castagnoli), castagnoli, r.buf[:n])
 	if computed != binary.BigEndian.Uint32(sum[:]) {
-		r.fail("the checksum of a record is wrong")
+		r.fail("record checksum mismatch")
 		return
 	}
 
@@ -182,7 +182,7 @@ func (r *Reader) readContent(
 	// With a drop record, the writer has marked a content that it could not read to the end. The file is intact.
 	whole := r.err == nil && r.next.kind != kindDrop
 	if whole && (size != c.Size || sum.Sum64() != c.Sum) {
-		r.fail("size or checksum of content %s is wrong", c.ID)
+		r.fail("size or checksum mismatch for content %s", c.ID)
 		whole = false
 	}
 	if err := done(c, whole); err != nil {
@@ -200,19 +200,19 @@ func (r *Reader) readContent(
 // Close reads the tail, and verifies that the file was complete and unchanged.
 func (r *Reader) Close() error {
 	if r.err == nil && r.next.kind != kindTail {
-		r.fail("it has a record of kind %q instead of a tail", r.next.kind)
+		r.fail("expected a trailer, got a record of kind %q", r.next.kind)
 	}
 	seen := r.Tail // so far it has what readContent has counted
 	r.decodeJSON(&r.Tail)
 	switch {
 	case r.err != nil:
 	case r.Tail.SHA256 != hex.EncodeToString(r.sum.Sum(nil)):
-		r.fail("the checksum of the file is wrong")
+		r.fail("file checksum mismatch")
 	case r.Tail.Contents != seen.Contents || r.Tail.Bytes != seen.Bytes:
-		r.fail("it has %d contents instead of %d, or their size is wrong", seen.Contents, r.Tail.Contents)
+		r.fail("content count or total size mismatch (found %d items, expected %d)", seen.Contents, r.Tail.Contents)
 	default:
 		if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
-			r.fail("there is data after the tail")
+			r.fail("unexpected data after the trailer")
 		}
 	}
 	return r.err

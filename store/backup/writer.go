@@ -102,7 +102,7 @@ func (w *Writer) Content(c mail.Content, r io.Reader) error {
 	w.writeRecord(kindContent, p)
 	n, err := w.writePieces(kindData, r)
 	if err == nil && n != c.Size && w.err == nil {
-		err = fmt.Errorf("content %s has %d bytes instead of %d", c.ID, n, c.Size)
+		err = fmt.Errorf("content %s is %d bytes, expected %d", c.ID, n, c.Size)
 	}
 	if err != nil {
 		w.writeRecord(kindDrop, nil)

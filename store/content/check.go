@@ -69,7 +69,7 @@ func (s *Store) ReadThrough(
 		return nil
 	})
 	if err = cmp.Or(err, skipped); err != nil {
-		return seg.number + 1, fmt.Errorf("read through segment %s: %w", seg.segmentID, err)
+		return seg.number + 1, fmt.Errorf("verify segment %s: %w", seg.segmentID, err)
 	}
 	return seg.number + 1, nil
 }

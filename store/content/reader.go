@@ -222,7 +222,7 @@ func (r *Reader) loadPiece(i int) error {
 		r.summed += int64(p.length)
 		if r.summed == c.Size && r.sum.Sum64() != c.Sum {
 			r.loaded = noPiece
-			why := errors.New("the checksum of the complete content differs")
+			why := errors.New("checksum mismatch for the complete content")
 			return &Damage{ID: c.ID, instance: r.instance, at: p.position(), why: why}
 		}
 	}

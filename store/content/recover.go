@@ -73,7 +73,7 @@ func (s *Store) loadSegments() error {
 		case s.ReadOnly: // nothing may be removed
 		case isUnfinishedIndex || isOrphanedIndex:
 			if isOrphanedIndex {
-				s.reportDamage("a content segment is missing, but its index exists", "segment", segID.number)
+				s.reportDamage("content segment is missing, but its index exists", "segment", segID.number)
 			}
 			if err := s.FS.Remove(s.FS.PathJoin(s.Dir, f)); err != nil {
 				return err
@@ -93,7 +93,7 @@ func (s *Store) prepareDir() (err error) {
 		return err
 	}
 	if s.lock, err = s.FS.Lock(s.FS.PathJoin(s.Dir, "LOCK")); err != nil {
-		return fmt.Errorf("another process uses the content store: %w", err)
+		return fmt.Errorf("content store is in use by another process: %w", err)
 	}
 	return nil
 }
@@ -107,14 +107,14 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 		info, err := s.FS.Stat(s.path(segID, segmentSuffix))
 		switch {
 		case isUnreadable(err):
-			s.reportDamage("a content segment is unreadable", "segment", segID.number, "error", err)
+			s.reportDamage("content segment is unreadable", "segment", segID.number, "error", err)
 			return seg, nil // the index tells which contents are damaged
 		case err != nil:
 			return nil, err
 		case info.Size() >= seg.end:
 			return seg, nil
 		}
-		indexErr = fmt.Errorf("segment has %d bytes of %d", info.Size(), seg.end)
+		indexErr = fmt.Errorf("segment is %d bytes, expected %d", info.Size(), seg.end)
 	}
 
 	switch {
@@ -122,7 +122,7 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 		return nil, indexErr
 	case errors.Is(indexErr, fs.ErrNotExist): // no damage: the segment was still open when the process ended
 	default:
-		s.reportDamage("the index of a content segment is damaged, using the records instead",
+		s.reportDamage("content segment index is corrupt, scanning the records instead",
 			"segment", segID.number, "error", indexErr)
 	}
 
@@ -153,7 +153,7 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	if !isDamage {
 		return nil, cause
 	}
-	s.Logger.Error("the index of a content segment is damaged, using the records instead",
+	s.Logger.Error("content segment index is corrupt, scanning the records instead",
 		"segment", bad.number, "error", cause)
 
 	seg, err := s.recoverSegment(bad.segmentID)
@@ -201,7 +201,7 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	}
 	f, err := open(s.path(segID, segmentSuffix), vfs.WriteCategoryUnspecified)
 	if isUnreadable(err) { // all its contents are missing, but the file stays, because the next start may read it
-		s.reportDamage("a content segment is unreadable", "segment", segID.number, "error", err)
+		s.reportDamage("content segment is unreadable", "segment", segID.number, "error", err)
 		seg := newSegment(segID, segmentHeaderLen, nil)
 		seg.readFailed = true
 		return seg, nil
@@ -222,14 +222,14 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		// Before the proof, everything was durable, so a gap is damage. After it, a write
 		// was interrupted by a crash, and was never acknowledged.
 		if gap.from < scanned.proof {
-			s.reportDamage("content segment is damaged", "segment", segID.number, "from", gap.from, "to", gap.to)
+			s.reportDamage("content segment is corrupt", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
-			s.Logger.Info("a content segment ends with an incomplete record, which was never acknowledged",
+			s.Logger.Info("content segment ends with an incomplete, unacknowledged record",
 				"segment", segID.number, "from", gap.from, "to", gap.to)
 		}
 	}
 	if len(scanned.lost) > 0 {
-		s.Logger.Warn("contents with missing or damaged records are skipped",
+		s.Logger.Warn("skipping content with missing or corrupt records",
 			"segment", segID.number, "contents", scanned.lost)
 	}
 

@@ -71,7 +71,7 @@ func Open(o Options) (*Store, error) {
 		o.SegmentSize = 64 << 20
 	}
 	if o.SegmentSize < 0 || o.SegmentSize > 1<<30 {
-		return nil, fmt.Errorf("segment size %d is not between 1 and 1 GiB", o.SegmentSize)
+		return nil, fmt.Errorf("segment size %d must be between 1 byte and 1 GiB", o.SegmentSize)
 	}
 	if o.Logger == nil {
 		o.Logger = hclog.NewNullLogger()
@@ -190,7 +190,7 @@ func (s *Store) checkSpaceRarely() error {
 // CheckSpace returns ErrFull if less than SpaceMin is free now.
 func (s *Store) CheckSpace() error {
 	if free := s.measureFree(); free != FreeUnknown && free < s.SpaceMin {
-		return fmt.Errorf("%w: %d bytes are free, %d are required", ErrFull, free, s.SpaceMin)
+		return fmt.Errorf("%w: %d bytes free, %d required", ErrFull, free, s.SpaceMin)
 	}
 	return nil
 }
@@ -283,7 +283,7 @@ func (s *Store) saveIndex(seg *segment) error {
 	}
 	err := s.writeIndex(seg)
 	if isDiskFull(err) {
-		s.Logger.Warn("no disk space for the index of a content segment, keeping it in memory",
+		s.Logger.Warn("no disk space for content segment index, keeping it in memory",
 			"segment", seg.number, "contents", seg.count)
 		return nil
 	}

@@ -318,7 +318,7 @@ func (sw *sweep) removeFiles(seg *segment) error {
 
 // errRebuilt ends a sweep during which a damaged index was created again. Entries may have other places
 // in the new index, so addUpLive may have missed needed contents. The next sweep uses the new index.
-var errRebuilt = errors.New("an index was created again meanwhile; the next sweep continues")
+var errRebuilt = errors.New("an index was rebuilt during the sweep; will continue in the next sweep")
 
 // removeFromTable removes segments from the table.
 func (sw *sweep) removeFromTable(uses []*segmentUse) error {
@@ -373,7 +373,7 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 				isComplete = false
 			case errors.As(err, &d):
 				isComplete = false
-				sw.Logger.Error("a content that is still needed is damaged, keeping its segment",
+				sw.Logger.Error("content is corrupt but still needed, keeping its segment",
 					"content", id, "segment", use.number, "error", err)
 				sw.stats.Damaged = append(sw.stats.Damaged, d)
 			case err != nil:

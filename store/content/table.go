@@ -188,7 +188,7 @@ func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
 }
 
 // errEnough ends the walk of Contents when its caller wants no more.
-var errEnough = errors.New("enough contents")
+var errEnough = errors.New("iteration stopped")
 
 // Contents calls yield for each complete content, in any order, until it returns false.
 // Contents that are committed or deleted meanwhile may be included.
@@ -208,7 +208,7 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 		})
 		if err != nil {
 			if err != errEnough {
-				s.Logger.Error("cannot list all contents", "segment", seg.number, "error", err)
+				s.Logger.Error("cannot list all stored content", "segment", seg.number, "error", err)
 			}
 			return
 		}

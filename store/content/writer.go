@@ -136,9 +136,9 @@ func (w *Writer) Abort() {
 // Errors of a Store and its writers and readers.
 var (
 	ErrExists   = errors.New("content exists")
-	ErrFull     = errors.New("too little free space for content")
+	ErrFull     = errors.New("not enough free space for content")
 	ErrNotFound = errors.New("content not found")
-	ErrDamaged  = errors.New("content damaged")
+	ErrDamaged  = errors.New("content is corrupt")
 	ErrClosed   = errors.New("content store or writer closed")
 	ErrTooLarge = errors.New("content too large")
 )

@@ -62,11 +62,11 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 			return err
 		case "logs": // entries by their index; checked below
 		default:
-			return damaged("bucket %q", bucket)
+			return damaged("unexpected bucket %q", bucket)
 		}
 
 		if len(key) != 8 {
-			return damaged("an index of %d bytes", len(key))
+			return damaged("invalid index length of %d bytes", len(key))
 		}
 		index := binary.BigEndian.Uint64(key)
 		if last != 0 && index != last+1 {

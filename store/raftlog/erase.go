@@ -12,7 +12,7 @@ import (
 // as free, and a small site may not need that page again for months. This file removes such pages from the file.
 
 // ErrBusy means that the log was written while EraseDeleted read it.
-var ErrBusy = errors.New("the raft log has changed meanwhile")
+var ErrBusy = errors.New("the raft log was modified concurrently")
 
 // EraseDeleted replaces the free pages of the file by holes. Reading a large log takes too long to let appends
 // wait for it. So EraseDeleted reads without a lock, and returns ErrBusy if bbolt has committed a transaction meanwhile.

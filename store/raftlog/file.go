@@ -29,7 +29,7 @@ func compactFile(o Options, live int64) {
 		err = os.Rename(name, o.Path)
 	}
 	if err != nil {
-		o.Logger.Warn("cannot copy the raft log to free disk space, will retry at the next start", "error", err)
+		o.Logger.Warn("cannot compact the raft log to free disk space, will retry at the next startup", "error", err)
 		_ = os.Remove(name)
 	}
 }

@@ -192,7 +192,7 @@ func readHalves(f vfs.File) ([]byte, error) {
 		return nil, err
 	}
 	if info.Size() != 2*journalHalf {
-		return nil, damaged("the journal has %d bytes instead of %d", info.Size(), 2*journalHalf)
+		return nil, damaged("the journal is %d bytes, expected %d", info.Size(), 2*journalHalf)
 	}
 	b := make([]byte, 2*journalHalf)
 	if _, err := f.ReadAt(b, 0); err == nil || errors.Is(err, io.EOF) {

@@ -121,7 +121,7 @@ func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error
 	case !errors.Is(err, fs.ErrNotExist):
 		return known, false, err
 	case known:
-		return true, false, damaged("the file of the journal is missing")
+		return true, false, damaged("the journal file is missing")
 	}
 	return false, false, nil
 }

@@ -9,7 +9,7 @@ import (
 
 // ErrMismatch means that the log is too old for the state tables, or the state tables for the log.
 // The cause is a file that was lost, or replaced by an older image.
-var ErrMismatch = errors.New("the raft log and the state do not belong together")
+var ErrMismatch = errors.New("the raft log does not match the state")
 
 // MatchState checks that the log belongs to a state whose last applied entry is (index,
 // term). The log and the state are separate files, so a crash or a restored file can make them
@@ -41,10 +41,10 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 	case index == 0 && first <= 1: // nothing was applied yet, and the log is empty (first is 0) or complete
 		return false, false, nil
 	case first > index+1: // the entries in between are in neither
-		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log begins at entry %d",
+		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log starts at entry %d",
 			ErrMismatch, index, first)
 	case current < term: // the log, with the vote, is an older image
-		return false, false, fmt.Errorf("%w: the state is from term %d, but the log only from term %d",
+		return false, false, fmt.Errorf("%w: the state is at term %d, but the log is only at term %d",
 			ErrMismatch, term, current)
 	case first == index+1 || first == 0: // reason 1, or the log was emptied before
 		return false, false, nil
@@ -59,7 +59,7 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 	}
 
 	if !installed {
-		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing in the log (entries %d to %d)",
+		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing from the log (entries %d to %d)",
 			ErrMismatch, index, term, first, last)
 	}
 	return true, last >= index, nil // reason 2

@@ -37,7 +37,7 @@ const (
 )
 
 // ErrDamaged means that the files of the log are not as they were written.
-var ErrDamaged = errors.New("the raft log is damaged")
+var ErrDamaged = errors.New("the raft log is corrupt")
 
 func damaged(format string, a ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, a...)...)
@@ -81,7 +81,7 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	isMeta := native.Uint64(b) == id && native.Uint16(b[8:]) == pageMeta
 	isKnownFormat := native.Uint32(m) == boltMagic && native.Uint32(m[4:]) == boltVersion
 	if !isMeta || !isKnownFormat || native.Uint64(m[metaLen-8:]) != h.Sum64() {
-		return meta{}, damaged("meta page %d does not pass its checksum", id)
+		return meta{}, damaged("checksum mismatch in meta page %d", id)
 	}
 	return meta{
 		pageSize: uint64(native.Uint32(m[8:])),
@@ -98,7 +98,7 @@ func openPages(f io.ReaderAt, length int64) (*pages, error) {
 		return nil, err
 	}
 	if first.pageSize < 1024 || bits.OnesCount64(first.pageSize) != 1 {
-		return nil, damaged("pages of %d bytes", first.pageSize)
+		return nil, damaged("invalid page size %d", first.pageSize)
 	}
 	m, err := readMeta(f, int64(first.pageSize), 1)
 	if err != nil {
@@ -108,7 +108,7 @@ func openPages(f io.ReaderAt, length int64) (*pages, error) {
 		m = first
 	}
 	if m.end > uint64(length)/first.pageSize {
-		return nil, damaged("the file has %d bytes of %d", length, m.end*first.pageSize)
+		return nil, damaged("the file is %d bytes, expected at least %d", length, m.end*first.pageSize)
 	}
 	return &pages{f: f, meta: m, size: first.pageSize, seen: make([]uint64, m.end/64+1)}, nil
 }
@@ -118,7 +118,7 @@ func openPages(f io.ReaderAt, length int64) (*pages, error) {
 func (p *pages) check(visit func(bucket, key, value []byte) error) error {
 	return p.walkTree(p.root, func(flags uint32, name, value []byte) error {
 		if flags&leafBucket == 0 {
-			return damaged("%q is no bucket", name)
+			return damaged("%q is not a bucket", name)
 		}
 		return p.walkBucket(bytes.Clone(name), bytes.Clone(value), visit)
 	})
@@ -134,7 +134,7 @@ func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []b
 		return visit(name, key, value)
 	}
 	if len(entry) < bucketLen {
-		return damaged("bucket %q has %d bytes", name, len(entry))
+		return damaged("bucket %q is only %d bytes", name, len(entry))
 	}
 	if root := native.Uint64(entry); root != 0 {
 		return p.walkTree(root, each)
@@ -159,7 +159,7 @@ func (p *pages) walkTree(root uint64, visit leafVisitor) error {
 // the number of pages to read at once.
 func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, visit leafVisitor) error {
 	if depth > depthMax {
-		return damaged("the tree is deeper than %d", depthMax)
+		return damaged("tree depth exceeds %d", depthMax)
 	}
 
 	b, err := p.readTreePage(id, ahead)
@@ -181,7 +181,7 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 		k, ok := sliceAt(b, at, native.Uint32(b[at:]), native.Uint32(b[at+4:]))
 		isOrdered := bytes.Compare(k, low) >= 0 && (i == 0 || bytes.Compare(k, *last) > 0)
 		if !ok || !isOrdered {
-			return damaged("page %d: key %d is out of place", id, i)
+			return damaged("page %d: key %d is out of bounds or out of order", id, i)
 		}
 		if err := p.walkNode(childID(b, i), p.countNearby(b, i, n), depth+1, k, last, visit); err != nil {
 			return err
@@ -224,7 +224,7 @@ func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit leafVisitor) 
 		v, valueFits := sliceAt(b, at+int(keyLen), pos, valueLen)
 		isOrdered := bytes.Compare(k, *last) > 0 && bytes.Compare(k, low) >= 0
 		if !keyFits || !valueFits || keyLen == 0 || !isOrdered {
-			return damaged("page %d: element %d is out of place", id, i)
+			return damaged("page %d: element %d is out of bounds or out of order", id, i)
 		}
 		*last = append((*last)[:0], k...)
 		if err := visit(flags, k, v); err != nil {
@@ -247,7 +247,7 @@ func sliceAt(b []byte, at int, pos, n uint32) ([]byte, bool) {
 // is valid until the next call. ahead is the number of pages to read at once.
 func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 	if id < 2 || id >= p.end { // 0 and 1 are the meta pages
-		return nil, damaged("page %d is not among the %d of the file", id, p.end)
+		return nil, damaged("page %d is out of range (file has %d pages)", id, p.end)
 	}
 	b, err := p.readPages(id, 1, ahead)
 	if err != nil {
@@ -257,11 +257,11 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 	overflow := uint64(native.Uint32(b[12:]))
 	isTreePage := kind == pageLeaf || kind == pageBranch
 	if native.Uint64(b) != id || !isTreePage || overflow >= p.end-id {
-		return nil, damaged("page %d is no page of a tree", id)
+		return nil, damaged("page %d is not a valid tree page", id)
 	}
 	for i := id; i <= id+overflow; i++ {
 		if p.wasVisited(i) {
-			return nil, damaged("page %d is in two places", i)
+			return nil, damaged("page %d is referenced twice", i)
 		}
 		p.seen[i/64] |= 1 << (i % 64)
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 // ErrInUse means that another process has the log open.
-var ErrInUse = errors.New("another process holds the data directory")
+var ErrInUse = errors.New("the data directory is in use by another process")
 
 const lockTimeout = time.Second
 
@@ -264,7 +264,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 }
 
 func (s *Store) deleteEntries(lo, hi uint64) error {
-	err := s.runWrite("shorten the raft log", func() error { return s.db.DeleteRange(lo, hi) })
+	err := s.runWrite("truncate the raft log", func() error { return s.db.DeleteRange(lo, hi) })
 	if err == nil {
 		s.sizes.removeRange(lo, hi)
 	}
@@ -301,7 +301,7 @@ func (s *Store) checkWritable() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.broken != nil {
-		return fmt.Errorf("not written after an earlier failure: %w", s.broken)
+		return fmt.Errorf("writes disabled after an earlier failure: %w", s.broken)
 	}
 	return nil
 }

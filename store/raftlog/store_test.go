@@ -216,7 +216,7 @@ func TestHangingWriteStopsTheProcess(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if all := f.list(); len(all) != 1 || !strings.Contains(all[0].Error(), "append to the raft log: no result after 10s") {
+		if all := f.list(); len(all) != 1 || !strings.Contains(all[0].Error(), "append to the raft log: timed out after 10s") {
 			t.Fatalf("Fatal was called with %v, want one error about the append", all)
 		}
 		close(d.hang)

@@ -45,7 +45,7 @@ func checkEntry(index uint64, l *raft.Log) error {
 	sum := l.Extensions
 	l.Extensions = nil
 	if l.Index != index || len(sum) != sumLen || binary.BigEndian.Uint32(sum) != entrySum(l) {
-		return damaged("entry %d does not pass its checksum", index)
+		return damaged("checksum mismatch in entry %d", index)
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func seal(key, val []byte) []byte {
 func unseal(key, rec []byte) ([]byte, error) {
 	n := len(rec) - sumLen
 	if n < 8 || binary.BigEndian.Uint32(rec[n:]) != recordSum(key, rec[:n]) {
-		return nil, damaged("%q does not pass its checksum", key)
+		return nil, damaged("checksum mismatch in %q", key)
 	}
 	return rec[:n], nil
 }

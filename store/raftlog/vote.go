@@ -21,7 +21,7 @@ var (
 	keyVote     = []byte("Vote") // the record: 8 bytes of term, big endian, then the candidate
 )
 
-var errNoTerm = errors.New("this version of Raft is not supported: it has stored the candidate of a vote without the term")
+var errNoTerm = errors.New("unsupported Raft library version: vote candidate stored without a term")
 
 // SetUint64 implements raft.StableStore.
 func (s *Store) SetUint64(key []byte, val uint64) error {

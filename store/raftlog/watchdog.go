@@ -63,7 +63,7 @@ func (w *watchdog) run(ctx context.Context, t *time.Ticker) {
 			return
 		case <-t.C:
 			if what, over := w.countTick(); over {
-				w.fatal(fmt.Errorf("%s: no result after %v, so the disk hangs", what, hangTime))
+				w.fatal(fmt.Errorf("%s: timed out after %v, disk is not responding", what, hangTime))
 				return
 			}
 		}

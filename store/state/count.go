@@ -33,7 +33,7 @@ var tallyMerger = &pebble.Merger{
 
 func (t *tally) MergeNewer(value []byte) error {
 	if len(value) != len(encodeTally(*t)) {
-		return fmt.Errorf("%w: the count of commits has %d bytes", ErrDamaged, len(value))
+		return fmt.Errorf("%w: commit counter has invalid length %d", ErrDamaged, len(value))
 	}
 	t.Present += binary.BigEndian.Uint64(value)
 	t.Last = max(t.Last, binary.BigEndian.Uint64(value[8:]))
@@ -71,7 +71,7 @@ func (d *DB) readTally() error {
 		err = errors.Join(t.MergeNewer(value), closer.Close())
 	}
 	if err == nil && t.Present != t.Last {
-		err = fmt.Errorf("%w: they have only %d of %d commits", ErrDamaged, t.Present, t.Last)
+		err = fmt.Errorf("%w: found only %d of %d commits", ErrDamaged, t.Present, t.Last)
 	}
 	d.commits = t.Last
 	return err

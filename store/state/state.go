@@ -33,7 +33,7 @@ import (
 )
 
 // ErrDamaged reports that the tables on disk are not as they were written.
-var ErrDamaged = errors.New("the state tables are damaged")
+var ErrDamaged = errors.New("the state tables are corrupt")
 
 // Options configures a DB.
 type Options struct {

@@ -28,7 +28,7 @@ const (
 
 // errMemory is returned when the disk does not keep up. By default, Pebble would block the write until the disk
 // has caught up, which a full disk never does. So its limits are turned off, and checkMemory replaces them.
-var errMemory = errors.New("the disk accepts no tracking records, because it is full or too slow")
+var errMemory = errors.New("cannot store tracking records: disk is full or too slow")
 
 // tableFS changes how Pebble creates and opens table files.
 type tableFS struct {
@@ -134,7 +134,7 @@ func (s *Store) Renew() error {
 		err = errors.Join(err, s.fs.RemoveAll(s.fs.PathJoin(s.dir, name)))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("delete the damaged tracking records: %w", err)
+		return fmt.Errorf("delete corrupt tracking records: %w", err)
 	}
 	if err := s.open(); err != nil {
 		return err

@@ -108,7 +108,7 @@ func (s *Store) use(f func(*pebble.DB) error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.db == nil {
-		return errors.New("the tracking records cannot be used")
+		return errors.New("tracking records are unavailable")
 	}
 	err := f(s.db)
 	s.noteDamage(err)
@@ -185,7 +185,7 @@ func (s *Store) Position() (position []byte, err error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read the position of tracking records: %w", err)
+		return nil, fmt.Errorf("read tracking position: %w", err)
 	}
 	return position, nil
 }

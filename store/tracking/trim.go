@@ -136,7 +136,7 @@ func firstAndLastDay(r pebble.Reader) (first, last day, err error) {
 	findDay(&first, (*pebble.Iterator).First)
 	findDay(&last, (*pebble.Iterator).Last)
 	if err = reading.Wait(); err != nil {
-		err = fmt.Errorf("find the first and the last day of tracking records: %w", err)
+		err = fmt.Errorf("find date range of tracking records: %w", err)
 	}
 	return first, last, err
 }

@@ -62,7 +62,7 @@ func (r *reader) readCSV(content []byte) {
 				continue
 			}
 			if !strings.Contains(row[0], "@") {
-				r.fail("the first row has no column %q", "address")
+				r.fail("header row has no %q column", "address")
 				return
 			}
 			columns["address"] = 0
@@ -95,7 +95,7 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 	// Addresses of other systems may contain spaces, so the words without "@" are no aliases.
 	proxies := slices.DeleteFunc(splitCell(cells["proxies"]), func(word string) bool { return !strings.Contains(word, "@") })
 	if len(proxies) == 0 && cells["proxies"] != "" {
-		r.fail("%s has %q instead of its addresses; export them joined by spaces", address, cells["proxies"])
+		r.fail("%s has %q instead of its addresses; export them as a space-separated list", address, cells["proxies"])
 	}
 	x := record{
 		addresses: r.parseAddresses(slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),

@@ -198,7 +198,7 @@ func (r *reader) refuse(format string, a ...any) {
 	if r.Skip {
 		r.Skipped = append(r.Skipped, r.newProblem(format, a...))
 	} else {
-		r.fail(format+"; to leave out such entries, use --skip-unsupported", a...)
+		r.fail(format+"; use --skip-unsupported to skip these entries", a...)
 	}
 }
 
@@ -214,7 +214,7 @@ func (r *reader) parseAddress(text string) (string, bool) {
 	}
 	a, err := mail.ParseAddress(text)
 	if err != nil || a.Domain == "" {
-		r.fail("%q is not an address", text)
+		r.fail("%q is not a valid address", text)
 		return "", false
 	}
 	return a.String(), true
@@ -240,7 +240,7 @@ func (r *reader) addTargets(address string, targets []string) {
 		r.addMailbox(address, "", nil)
 	case leadsToItself && !hasOthers:
 		// *@DOMAIN stands for all addresses of a domain, so it cannot be a mailbox.
-		r.warn("%s leads only to itself, and is left out", address)
+		r.warn("skipping %s: it only points to itself", address)
 	}
 
 	if hasOthers && r.isNew(ops.Group, address, targets) {
@@ -257,7 +257,7 @@ func (r *reader) isNew(kind ops.Object, address string, values []string) bool {
 	case !isKnown:
 		r.objects[name] = object{line: r.line, values: values}
 	case !slices.Equal(first.values, values):
-		r.fail("%s is already in line %d, with another value", address, first.line)
+		r.fail("%s is already defined on line %d with a different value", address, first.line)
 	}
 	return !isKnown
 }

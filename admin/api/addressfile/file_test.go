@@ -43,28 +43,28 @@ func TestParse(t *testing.T) {
 	}{
 		{"postfix recipients", Options{Format: Recipients}, "\n# c\nann@x.test OK\r\n  # inside\n\n  more\nbob@x.test\nann@x.test OK\n",
 			"3 ann@x.test\n7 bob@x.test\n"},
-		{"postfix recipients with problems", Options{Format: Recipients}, "  ann@x.test OK\n@x.test OK\nbob OK\n/^a/ OK\n", `line 1: the first entry must not begin with white space
-line 2: @x.test accepts all addresses; for this, run: mailraft directory domain set x.test --any-mailbox; to leave out such entries, use --skip-unsupported
+		{"postfix recipients with problems", Options{Format: Recipients}, "  ann@x.test OK\n@x.test OK\nbob OK\n/^a/ OK\n", `line 1: the first entry must not start with whitespace
+line 2: @x.test accepts all addresses; to configure this, run: mailraft directory domain set x.test --any-mailbox; use --skip-unsupported to skip these entries
 line 3: bob has no domain; use --domain NAME
-line 4: regular expressions are not possible; to leave out such entries, use --skip-unsupported
+line 4: regular expressions are not supported; use --skip-unsupported to skip these entries
 `},
 		{"postfix virtual", Options{Format: Virtual, Domain: "x.test", Skip: true}, "x.test anything\ninfo@x.test ann@x.test, bob\n  cy@y.test\nann@x.test ANN@x.test\n@x.test ann@x.test\nbob@x.test bob@x.test cy@y.test\n",
 			"4 ann@x.test\n6 bob@x.test\n2 info@x.test -> ann@x.test,bob@x.test,cy@y.test\n5 *@x.test -> ann@x.test\n" +
-				"6 bob@x.test -> bob@x.test,cy@y.test\nwarning line 1: x.test is taken for a domain, and is left out\n"},
+				"6 bob@x.test -> bob@x.test,cy@y.test\nwarning line 1: skipping x.test: it looks like a domain\n"},
 		{"rows of SQL", Options{Format: Virtual},
 			"all@x.test|ann@x.test\nann@x.test\tann@x.test\nAll@x.test,bob@x.test\nann@x.test|cy@y.test\n@y.test|@x.test\na|b@x.test ann@x.test\n",
 			"2 ann@x.test\n1 all@x.test -> ann@x.test,bob@x.test\n2 ann@x.test -> ann@x.test,cy@y.test\n5 *@y.test -> *@x.test\n" +
 				"6 a|b@x.test -> ann@x.test\n" +
-				"warning line 3: lines with the same address are joined, as rows of SQL are; in a text file, Postfix uses only the first\n"},
+				"warning line 3: lines with the same address are merged, like SQL rows; in a text file, Postfix uses only the first\n"},
 		{"rows of SQL without a target", Options{Format: Virtual}, "a@x.test|\nb@x.test ,\n@x.test|@x.test\n",
-			"line 1: a@x.test has no value\nline 2: b@x.test has no value\nwarning line 3: *@x.test leads only to itself, and is left out\n"},
+			"line 1: a@x.test has no value\nline 2: b@x.test has no value\nwarning line 3: skipping *@x.test: it only points to itself\n"},
 		{"users in SQL", Options{Format: Recipients}, "ann@x.test|x.test/ann/\n", "1 ann@x.test\n"},
 		{"alias domain", Options{Format: Virtual}, "@old.test @x.test\nann@y.test @x.test\n",
 			"1 *@old.test -> *@x.test\n2 ann@y.test -> ann@x.test\n"},
 		{"postfix transport", Options{Format: Recipients, Domain: "x.test", Skip: true}, "ann OK\ny.test smtp:[mx]\n",
-			"1 ann@x.test\nskipped line 2: y.test has a route, not a mailbox; add each domain with --next-hop or --database\n"},
+			"1 ann@x.test\nskipped line 2: y.test maps to a route, not a mailbox; add each domain with --next-hop or --database\n"},
 		{"users with a dot in postfix virtual", Options{Format: Virtual, Domain: "x.test"}, "x.test anything\njohn.smith js@x.test\n",
-			"2 john.smith@x.test -> js@x.test\nwarning line 1: x.test is taken for a domain, and is left out\n"},
+			"2 john.smith@x.test -> js@x.test\nwarning line 1: skipping x.test: it looks like a domain\n"},
 		{"aliases", Options{Format: Aliases, Domain: "x.test", Skip: true}, `postmaster: root
 "big team" : ann,
 	"john doe"@y.test
@@ -74,16 +74,16 @@ list: |/usr/bin/post my list, :include:/etc/list
 `, `1 postmaster@x.test -> root@x.test
 2 "big team"@x.test -> ann@x.test,"john doe"@y.test
 4 vacation@x.test -> ann@x.test
-skipped line 4: vacation starts the program /usr/bin/vacation -a x, ann, which is not possible
-skipped line 5: nobody writes to the file /dev/null, which is not possible
-skipped line 6: list starts the program /usr/bin/post my list, which is not possible
-skipped line 6: list includes the file /etc/list, which is not possible
+skipped line 4: vacation pipes to the command /usr/bin/vacation -a x, ann, which is not supported
+skipped line 5: nobody writes to the file /dev/null, which is not supported
+skipped line 6: list pipes to the command /usr/bin/post my list, which is not supported
+skipped line 6: list includes the file /etc/list, which is not supported
 `},
-		{"an address with two values", Options{Format: Aliases, Domain: "x.test"}, "a: b\nA: c\na: b\n", "1 a@x.test -> b@x.test\nline 2: A@x.test is already in line 1, with another value\n"},
+		{"an address with two values", Options{Format: Aliases, Domain: "x.test"}, "a: b\nA: c\na: b\n", "1 a@x.test -> b@x.test\nline 2: A@x.test is already defined on line 1 with a different value\n"},
 		{"csv", Options{Format: CSV}, "\ufeffName;Mail;Aliases;Database;Members\n\"Smith;\nAnn\";ann@x.test;a@x.test, aa@x.test;DB2;\n;;;;\nAll;all@x.test;;;ann@x.test bob@x.test\nBob;bob@x.test;;;\n",
 			"2 ann@x.test in DB2 [a@x.test aa@x.test]\n6 bob@x.test []\n5 all@x.test -> ann@x.test,bob@x.test\n"},
 		{"csv without names of columns", Options{Format: CSV}, "ann@x.test,Ann\nbob,Bob\n", "1 ann@x.test\nline 2: bob has no domain; use --domain NAME\n"},
-		{"csv without addresses", Options{Format: CSV}, "name,room\nann,7\n", "line 1: the first row has no column \"address\"\n"},
+		{"csv without addresses", Options{Format: CSV}, "name,room\nann,7\n", "line 1: header row has no \"address\" column\n"},
 		{"empty file", Options{Format: Recipients}, "# nothing\n", "the file contains no addresses\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -100,7 +100,7 @@ func TestRowKeepsItsMeaningOrIsNamed(t *testing.T) {
 		"mail,userPrincipalName|b@x,b@ad":                 "2 b@x",
 		"mail,authOrig|b@x,ann":                           "2 b@x",
 		"mail,members,RequireSenderAuth|g@x,a@x,FALSE":    "2 g@x -> a@x",
-		"mail,members,RequireSenderAuth|g@x,a@x,TRUE|c@x": "3 c@x|skipped line 2: g@x is not open to all senders (requiresenderauth), which is not possible",
+		"mail,members,RequireSenderAuth|g@x,a@x,TRUE|c@x": "3 c@x|skipped line 2: g@x restricts senders (requiresenderauth), which is not supported",
 		"mail,otherMailbox|b@x,b@y":                       "2 b@x|warning line 2: b@y in othermailbox is ignored",
 	} {
 		got := describe(Parse([]byte(strings.ReplaceAll(file, "|", "\n")), Options{Format: CSV, Skip: true}))
@@ -121,8 +121,8 @@ func TestExportOfExchangeKeepsAliases(t *testing.T) {
 		content = append(content, c, 0)
 	}
 	want := `3 ann@x [a@x]
-skipped line 4: all@x is no mailbox, and has no members with a mail address
-skipped line 5: bob@x has bob@y in forwardingsmtpaddress, whose meaning is not known
+skipped line 4: all@x is not a mailbox and has no members with an email address
+skipped line 5: bob@x has bob@y in unrecognized field forwardingsmtpaddress
 `
 	if got := describe(Parse(content, Options{Format: CSV, Skip: true})); got != want {
 		t.Errorf("got\n%s", got)

@@ -44,7 +44,7 @@ func (r *reader) readLines(content []byte) []logicalLine {
 	lines, orphan := logicalLines(content)
 	if orphan != 0 {
 		r.line = orphan
-		r.fail("the first entry must not begin with white space")
+		r.fail("the first entry must not start with whitespace")
 	}
 	return lines
 }
@@ -56,7 +56,7 @@ func (r *reader) readTable(content []byte, separators string, add func(key, valu
 		r.line = l.number
 		isRegexp := l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ")
 		if isRegexp {
-			r.refuse("regular expressions are not possible")
+			r.refuse("regular expressions are not supported")
 			continue
 		}
 		key, value := l.text, ""
@@ -78,11 +78,11 @@ func (r *reader) readRecipients(content []byte) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
 		if isRoute {
-			r.refuse("%s has a route, not a mailbox; add each domain with --next-hop or --database", key)
+			r.refuse("%s maps to a route, not a mailbox; add each domain with --next-hop or --database", key)
 			return
 		}
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
-			r.refuse("%s accepts all addresses; for this, run: %s", key,
+			r.refuse("%s accepts all addresses; to configure this, run: %s", key,
 				mail.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
 			return
 		}
@@ -112,7 +112,7 @@ func (r *reader) readVirtual(content []byte) {
 		case strings.HasPrefix(key, "@"):
 			key = directory.Wildcard + key
 		case looksLikeDomain && !strings.Contains(value, "@"):
-			r.warn("%s is taken for a domain, and is left out", key)
+			r.warn("skipping %s: it looks like a domain", key)
 			return
 		}
 
@@ -137,7 +137,7 @@ func (r *reader) readVirtual(content []byte) {
 			aliases = append(aliases, x)
 		} else if !hasJoined {
 			hasJoined = true
-			r.warn("lines with the same address are joined, as rows of SQL are; in a text file, Postfix uses only the first")
+			r.warn("lines with the same address are merged, like SQL rows; in a text file, Postfix uses only the first")
 		}
 		x.targets = append(x.targets, r.parseTargets(key, value)...)
 	})
@@ -180,11 +180,11 @@ func (r *reader) parseTargets(name, value string) (targets []string) {
 	for _, t := range splitTargets(value) {
 		switch {
 		case strings.HasPrefix(t, "|"):
-			r.refuse("%s starts the program %s, which is not possible", name, strings.TrimSpace(t[1:]))
+			r.refuse("%s pipes to the command %s, which is not supported", name, strings.TrimSpace(t[1:]))
 		case strings.HasPrefix(t, "/"):
-			r.refuse("%s writes to the file %s, which is not possible", name, t)
+			r.refuse("%s writes to the file %s, which is not supported", name, t)
 		case strings.HasPrefix(strings.ToLower(t), ":include:"):
-			r.refuse("%s includes the file %s, which is not possible", name, t[len(":include:"):])
+			r.refuse("%s includes the file %s, which is not supported", name, t[len(":include:"):])
 		default:
 			// A backslash keeps Postfix from expanding further aliases.
 			if address, ok := r.parseAddress(strings.TrimPrefix(t, `\`)); ok {

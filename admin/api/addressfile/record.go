@@ -47,10 +47,10 @@ func (r *reader) isUnderstood(x record) bool {
 			isSet := value != "" && !strings.EqualFold(value, "false")
 			switch {
 			case len(x.targets) > 0 && isSet && restriction.MatchString(field):
-				r.refuse("%s is not open to all senders (%s), which is not possible", name, field)
+				r.refuse("%s restricts senders (%s), which is not supported", name, field)
 				return false
 			case isOtherAddress && directsMail.MatchString(field):
-				r.refuse("%s has %s in %s, whose meaning is not known", name, address, field)
+				r.refuse("%s has %s in unrecognized field %s", name, address, field)
 				return false
 			case isOtherAddress && !isLoginName.MatchString(field):
 				r.warn("%s in %s is ignored", address, field)
@@ -59,7 +59,7 @@ func (r *reader) isUnderstood(x record) bool {
 	}
 
 	if len(x.targets) == 0 && noMailbox.MatchString(strings.ToLower(x.class)) {
-		r.refuse("%s is no mailbox, and has no members with a mail address", name)
+		r.refuse("%s is not a mailbox and has no members with an email address", name)
 		return false
 	}
 

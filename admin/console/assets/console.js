@@ -75,7 +75,7 @@ function markOffline(reason) {
 let newsTimer;
 function expectNews() {
   clearTimeout(newsTimer);
-  newsTimer = setTimeout(() => markOffline("No news for 10 s"), 10000);
+  newsTimer = setTimeout(() => markOffline("No updates for 10 s"), 10000);
 }
 
 // reload loads the page again, unless the reader is typing or has opened a dialog. The next change tries it again.
@@ -106,7 +106,7 @@ function connect() {
   });
   source.addEventListener("lost", e => { markOffline(JSON.parse(e.data)); expectNews(); });
   source.onerror = () => {
-    markOffline("The console does not answer");
+    markOffline("The console is not responding");
     if (source.readyState === EventSource.CLOSED) setTimeout(connect, 3000); // else the browser connects again itself
   };
 }
@@ -146,7 +146,7 @@ let preview = new AbortController();
 async function updatePreview(form) {
   const { signal } = preview = new AbortController(), text = await getPart(addressOf(form), signal).catch(() => "");
   if (signal.aborted) return; // a value has changed meanwhile
-  const fresh = parse(text || "The console does not answer."), parts = fresh.querySelectorAll("[data-fresh]");
+  const fresh = parse(text || "The console is not responding."), parts = fresh.querySelectorAll("[data-fresh]");
   if (!parts.length) return showError(form, (fresh.querySelector(".reply") ?? fresh).textContent.trim());
   showError(form, "");
   form.querySelectorAll("[data-fresh]").forEach((element, i) => morph(element, parts[i]));
@@ -200,7 +200,7 @@ document.addEventListener("submit", async e => {
     if (inDialog) dialog.close();
     showStatus(text);
   } catch {
-    showStatus("The console does not answer. Look whether anything was changed before you repeat it.");
+    showStatus("The console is not responding. Check whether the change took effect before retrying.");
   } finally {
     if (button) button.disabled = false;
   }

@@ -129,7 +129,7 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 	if err := first.Start(); err != nil {
 		return err
 	}
-	if err := b.waitFor(ctx, "the first member leads", func() error {
+	if err := b.waitFor(ctx, "the first member is the leader", func() error {
 		s, err := b.Status(ctx, first)
 		if err == nil && s.Member.LeaseLeft == 0 {
 			err = errors.New("no lease yet")
@@ -296,7 +296,7 @@ func (b *Boundary) Leader(ctx context.Context) (*Member, error) {
 			return m, nil
 		}
 	}
-	return nil, errors.New("no member leads")
+	return nil, errors.New("no leader")
 }
 
 // Ready waits until every running member accepts mail, or votes if it is a witness.
@@ -325,7 +325,7 @@ func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) err
 			}
 		}
 		if !await.Sleep(ctx, 100*time.Millisecond) {
-			return fmt.Errorf("wait until %s: %w (last: %w)", what, ctx.Err(), err)
+			return fmt.Errorf("wait until %s: %w (last error: %w)", what, ctx.Err(), err)
 		}
 	}
 }

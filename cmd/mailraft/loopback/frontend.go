@@ -55,8 +55,8 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 	}
 
 	b.FrontEnd = f
-	if err := f.start("front end", filepath.Join(f.Dir, "frontend.log"), b.Exe, "frontend", "--config", f.Config); err != nil {
+	if err := f.start("frontend", filepath.Join(f.Dir, "frontend.log"), b.Exe, "frontend", "--config", f.Config); err != nil {
 		return err
 	}
-	return b.waitFor(ctx, "the front end is ready", func() error { return f.Ready(ctx) })
+	return b.waitFor(ctx, "the frontend is ready", func() error { return f.Ready(ctx) })
 }

@@ -51,7 +51,7 @@ func (b *Boundary) createMembers() error {
 	}
 	extra := filepath.Join(b.Dir, fmt.Sprintf("m%d", b.Options.Members+1))
 	if _, err := os.Stat(extra); err == nil {
-		return fmt.Errorf("%s has a boundary with more members than %d", b.Dir, b.Options.Members)
+		return fmt.Errorf("%s contains a cluster with more than %d members", b.Dir, b.Options.Members)
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func (b *Boundary) checkPorts() error {
 	for i := range ports {
 		l, err := net.Listen("tcp", b.smtpAddress(i))
 		if err != nil {
-			return fmt.Errorf("%w; stop the program that has this port, or choose other ports with --smtp-port", err)
+			return fmt.Errorf("%w; stop the program using this port, or choose other ports with --smtp-port", err)
 		}
 		l.Close()
 	}

@@ -1,30 +1,30 @@
 #!/bin/sh
-# Writes packages and archives to bin/packages. "make packages" sets the variables, and runs this
-# script in the root of the source tree.
+# Builds packages and archives in bin/packages. "make packages" sets the variables and runs this
+# script from the repository root.
 set -eu
-umask 022 # the packages have the permissions of these files
+umask 022 # file permissions carry over into the packages
 : "$VERSION" "$GOTOOLCHAIN" "$NFPM" "$ARCHITECTURES" "$FORMATS"
 
 here=cmd/mailraft/packaging
 out=bin/packages
-SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) # makes packages of the same commit identical
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) # for reproducible builds
 export SOURCE_DATE_EPOCH
 
-# build_programs compiles mailraft and its hook, and fails if another version of Go was used.
+# build_programs compiles mailraft and its hook. It fails if the wrong Go version was used.
 build_programs() {
-	# shellcheck disable=SC2086 # BUILDFLAGS can have several words
+	# shellcheck disable=SC2086 # BUILDFLAGS may contain multiple flags
 	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.packaged=$VERSION" -o "$STAGE/" ./cmd/mailraft ./cmd/mailraft-hook
 	built=$(go version "$STAGE/mailraft")
 	case $built in
 	*": $GOTOOLCHAIN") ;;
 	*)
-		echo "$built, but packages need $GOTOOLCHAIN; check GOTOOLCHAIN and GOENV" >&2
+		echo "$built, but packages must be built with $GOTOOLCHAIN; check GOTOOLCHAIN and GOENV" >&2
 		exit 1
 		;;
 	esac
 }
 
-# write_manual converts the list of commands, which is generated from the program, to a manual page.
+# write_manual converts the generated command reference to a man page.
 write_manual() {
 	{
 		printf '%% mailraft 8\n\n# NAME\n\nmailraft - replicated mail queue\n\n'
@@ -35,7 +35,7 @@ write_manual() {
 	rm "$out/manual.md"
 }
 
-# copy_documents keeps the folders of the documents, so that the links between them work. The guides also link to the design notes.
+# copy_documents copies the docs and the design notes they link to, preserving paths so that relative links work.
 copy_documents() {
 	git ls-files ':(glob)*.md' ':(glob)**/DESIGN.md' docs ':!*.go' | while read -r file; do
 		install -D -m 644 "$file" "$STAGE/doc/$file"

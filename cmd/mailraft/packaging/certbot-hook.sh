@@ -1,6 +1,6 @@
 #!/bin/sh
-# Gives a certificate of certbot to mailraft, because only root can read certbot's keys.
-# Run it once with the name of the certificate. From then on, certbot runs it after each renewal.
+# Copies a certbot certificate and key for mailraft, since only root can read certbot's keys.
+# Run it once with the certificate name. certbot will then run it after each renewal.
 set -eu
 
 command -v mailraft >/dev/null || exit 0 # the package was removed
@@ -9,7 +9,7 @@ config=/etc/mailraft/mailraft.toml
 live=${RENEWED_LINEAGE:-}
 [ $# = 0 ] || live=/etc/letsencrypt/live/$1
 if [ -z "$live" ]; then
-	# shellcheck disable=SC2010 # the names are only shown
+	# shellcheck disable=SC2010 # the names are only for display
 	echo "usage: $0 NAME, where NAME is one of: $(ls /etc/letsencrypt/live 2>/dev/null | grep -v README | tr '\n' ' ')" >&2
 	exit 64
 fi
@@ -22,19 +22,19 @@ trap 'rm -f "$cert.new" "$key.new" "$cert.toml"' EXIT
 install -m 640 -g mailraft "$live/fullchain.pem" "$cert.new"
 install -m 640 -g mailraft "$live/privkey.pem" "$key.new"
 
-# Check only the pair of files, because certbot does not repeat this hook after an error in the configuration was corrected.
+# Validate only the certificate and key. If an unrelated config error failed this hook, certbot wouldn't retry it.
 printf 'name = "check"\nhostname = "check.invalid"\ndir = "/nonexistent"\n[cluster]\nlisten = "127.0.0.1:1"\n[smtp]\ntls-cert = "%s"\ntls-key = "%s"\n' "$cert.new" "$key.new" >"$cert.toml"
 chmod 644 "$cert.toml"
 runuser -u mailraft -- mailraft config check --config "$cert.toml" >/dev/null
 
-mv "$cert.new" "$cert" # a running member notices new files by itself
+mv "$cert.new" "$cert" # a running member picks up the new files automatically
 mv "$key.new" "$key"
 [ $# = 1 ] || exit 0
 grep -qF "\"$cert\"" $config || sed -i -e "s|^# tls-cert = .*|tls-cert = \"$cert\"|" -e "s|^# tls-key  = .*|tls-key  = \"$key\"|" $config
 if ! grep -qF "\"$cert\"" $config; then
-	echo "Write these lines to $config, below [smtp], and run this command again:" >&2
+	echo "Add these lines to the [smtp] section of $config, then rerun this command:" >&2
 	printf 'tls-cert = "%s"\ntls-key  = "%s"\n' "$cert" "$key" >&2
 	exit 78
 fi
-echo "mailraft uses the certificate $name from now on, also after each renewal."
+echo "mailraft now uses the $name certificate and will pick up renewals automatically."
 if systemctl is-active --quiet mailraft; then systemctl reload mailraft; fi

@@ -1,4 +1,4 @@
-# Completion for bash. The table is made by: go test ./cmd/mailraft -run TestCompletionScript -rewrite
+# Bash completion for mailraft. To regenerate the table: go test ./cmd/mailraft -run TestCompletionScript -rewrite
 declare -gA _mailraft_words=(
 	['mailraft']='status console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot host lmtp-server config directory database user demo dev --help'
 	['mailraft status']='--socket --addr --identity --output --help'

@@ -1,4 +1,4 @@
-# Content of the .deb and .rpm packages. build.sh sets the variables.
+# Contents of the .deb and .rpm packages. build.sh sets the variables.
 name: mailraft
 arch: ${ARCH}
 platform: linux
@@ -7,8 +7,9 @@ section: mail
 maintainer: mailraft maintainers <postmaster@localhost>
 description: |
   Replicated mail queue
-  mailraft accepts mail on several servers, and answers 250 only after a majority
-  of them has stored the message. It delivers by LMTP or SMTP.
+  mailraft accepts mail on multiple servers and replies 250 only after the
+  message is on two disks and committed through Raft.
+  It delivers over LMTP or SMTP.
 
 contents:
   - src: ${STAGE}/mailraft
@@ -87,13 +88,13 @@ contents:
     type: tree
     expand: true
 
-# Debian restarts only its own HAProxy, and Dovecot runs a copy of bash for us.
+# Reconfigure when these are upgraded: Debian only restarts its own HAProxy service, and our Dovecot setup uses a copy of bash.
 deb:
   triggers:
     interest_noawait: [/usr/sbin/haproxy, /bin/bash, /usr/bin/bash]
 
 rpm:
-  buildhost: localhost # instead of the name of this host, so that all hosts build the same package
+  buildhost: localhost # for reproducible builds
 
 scripts:
   postinstall: cmd/mailraft/packaging/postinstall.sh

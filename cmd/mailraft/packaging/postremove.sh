@@ -15,11 +15,11 @@ remove | 0) [ ! -d /run/systemd/system ] || systemctl daemon-reload ;;
 esac
 
 if [ "$1" != purge ] && [ -n "$(ls -A $data 2>/dev/null)" ]; then
-	echo "mailraft: if this host is still a member of a boundary, the others report it as down. If it will not return, run on one of them:"
+	echo "mailraft: if this host is still a cluster member, the others will report it as down. If it will not rejoin, run on another member:"
 	echo "  mailraft boundary remove NAME"
 fi
 [ "$1" != remove ] || exit 0
 if [ -n "$(ls -A $data 2>/dev/null)" ]; then
-	echo "mailraft: $data was kept, because it may hold accepted mail. To delete it permanently:"
+	echo "mailraft: $data was kept because it may contain accepted mail. To delete it permanently:"
 	echo "  rm -r $data"
 fi

@@ -2,12 +2,12 @@
 # Stops the services before the package is removed. An upgrade does not stop them.
 set -eu
 
-[ ! -x /usr/local/bin/mailraft ] || exit 0 # the services run that program, and not the one of the package
+[ ! -x /usr/local/bin/mailraft ] || exit 0 # the services run that binary, not the packaged one
 
 [ "$1" = remove ] || [ "$1" = 0 ] || exit 0
-# A "host connect" that has failed half-way has not written haproxy.cfg yet, but Dovecot may already need our settings.
+# If "host connect" failed partway, Dovecot may depend on our settings even though haproxy.cfg doesn't exist yet.
 if [ -e /etc/mailraft/haproxy.cfg ] || { [ -e /etc/mailraft/host.json ] && [ -d /etc/dovecot/mailraft ]; }; then
-	echo 'mailraft: the mail of this host still passes through mailraft; first run "mailraft host disconnect"' >&2
+	echo 'mailraft: this host still routes mail through mailraft; run "mailraft host disconnect" first' >&2
 	exit 1
 fi
 [ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-fence mailraft mailraft-frontend mailraft-console mailraft-firewall

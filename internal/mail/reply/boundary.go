@@ -1,84 +1,98 @@
 package reply
 
-// This file defines the SMTP replies of a member that cannot take responsibility for a message, because of
-// its own condition or that of its boundary. A message is accepted in two steps: enough members store its content,
-// and then a log entry is committed. A member without a lease has lost contact with the leader.
+// These replies are used when a problem with the member or the cluster prevents us
+// from taking responsibility for a message. Accepting a message takes two steps:
+// storing its content on enough members, then committing a log entry. A member
+// without a lease has lost contact with the leader.
 
-// Replies of a member that accepts no mail now, to a new connection and to MAIL. The client
-// should try another member.
+// Replies to new connections and MAIL while the member isn't accepting mail. The
+// client should try another member.
 var (
-
-	// Stopping is sent when the member is stopping; also to MAIL, and to sessions without a transaction.
+	// Stopping is sent when the member is shutting down. Also applies to MAIL and to
+	// sessions with no transaction in progress.
 	Stopping = define(Connect, 421, "4.3.2", "Service is shutting down, try another server")
 
-	// ShuttingDown is sent when the member begins to stop.
-	ShuttingDown = define(Connect, 421, "4.3.2", "this server is shutting down; try another server")
+	// ShuttingDown is sent when the member is starting to shut down.
+	ShuttingDown = define(Connect, 421, "4.3.2", "Server is shutting down, try another server")
 
-	// NoLease is sent when the member has no lease.
-	NoLease = define(Connect, 421, "4.3.2", "this server is not connected to a quorum of its boundary; try another server")
+	// NoLease is sent when the member doesn't hold a lease from the leader.
+	NoLease = define(Connect, 421, "4.3.2", "Server is not connected to a quorum, try another server")
 
 	// NoVoters is sent when fewer than `min-voters` members have joined.
-	NoVoters = define(Connect, 421, "4.3.2", "the boundary is still being set up; try again later")
+	NoVoters = define(Connect, 421, "4.3.2", "Cluster is still being set up, try again later")
 
-	// NotAccepting is sent when the member is drained, is not a voter yet, or is marked as down.
-	NotAccepting = define(Connect, 421, "4.3.2", "this server accepts no mail now; try another server")
+	// NotAccepting is sent when the member is drained, marked as down or not yet a
+	// voter.
+	NotAccepting = define(Connect, 421, "4.3.2", "Server is not accepting mail, try another server")
 
-	// PrimaryNotAccepting is sent when the member was drained or marked as down while it received the message.
-	PrimaryNotAccepting = define(Message, 421, "4.3.2", "this member accepts no mail now; try another server")
+	// PrimaryNotAccepting is sent when the member was drained or marked as down while
+	// receiving the message.
+	PrimaryNotAccepting = define(Message, 421, "4.3.2", "Server has stopped accepting mail, try another server")
 )
 
-// Replies of a member that has no room, to DATA, BDAT and the end of the message.
+// Replies to DATA, BDAT and the end of the message when resources are low.
 var (
+	// NoRoom is sent when every member that could store the second copy is down or out
+	// of space, and at least one is out of space.
+	NoRoom = define(Data, 452, "4.3.1", "Insufficient storage on other members, try again later")
 
-	// NoRoom is sent when the members that could be the second holder are down or full, and at least one is full.
-	NoRoom = define(Data, 452, "4.3.1", "no other member has room for the message; try again later")
+	// DiskFull is sent when free disk space is below `disk.space-min`.
+	DiskFull = define(Data, 452, "4.3.1", "Disk on %s is almost full, try another server").enforcing("space-min")
 
-	// DiskFull is sent when less than `disk.space-min` is free.
-	DiskFull = define(Data, 452, "4.3.1", "the disk of %s is almost full; try another server").enforcing("space-min")
-
-	// ShareUsed is sent when less than twice `disk.space-medium` is free, and this network or user has [stored more than is
-	// left](../operations/safety-net.md#plan-disk-space).
-	ShareUsed = define(Data, 452, "4.3.1", "disk space is short, and your share of it is used up; try again later").
+	// ShareUsed is sent when free disk space is below twice `disk.space-medium` and
+	// the client's network or user is
+	// [using more space than remains free](../operations/safety-net.md#plan-disk-space).
+	ShareUsed = define(Data, 452, "4.3.1", "Disk space is low and you have used up your share, try again later").
 			enforcing("space-medium")
 
-	// MemoryLow is sent when the process uses more memory than `pressure.memory-high`.
-	MemoryLow = define(Data, 452, "4.3.1", "%s is short of memory; try another server").enforcing("memory-high")
+	// MemoryLow is sent when the process's memory usage exceeds
+	// `pressure.memory-high`.
+	MemoryLow = define(Data, 452, "4.3.1", "%s is low on memory, try another server").enforcing("memory-high")
 
-	// QueueFull is sent when there are more active messages than `pressure.queue-high`.
-	QueueFull = define(Data, 452, "4.3.1", "the queue of %s is too long; try another server").enforcing("queue-high")
+	// QueueFull is sent when the number of active messages exceeds
+	// `pressure.queue-high`.
+	QueueFull = define(Data, 452, "4.3.1", "Queue on %s is full, try another server").enforcing("queue-high")
 )
 
 // Replies to a complete message that could not be stored safely.
 var (
+	// CommitTimeout is sent when the log entry isn't committed within
+	// `commit-timeout`.
+	CommitTimeout = define(Message, 421, "4.3.2", "Timeout waiting for a quorum, try another server")
 
-	// CommitTimeout is sent when the log entry was not committed within `commit-timeout`.
-	CommitTimeout = define(Message, 421, "4.3.2", "no quorum of the boundary answered in time; try another server")
+	// NoQuorum is sent when too few members could store the message and this member
+	// has lost its lease.
+	NoQuorum = define(Message, 421, "4.3.2", "Lost connection to a quorum, try another server")
 
-	// NoQuorum is sent when too few members could store the content, and the member has lost its lease.
-	NoQuorum = define(Message, 421, "4.3.2", "no connection to a quorum of the boundary; try another server")
+	// NoMajority is sent when the message content couldn't be replicated to enough
+	// members.
+	NoMajority = define(Message, 451, "4.4.0", "Too few members could store the message, try again later")
 
-	// NoMajority is sent when too few members could store the content.
-	NoMajority = define(Message, 451, "4.4.0", "too few members of the boundary could store the message; try again")
+	// NoShadow is sent when no eligible shadow server stores the message within
+	// `commit-timeout`.
+	NoShadow = define(Message, 451, "4.4.0", "No other member could store the shadow message, try again later")
 
-	// NoShadow is sent when no possible shadow server has stored the content within `commit-timeout`.
-	NoShadow = define(Message, 451, "4.4.0", "no other member could store the shadow message; try again")
+	// TooFewHolders is sent when too few voters hold the message content at the time
+	// the log entry is applied.
+	TooFewHolders = define(Message, 451, "4.4.0", "Message stored on only %d of %d members, try again later")
 
-	// TooFewHolders is sent when too few voters had the content when the log entry was applied.
-	TooFewHolders = define(Message, 451, "4.4.0", "message stored on only %d of %d members; try again")
+	// PrimaryWithoutContent is sent when the receiving member couldn't write the
+	// message to its own disk.
+	PrimaryWithoutContent = define(Message, 451, "4.4.0", "Receiving member could not store the message, try again later")
 
-	// PrimaryWithoutContent is sent when its own disk could not store the content.
-	PrimaryWithoutContent = define(Message, 451, "4.4.0", "the member that accepted the message has not stored it; try again")
+	// UploadExpired is sent when the log entry is applied more than ten minutes after
+	// the end of the message, by which time the content may have been deleted.
+	UploadExpired = define(Message, 451, "4.3.0", "Upload has expired, send the message again")
 
-	// UploadExpired is sent when the log entry was applied more than ten minutes after the end of the message, so the content may
-	// have been deleted.
-	UploadExpired = define(Message, 451, "4.3.0", "the upload has expired; send the message again")
+	// ClocksDiffer is sent when the upload's expiration time is too far ahead of the
+	// cluster's clock.
+	ClocksDiffer = define(Message, 451, "4.3.0", "Clock skew between members is too large, try again later")
 
-	// ClocksDiffer is sent when the content would be kept for too long without a log entry.
-	ClocksDiffer = define(Message, 451, "4.3.0", "the clocks of the members differ too much; try again later")
+	// MessageWithoutRecipients is sent when the log entry has no recipients. The
+	// checks at RCPT and DATA should prevent this.
+	MessageWithoutRecipients = define(Message, 554, "5.5.1", "No recipients")
 
-	// MessageWithoutRecipients is sent when the log entry has no recipients, which RCPT and DATA prevent.
-	MessageWithoutRecipients = define(Message, 554, "5.5.1", "no recipients")
-
-	// RecipientsAboveLimit is sent when the message has more recipients than the boundary allows.
-	RecipientsAboveLimit = define(Message, 452, "4.5.3", "%d recipients; at most %d in one message")
+	// RecipientsAboveLimit is sent when the message exceeds the cluster's recipient
+	// limit.
+	RecipientsAboveLimit = define(Message, 452, "4.5.3", "Message has %d recipients, maximum is %d")
 )

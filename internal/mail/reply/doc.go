@@ -1,6 +1,6 @@
-// Package reply contains every reply that the SMTP server can send to a client, with the
-// condition under which it is sent.
+// Package reply defines every reply the SMTP server can send and documents when
+// each is used.
 //
-// All packages that answer clients take their replies from here. docs/reference/smtp-replies.md is generated from
-// these definitions, so it is complete. The package does not send replies.
+// Packages that respond to SMTP clients must take their replies from here, so that
+// the generated list in docs/reference/smtp-replies.md stays complete.
 package reply

@@ -10,38 +10,39 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Entry defines a reply that the SMTP server can send. All replies are entries of one table, so that
-// docs/reference/smtp-replies.md can list them all, and so that a reply that was sent can be traced back to its entry.
+// An Entry defines an SMTP reply. Entries are registered in a single table, which
+// is used to generate docs/reference/smtp-replies.md and to map a reply on the
+// wire back to its definition.
 //
-// The doc comment of an entry has the form "Name is sent when ..." or "Name is sent for ...". Its
-// remainder is the condition in docs/reference/smtp-replies.md.
+// Each entry's doc comment must have the form "Name is sent when ..." or "Name is
+// sent for ...". The rest of the comment appears on the generated page.
 type Entry struct {
 	Code     int    // RFC 5321 §4.2
 	Enhanced string // RFC 3463; empty if the reply has none, such as 220 and 354
 	Text     string // format for fmt.Sprintf
-	At       Stage  // of the dialogue
+	At       Stage  // when the reply is sent
 
-	// Limit is the setting that this reply enforces, or empty. The metrics count replies by
-	// this name.
+	// Limit names the setting this reply enforces, if any. Metrics use it as a
+	// label when counting replies.
 	Limit string
 }
 
-// Stage is the step of the dialogue at which a reply is sent.
+// Stage is the point in an SMTP session at which a reply is sent.
 type Stage string
 
-// The stages, in the order of a dialogue.
+// Stages, in session order.
 const (
-	Connect  Stage = "connect"
-	Any      Stage = "any command"
-	Hello    Stage = "EHLO, HELO"
+	Connect  Stage = "Connection"
+	Any      Stage = "Any command"
+	Hello    Stage = "EHLO and HELO"
 	StartTLS Stage = "STARTTLS"
 	Auth     Stage = "AUTH"
 	MailFrom Stage = "MAIL"
 	RcptTo   Stage = "RCPT"
 	Data     Stage = "DATA"
 	Chunk    Stage = "BDAT"
-	Message  Stage = "end of the message"
-	Other    Stage = "other commands"
+	Message  Stage = "End of message"
+	Other    Stage = "Other commands"
 )
 
 var table []*Entry
@@ -62,8 +63,8 @@ func (e *Entry) enforcing(limit string) *Entry {
 	return e
 }
 
-// replacing records a reply of the SMTP library (go-smtp) that this reply replaces, by the
-// beginning of its text. If the library uses another code, that code comes first: "502 Missing".
+// replacing registers e as the replacement for the go-smtp reply that starts with
+// text. If go-smtp uses a different code, prefix text with it: "502 Missing".
 func (e *Entry) replacing(text string) *Entry {
 	code := e.Code
 	first, rest, _ := strings.Cut(text, " ")
@@ -74,13 +75,13 @@ func (e *Entry) replacing(text string) *Entry {
 	return e
 }
 
-// Reply returns the reply with its text formatted.
+// Reply formats the reply with args.
 func (e *Entry) Reply(args ...any) *mail.Reply {
 	return mail.Replyf(e.Code, e.Enhanced, e.Text, args...)
 }
 
-// Find returns the entry for a reply as sent, without CRLF. If several entries match, it returns
-// the one with the longest text.
+// Find returns the entry matching a reply line, given without its CRLF. If several
+// entries match, the one with the longest text wins.
 func Find(line string) (found *Entry, ok bool) {
 	code, _, _ := strings.Cut(line, " ")
 	for _, p := range patterns()[code] {
@@ -97,10 +98,10 @@ type pattern struct {
 	text  *regexp.Regexp
 }
 
-// verbs replaces the verbs of fmt that the entries use by patterns for their values.
+// verbs converts fmt verbs to regular expressions.
 var verbs = strings.NewReplacer("%d", `-?\d+`, "%s", `.*`)
 
-// patterns returns the patterns of all entries by their codes.
+// patterns returns every entry's pattern, keyed by reply code.
 var patterns = sync.OnceValue(func() map[string][]pattern {
 	all := map[string][]pattern{}
 	for _, e := range table {
@@ -112,8 +113,8 @@ var patterns = sync.OnceValue(func() map[string][]pattern {
 	return all
 })
 
-// FindLibrary returns the entry that replaces a reply of the SMTP library, or nil if the reply is
-// not one of the library. The text does not include the enhanced code.
+// FindLibrary returns the replacement for a go-smtp reply, or nil if there is
+// none. text must not include the enhanced status code.
 func FindLibrary(code int, text string) *Entry {
 	for _, l := range libraryTexts[code] {
 		if strings.HasPrefix(text, l.text) {
@@ -128,5 +129,5 @@ type libraryText struct {
 	entry *Entry
 }
 
-// libraryTexts contains the texts of the library by their codes.
+// libraryTexts holds the go-smtp replies we replace, keyed by reply code.
 var libraryTexts = map[int][]libraryText{}

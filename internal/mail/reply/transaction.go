@@ -1,134 +1,150 @@
 package reply
 
-// This file defines the SMTP replies to the sender and the recipients of a message. The directory lists our domains,
-// mailboxes and groups. In a verified domain, the mailbox server is asked about recipients that are not listed.
+// Replies to the envelope commands. Recipients are looked up in the directory,
+// which lists our domains, mailboxes and groups. For a verified domain, we check
+// unlisted recipients with the mailbox server.
 
 // Replies to MAIL.
 var (
-
-	// SenderOk is sent when a transaction begins.
+	// SenderOk is sent when the sender is accepted, starting a transaction.
 	SenderOk = define(MailFrom, 250, "2.1.0", "Sender ok").replacing("Roger, accepting mail from <")
 
-	// Nested is sent when a transaction is open (RFC 5321 §4.1.4).
+	// Nested is sent when a transaction is already in progress (RFC 5321 §4.1.4).
 	Nested = define(MailFrom, 503, "5.5.1", "Nested MAIL command")
 
-	// TooManyMessages is sent when the client can open another session.
+	// TooManyMessages is sent when the session has reached its message limit. The
+	// client can reconnect to send more.
 	TooManyMessages = define(MailFrom, 421, "4.7.0", "Too many messages in one session, closing connection").
 			enforcing("messages-per-session")
 
-	// MessageRate is sent when the client sends messages too fast.
+	// MessageRate is sent when the client exceeds its message rate limit.
 	MessageRate = define(MailFrom, 450, "4.7.1", "Too many messages from your address, try again later").enforcing("message-rate")
 
-	// MailSyntax is sent when the command is invalid.
-	MailSyntax = define(MailFrom, 501, "5.5.2", "Syntax: MAIL FROM:<address> and parameters").
+	// MailSyntax is sent when the command is malformed.
+	MailSyntax = define(MailFrom, 501, "5.5.2", "Syntax: MAIL FROM:<address> [parameters]").
 			replacing("Was expecting MAIL arg syntax of FROM:<address>")
 
-	// MailParameters is sent when the parameters are invalid.
-	MailParameters = define(MailFrom, 501, "5.5.4", "Malformed parameters of MAIL").
+	// MailParameters is sent when the ESMTP parameters can't be parsed.
+	MailParameters = define(MailFrom, 501, "5.5.4", "Malformed MAIL parameters").
 			replacing("Unable to parse MAIL ESMTP parameters")
 
-	// MailParameterUnknown is sent when the parameter belongs to an extension that is not offered.
-	MailParameterUnknown = define(MailFrom, 555, "5.5.4", "Parameter of MAIL not recognized").
+	// MailParameterUnknown is sent when a parameter belongs to an unsupported
+	// extension.
+	MailParameterUnknown = define(MailFrom, 555, "5.5.4", "MAIL parameter not recognized").
 				replacing("500 Unknown MAIL FROM argument")
 
-	// SizeSyntax is sent when the value of SIZE is not a number.
+	// SizeSyntax is sent when the SIZE value isn't a number.
 	SizeSyntax = define(MailFrom, 501, "5.5.4", "SIZE requires a number").replacing("Unable to parse SIZE as an integer")
 
-	// BodySyntax is sent when the value of BODY is unknown (RFC 6152).
+	// BodySyntax is sent when the BODY value isn't recognized (RFC 6152).
 	BodySyntax = define(MailFrom, 501, "5.5.4", "BODY requires 7BIT or 8BITMIME").replacing("Unknown BODY value")
 
-	// BinaryNotOffered is sent when the client has sent BODY=BINARYMIME (RFC 3030 §3).
-	BinaryNotOffered = define(MailFrom, 504, "5.6.1", "BINARYMIME is not offered").replacing("BINARYMIME is not implemented")
+	// BinaryNotOffered is sent when the client requests BODY=BINARYMIME (RFC 3030 §3).
+	BinaryNotOffered = define(MailFrom, 504, "5.6.1", "BINARYMIME not supported").replacing("BINARYMIME is not implemented")
 
-	// RequireTLSNotOffered is sent when the client has sent REQUIRETLS (RFC 8689).
-	RequireTLSNotOffered = define(MailFrom, 504, "5.5.4", "REQUIRETLS is not offered").replacing("REQUIRETLS is not implemented")
+	// RequireTLSNotOffered is sent when the client requests REQUIRETLS (RFC 8689).
+	RequireTLSNotOffered = define(MailFrom, 504, "5.5.4", "REQUIRETLS not supported").replacing("REQUIRETLS is not implemented")
 
-	// ReturnSyntax is sent when the value of RET is unknown (RFC 3461 §4.3).
+	// ReturnSyntax is sent when the RET value isn't recognized (RFC 3461 §4.3).
 	ReturnSyntax = define(MailFrom, 501, "5.5.4", "RET requires FULL or HDRS").replacing("Unknown RET value")
 
 	// SenderSyntax is sent when the address is invalid.
 	SenderSyntax = define(MailFrom, 501, "5.1.7", "Malformed sender address")
 
-	// UTF8NotRequested is sent when the address is not ASCII, and MAIL has no parameter SMTPUTF8 (RFC 6531 §3.4); also to RCPT.
-	UTF8NotRequested = define(MailFrom, 553, "5.6.7", "Address needs SMTPUTF8, which MAIL did not ask for")
+	// UTF8NotRequested is sent when the client uses a non-ASCII address without
+	// specifying SMTPUTF8 in MAIL (RFC 6531 §3.4). Also applies to RCPT.
+	UTF8NotRequested = define(MailFrom, 553, "5.6.7", "Non-ASCII address requires SMTPUTF8")
 )
 
 // Replies to RCPT.
 var (
-
 	// RecipientOk is sent when the recipient is accepted.
 	RecipientOk = define(RcptTo, 250, "2.1.5", "Recipient ok").replacing("I'll make sure <")
 
-	// MAILRequired is sent when no transaction is open.
+	// MAILRequired is sent when no transaction is in progress.
 	MAILRequired = define(RcptTo, 503, "5.5.1", "Send MAIL first").replacing("502 Missing MAIL FROM command.")
 
-	// RcptSyntax is sent when the command is invalid.
-	RcptSyntax = define(RcptTo, 501, "5.5.2", "Syntax: RCPT TO:<address> and parameters").
+	// RcptSyntax is sent when the command is malformed.
+	RcptSyntax = define(RcptTo, 501, "5.5.2", "Syntax: RCPT TO:<address> [parameters]").
 			replacing("Was expecting RCPT arg syntax of TO:<address>")
 
-	// RcptParameters is sent when the parameters are invalid.
-	RcptParameters = define(RcptTo, 501, "5.5.4", "Malformed parameters of RCPT").replacing("Unable to parse RCPT ESMTP parameters")
+	// RcptParameters is sent when the ESMTP parameters can't be parsed.
+	RcptParameters = define(RcptTo, 501, "5.5.4", "Malformed RCPT parameters").replacing("Unable to parse RCPT ESMTP parameters")
 
-	// RcptParameterUnknown is sent when the parameter belongs to an extension that is not offered.
-	RcptParameterUnknown = define(RcptTo, 555, "5.5.4", "Parameter of RCPT not recognized").
+	// RcptParameterUnknown is sent when a parameter belongs to an unsupported
+	// extension.
+	RcptParameterUnknown = define(RcptTo, 555, "5.5.4", "RCPT parameter not recognized").
 				replacing("500 Unknown RCPT TO argument").
 				replacing("504 RRVS is not implemented").
 				replacing("504 DELIVERBY is not implemented").
 				replacing("504 MT-PRIORITY is not implemented")
 
-	// NotifySyntax is sent when the value of NOTIFY is neither NEVER nor a list of SUCCESS, FAILURE and DELAY (RFC 3461 §4.1).
+	// NotifySyntax is sent when the NOTIFY value isn't NEVER or a combination of
+	// SUCCESS, FAILURE and DELAY (RFC 3461 §4.1).
 	NotifySyntax = define(RcptTo, 501, "5.5.4", "Malformed NOTIFY").replacing("Malformed NOTIFY parameter value")
 
 	// RecipientSyntax is sent when the address is invalid.
 	RecipientSyntax = define(RcptTo, 501, "5.1.3", "Malformed recipient address")
 
-	// Relaying is sent when the domain does not belong to the boundary, and the client may not relay.
-	Relaying = define(RcptTo, 550, "5.7.1", "relaying to %s is not permitted")
+	// Relaying is sent when the cluster doesn't handle the domain and the client isn't
+	// allowed to relay.
+	Relaying = define(RcptTo, 550, "5.7.1", "Relaying to %s is not permitted")
 
-	// RouteInAddress is sent when the local part contains %, ! or @, the directory does not list it, and the client may not relay.
-	RouteInAddress = define(RcptTo, 550, "5.7.1", "a route in the local part is not permitted")
+	// RouteInAddress is sent when a client that isn't allowed to relay uses %, ! or @
+	// in the local part of an address that isn't in the directory.
+	RouteInAddress = define(RcptTo, 550, "5.7.1", "Sender-specified routing is not permitted")
 
-	// NoRoute is sent when the client may relay, but no next hop is configured.
-	NoRoute = define(RcptTo, 451, "4.4.4", "no route to %s: the directory has no default route")
+	// NoRoute is sent when the client is allowed to relay, but no next hop is
+	// configured.
+	NoRoute = define(RcptTo, 451, "4.4.4", "No route to %s: no default route configured")
 
-	// NoMailbox is sent when our domain has no such address, or the server of a verified domain has refused it.
-	NoMailbox = define(RcptTo, 550, "5.1.1", "no mailbox of this name")
+	// NoMailbox is sent when the address doesn't exist in a local domain, or a
+	// verified domain's mailbox server rejects it.
+	NoMailbox = define(RcptTo, 550, "5.1.1", "No such mailbox")
 
-	// RefusedForNow is sent when the server of a verified domain has accepted it before; after an hour, the reply is 550.
-	RefusedForNow = define(RcptTo, 450, "4.1.1", "the mailbox server refuses this recipient now; try again later")
+	// RefusedForNow is sent when a verified domain's mailbox server rejects a
+	// recipient it previously accepted. After an hour, the reply changes to 550.
+	RefusedForNow = define(RcptTo, 450, "4.1.1", "Recipient currently rejected by mailbox server, try again later")
 
-	// ServerRefuses is sent when the server of a verified domain refuses a new recipient twice because its mailbox is full, and
-	// accepts another one.
-	ServerRefuses = define(RcptTo, 550, "5.2.0", "the mailbox server refuses this recipient: %s")
+	// ServerRefuses is sent when a verified domain's mailbox server rejects a new
+	// recipient twice because the mailbox is full, but accepts another recipient.
+	ServerRefuses = define(RcptTo, 550, "5.2.0", "Recipient rejected by mailbox server: %s")
 
-	// ServerDefers is sent when the server of a verified domain defers the recipient, or refuses it for a reason that may apply to
-	// all.
-	ServerDefers = define(RcptTo, 450, "4.2.0", "the mailbox server does not accept this recipient now: %s")
+	// ServerDefers is sent when a verified domain's mailbox server defers the
+	// recipient, or rejects it for a reason that could affect all recipients.
+	ServerDefers = define(RcptTo, 450, "4.2.0", "Recipient deferred by mailbox server: %s")
 
-	// NotVerified is sent when the server of a [verified domain](configuration.md#recipients-without-a-list) does not answer in time, or
-	// refuses everybody.
-	NotVerified = define(RcptTo, 450, "4.1.1", "cannot find out now whether this recipient exists; try again later")
+	// NotVerified is sent when the mailbox server for a
+	// [verified domain](configuration.md#recipient-verification) times out or is
+	// rejecting all recipients.
+	NotVerified = define(RcptTo, 450, "4.1.1", "Recipient verification unavailable, try again later")
 
-	// Unverified is sent when this member does not know the recipient, but its directory may be out of date.
-	Unverified = define(RcptTo, 451, "4.3.2", "cannot verify recipients without a connection to a quorum; try again")
+	// Unverified is sent when the recipient is unknown, but this member's copy of the
+	// directory may be out of date.
+	Unverified = define(RcptTo, 451, "4.3.2", "Cannot verify recipients without a quorum, try again later")
 
-	// TooManyRecipients is sent when the message has `recipients-max` recipients, or it has 100 while those of all sessions use 64
-	// MiB. The others need another transaction.
+	// TooManyRecipients is sent when the message already has `recipients-max`
+	// recipients. The limit drops to 100 once recipients take up 64 MiB across all
+	// sessions. The client must send the rest in another transaction.
 	TooManyRecipients = define(RcptTo, 452, "4.5.3", "Too many recipients").enforcing("recipients-max")
 
-	// TooManyDetails is sent when the message has ten recipients `user+detail` of this unlisted user. The others need another
+	// TooManyDetails is sent when the message already has ten `user+detail` recipients
+	// for a user who isn't in the directory. The client must send the rest in another
 	// transaction.
-	TooManyDetails = define(RcptTo, 452, "4.5.3", "Too many addresses of one user")
+	TooManyDetails = define(RcptTo, 452, "4.5.3", "Too many subaddresses for one user")
 
-	// RecipientRate is sent when the client names recipients too fast.
+	// RecipientRate is sent when the client exceeds its recipient rate limit.
 	RecipientRate = define(RcptTo, 450, "4.7.1", "Too many recipients from your address, try again later").
 			enforcing("recipient-rate")
 
-	// UnknownRate is sent when this IPv4 /24 or IPv6 /64 is above the rate, and the transaction has no accepted recipient. Before
-	// that, all replies to RCPT are delayed by up to 30 seconds.
+	// UnknownRate is sent when the client's network (IPv4 /24 or IPv6 /64) exceeds the
+	// rate limit for unknown recipients and no recipient has been accepted in this
+	// transaction. Before it comes to that, all RCPT replies are delayed by up to 30
+	// seconds.
 	UnknownRate = define(RcptTo, 421, "4.7.1", "Too many unknown recipients from your network, closing connection").
 			enforcing("unknown-recipient-rate")
 
-	// FarTooManyRecipients is sent when the client has sent ten times `recipients-max` RCPT commands in one transaction.
+	// FarTooManyRecipients is sent when the number of RCPT commands in one transaction
+	// exceeds ten times `recipients-max`.
 	FarTooManyRecipients = define(RcptTo, 421, "4.7.0", "Far too many recipients, closing connection").enforcing("recipients-max")
 )

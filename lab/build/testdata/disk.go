@@ -13,7 +13,7 @@ import (
 // Package build compiles this file into a variant of mailraft, so that tests can make the disk of a running member slow or
 // faulty. The released program does not contain it.
 
-var errTestDisk = errors.New("write error caused by MAILRAFT_TEST_DISK")
+var errTestDisk = errors.New("write error injected by MAILRAFT_TEST_DISK")
 
 // testDisk returns a file system that is slow, freezes or fails, as configured in the file
 // that an environment variable names.
