@@ -13,6 +13,11 @@ const findInInbox = subject => [...findFolder("INBOX").messages].filter(header =
 
 // setUp saves the password, and starts recording dialogs and downloaded headers.
 async function setUp(host) {
+  // The first new folder expands the account in the folder pane, which then marks
+  // every folder as unverified. A discovery that is already running would remove
+  // those folders, including INBOX, so hide the event from the pane.
+  mainWindow.addEventListener("expanded", event => event.stopPropagation(), true);
+
   const login = Cc["@mozilla.org/login-manager/loginInfo;1"].createInstance(Ci.nsILoginInfo);
   login.init(`imap://${host}`, null, `imap://${host}`, server.username, "secret", "", "");
   await Services.logins.addLoginAsync(login);
@@ -41,12 +46,38 @@ async function renameFolder(from, to) {
 }
 
 async function waitForFolder(name) {
-  for (let i = 0; i < 600 && !findFolder(name); i++) {
-    await sleep(100);
+  if (findFolder(name)) {
+    return;
+  }
+
+  await waitForEvent(Ci.nsIFolderListener.added, done => ({
+    onFolderAdded: (parent, folder) => nameOf(folder) == name && done(),
+  }));
+  if (!findFolder(name)) {
+    throw new Error(`folder ${name} did not appear`);
   }
 }
 
+// discoverFolders refreshes the folder list and resolves to the status. It
+// replaces server.performExpand, which does not report when it has finished.
+async function discoverFolders() {
+  for (const folder of server.rootFolder.descendants) {
+    folder.QueryInterface(Ci.nsIMsgImapMailFolder).verifiedAsOnlineFolder = false;
+  }
+  const status = await request(listener => MailServices.imap.discoverAllFolders(server.rootFolder, listener, msgWindow));
+  if (status == Cr.NS_OK) {
+    // Remove the folders that the server no longer lists.
+    server.QueryInterface(Ci.nsIImapServerSink).discoveryDone();
+  }
+  return status;
+}
+
+// move starts moving a message. Thunderbird then refreshes the target folder and
+// ignores other requests to refresh it, so describeMailbox waits for lastMove.
 function move(subject, target) {
+  mainWindow.lastMove = waitForEvent(Ci.nsIFolderListener.event, done => ({
+    onFolderEvent: (folder, event) => event == "FolderLoaded" && nameOf(folder) == target && done(),
+  }));
   MailServices.copy.copyMessages(findFolder("INBOX"), findInInbox(subject), findFolder(target), true, null, msgWindow, false);
 }
 
@@ -57,8 +88,11 @@ function flag(subject) {
 // describeMailbox refreshes every folder and lists those with mail, as in
 // "INBOX: a, b!; Work: c", where "!" marks a flagged message.
 async function describeMailbox() {
-  server.performExpand(msgWindow);
-  await sleep(1000);
+  await mainWindow.lastMove;
+  const discovery = await discoverFolders();
+  if (discovery != Cr.NS_OK) {
+    return `cannot list folders: ${discovery}`;
+  }
 
   const folders = [];
   for (const folder of server.rootFolder.descendants) {
@@ -107,4 +141,13 @@ function request(start) {
     QueryInterface: ChromeUtils.generateQI(["nsIUrlListener"]),
   }));
   return Promise.race([finished, sleep(25000).then(() => "timeout")]);
+}
+
+// waitForEvent waits up to a minute for a folder listener to call done.
+async function waitForEvent(kind, makeListener) {
+  const { promise, resolve: done } = Promise.withResolvers();
+  const listener = makeListener(done);
+  MailServices.mailSession.AddFolderListener(listener, kind);
+  await Promise.race([promise, sleep(60000)]);
+  MailServices.mailSession.RemoveFolderListener(listener);
 }
