@@ -222,7 +222,7 @@ REPLAYS ?= 4
 
 ## Checks that the model of a pair behaves like real Dovecots.
 replay:
-	go test -tags e2e -vet=off -v -count=1 -timeout 30m ./mailhost/pair -run TestRealDovecots -replays $(REPLAYS)
+	go test -tags e2e -vet=off -v -count=1 -timeout 30m ./mailhost/replication/scheduler -run TestRealDovecots -replays $(REPLAYS)
 
 ##@ Tests on fresh Debian hosts, as root
 

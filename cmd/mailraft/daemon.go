@@ -13,9 +13,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// daemon is a running member or front end. Both are run in the same way: this file reloads their configuration after
+// daemonHandle is a running member or front end. Both are run in the same way: this file reloads their configuration after
 // SIGHUP without risking an outage, and reports their state to systemd.
-type daemon struct {
+type daemonHandle struct {
 	stop    func()
 	ready   <-chan struct{} // closed when the daemon accepts mail, or when it cannot do so without the help of an operator
 	restart <-chan error    // receives a reason when the daemon must be restarted; nil if that never happens
@@ -27,7 +27,7 @@ type daemon struct {
 // runDaemon loads the configuration and runs a daemon until the context ends. After
 // SIGHUP, it calls reload, and restarts the daemon with the new configuration. If that is
 // invalid, fails to start or opens fewer listeners, it continues with the old one.
-func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start func(C) (daemon, error)) error {
+func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start func(C) (daemonHandle, error)) error {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
@@ -85,7 +85,7 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 
 // startWithPorts starts a daemon. If more than the given number of its listeners are closed, it
 // stops the daemon and returns the reason as an error.
-func startWithPorts[C any](start func(C) (daemon, error), cfg C, closedMax int) (daemon, error) {
+func startWithPorts[C any](start func(C) (daemonHandle, error), cfg C, closedMax int) (daemonHandle, error) {
 	d, err := start(cfg)
 	if err != nil {
 		return d, err
@@ -104,7 +104,7 @@ const readyTime = 15 * time.Second
 
 // reportReady reports to systemd that the service is ready, when it accepts mail or readyTime has
 // passed.
-func (d daemon) reportReady() {
+func (d daemonHandle) reportReady() {
 	select {
 	case <-d.ready:
 	case <-time.After(readyTime):
@@ -114,7 +114,7 @@ func (d daemon) reportReady() {
 }
 
 // notify sends a state to systemd, and logs an error.
-func (d daemon) notify(state string) {
+func (d daemonHandle) notify(state string) {
 	if err := notifySystemd(state); err != nil {
 		d.log.Warn("cannot notify systemd", "state", state, "error", err)
 	}

@@ -31,10 +31,10 @@ func TestReload(t *testing.T) {
 		}
 		return next, nil
 	}
-	start := func(cfg string) (daemon, error) {
+	start := func(cfg string) (daemonHandle, error) {
 		did = append(did, "start "+cfg)
 		if cfg == "bad" {
-			return daemon{}, errors.New("the address is in use")
+			return daemonHandle{}, errors.New("the address is in use")
 		}
 		if cfg != "closed" {
 			started <- true
@@ -45,7 +45,7 @@ func TestReload(t *testing.T) {
 			}
 			return "", 0
 		}
-		return daemon{stop: func() { did = append(did, "stop "+cfg) }, closedPorts: closedPorts, log: hclog.NewNullLogger()}, nil
+		return daemonHandle{stop: func() { did = append(did, "stop "+cfg) }, closedPorts: closedPorts, log: hclog.NewNullLogger()}, nil
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- runDaemon(ctx, load, load, start) }()
@@ -94,8 +94,8 @@ func TestSystemdLearnsWhenTheDaemonIsReady(t *testing.T) {
 	ready, ended := make(chan struct{}), make(chan error, 1)
 	load := func() (string, error) { return "", nil }
 	go func() {
-		ended <- runDaemon(ctx, load, load, func(string) (daemon, error) {
-			return daemon{stop: func() {}, ready: ready, closedPorts: func() (string, int) { return "", 0 }, log: hclog.NewNullLogger()}, nil
+		ended <- runDaemon(ctx, load, load, func(string) (daemonHandle, error) {
+			return daemonHandle{stop: func() {}, ready: ready, closedPorts: func() (string, int) { return "", 0 }, log: hclog.NewNullLogger()}, nil
 		})
 	}()
 	if err := socket.SetReadDeadline(time.Now().Add(100 * time.Millisecond)); err != nil {

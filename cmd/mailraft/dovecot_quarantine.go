@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost/pair"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/replication"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/replication/scheduler"
 
 	"github.com/urfave/cli/v2"
 )
@@ -24,7 +24,7 @@ func dovecotQuarantineCommand() *cli.Command {
 		"the passive server quarantines them until you recover them or accept the loss. " +
 		"Mailboxes of removed users are also listed. Run this on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
-	return newCommand("quarantine [USER]", help, controlService(optionalArgument, func(c *cli.Context, service pair.Control) error {
+	return newCommand("quarantine [USER]", help, controlService(optionalArgument, func(c *cli.Context, service scheduler.Control) error {
 		if c.Args().Present() {
 			return printMissingMessages(c, service, c.Args().First())
 		}
@@ -65,9 +65,9 @@ func dovecotCleanedCommand() *cli.Command {
 }
 
 // controlService returns an action that needs the synchronization of the pair.
-func controlService(arguments arity, run func(*cli.Context, pair.Control) error) cli.ActionFunc {
+func controlService(arguments arity, run func(*cli.Context, scheduler.Control) error) cli.ActionFunc {
 	return arguments.guard(func(c *cli.Context) error {
-		service, err := pair.OpenControl(c.Context, localDovecot(c))
+		service, err := scheduler.OpenControl(c.Context, localDovecot(c))
 		if err != nil {
 			return err
 		}
@@ -76,10 +76,10 @@ func controlService(arguments arity, run func(*cli.Context, pair.Control) error)
 }
 
 func printWaiting(c *cli.Context) {
-	fmt.Fprintf(c.App.ErrWriter, "Waiting for %s to run its next sync.\n", site.Service)
+	fmt.Fprintf(c.App.ErrWriter, "Waiting for %s to run its next sync.\n", hostconfig.Service)
 }
 
-func printAffectedMailboxes(c *cli.Context, mailboxes []pair.AffectedMailbox) error {
+func printAffectedMailboxes(c *cli.Context, mailboxes []scheduler.AffectedMailbox) error {
 	if len(mailboxes) == 0 {
 		fmt.Fprintln(c.App.Writer, "No mailboxes have quarantined mail or suspended replication.")
 		return nil
@@ -110,7 +110,7 @@ func printRemovedMailboxes(c *cli.Context, mailboxes []replication.RemovedMailbo
 	return table.Flush()
 }
 
-func printMissingMessages(c *cli.Context, service pair.Control, user string) error {
+func printMissingMessages(c *cli.Context, service scheduler.Control, user string) error {
 	printWaiting(c)
 	messages, err := service.ListMessages(c.Context, user)
 	if err != nil {
@@ -130,7 +130,7 @@ func printMissingMessages(c *cli.Context, service pair.Control, user string) err
 	return table.Flush()
 }
 
-func recoverMail(c *cli.Context, service pair.Control) (err error) {
+func recoverMail(c *cli.Context, service scheduler.Control) (err error) {
 	restore := service.Recover
 	if c.Bool("accepted") {
 		restore = service.RecoverAccepted
@@ -147,7 +147,7 @@ func recoverMail(c *cli.Context, service pair.Control) (err error) {
 	return err
 }
 
-func acceptLoss(c *cli.Context, service pair.Control) error {
+func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	user := c.Args().First()
 	printWaiting(c)
 
@@ -170,7 +170,7 @@ func acceptLoss(c *cli.Context, service pair.Control) error {
 	return err
 }
 
-func declareCleaned(c *cli.Context, service pair.Control) error {
+func declareCleaned(c *cli.Context, service scheduler.Control) error {
 	named := c.Args().Slice()
 	folders := slices.DeleteFunc(service.CleanedFolders(), func(name string) bool { return slices.Contains(named, name) })
 	if !c.Bool("remove") {

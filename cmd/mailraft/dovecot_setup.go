@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/install"
-	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -84,7 +84,7 @@ func listConsents(c *cli.Context) []string {
 }
 
 // readSyncFlags returns nil unless the flags make this server the driver of a pair.
-func readSyncFlags(c *cli.Context) (*site.Sync, error) {
+func readSyncFlags(c *cli.Context) (*hostconfig.Sync, error) {
 	required := []string{"peer", "database", "copy", "peer-copy", "addr"}
 	if !slices.ContainsFunc(required, c.IsSet) {
 		return nil, nil
@@ -98,7 +98,7 @@ func readSyncFlags(c *cli.Context) (*site.Sync, error) {
 		return nil, usageError("--peer: %w; expected HOST:PORT", err)
 	}
 
-	return &site.Sync{
+	return &hostconfig.Sync{
 		Peer:        c.String("peer"),
 		Database:    c.String("database"),
 		Copy:        c.String("copy"),

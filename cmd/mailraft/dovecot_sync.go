@@ -13,9 +13,9 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/logbuffer"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/remote"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/pair"
-	"mailraft/mailhost/remote"
+	"mailraft/mailhost/replication/scheduler"
 
 	"github.com/urfave/cli/v2"
 )
@@ -44,7 +44,7 @@ func localDovecot(c *cli.Context) doveadm.Server {
 }
 
 // printRound prints the number of mailboxes, or returns an error that names those that have failed.
-func printRound(c *cli.Context, r pair.Result) error {
+func printRound(c *cli.Context, r scheduler.Result) error {
 	err := r.Err
 	for _, f := range r.Failed {
 		err = errors.Join(err, fmt.Errorf("mailbox %s: %s", f.Mailbox, f.Err))
@@ -72,8 +72,8 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--interval must be greater than 0")
 	}
 
-	service := &pair.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
-	service.PeerCopy = pair.CopyID{Database: c.String("database"), Copy: c.String("peer-copy")}
+	service := &scheduler.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
+	service.PeerCopy = scheduler.CopyID{Database: c.String("database"), Copy: c.String("peer-copy")}
 	if c.Bool("once") {
 		r, err := service.SynchronizeOnce(c.Context)
 		if err != nil && r.Mailboxes == 0 {
@@ -101,8 +101,8 @@ func servePeer(c *cli.Context) error {
 	return remote.Serve(c.Context, server, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
 }
 
-func remoteBoundary(c *cli.Context) *pair.RemoteBoundary {
-	return &pair.RemoteBoundary{
+func remoteBoundary(c *cli.Context) *scheduler.RemoteBoundary {
+	return &scheduler.RemoteBoundary{
 		Database:      c.String("database"),
 		Copy:          c.String("copy"),
 		PeerCopy:      c.String("peer-copy"),

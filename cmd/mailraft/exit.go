@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/install"
-	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -72,7 +72,7 @@ func exitCode(err error) int {
 		return 0
 	case errors.As(err, &coder):
 		return coder.ExitCode()
-	case errors.As(err, new(install.ConfigError)), errors.Is(err, site.ErrNotConnected):
+	case errors.As(err, new(install.ConfigError)), errors.Is(err, hostconfig.ErrNotConnected):
 		return exitConfig
 	case errors.As(err, new(install.UsageError)):
 		return exitUsage
@@ -82,9 +82,9 @@ func exitCode(err error) int {
 		return cmp.Or(exitCodeForHTTP[problem.Status], exitFailed)
 	case errors.Is(err, fs.ErrPermission):
 		return exitNotAllowed
-	case errors.Is(err, api.ErrUnreachable), errors.Is(err, site.ErrMemberDown):
+	case errors.Is(err, api.ErrUnreachable), errors.Is(err, hostconfig.ErrMemberDown):
 		return exitUnreachable
-	case errors.Is(err, site.ErrNoQuorum):
+	case errors.Is(err, hostconfig.ErrNoQuorum):
 		return exitNoQuorum
 	default:
 		return exitFailed

@@ -25,15 +25,15 @@ func runFrontend(s *session) error {
 	var sessions frontend.Sessions
 	defer sessions.Wait(frontendStopTime)
 	load := func() (frontend.Config, error) { return frontend.Load(s.String("config")) }
-	return runDaemon(s.ctx, load, load, func(cfg frontend.Config) (daemon, error) {
+	return runDaemon(s.ctx, load, load, func(cfg frontend.Config) (daemonHandle, error) {
 		log := newLogger("frontend", cfg.LogLevel, cfg.LogJSON)
 		f, err := frontend.Start(cfg, &sessions, log)
 		if err != nil {
-			return daemon{}, err
+			return daemonHandle{}, err
 		}
 		ready := make(chan struct{}) // it accepts connections at once, whether members run or not
 		close(ready)
 		noClosedPorts := func() (string, int) { return "", 0 }
-		return daemon{stop: f.Stop, ready: ready, closedPorts: noClosedPorts, log: log}, nil
+		return daemonHandle{stop: f.Stop, ready: ready, closedPorts: noClosedPorts, log: log}, nil
 	})
 }

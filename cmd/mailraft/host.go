@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/mailhost/daemon"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/install"
-	"mailraft/mailhost/service"
-	"mailraft/mailhost/site"
 
 	"github.com/urfave/cli/v2"
 )
@@ -98,7 +98,7 @@ func hostCommand() *cli.Command {
 			"set aside queued mail that the other server has taken over\n"+
 				"Runs at boot as mailraft-fence.service, before Postfix starts, and waits up to 30 seconds for the other server.\n\n"+
 				example("mailraft host reconcile-queue"),
-			expect(noArguments, func(s *session) error { return service.Fence(s.ctx, newLogger("host", "info", false)) }))),
+			expect(noArguments, func(s *session) error { return daemon.Fence(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("hand-over",
 			"switch over to the other server at shutdown, if it is ready\n"+
 				"Runs when mailraft-handover.service stops, and takes up to 30 seconds. "+
@@ -106,7 +106,7 @@ func hostCommand() *cli.Command {
 				example("mailraft host hand-over"),
 			askMember(noArguments, func(s *session) error {
 				s.client.Administrator = "mailraft-handover.service"
-				return service.HandOver(s.ctx, service.Options{Member: s.client, Logger: newLogger("host", "info", false)})
+				return daemon.HandOver(s.ctx, daemon.Options{Member: s.client, Logger: newLogger("host", "info", false)})
 			}))),
 		hide(hostServeCommand()),
 	)
@@ -144,7 +144,7 @@ func hostCompareCommand() *cli.Command {
 }
 
 func checkActive(c *cli.Context) error {
-	isActive, err := site.IsActive(c.Context)
+	isActive, err := hostconfig.IsActive(c.Context)
 	if err == nil && !isActive {
 		return exit{code: exitFailed}
 	}
@@ -196,7 +196,7 @@ func serveHost(c *cli.Context) error {
 	member.Administrator = "mailraft-host.service"
 	defer member.Close()
 
-	return service.Serve(c.Context, service.Options{
+	return daemon.Serve(c.Context, daemon.Options{
 		Dovecot:   localDovecot(c),
 		Every:     c.Duration("interval"),
 		LostAfter: c.Duration("lost-after"),

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"mailraft/internal/system"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 )
 
 func TestIsActiveSucceedsOnlyOnTheActiveServer(t *testing.T) {
@@ -42,7 +42,7 @@ func TestIsActiveSucceedsOnlyOnTheActiveServer(t *testing.T) {
 	if err := os.MkdirAll(system.Path("/var/lib"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	host := site.Host{Database: "DB1", Servers: site.Servers{{Copy: "b"}, {Copy: "a"}}}
+	host := hostconfig.Host{Database: "DB1", Servers: hostconfig.Servers{{Copy: "b"}, {Copy: "a"}}}
 	if err := host.WriteActiveURL(port); err != nil {
 		t.Fatal(err)
 	}

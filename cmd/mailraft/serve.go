@@ -46,14 +46,14 @@ func (s *session) reloadMember() (config.Config, error) {
 	return cfg, err
 }
 
-func startMember(cfg config.Config) (daemon, error) {
+func startMember(cfg config.Config) (daemonHandle, error) {
 	setGarbageCollection(cfg.Pressure.MemoryBytes)
 	log := newLogger(cfg.Name, cfg.LogLevel, cfg.LogJSON)
 	m, err := member.Start(cfg, log, nil)
 	if err != nil {
-		return daemon{}, exit{datadir.ExitCode(err), err}
+		return daemonHandle{}, exit{datadir.ExitCode(err), err}
 	}
-	return daemon{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), closedPorts: m.ClosedPorts, log: log}, nil
+	return daemonHandle{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), closedPorts: m.ClosedPorts, log: log}, nil
 }
 
 const noMemoryLimit = 0

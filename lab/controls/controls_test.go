@@ -287,7 +287,7 @@ func packageOfTest(file, test string) string {
 		return "./lab/simulation"
 	}
 	if path.Dir(file) == "mailhost/replication" { // the model also runs the scheduler
-		return "./mailhost/pair"
+		return "./mailhost/replication/scheduler"
 	}
 	if strings.HasPrefix(file, "fsm/") {
 		return "./fsm"

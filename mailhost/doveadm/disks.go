@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mailhost/home"
+	"mailraft/mailhost/userfiles"
 )
 
 // Dovecot does not notice a disk that is not mounted. It creates empty mailboxes below the mount point, usually on the disk of the
@@ -37,12 +37,12 @@ func ReadDisks(stateDir string) Disks { return readJSON[Disks](filepath.Join(sta
 
 // ListUnmounted returns the mount points whose disk is missing now, sorted. A broken disk can block it.
 func (d Disks) ListUnmounted() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(d.Mounts)), home.IsMountPoint)
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(d.Mounts)), userfiles.IsMountPoint)
 }
 
 // listParents returns the directories above a mailbox. It leaves out those of the user, who could mount and unmount there.
 func (l Location) listParents() (parents []string) {
-	for _, own := range []string{l.Home, home.TrimInbox(l.Mail), home.TrimInbox(l.Index)} {
+	for _, own := range []string{l.Home, userfiles.TrimInbox(l.Mail), userfiles.TrimInbox(l.Index)} {
 		for dir := filepath.Dir(own); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if !IsInside(dir, l.Home) && !slices.Contains(parents, dir) {
 				parents = append(parents, dir)

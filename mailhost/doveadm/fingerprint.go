@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mailhost/home"
+	"mailraft/mailhost/userfiles"
 )
 
 // The service of a pair must know every few seconds which mailboxes have changed.
@@ -79,7 +79,7 @@ func hashText(text string) Fingerprint {
 }
 
 func (l Location) takeFingerprint() Fingerprint {
-	list, err := os.Stat(home.TrimInbox(l.Index) + "/dovecot.list.index.log")
+	list, err := os.Stat(userfiles.TrimInbox(l.Index) + "/dovecot.list.index.log")
 	if err == nil && l.Mail != l.Index {
 		_, err = os.Stat(l.Mail)
 	}
@@ -91,5 +91,5 @@ func (l Location) takeFingerprint() Fingerprint {
 	if inbox, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
 		index += fmt.Sprintln(inbox.Size(), inbox.ModTime().UnixNano())
 	}
-	return l.NewFingerprint(index, home.FindLastDelivery(l.Home))
+	return l.NewFingerprint(index, userfiles.FindLastDelivery(l.Home))
 }

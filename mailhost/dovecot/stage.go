@@ -17,7 +17,7 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// Package rehearsal delivers mail to a made-up user, with the settings of the site. Some of these settings would carry that
+// Package selftest delivers mail to a made-up user, with the settings of the site. Some of these settings would carry that
 // mail to other places: a shared disk, an SQL table, or another address. This file finds them, and returns the fields of
 // a user database that override them.
 

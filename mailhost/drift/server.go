@@ -17,7 +17,7 @@ import (
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/configfile"
-	"mailraft/mailhost/link"
+	"mailraft/mailhost/sshlink"
 )
 
 // An administrator changes the two servers one after the other, and may want some settings to differ. This file fetches both
@@ -29,7 +29,7 @@ const inventoryTimeout = 3 * time.Minute
 // Server is this host. It is safe for concurrent use.
 type Server struct {
 	acceptedFile string
-	readLink     func(context.Context) (link.Config, error)
+	readLink     func(context.Context) (sshlink.Config, error)
 	readPrograms func(context.Context) (*Inventory, error)
 	readLimits   func(ctx context.Context, users []string) (map[string]Item, error)
 	scanFiles    func(context.Context) (configfile.Inventory, error)
@@ -47,7 +47,7 @@ type Peer struct {
 }
 
 // NewServer returns this host. The file has the differences that were accepted on either server.
-func NewServer(readLink func(context.Context) (link.Config, error), acceptedFile string) *Server {
+func NewServer(readLink func(context.Context) (sshlink.Config, error), acceptedFile string) *Server {
 	return &Server{
 		acceptedFile: acceptedFile,
 		readLink:     readLink,

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/link"
+	"mailraft/mailhost/sshlink"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -34,28 +34,28 @@ type testServer struct {
 }
 
 // startPair starts two servers on two addresses of loopback, and returns them with their link.
-func startPair(t *testing.T) (a, b *testServer, end link.Config) {
+func startPair(t *testing.T) (a, b *testServer, end sshlink.Config) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	probe.Close()
-	end = link.Config{Port: link.Port{Number: probe.Addr().(*net.TCPAddr).Port - 1}, Secret: "ours"}
+	end = sshlink.Config{Port: sshlink.Port{Number: probe.Addr().(*net.TCPAddr).Port - 1}, Secret: "ours"}
 
 	start := func(addr string, peer Peer) *testServer {
 		s, own := &testServer{t: t, peer: peer, limit: "1"}, end
 		own.Port.Listen = addr
 		s.Server = &Server{
 			acceptedFile: filepath.Join(t.TempDir(), "accepted.json"),
-			readLink:     func(context.Context) (link.Config, error) { return own, nil },
+			readLink:     func(context.Context) (sshlink.Config, error) { return own, nil },
 			readPrograms: s.readLimit,
 			readLimits:   s.readQuota,
 			scanFiles:    s.scanAliases,
 		}
 		methods := rpc.NewServer()
 		s.Register(t.Context(), methods)
-		go link.Server{Logger: hclog.NewNullLogger(), ReadConfig: s.readLink, Methods: methods}.Serve(t.Context())
+		go sshlink.Server{Logger: hclog.NewNullLogger(), ReadConfig: s.readLink, Methods: methods}.Serve(t.Context())
 
 		for end.Call(t.Context(), addr, "Drift.TakeInventory", struct{}{}, new(Inventory)) != nil {
 			time.Sleep(10 * time.Millisecond)
@@ -162,8 +162,8 @@ func TestStrangersGetNoInventoryAndKeepNoPeerOut(t *testing.T) {
 	a.expect(true)
 
 	end.Secret = "theirs"
-	if err := end.Call(t.Context(), a.peer.Addr, "Drift.TakeInventory", struct{}{}, new(Inventory)); !errors.Is(err, link.ErrSecret) {
-		t.Errorf("a stranger gets %v, want %v", err, link.ErrSecret)
+	if err := end.Call(t.Context(), a.peer.Addr, "Drift.TakeInventory", struct{}{}, new(Inventory)); !errors.Is(err, sshlink.ErrSecret) {
+		t.Errorf("a stranger gets %v, want %v", err, sshlink.ErrSecret)
 	}
 }
 

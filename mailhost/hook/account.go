@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // account is the mailbox that a request is about. Its home and its owner come from the caller, or else from a lookup.

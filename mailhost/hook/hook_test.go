@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"mailraft/internal/files"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 func TestRaiseGoesToABlockOfThisServerThatIsHalfABlockAway(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"mailraft/internal/files"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // After a planned switch, the service names the mailboxes for which the former server has used no further UID. Their claim raises

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // welcome opens INBOX with Dovecot's welcome plugin loaded, which runs the site's

@@ -14,7 +14,7 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 )
 
 // This file has the orders that the installer sends to the member of this host.
@@ -41,7 +41,7 @@ func (h *host) addDatabase() error {
 	return h.changeBoundary("route all domains to "+name, "/v1/directory", &api.DirectoryOrder{Mode: ops.Add, Domains: []api.Domain{all}})
 }
 
-func (h *host) formatLMTP(s site.Server) string {
+func (h *host) formatLMTP(s hostconfig.Server) string {
 	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
 }
 
@@ -86,7 +86,7 @@ func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error)
 }
 
 // reportEmpty keeps the boundary from activating a server by itself, until the synchronization has seeded that server.
-func (h *host) reportEmpty(s site.Server) error {
+func (h *host) reportEmpty(s hostconfig.Server) error {
 	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers.Self().Copy, RunState: api.RunState{Damage: api.Emptied}}
 	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
 }

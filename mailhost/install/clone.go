@@ -12,8 +12,8 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/site"
 	"mailraft/member/config"
 
 	"github.com/dustin/go-humanize/english"
@@ -42,7 +42,7 @@ func (h *host) hasCopiedMember(invited invitation, own string) bool {
 
 // copiedMemberError explains how to retire a copied member and all its state.
 func (h *host) copiedMemberError() error {
-	dirs := []string{"/etc/mailraft", h.member.Values.Dir, site.StateDir, "/var/lib/mailraft-console"}
+	dirs := []string{"/etc/mailraft", h.member.Values.Dir, hostconfig.StateDir, "/var/lib/mailraft-console"}
 
 	// A witness has neither Dovecot nor Postfix.
 	if layout, err := dovecot.ReadLayout(h.ctx, doveadm.Server{}); err == nil {
@@ -56,7 +56,7 @@ func (h *host) copiedMemberError() error {
 		return err != nil
 	})
 
-	units := []string{config.ServiceName, site.Service, haproxyService, fenceService, firewallService, "mailraft-console"}
+	units := []string{config.ServiceName, hostconfig.Service, haproxyService, fenceService, firewallService, "mailraft-console"}
 	return fmt.Errorf(`this host has another member's configuration or data, probably from cloning; that member must never run here:
   systemctl disable --now %s
   %s; do mv -T --backup=numbered "$dir" "$dir.cloned"; done

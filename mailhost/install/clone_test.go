@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"mailraft/internal/system"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/hosttest"
-	"mailraft/mailhost/site"
 	"mailraft/member/config"
 )
 
@@ -81,14 +81,14 @@ func TestOwnQueueNeedsConsentOnlyOnce(t *testing.T) {
 
 func TestCloneIsNotActiveAfterAnInterruptedJoin(t *testing.T) {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
-	s.WriteFile(site.ActiveURLFile, "http://127.0.0.1:0/active/DB1/a\n")
+	s.WriteFile(hostconfig.ActiveURLFile, "http://127.0.0.1:0/active/DB1/a\n")
 	errInterrupted := errors.New("interrupted")
 	s.options.CreateMember = func(MemberOptions) error { return errInterrupted }
 
 	if err := Join(t.Context(), s.options); !errors.Is(err, errInterrupted) {
 		t.Fatalf("got %v, want an interrupted join", err)
 	}
-	if _, err := site.IsActive(t.Context()); !errors.Is(err, site.ErrNotConnected) {
+	if _, err := hostconfig.IsActive(t.Context()); !errors.Is(err, hostconfig.ErrNotConnected) {
 		t.Errorf("the clone still asks about the original's copy: %v", err)
 	}
 }

@@ -10,9 +10,9 @@ import (
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/drift"
-	"mailraft/mailhost/link"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/sshlink"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -50,10 +50,10 @@ func (h *host) tryAccount() error {
 	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
 
 	// Until "host connect", the first server has the secret of the pair only in its own file.
-	readLink := site.ReadLink
+	readLink := hostconfig.ReadLink
 	if todo := h.saved.Pairing; todo != nil {
-		readLink = func(context.Context) (link.Config, error) {
-			return link.Config{Port: link.Port{Number: todo.DoveadmPort}, Secret: todo.Secret}, nil
+		readLink = func(context.Context) (sshlink.Config, error) {
+			return sshlink.Config{Port: sshlink.Port{Number: todo.DoveadmPort}, Secret: todo.Secret}, nil
 		}
 	}
 
@@ -62,7 +62,7 @@ func (h *host) tryAccount() error {
 		return fmt.Errorf("cannot read password: %w", err)
 	}
 	account := drift.Account{User: h.TriedUser, Password: password}
-	own, other, err := drift.NewServer(readLink, system.Path(site.AcceptedFile)).TryAccount(h.ctx, peer, account)
+	own, other, err := drift.NewServer(readLink, system.Path(hostconfig.AcceptedFile)).TryAccount(h.ctx, peer, account)
 	if err != nil {
 		return fmt.Errorf("cannot test the account: %w", err)
 	}
@@ -107,7 +107,7 @@ func (h *host) newDriftServer() (*drift.Server, error) {
 	if h.findDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
 		return nil, errors.New("no database has one copy on this host and one on another member's host")
 	}
-	return drift.NewServer(site.ReadLink, system.Path(site.AcceptedFile)), nil
+	return drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile)), nil
 }
 
 func (h *host) compare() error {
@@ -133,7 +133,7 @@ func (h *host) compare() error {
 	}
 
 	// The service compares at once, so that "mailraft status" follows. If it is stopped, that is a finding of its own.
-	_ = h.runProgram("systemctl", "reload", site.Service)
+	_ = h.runProgram("systemctl", "reload", hostconfig.Service)
 
 	switch {
 	case len(differences) > 0:

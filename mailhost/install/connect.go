@@ -16,7 +16,7 @@ import (
 	"mailraft/internal/files"
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/member/config"
 )
 
@@ -68,7 +68,7 @@ func (h *host) changeServer(steps ...func() error) error {
 
 // writeActiveURL tells "host is-active" which database copy this server has.
 func (h *host) writeActiveURL() error {
-	if h.IsDryRun || !site.IsConnected() {
+	if h.IsDryRun || !hostconfig.IsConnected() {
 		return nil
 	}
 	return h.saved.WriteActiveURL(h.HTTPPort)
@@ -109,7 +109,7 @@ func (h *host) findPair() error {
 	return nil
 }
 
-func joinAddresses(servers site.Servers) string {
+func joinAddresses(servers hostconfig.Servers) string {
 	var addrs []string
 	for _, s := range servers {
 		addrs = append(addrs, s.Addr)
@@ -117,7 +117,7 @@ func joinAddresses(servers site.Servers) string {
 	return strings.Join(addrs, ",")
 }
 
-// findSavedPair sets the database and its servers from site.HostFile. The boundary may lack the database, or the other member.
+// findSavedPair sets the database and its servers from hostconfig.HostFile. The boundary may lack the database, or the other member.
 func (h *host) findSavedPair() {
 	h.Database, h.Servers, h.HasOwnCopy = api.Database{Name: h.saved.Database}, h.saved.Servers, true
 	if i := slices.IndexFunc(h.status.Databases, func(d api.Database) bool { return d.Name == h.saved.Database }); i >= 0 {
@@ -147,7 +147,7 @@ func (h *host) checkOtherHosts() error {
 }
 
 // printSummary says what connect has changed, and what comes next. done is the pairing that it has finished, or nil.
-func (h *host) printSummary(done *site.Pairing) {
+func (h *host) printSummary(done *hostconfig.Pairing) {
 	var ports []string
 	for _, p := range h.Ports {
 		ports = append(ports, strconv.Itoa(p.Port))
@@ -161,7 +161,7 @@ func (h *host) printSummary(done *site.Pairing) {
 	h.printf("  HAProxy   listens on %s and routes users to the active Dovecot\n", strings.Join(ports, ", "))
 	h.printf("  Dovecot   loads mailraft's settings from %s and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
 	h.println("  nftables  restricts access to the internal ports")
-	h.printf("  systemd   runs %s, which replicates mailboxes and monitors these services\n\n", site.Service)
+	h.printf("  systemd   runs %s, which replicates mailboxes and monitors these services\n\n", hostconfig.Service)
 
 	switch {
 	case done == nil:
@@ -176,18 +176,18 @@ func (h *host) printSummary(done *site.Pairing) {
 // pauseService runs steps while the service of this host is stopped, because it would report their restarts as faults. After
 // a failure, it starts the service only if an earlier run has enabled it.
 func (h *host) pauseService(steps ...func() error) error {
-	wasEnabled := h.runProgram("systemctl", "is-enabled", site.Service) == nil
+	wasEnabled := h.runProgram("systemctl", "is-enabled", hostconfig.Service) == nil
 	if wasEnabled {
-		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", site.Service) })
+		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", hostconfig.Service) })
 	}
 	err := runSteps(steps...)
 
 	h.ctx = context.WithoutCancel(h.ctx) // an interrupted command must not leave the server unwatched
 	switch {
 	case err == nil:
-		return errors.Join(h.enableFence(), h.runSystemctl("enable", site.Service), h.runSystemctl("restart", site.Service))
+		return errors.Join(h.enableFence(), h.runSystemctl("enable", hostconfig.Service), h.runSystemctl("restart", hostconfig.Service))
 	case wasEnabled:
-		return errors.Join(err, h.runSystemctl("start", site.Service))
+		return errors.Join(err, h.runSystemctl("start", hostconfig.Service))
 	}
 	return err
 }
@@ -241,14 +241,14 @@ func (h *host) connectMember() error {
 
 // connectUsers gives the ports for mail programs to HAProxy. If that fails, both programs get their old settings back.
 func (h *host) connectUsers() error {
-	oldProxy, _ := system.ReadFile(site.HAProxyFile) // there is none at the first run
+	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // there is none at the first run
 	h.setup.Proxies, h.setup.Moved = h.listOwnAddresses(), h.Ports
 	plan, err := h.setup.Plan(h.ctx)
 	if err != nil {
 		return ConfigError{err}
 	}
 
-	if err := h.writeTemplate(site.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
+	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
 	printFileChanges(h.Out, h.setup, plan)
@@ -266,12 +266,12 @@ func (h *host) connectUsers() error {
 		// Users have no server now, so return to the ports that have worked.
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
-			err = errors.Join(err, files.WriteFile(system.Path(site.HAProxyFile), oldProxy))
+			err = errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), oldProxy))
 			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
 		}
 
 		// This was the first run, so Dovecot gets the ports back.
-		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(site.HAProxyFile)))
+		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(hostconfig.HAProxyFile)))
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil

@@ -12,9 +12,9 @@ import (
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/mariadb"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/site"
 	"mailraft/member/config"
 
 	"github.com/dustin/go-humanize/english"
@@ -77,9 +77,15 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
 	h.warnOfReplication()
 
-	return errors.Join(system.RemoveAll(site.HostFile), system.RemoveAll(site.AcceptedFile), system.RemoveAll(site.FirewallFile),
-		system.RemoveAll(site.HAProxyFile), system.RemoveAll(site.StateDir), system.RemoveAll(site.ActiveURLFile),
-		site.WriteSync(doveadm.Server{}, nil))
+	return errors.Join(
+		system.RemoveAll(hostconfig.HostFile),
+		system.RemoveAll(hostconfig.AcceptedFile),
+		system.RemoveAll(hostconfig.FirewallFile),
+		system.RemoveAll(hostconfig.HAProxyFile),
+		system.RemoveAll(hostconfig.StateDir),
+		system.RemoveAll(hostconfig.ActiveURLFile),
+		hostconfig.WriteSync(doveadm.Server{}, nil),
+	)
 }
 
 // warnOfReplication names a MariaDB that would follow when the administrator clears out the other server.
@@ -93,7 +99,7 @@ func (h *host) warnOfReplication() {
 
 // retireService ends the service and its mirror. It would report the next steps as faults, and would load the firewall again.
 func (h *host) retireService() error {
-	if err := h.runSystemctl("disable", "--now", site.Service); err != nil {
+	if err := h.runSystemctl("disable", "--now", hostconfig.Service); err != nil {
 		return err
 	}
 	return h.retireMirror()
@@ -101,11 +107,11 @@ func (h *host) retireService() error {
 
 // resumeService lets the service watch a server that stays connected because the command has failed.
 func (h *host) resumeService() error {
-	if !site.IsConnected() {
+	if !hostconfig.IsConnected() {
 		return nil
 	}
 	h.ctx = context.WithoutCancel(h.ctx)
-	return h.runSystemctl("enable", "--now", site.Service)
+	return h.runSystemctl("enable", "--now", hostconfig.Service)
 }
 
 // retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"mailraft/admin/api"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 )
 
 func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
@@ -39,7 +39,7 @@ func TestDisconnectRefusesSoonIfMailIsStuckInPostfix(t *testing.T) {
 		s.Answers["postqueue -j"] = `{"queue_name": "` + queue + `", "queue_id": "4C1B2DE52D"}` + "\n"
 		h := &host{Options: s.options}
 		var err error
-		h.saved, err = site.ReadHost()
+		h.saved, err = hostconfig.ReadHost()
 		s.Must(err)
 
 		synctest.Test(t, func(t *testing.T) {

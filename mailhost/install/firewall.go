@@ -18,9 +18,9 @@ import (
 	"mailraft/internal/files"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
-	"mailraft/mailhost/link"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/sshlink"
 	"mailraft/member/config"
 )
 
@@ -40,7 +40,7 @@ const (
 
 // firewall has the values for files/firewall.nft.
 type firewall struct {
-	site.Addresses
+	hostconfig.Addresses
 	Monitors  []string // addresses and networks that may use the HTTP port
 	MemberUID int
 	Inner     []innerPort
@@ -156,7 +156,7 @@ func (h *host) findInnerPorts() error {
 	}
 	member, haproxy := []int{users.member}, []int{users.haproxy}
 
-	pair := link.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
+	pair := sshlink.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
 	inner := []innerPort{
 		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
 		{Number: pair.Number},       // Dovecot's doveadm server
@@ -194,15 +194,15 @@ func (h *host) findInnerPorts() error {
 
 // tryRules writes and loads the rules. If they cut a path of the mail that has worked, it restores the old ones.
 func (h *host) tryRules() error {
-	old, _ := system.ReadFile(site.FirewallFile) // there is none at the first run
-	if err := h.writeTemplate(site.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
+	old, _ := system.ReadFile(hostconfig.FirewallFile) // there is none at the first run
+	if err := h.writeTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
 
 	// The rules drop a SYN-ACK that does not come from the port's owner. A SYN cookie belongs to no user, so tcp_syncookies=2
 	// (always send cookies) cuts every path.
 	working := slices.DeleteFunc(h.listMailPaths(), func(p mailPath) bool { return !p.works(h.ctx) })
-	err := h.runProgram("nft", "-f", site.FirewallFile)
+	err := h.runProgram("nft", "-f", hostconfig.FirewallFile)
 	for _, p := range working {
 		if !p.works(h.ctx) {
 			err = errors.Join(err, fmt.Errorf("firewall not changed: the new rules would block UID %d from port %d; check that the "+
@@ -214,9 +214,9 @@ func (h *host) tryRules() error {
 	case err == nil:
 		return nil
 	case len(old) == 0:
-		return errors.Join(err, os.Remove(system.Path(site.FirewallFile)), h.runProgram("nft", deleteTable))
+		return errors.Join(err, os.Remove(system.Path(hostconfig.FirewallFile)), h.runProgram("nft", deleteTable))
 	}
-	return errors.Join(err, files.WriteFile(system.Path(site.FirewallFile), old), h.runProgram("nft", "-f", site.FirewallFile))
+	return errors.Join(err, files.WriteFile(system.Path(hostconfig.FirewallFile), old), h.runProgram("nft", "-f", hostconfig.FirewallFile))
 }
 
 // mailPath is a connection that a system user must be able to open.

@@ -12,8 +12,8 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/hosttest"
-	"mailraft/mailhost/site"
 )
 
 // These tests run whole commands on a fake host. The packages dovecot and postfix have the golden files for those programs.
@@ -34,8 +34,8 @@ func newTestServer(h *hosttest.Host) *testServer {
 	s.invited = invitation{
 		Token: "token", Member: net.JoinHostPort(hosttest.PeerAddr, "8025"), Boundary: s.member.Status.Boundary.ID,
 		SMTPPort: "2525", Database: "DB1",
-		Servers: site.Servers{{Copy: "b", Addr: hosttest.Addr}, {Copy: "a", Addr: hosttest.PeerAddr}},
-		Pairing: site.Pairing{Secret: "the secret of the pair", LMTPPort: 24, DoveadmPort: 12345, KeepDeletedDays: 7},
+		Servers: hostconfig.Servers{{Copy: "b", Addr: hosttest.Addr}, {Copy: "a", Addr: hosttest.PeerAddr}},
+		Pairing: hostconfig.Pairing{Secret: "the secret of the pair", LMTPPort: 24, DoveadmPort: 12345, KeepDeletedDays: 7},
 	}
 	readToken := func() (string, error) { return s.invited.String(), nil }
 	s.options = Options{Screen: &s.screen, Out: io.Discard, Member: s.member.Client, ReadToken: readToken}
@@ -111,7 +111,7 @@ func TestGoldenLaterCommands(t *testing.T) {
 	s.Postconf("-e", "virtual_transport=lmtp:unix:private/dovecot-lmtp")
 	record("connect, after a panel has restored its settings", Connect(ctx, s.options))
 
-	for _, name := range []string{site.FirewallFile, site.HAProxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
+	for _, name := range []string{hostconfig.FirewallFile, hostconfig.HAProxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
 		s.WriteFile(name, "# of an older version\n")
 	}
 	record("renew", Renew(ctx, doveadm.Server{}, &s.screen))

@@ -19,7 +19,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/member/config"
 )
 
@@ -117,7 +117,7 @@ type host struct {
 	status api.Status
 	member *config.Draft
 	setup  *dovecot.Setup
-	saved  site.Host
+	saved  hostconfig.Host
 
 	isDriver    bool     // this server runs the synchronization
 	portsError  error    // why Dovecot's ports for mail programs cannot be moved
@@ -127,7 +127,7 @@ type host struct {
 	Ports              []dovecot.UserPort
 	Firewall           firewall
 
-	site.Place // findDatabase sets it
+	hostconfig.Place // findDatabase sets it
 
 	MovedBy int
 }
@@ -160,10 +160,10 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 	}
 
 	h = &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedBy}
-	if h.saved, err = site.ReadHost(); err != nil {
+	if h.saved, err = hostconfig.ReadHost(); err != nil {
 		return nil, err
 	}
-	driven, err := site.ReadSync(doveadm.Server{})
+	driven, err := hostconfig.ReadSync(doveadm.Server{})
 	h.isDriver = driven != nil
 	return h, errors.Join(err, h.readMember())
 }
@@ -203,21 +203,21 @@ func (h *host) endDryRun() error {
 // isBehindPostfix reports whether another program receives the mail from the Internet.
 func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
-func (h *host) findDatabase() { h.Place = site.FindPlace(h.ctx, h.status, h.member.Values.Name) }
+func (h *host) findDatabase() { h.Place = hostconfig.FindPlace(h.ctx, h.status, h.member.Values.Name) }
 
 // render returns the text that a file in /etc/mailraft should have.
 func (h *host) render(path string) string {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
 	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
-	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": site.NameFamily}
+	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": hostconfig.NameFamily}
 	all := template.Must(template.New("").Funcs(functions).ParseFS(hostTemplates, "files/*"))
 	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
 		panic(err) // the embedded template is wrong
 	}
 
 	// A running HAProxy tells its description, and so which text it has read.
-	if path == site.HAProxyFile {
+	if path == hostconfig.HAProxyFile {
 		fmt.Fprintf(&text, "\nglobal\n    description %x\n", sha256.Sum256([]byte(text.String())))
 	}
 	return text.String()
@@ -249,7 +249,7 @@ func (h *host) save() error {
 		return nil
 	}
 	text, _ := json.Marshal(h.saved) // strings cannot fail
-	return files.WriteFile(system.Path(site.HostFile), text)
+	return files.WriteFile(system.Path(hostconfig.HostFile), text)
 }
 
 // runSystemctl shows a command of systemd, and runs it.

@@ -17,8 +17,8 @@ import (
 	"mailraft/internal/program"
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/site"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 )
@@ -30,7 +30,7 @@ import (
 //  2. Join adds the witness, and then the second server, which it also connects.
 //  3. Connect pairs and connects the first server. Only this step interrupts the site's users.
 //
-// Each step can be repeated after a failure, because site.HostFile keeps the work that is still to do.
+// Each step can be repeated after a failure, because hostconfig.HostFile keeps the work that is still to do.
 
 // The names and ports of such a site.
 const (
@@ -51,7 +51,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err != nil {
 		return err
 	}
-	if site.IsConnected() {
+	if hostconfig.IsConnected() {
 		return errors.New(`this server is already set up; run "mailraft host connect" to repair its configuration, ` +
 			`or "mailraft host replace" to replace the other server`)
 	}
@@ -74,7 +74,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	}
 	todo.IsDriver, todo.AddsDatabase = true, true
 	h.saved.Pairing, h.saved.Database = todo, usualDatabase
-	h.saved.Servers = site.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
+	h.saved.Servers = hostconfig.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
 	h.chooseSMTPPort()
 
 	parameters, unread := h.chooseParameters()
@@ -108,8 +108,8 @@ func (h *host) chooseParameters() ([]string, error) {
 }
 
 // newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
-func (h *host) newPairing() *site.Pairing {
-	todo := &site.Pairing{
+func (h *host) newPairing() *hostconfig.Pairing {
+	todo := &hostconfig.Pairing{
 		Secret:          rand.Text(),
 		Consents:        slices.Clone(h.Consents),
 		IsDriver:        h.isDriver,
@@ -276,7 +276,7 @@ func (h *host) createMember(o MemberOptions) error {
 
 	// A clone inherits this file, which would make "host is-active" answer for the original.
 	if h.member.Values.Name == "" {
-		if err := system.RemoveAll(site.ActiveURLFile); err != nil {
+		if err := system.RemoveAll(hostconfig.ActiveURLFile); err != nil {
 			return err
 		}
 	}
@@ -300,7 +300,7 @@ func (h *host) pairDovecot() error {
 	o := h.describeSetup()
 	return runSteps(h.readDovecot,
 		func() error { return o.apply(h.ctx, h.setup) },
-		func() error { return site.WriteSync(o.Dovecot, o.Sync) },
+		func() error { return hostconfig.WriteSync(o.Dovecot, o.Sync) },
 		h.readDovecot)
 }
 
@@ -331,7 +331,7 @@ func (h *host) describeSetup() SetupOptions {
 		}
 	}
 	o.ReadToken = h.inviteSync
-	o.Sync = &site.Sync{
+	o.Sync = &hostconfig.Sync{
 		Peer:        net.JoinHostPort(other.Addr, strconv.Itoa(todo.DoveadmPort)),
 		Database:    h.saved.Database,
 		Copy:        own.Copy,

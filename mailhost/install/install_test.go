@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/member/config"
 )
 
@@ -42,11 +42,11 @@ func TestOnlyPublicAddressesNeedConsent(t *testing.T) {
 }
 
 func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
-	first, second := site.Server{Copy: "a", Addr: "10.0.0.1"}, site.Server{Copy: "b", Addr: "10.0.0.2"}
-	h := &host{SMTPPort: "2525", saved: site.Host{
+	first, second := hostconfig.Server{Copy: "a", Addr: "10.0.0.1"}, hostconfig.Server{Copy: "b", Addr: "10.0.0.2"}
+	h := &host{SMTPPort: "2525", saved: hostconfig.Host{
 		Database: "DB1",
-		Servers:  site.Servers{first, second},
-		Pairing:  &site.Pairing{Secret: "secret", IsDriver: true, AddsDatabase: true},
+		Servers:  hostconfig.Servers{first, second},
+		Pairing:  &hostconfig.Pairing{Secret: "secret", IsDriver: true, AddsDatabase: true},
 	}}
 	h.member = &config.Draft{Values: config.Config{Hostname: "mbx1.example.org"}}
 	if forWitness := h.invite("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
@@ -56,7 +56,7 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 	got, err := parseInvitation(h.inviteServer("token", "10.0.0.1:8025").String())
 	want := invitation{
 		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1", Hostname: "mbx1.example.org",
-		Servers: site.Servers{second, first}, Pairing: site.Pairing{Secret: "secret"},
+		Servers: hostconfig.Servers{second, first}, Pairing: hostconfig.Pairing{Secret: "secret"},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("the invitation is %#v, %v; want %#v", got, err, want)
@@ -110,7 +110,7 @@ func newStartingHost(t *testing.T, first, later api.Status) *host {
 }
 
 func TestPartOfATokenIsRefused(t *testing.T) {
-	token := invitation{Servers: make(site.Servers, 2)}.String()
+	token := invitation{Servers: make(hostconfig.Servers, 2)}.String()
 	for end := range len(token) {
 		if _, err := parseInvitation(token[:end]); err == nil {
 			t.Errorf("%q is accepted", token[:end])

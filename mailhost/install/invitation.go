@@ -9,8 +9,8 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/site"
 )
 
 // A further host needs a token of the boundary, and a second server also the secret of the pair and the address of the first.
@@ -34,19 +34,19 @@ type invitation struct {
 	Messages      int      `json:"messages,omitempty"` // in the inboxes of the first server
 	IsReplacement bool     `json:"is_replacement,omitempty"`
 
-	Pairing  site.Pairing     `json:"pairing,omitzero"`
-	SMTPPort string           `json:"smtp_port,omitempty"`
-	Database string           `json:"database,omitempty"`
-	Servers  site.Servers     `json:"servers,omitempty"` // the new one comes first
-	Postfix  postfix.Settings `json:"postfix,omitempty"` // as in site.Host, for the way back
+	Pairing  hostconfig.Pairing `json:"pairing,omitzero"`
+	SMTPPort string             `json:"smtp_port,omitempty"`
+	Database string             `json:"database,omitempty"`
+	Servers  hostconfig.Servers `json:"servers,omitempty"` // the new one comes first
+	Postfix  postfix.Settings   `json:"postfix,omitempty"` // as in hostconfig.Host, for the way back
 
-	AddsOriginalTo bool `json:"original_to,omitempty"` // as in site.Host
+	AddsOriginalTo bool `json:"original_to,omitempty"` // as in hostconfig.Host
 }
 
 // invite returns the part of an invitation that each host gets.
 func (h *host) invite(token, member string) invitation {
 	i := invitation{Token: token, Member: member, Boundary: h.status.Boundary.ID}
-	i.Servers = site.Servers{h.saved.Servers.Peer(), h.saved.Servers.Self()}
+	i.Servers = hostconfig.Servers{h.saved.Servers.Peer(), h.saved.Servers.Self()}
 	i.Pairing.Consents = h.saved.Pairing.Consents
 
 	for _, m := range h.status.Members {

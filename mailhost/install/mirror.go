@@ -7,14 +7,14 @@ import (
 	"slices"
 
 	"mailraft/internal/system"
-	"mailraft/mailhost/site"
-	"mailraft/mailhost/spool"
+	"mailraft/mailhost/hostconfig"
+	"mailraft/mailhost/queuemirror"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/hashicorp/go-hclog"
 )
 
-// The two servers keep copies of the mail that waits in each other's Postfix. Package spool does that work. This file has
+// The two servers keep copies of the mail that waits in each other's Postfix. Package queuemirror does that work. This file has
 // its commands.
 
 const (
@@ -25,7 +25,7 @@ const (
 )
 
 // openMirror returns the mirror for a command.
-func (h *host) openMirror() *spool.Mirror {
+func (h *host) openMirror() *queuemirror.Mirror {
 	log := hclog.New(&hclog.LoggerOptions{Output: h.Screen, Level: hclog.Error, DisableTime: true})
 	return h.saved.NewMirror(log)
 }
@@ -36,11 +36,11 @@ func onMirror(ctx context.Context, o Options, run func(*host) error) (err error)
 		return errors.New("this command must be run as root")
 	}
 	h := &host{Options: o, ctx: ctx}
-	if h.saved, err = site.ReadHost(); err != nil {
+	if h.saved, err = hostconfig.ReadHost(); err != nil {
 		return err
 	}
 	if !h.saved.HasPostfixPair() {
-		return site.ErrNoPostfix
+		return hostconfig.ErrNoPostfix
 	}
 	return run(h)
 }
@@ -68,13 +68,13 @@ func (h *host) takeOverCopies() (messages int, err error) {
 		return 0, nil
 	}
 
-	choice := spool.SendCurrent
+	choice := queuemirror.SendCurrent
 	var deleted int
 	switch {
 	case slices.Contains(h.Consents, consentSendStale):
-		choice = spool.SendAll
+		choice = queuemirror.SendAll
 	case slices.Contains(h.Consents, consentDiscard):
-		if deleted, err = h.openMirror().TakeOver(h.ctx, spool.Discard); err != nil {
+		if deleted, err = h.openMirror().TakeOver(h.ctx, queuemirror.Discard); err != nil {
 			return 0, err
 		}
 	}
@@ -83,7 +83,7 @@ func (h *host) takeOverCopies() (messages int, err error) {
 	}
 
 	messages, err = h.openMirror().TakeOver(h.ctx, choice)
-	isStale := errors.As(err, new(spool.StaleError))
+	isStale := errors.As(err, new(queuemirror.StaleError))
 	hasFailed := err != nil && !isStale
 	if messages > 0 && !hasFailed {
 		h.printf("Postfix has taken over %s from the other server.\n", english.Plural(messages, "message", ""))
@@ -124,8 +124,8 @@ func (h *host) retireMirror() error {
 	}
 
 	err := h.openMirror().Retire(h.ctx)
-	if errors.Is(err, spool.ErrStranded) {
-		return fmt.Errorf("%w; start %s on the other server, or run: mailraft host takeover-queue", err, site.Service)
+	if errors.Is(err, queuemirror.ErrStranded) {
+		return fmt.Errorf("%w; start %s on the other server, or run: mailraft host takeover-queue", err, hostconfig.Service)
 	}
 	return err
 }
@@ -133,7 +133,7 @@ func (h *host) retireMirror() error {
 // removeMirror takes our unit and our files away from Postfix. Mail that was moved aside stays.
 func (h *host) removeMirror() error {
 	if dir, err := h.openMirror().FindQueue(h.ctx); err == nil {
-		if left := spool.RemoveOwnFiles(dir); left != "" {
+		if left := queuemirror.RemoveOwnFiles(dir); left != "" {
 			h.printf("%s contains mail that the other server has taken over; you can delete it\n", left)
 		}
 	}

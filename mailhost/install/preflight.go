@@ -11,8 +11,8 @@ import (
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/link"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/sshlink"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -121,13 +121,13 @@ func (h *host) checkMember(invited invitation, own string) error {
 // checkCurrent returns an error if the inviting server has changed its secret since it has printed the token.
 func (h *host) checkCurrent(invited invitation) error {
 	// Both servers have the link. A first server opens it only in "host connect", so a closed port proves nothing.
-	end := link.Config{Port: link.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
+	end := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
 	c, err := end.Dial(h.ctx, invited.Servers.Peer().Addr)
 	if err == nil {
 		c.Close()
 	}
 
-	if errors.Is(err, link.ErrSecret) {
+	if errors.Is(err, sshlink.ErrSecret) {
 		return errors.New(`the secret in this token is out of date; use the token from the most recent "mailraft host replace"`)
 	}
 	return nil

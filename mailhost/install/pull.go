@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/configfile"
 	"mailraft/mailhost/drift"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -50,13 +50,13 @@ func (h *host) pullConfig(paths []string) error {
 	if !slices.Contains(h.Consents, peer.Addr) && !h.Confirm("Copy "+summary+"?") {
 		return errors.New("nothing was copied; to confirm, answer yes or add --confirm " + peer.Addr)
 	}
-	backup, err := server.PullFiles(h.ctx, peer, chosen, system.Path(site.BackupDir))
+	backup, err := server.PullFiles(h.ctx, peer, chosen, system.Path(hostconfig.BackupDir))
 	if err != nil {
 		return err
 	}
 
 	h.printf("Copied %s. Any replaced files are in %s.\n", summary, backup)
-	_ = h.runProgram("systemctl", "reload", site.Service) // only clears the warning sooner
+	_ = h.runProgram("systemctl", "reload", hostconfig.Service) // only clears the warning sooner
 	return nil
 }
 

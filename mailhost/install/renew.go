@@ -19,7 +19,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/watchdog"
 	"mailraft/member/config"
 )
@@ -40,7 +40,7 @@ func Renew(ctx context.Context, server doveadm.Server, screen io.Writer) error {
 	failure := renewDovecot(ctx, screen, setup)
 
 	// A host that only "dovecot setup" has prepared has no further files.
-	if _, err := system.Stat(site.FirewallFile); err != nil || server.Config != "" {
+	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
 		return failure
 	}
 	h, err := loadHost(ctx, setup)
@@ -59,7 +59,7 @@ func loadHost(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 		return nil, err
 	}
 	if len(h.saved.MailHosts) == 0 { // the new rules would cut the other server off
-		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, site.HostFile)
+		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, hostconfig.HostFile)
 	}
 
 	h.setup, h.Ports = setup, setup.Moved
@@ -93,7 +93,7 @@ func renewDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) e
 }
 
 func (h *host) renewFirewall() error {
-	if !h.isOutdated(site.FirewallFile) {
+	if !h.isOutdated(hostconfig.FirewallFile) {
 		return nil
 	}
 	if err := h.tryRules(); err != nil {
@@ -107,12 +107,12 @@ func (h *host) renewFirewall() error {
 // renewProxy writes the file of HAProxy, and reloads it. A reload also starts the new program, and keeps the ports open.
 func (h *host) renewProxy() error {
 	isOld := func() bool { return h.runsOldProxyFile() || program.IsUnitStale(h.ctx, haproxyService) }
-	if !h.isOutdated(site.HAProxyFile) && !isOld() {
+	if !h.isOutdated(hostconfig.HAProxyFile) && !isOld() {
 		return nil
 	}
 
-	old, _ := system.ReadFile(site.HAProxyFile) // HAProxy could not start without it
-	if err := h.writeTemplate(site.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
+	old, _ := system.ReadFile(hostconfig.HAProxyFile) // HAProxy could not start without it
+	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
 		return err
 	}
 
@@ -128,7 +128,7 @@ func (h *host) renewProxy() error {
 	for began := time.Now(); isOld(); time.Sleep(time.Second) {
 		if time.Since(began) > proxyReloadTimeout {
 			err := fmt.Errorf("HAProxy failed to reload and is still using its old configuration; see: journalctl -u %s", haproxyService)
-			return errors.Join(err, files.WriteFile(system.Path(site.HAProxyFile), old))
+			return errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), old))
 		}
 	}
 	h.println("HAProxy reloaded.")
@@ -136,7 +136,7 @@ func (h *host) renewProxy() error {
 }
 
 // isKnownActive asks the members whether a server is the active one, in the way of HAProxy's checks.
-func (h *host) isKnownActive(s site.Server) bool {
+func (h *host) isKnownActive(s hostconfig.Server) bool {
 	client := http.Client{Timeout: pathTimeout}
 	response, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/active/%s/%s", proxyCheckPort, h.Database.Name, s.Copy))
 	if err != nil {
@@ -164,7 +164,7 @@ func (h *host) restartOldPrograms() (err error) {
 
 // ListOldPrograms returns the units that still run a program which an update has replaced.
 func ListOldPrograms(ctx context.Context) []string {
-	units := []string{"dovecot", haproxyService, config.ServiceName, site.Service}
+	units := []string{"dovecot", haproxyService, config.ServiceName, hostconfig.Service}
 	return slices.DeleteFunc(units, func(unit string) bool { return !program.IsUnitStale(ctx, unit) })
 }
 
@@ -186,11 +186,11 @@ func ListOldFiles(ctx context.Context) (names []string, err error) {
 	for _, f := range plan.Files {
 		names = append(names, filepath.Base(f.Path))
 	}
-	if h.isOutdated(site.FirewallFile) {
-		names = append(names, filepath.Base(site.FirewallFile))
+	if h.isOutdated(hostconfig.FirewallFile) {
+		names = append(names, filepath.Base(hostconfig.FirewallFile))
 	}
-	if h.isOutdated(site.HAProxyFile) || h.runsOldProxyFile() {
-		names = append(names, filepath.Base(site.HAProxyFile))
+	if h.isOutdated(hostconfig.HAProxyFile) || h.runsOldProxyFile() {
+		names = append(names, filepath.Base(hostconfig.HAProxyFile))
 	}
 	return names, nil
 }
@@ -205,10 +205,10 @@ var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
 
 // runsOldProxyFile reports whether HAProxy runs, but has read another text than this version would write.
 func (h *host) runsOldProxyFile() bool {
-	info, err := watchdog.AskProxy(h.ctx, system.Path(site.ProxySocket), "show info")
+	info, err := watchdog.AskProxy(h.ctx, system.Path(hostconfig.ProxySocket), "show info")
 	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket of a stopped HAProxy
 		return false
 	}
 	match := proxyDescription.FindStringSubmatch(info)
-	return match == nil || !strings.Contains(h.render(site.HAProxyFile), match[1])
+	return match == nil || !strings.Contains(h.render(hostconfig.HAProxyFile), match[1])
 }

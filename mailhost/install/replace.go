@@ -14,8 +14,8 @@ import (
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/pair"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/hostconfig"
+	"mailraft/mailhost/replication/scheduler"
 )
 
 // When a server is lost for good, the survivor does all that concerns the old one, and prepares itself for the new one. The
@@ -27,7 +27,7 @@ func Replace(ctx context.Context, o Options, addr string) error {
 }
 
 func (h *host) replace(addr string) error {
-	if !site.IsConnected() {
+	if !hostconfig.IsConnected() {
 		return errors.New(`this server is not connected; ` +
 			`run this command on the surviving server and "mailraft host join" on the new server`)
 	}
@@ -186,7 +186,7 @@ func (h *host) giveUp(lost api.MemberInfo) (string, error) {
 // adoptAddress makes the other copy an empty one at a new address, in the boundary and for the rest of this command.
 // The service must be stopped, because it could report on the lost server once more.
 func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
-	if err := pair.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.setup.StateDir)}); err != nil {
+	if err := scheduler.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.setup.StateDir)}); err != nil {
 		return err
 	}
 

@@ -20,10 +20,10 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/link"
+	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
-	"mailraft/mailhost/rehearsal"
-	"mailraft/mailhost/site"
+	"mailraft/mailhost/selftest"
+	"mailraft/mailhost/sshlink"
 	"mailraft/member/boundary"
 )
 
@@ -49,9 +49,9 @@ const (
 // SetupOptions are what SetUpDovecot needs from the command line.
 type SetupOptions struct {
 	Dovecot  doveadm.Server
-	Sync     *site.Sync // makes this server the driver of a pair; nil keeps its role
-	Consents []string   // consentExpunged, consentPublic, or both
-	Secret   string     // of the pair; if it is empty, the setup keeps the present one, creates one, or asks for it
+	Sync     *hostconfig.Sync // makes this server the driver of a pair; nil keeps its role
+	Consents []string         // consentExpunged, consentPublic, or both
+	Secret   string           // of the pair; if it is empty, the setup keeps the present one, creates one, or asks for it
 	IsDryRun bool
 	Out      io.Writer
 
@@ -81,10 +81,10 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	}
 
 	isPaired, isUsual := setup.DoveadmPort != 0, o.Dovecot.Config == ""
-	switch hasUnit := isUsual && program.HasUnit(site.Service); {
+	switch hasUnit := isUsual && program.HasUnit(hostconfig.Service); {
 	case isPaired && hasUnit:
 		err = errors.Join(controlService(ctx, "enable"), controlService(ctx, "restart"))
-		fmt.Fprintf(o.Out, "The %s service connects the two servers. To follow its log: journalctl -fu %[1]s\n", site.Service)
+		fmt.Fprintf(o.Out, "The %s service connects the two servers. To follow its log: journalctl -fu %[1]s\n", hostconfig.Service)
 	case isPaired:
 		command := "mailraft host serve"
 		if !isUsual {
@@ -92,16 +92,16 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		}
 		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n\n", command)
 	case wasPaired && hasUnit:
-		err = errors.Join(site.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
+		err = errors.Join(hostconfig.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
 	}
 
-	driven, unread := site.ReadSync(o.Dovecot)
+	driven, unread := hostconfig.ReadSync(o.Dovecot)
 	printPorts(o.Out, setup, driven != nil)
 	return errors.Join(err, unread)
 }
 
 func controlService(ctx context.Context, verb string) error {
-	_, err := program.Run(ctx, "", "systemctl", verb, site.Service)
+	_, err := program.Run(ctx, "", "systemctl", verb, hostconfig.Service)
 	return err
 }
 
@@ -134,7 +134,7 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 		err = rehearse(ctx, o.Out, setup)
 	}
 	if err == nil && o.Sync != nil {
-		err = site.WriteSync(o.Dovecot, o.Sync)
+		err = hostconfig.WriteSync(o.Dovecot, o.Sync)
 	}
 	if err != nil {
 		return plan.RollBack(ctx, err)
@@ -234,11 +234,11 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 
 	// Ask only if the peer does not accept the present secret.
 	peer := o.Sync.Peer
-	err := link.ErrSecret
+	err := sshlink.ErrSecret
 	if setup.Secret != "" {
 		err = logInToPeer(ctx, peer, setup.Secret)
 	}
-	if errors.Is(err, link.ErrSecret) && !setup.HasOwnSecret {
+	if errors.Is(err, sshlink.ErrSecret) && !setup.HasOwnSecret {
 		if setup.Secret, err = o.ReadSecret("Secret for " + peer + ": "); err != nil {
 			return fmt.Errorf("cannot read secret: %w", err)
 		}
@@ -247,7 +247,7 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 	}
 
 	switch {
-	case errors.Is(err, link.ErrSecret) && setup.HasOwnSecret:
+	case errors.Is(err, sshlink.ErrSecret) && setup.HasOwnSecret:
 		return fmt.Errorf("%s rejected this server's doveadm_password; set the same password on both servers", peer)
 	case err != nil:
 		return fmt.Errorf("cannot log in to %s: %w; to open the port and print the secret, run this on that server: "+
@@ -271,9 +271,9 @@ func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error
 
 // rehearse returns an error if a failover would not work with the new settings. If nothing can be tried, it only says so.
 func rehearse(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
-	err := rehearsal.Run(ctx, setup.Server())
+	err := selftest.Run(ctx, setup.Server())
 	switch {
-	case errors.Is(err, rehearsal.ErrSkipped):
+	case errors.Is(err, selftest.ErrSkipped):
 		fmt.Fprintf(w, "Note: %v.\n", err)
 	case err != nil:
 		return ConfigError{err}
@@ -329,7 +329,7 @@ func (o SetupOptions) enrollSync(ctx context.Context) error {
 func logInToPeer(ctx context.Context, peer, secret string) error {
 	const attempts = 5
 	for attempt := 1; ; attempt++ {
-		c, err := link.Config{Secret: secret}.Dial(ctx, peer)
+		c, err := sshlink.Config{Secret: secret}.Dial(ctx, peer)
 		if err == nil {
 			return c.Close()
 		}

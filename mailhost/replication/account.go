@@ -10,8 +10,8 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/mailbox"
 )
 
 // account is the mail of one user on both servers, for the length of one job. It has the questions and the changes that need no

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/home"
 	"mailraft/mailhost/statedir"
+	"mailraft/mailhost/userfiles"
 )
 
 // checkpoint is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
@@ -61,7 +61,7 @@ type checkpoint struct {
 	StrayUsedAt time.Time `json:"StrayUsedAt"` // of the last one
 
 	// These fields concern a removed user (removed.go).
-	Storage [2]home.Storage `json:"Storage"`
+	Storage [2]userfiles.Storage `json:"Storage"`
 	// LostAt is when its job failed while the active server lacked most mailboxes; missing files prove no removal then.
 	LostAt    time.Time `json:"LostAt"`
 	Removal   *removal  `json:"Removal"`   // the user was removed, and the passive mailbox is not archived yet

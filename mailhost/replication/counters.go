@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/mailbox"
 )
 
 // Listing all messages is costly, so most jobs read only the counters of the folders. Each message takes one UID, so UIDNext and

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/replication/duplicate"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // On a full disk, Dovecot reports an internal error, a quota, or a broken connection, and does not name the server. So

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"maps"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // This file lists all messages of both servers, so that the rules of damage.go can judge them.

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"strings"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // A first copy is the push to a passive mailbox that has no recorded status, because it is new or was archived. That mailbox need

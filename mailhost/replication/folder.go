@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // This file has the counters of folders, which "doveadm mailbox status" prints.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/mailbox"
 )
 
 // Two folders keep deleted mail: Expunged for the deletions of users, and RemovedFolder for those of doveadm.

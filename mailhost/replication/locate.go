@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // The scheduler watches the files of a mailbox, so the checkpoint has their place on both servers. The user database can change that

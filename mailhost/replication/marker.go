@@ -6,8 +6,8 @@ import (
 	"maps"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/home"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/userfiles"
 )
 
 // The passive server lacks the last messages of the active one, so after a failover it would give out their UIDs again.
@@ -56,7 +56,7 @@ func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
 		return marker{}, err
 	}
 
-	isComplete := found.State == home.Done || found.State == home.Empty // a damaged marker counts as incomplete
+	isComplete := found.State == userfiles.Done || found.State == userfiles.Empty // a damaged marker counts as incomplete
 	return marker{exists: true, block: found.Block, isComplete: isComplete}, err
 }
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // An administrator decides about two things. Quarantined messages have vanished from the active server, and the passive

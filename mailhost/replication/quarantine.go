@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/mailbox"
 )
 
 // A message can leave the active server without a tombstone. Its file may be lost, or a script may have deleted it

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // If a delivery takes a UID that a merge has planned to use, "doveadm sync" renumbers the message: it copies the message within its

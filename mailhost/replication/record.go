@@ -8,7 +8,7 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/home"
+	"mailraft/mailhost/userfiles"
 )
 
 // This file has each change of a checkpoint, besides those of its state (state.go). No method writes the file. The caller does that
@@ -154,7 +154,7 @@ func (c *checkpoint) noteWatched(through time.Time, onPeer doveadm.Location) {
 func (c *checkpoint) setFingerprints(f Fingerprints)    { c.Fingerprints = f }
 func (c *checkpoint) noteIndexed(f doveadm.Fingerprint) { c.Indexed = f }
 
-func (c *checkpoint) setLocation(s Side, l doveadm.Location, files home.Storage) {
+func (c *checkpoint) setLocation(s Side, l doveadm.Location, files userfiles.Storage) {
 	c.Locations[s], c.Storage[s] = l, files
 }
 

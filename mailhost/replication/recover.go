@@ -6,7 +6,7 @@ import (
 	"errors"
 	"strings"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // A recovery copies the mail that only the passive side of a suspended mailbox has to the active server. It changes the mailbox that

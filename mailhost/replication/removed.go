@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/home"
 	"mailraft/mailhost/statedir"
+	"mailraft/mailhost/userfiles"
 )
 
 // An administrator who removes a user deletes the mail on the active server, but rarely on the passive one. A later owner of
@@ -42,9 +42,9 @@ type RemovedMailbox struct {
 // removal has the facts that the service needs to archive a mailbox, and to delete it.
 type removal struct {
 	RemovedMailbox
-	Storage    home.Storage `json:"Storage"`
-	Side       Side         `json:"Side"`
-	Activation uint64       `json:"Activation"` // in which that side was passive
+	Storage    userfiles.Storage `json:"Storage"`
+	Side       Side              `json:"Side"`
+	Activation uint64            `json:"Activation"` // in which that side was passive
 	// Stamp is the start of the job that has seen the removal, in seconds; it ends the new name of each file.
 	Stamp int64 `json:"Stamp"`
 }
@@ -127,8 +127,8 @@ func (j remover) mayBeRemoved() bool {
 // while Dovecot still knows the user, for example from its cache.
 func (j remover) isMailGone(ctx context.Context, s Side) (bool, error) {
 	content, err := j.on(s).Server.Inspect(ctx, j.last.Storage[s])
-	isEmptied := content == home.HasNoMail && j.last.Folders[s].countMessages() > 0
-	return content == home.IsMissing || isEmptied, err
+	isEmptied := content == userfiles.HasNoMail && j.last.Folders[s].countMessages() > 0
+	return content == userfiles.IsMissing || isEmptied, err
 }
 
 // beginRemoval records the decision first, so that it holds even if the name gets a new owner before the files have moved.

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // A push is "doveadm sync" from the active server to the passive one. The source of a passive folder is its original on the

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // doveadm cannot follow each change of the active server: a folder that was replaced or moved below its former name, or a deletion that

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/statedir"
 )
 

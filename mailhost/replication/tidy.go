@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
-	"mailraft/mailhost/mailbox"
 )
 
 // Each move leaves a tombstone: a copy of the message in Expunged. On the active server that costs nothing, because the copies share

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // A delivery to a Maildir folder that another process has locked stores its file, but writes no index. "doveadm mailbox status" may

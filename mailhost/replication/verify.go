@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"maps"
 
-	"mailraft/mailhost/mailbox"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // "doveadm sync" can report success without having copied everything, and takes a lost file for a deletion. So each push is verified.

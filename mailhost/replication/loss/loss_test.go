@@ -27,7 +27,7 @@ func parseMailbox(text string) Mailbox {
 	return m
 }
 
-// cases has the verdict on the first entry. The tests of package pair derive such entries from folders and UIDs.
+// cases has the verdict on the first entry. The tests of package scheduler derive such entries from folders and UIDs.
 var cases = map[string]struct {
 	entries string
 	want    Verdict

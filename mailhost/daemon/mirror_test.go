@@ -1,0 +1,30 @@
+package daemon
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/queuemirror"
+)
+
+func TestFenceWaitsForARouteButNotForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if err := awaitRoute(t.Context(), "127.0.0.1"); err != nil {
+			t.Errorf("an address with a route gets %v", err)
+		}
+		if err := awaitRoute(t.Context(), "fe80::1"); err == nil { // it lacks an interface
+			t.Error("an address without a route gets no error")
+		}
+	})
+}
+
+func TestSuspectedCloneReplacesTheStrandedFinding(t *testing.T) {
+	for suspectsClone, want := range map[bool]api.FindingKind{false: api.FindingSpoolStranded, true: api.FindingSpoolCloned} {
+		var r api.ServerReport
+		addMirrorStatus(&r, queuemirror.Status{Stranded: 3, SuspectsClone: suspectsClone})
+		if len(r.Findings) != 1 || r.Findings[0].Kind != want {
+			t.Errorf("got %v, want %s", r.Findings, want)
+		}
+	}
+}

@@ -1,0 +1,93 @@
+package mailbox
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/userfiles"
+)
+
+// newClient returns a client for which each command prints out, and returns err.
+func newClient(out string, err error) Client {
+	return Client{User: "ann", Server: func(context.Context, doveadm.Command) ([]byte, error) { return []byte(out), err }}
+}
+
+var errBroken = errors.New("a folder is broken")
+
+func TestCountersAreReadWithAndWithoutQuotes(t *testing.T) {
+	const out = `[{"mailbox":"INBOX","uidnext":"7","guid":"a1"},{"mailbox":"A","uidnext":8,"highestmodseq":17179869184}]`
+	want := []Folder{{Name: "INBOX", UIDNext: 7, GUID: "a1"}, {Name: "A", UIDNext: 8, HighestModSeq: 4 << 32}}
+	if got, err := newClient(out, nil).Status(t.Context(), "*"); !slices.Equal(got, want) || err != nil {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
+// An empty list would look like an empty mailbox.
+func TestUnreadableOutputIsAnError(t *testing.T) {
+	for _, out := range []string{"", `[{"mailbox":"INBOX"`, `[{"mailbox":"INBOX","uidnext":"many"}]`} {
+		if got, err := newClient(out, nil).Status(t.Context(), "*"); err == nil {
+			t.Errorf("%q: got %+v", out, got)
+		}
+	}
+}
+
+func TestStatusReturnsTheOtherFoldersBesideAFailure(t *testing.T) {
+	got, err := newClient(`[{"mailbox":"INBOX"}]`, errBroken).Status(t.Context(), "*")
+	if !slices.Equal(got, []Folder{{Name: "INBOX"}}) || !errors.Is(err, errBroken) {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
+// The missing rows would look like deleted messages.
+func TestFailedFetchReturnsNoRows(t *testing.T) {
+	got, err := Fetch[struct{ UID Number }](t.Context(), newClient(`[{"uid":"1"}]`, errBroken), "uid", InFolders("*"), LongListing)
+	if got != nil || !errors.Is(err, errBroken) {
+		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
+func TestQuotaIsTheLowestLimitOfTheSize(t *testing.T) {
+	for out, want := range map[string]Number{
+		`[{"type":"STORAGE","limit":"300"},{"type":"STORAGE","limit":"200"},{"type":"MESSAGE","limit":"9"}]`: 200 << 10,
+		`[{"type":"STORAGE","limit":"-"}]`: Unlimited,
+		`[]`:                               Unlimited,
+	} {
+		if got, err := newClient(out, nil).ReadQuota(t.Context()); got != want || err != nil {
+			t.Errorf("%s: got %d and %v", out, got, err)
+		}
+	}
+}
+
+func TestOnlyARuleOfTheFolderSharesIt(t *testing.T) {
+	for out, want := range map[string]bool{
+		`[{"id":"owner","global":"global"}]`:                               false,
+		`[{"id":"owner","global":"global"},{"id":"user=bob","global":""}]`: true,
+	} {
+		if got, err := newClient(out, nil).IsShared(t.Context(), "INBOX"); got != want || err != nil {
+			t.Errorf("%s: got %t and %v", out, got, err)
+		}
+	}
+}
+
+func TestMissingMarkerIsNil(t *testing.T) {
+	if got, err := newClient("", nil).ReadMarker(t.Context()); got != nil || err != nil {
+		t.Errorf("got %v and %v", got, err)
+	}
+}
+
+// The hook prints the zero marker for a damaged file, which still shows that the mailbox was used.
+func TestDamagedMarkerIsNotMissing(t *testing.T) {
+	if got, err := newClient(userfiles.Marker{}.String()+"\n", nil).ReadMarker(t.Context()); got == nil || err != nil {
+		t.Errorf("got %v and %v", got, err)
+	}
+}
+
+func TestIncompleteSyncHasNoStateAndNoError(t *testing.T) {
+	c := newClient("a state\n", &doveadm.Outcome{Failure: "incomplete", ExitCode: doveadm.ExitIncomplete})
+	if state, err := c.Sync(t.Context(), Run{ReturnsState: true}); state != "" || err != nil {
+		t.Errorf("got %q and %v", state, err)
+	}
+}

@@ -1,0 +1,478 @@
+package queuemirror
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+type counts = map[string]int
+
+func TestLostServerLeavesEachPendingRecipientOnce(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		alias := a.accept("active", "done", "reject:bounced", "pending")
+		held, deleted := a.accept("deferred", "held"), a.accept("deferred", "deleted")
+		expiring, requeued := a.accept("deferred", "expiring"), a.accept("deferred", "requeued")
+		a.pass(3 * time.Second)
+
+		a.attempt(alias)
+		a.attempt(alias)
+		a.move(held, hold)
+		a.move(requeued, maildrop)
+		a.must(errors.Join(os.Remove(deleted), os.Chmod(expiring, modeReady|modeExpire)))
+		a.accept(incoming, "new")
+		a.pass(agePromised)
+
+		a.shutDown()
+		b.takeOver(SendCurrent)
+		b.takeOver(SendCurrent)
+		for _, file := range b.list(incoming) {
+			info, _ := os.Stat(file)
+			if isExpiring := info.Mode()&modeExpire != 0; isExpiring != (b.readPending(file)[0] == "expiring") {
+				t.Errorf("%q has the mode %s", b.readPending(file), info.Mode())
+			}
+			if inode := fmt.Sprintf("%X", info.Sys().(*syscall.Stat_t).Ino); info.Name()[5:] != inode {
+				t.Errorf("%s has the inode %s", file, inode)
+			}
+		}
+
+		b.expect(counts{"done": 1, "bounced": 1, "pending": 1, "expiring": 1, "requeued": 1, "new": 1})
+		if files := b.list(hold); len(files) != 1 {
+			t.Errorf("held are %q", files)
+		}
+	})
+}
+
+func TestMailThatLeavesAtOnceIsNotCopied(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept(incoming, "quick")
+		a.must(os.Chmod(a.accept(incoming, "incomplete"), 0o600))
+		a.work()
+		if copies := b.listCopies(); copies != nil {
+			t.Errorf("young files have the copies %q", copies)
+		}
+
+		a.pass(agePromised)
+		if copies := b.listCopies(); len(copies) != 1 {
+			t.Errorf("one file is complete, but the copies are %q", copies)
+		}
+	})
+}
+
+func TestHeirIsCopiedBeforeItsParentIsDropped(t *testing.T) {
+	for _, way := range []string{"filter", "pipe", "reject"} {
+		withPair(t, func(t *testing.T, a, b *server) {
+			file := a.accept("active", way+":heir")
+			a.pass(agePromised)
+			for len(a.list("active")) > 0 {
+				a.advance(file)
+			}
+			time.AfterFunc(333*time.Millisecond, a.pickUp)
+			a.work()
+
+			a.shutDown()
+			b.takeOver(SendCurrent)
+			b.expect(counts{"heir": 1})
+		})
+	}
+}
+
+// This test runs in real time, because a ctime is only trusted when it is old.
+func TestUnchangedFileIsSentOnce(t *testing.T) {
+	a, b := newPair(t)
+	var sent int
+	a.afterCall = func(request any) error {
+		if d, ok := request.(Delivery); ok {
+			sent += len(d.Copies)
+		}
+		return nil
+	}
+	file := a.accept("deferred", "first", "second")
+	for len(b.listCopies()) == 0 {
+		time.Sleep(clockTick)
+		a.work()
+	}
+
+	file = a.move(file, "active")
+	a.work()
+	a.stopService()
+	a.startService()
+	time.Sleep(2 * clockTick)
+	a.work()
+	if sent != 1 {
+		t.Errorf("after a retry and a restart, the file was sent %d times", sent)
+	}
+
+	a.attempt(file)
+	a.work()
+	if sent != 2 {
+		t.Errorf("after a delivery, the file was sent %d times", sent)
+	}
+}
+
+func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
+	cases := map[string]struct {
+		fail    func(a *server)
+		isTaken bool
+	}{
+		"it is dead":                 {fail: (*server).shutDown, isTaken: true},
+		"its service is stopped":     {fail: (*server).stopService},
+		"its member is stopped":      {fail: func(a *server) { a.member = MemberDown }},
+		"only Postfix runs":          {fail: func(a *server) { a.shutDown(); a.isPostfixDown.Store(false) }},
+		"the link to it is cut":      {fail: func(a *server) { a.other.isCut = true }},
+		"there is no quorum":         {fail: func(a *server) { a.shutDown(); a.member = MemberUnknown }},
+		"it has rebooted":            {fail: func(a *server) { a.shutDown(); a.pass(2 * time.Minute); a.boot() }},
+		"it died after its service":  {fail: func(a *server) { a.stopService(); a.pass(2 * time.Minute); a.shutDown() }},
+		"it died after the survivor": {fail: func(a *server) { a.other.shutDown(); a.pass(2 * time.Minute); a.shutDown(); a.other.boot() }},
+		"the survivor has rebooted since": {isTaken: true, fail: func(a *server) {
+			a.shutDown()
+			a.pass(time.Minute)
+			a.other.shutDown()
+			a.other.boot()
+		}},
+		"it ran again without its service": {fail: func(a *server) {
+			a.shutDown()
+			a.pass(time.Minute)
+			a.member = MemberUp
+			a.pass(2 * time.Minute)
+			a.shutDown()
+		}},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			withPair(t, func(t *testing.T, a, b *server) {
+				a.accept("deferred", "waiting")
+				a.pass(agePromised)
+				c.fail(a)
+
+				a.pass(50 * time.Minute)
+				if files := b.list(incoming); files != nil {
+					t.Fatalf("taken over within the hour: %q", files)
+				}
+				a.pass(20 * time.Minute)
+				if isTaken := b.list(incoming) != nil; isTaken != c.isTaken {
+					t.Errorf("taken over: %t", isTaken)
+				}
+			})
+		})
+	}
+}
+
+func TestStaleCopiesNeedConsent(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
+	for choice, want := range map[Choice]counts{SendAll: {"old": 1}, Discard: {}} {
+		withPair(t, func(t *testing.T, a, b *server) {
+			a.accept("deferred", "old")
+			a.pass(agePromised)
+			a.stopService()
+			a.pass(10 * time.Minute)
+			a.replaceDisk()
+			a.boot()
+			a.pass(time.Minute)
+
+			_, err := b.mirror.TakeOver(t.Context(), SendCurrent)
+			if stale, ok := errors.AsType[StaleError](err); !ok || stale.Messages != 1 || stale.Age < 10*time.Minute {
+				t.Fatalf("got %v", err)
+			}
+			if n := b.mirror.Status().Stranded; n != 1 {
+				t.Errorf("%d messages are stranded", n)
+			}
+			b.expect(counts{})
+
+			b.takeOver(choice)
+			b.pass(tendInterval)
+			b.expect(want)
+			if n := b.mirror.Status().Stranded; n != 0 {
+				t.Errorf("%d messages are still stranded", n)
+			}
+		})
+	}
+}
+
+func TestRunningServerKeepsItsMail(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "waiting")
+		a.pass(agePromised)
+		time.AfterFunc(quietAfter/2, a.work)
+		if n, err := b.mirror.TakeOver(t.Context(), SendAll); n != 0 || err != nil {
+			t.Errorf("took over %d messages: %v", n, err)
+		}
+	})
+}
+
+func TestNewSpoolCausesATakeoverAndAnEmptyQueueNone(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "sent")
+		a.pass(agePromised)
+		a.stopService()
+		a.flush()
+		a.startService()
+		a.pass(10 * time.Second)
+		b.expect(counts{"sent": 1})
+
+		a.accept("deferred", "lost")
+		a.pass(agePromised)
+		a.shutDown()
+		a.pass(10 * time.Minute)
+		a.replaceDisk()
+		a.boot()
+		a.pass(10 * time.Second)
+		b.expect(counts{"sent": 1, "lost": 1})
+	})
+}
+
+func TestSpoolThatVanishesUnderTheServiceIsTakenOver(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "lost")
+		a.pass(agePromised)
+		a.must(os.RemoveAll(a.dir))
+		a.install()
+		a.pass(10 * time.Second)
+		b.expect(counts{"lost": 1})
+	})
+}
+
+func TestSpoolFromABackupDoesNotDropNewerMail(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.pass(agePromised)
+		a.must(exec.Command("cp", "-a", a.dir, a.dir+".backup").Run())
+		a.accept("deferred", "newer")
+		a.pass(agePromised)
+
+		a.shutDown()
+		a.must(errors.Join(os.RemoveAll(a.dir), os.Rename(a.dir+".backup", a.dir)))
+		a.boot()
+		a.pass(10 * time.Second)
+		b.expect(counts{"newer": 1})
+	})
+}
+
+func TestReturningServerMovesAsideOnlyWhatTheOtherOneHas(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.attempt(a.accept("active", "reject:bounced", "taken"))
+		requeued, reused, damaged := a.accept("deferred", "requeued"), a.accept("deferred", "first"), a.accept("deferred", "damaged")
+		a.pass(agePromised)
+		a.accept(incoming, "uncopied")
+		a.move(requeued, maildrop)
+		a.shutDown()
+
+		copies, _ := filepath.Glob(filepath.Join(b.mirror.Dir, copiesDir, "*", filepath.Base(damaged)))
+		a.must(os.Truncate(copies[0], 40))
+		b.takeOver(SendCurrent)
+		a.must(os.Rename(a.accept("deferred", "with the same name"), reused))
+		a.boot()
+		a.expect(counts{"bounced": 1, "taken": 1, "requeued": 1, "first": 1, "with the same name": 1, "damaged": 1, "uncopied": 1})
+
+		aside := a.list(asideDir)
+		if len(aside) != 3 || a.list("bounce") != nil {
+			t.Fatalf("want two messages and a log aside, got %q", aside)
+		}
+		for age, want := range []int{3, 0} {
+			then := time.Now().Add(-time.Duration(6+age)*24*time.Hour - time.Hour)
+			a.must(os.Chtimes(filepath.Dir(aside[0]), then, then))
+			if a.work(); len(a.list(asideDir)) != want {
+				t.Errorf("after %d days, aside are %q", 6+age, a.list(asideDir))
+			}
+		}
+	})
+}
+
+func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
+	faults := map[string]func(b *server){
+		"it cannot be written": func(b *server) {
+			b.must(os.Remove(filepath.Join(b.dir, hold)))
+			if _, err := b.mirror.TakeOver(b.t.Context(), SendCurrent); err == nil {
+				b.t.Error("the takeover has not failed")
+			}
+		},
+		"it was lost since": func(b *server) {
+			b.takeOver(SendCurrent)
+			b.must(os.RemoveAll(b.dir))
+			b.install()
+		},
+	}
+	for name, fault := range faults {
+		withPair(t, func(t *testing.T, a, b *server) {
+			a.accept(hold, "held")
+			a.pass(agePromised)
+			a.shutDown()
+			fault(b)
+
+			a.boot()
+			a.pass(agePromised)
+			if len(a.list(hold)) != 1 {
+				t.Errorf("%s, but the message has left the first queue", name)
+			}
+		})
+	}
+}
+
+func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
+	withPair(t, func(t *testing.T, a, b *server) {
+		const size, disk = 20_000, 1_000_000
+		b.limitDisk(disk)
+		a.pass(agePromised)
+		for range 30 {
+			a.accept("deferred", strings.Repeat("x", size-len("P \n")))
+		}
+
+		a.pass(time.Minute)
+		if s := a.mirror.Status(); len(b.listCopies()) != 10 || s.Waiting != 30 || s.Uncopied != 20 || s.Trouble != nil {
+			t.Errorf("%d copies, status %+v", len(b.listCopies()), s)
+		}
+		a.pass(time.Minute)
+		if s := a.mirror.Status(); !errors.Is(s.Trouble, errNoRoom) {
+			t.Errorf("status %+v", s)
+		}
+
+		for _, file := range a.list("deferred")[:25] {
+			a.must(os.Remove(file))
+		}
+		a.pass(agePromised)
+		if s := a.mirror.Status(); len(b.listCopies()) != 5 || s.Uncopied != 0 || s.Trouble != nil {
+			t.Errorf("after the flood: %d copies, status %+v", len(b.listCopies()), s)
+		}
+	})
+}
+
+func TestLogsCountForTheRoom(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
+	withPair(t, func(t *testing.T, a, b *server) {
+		const disk = 1_000_000
+		b.limitDisk(disk)
+		copied := a.accept("deferred", "first", "second")
+		a.pass(agePromised)
+
+		for _, file := range []string{copied, a.accept("deferred", "new")} {
+			a.must(os.WriteFile(a.locate("bounce", filepath.Base(file)), make([]byte, disk/2), 0o600))
+		}
+		a.attempt(copied)
+		a.accept("deferred", "small")
+		a.pass(2 * troubleAfter)
+		s := a.mirror.Status()
+		if len(b.listCopies()) != 2 || b.mirror.pretendFree() < disk*3/4 || s.Uncopied != 2 || !errors.Is(s.Trouble, errNoRoom) {
+			t.Errorf("%d copies, %d bytes free, status %+v", len(b.listCopies()), b.mirror.pretendFree(), s)
+		}
+	})
+}
+
+func TestReceiverEnforcesTheRoom(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		file := a.accept("deferred", "done", "pending")
+		a.pass(agePromised)
+
+		b.limitDisk(0)
+		a.accept("deferred", "uncopied")
+		a.attempt(file)
+		if err := a.sender.runRound(t.Context()); !errors.Is(err, errRoomExceeded) {
+			t.Errorf("a sender that expects more room gets %v", err)
+		}
+
+		// A copy that does not grow is still replaced.
+		a.pass(agePromised)
+		a.shutDown()
+		b.takeOver(SendCurrent)
+		b.expect(counts{"done": 1, "pending": 1})
+	})
+}
+
+func TestRestartOfTheOtherServiceIsNoFault(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "here")
+		b.accept("deferred", "there")
+		a.pass(agePromised)
+
+		b.stopService()
+		a.pass(time.Minute)
+		if s := a.mirror.Status(); s.Trouble != nil || s.Stranded != 0 || s.Uncopied != 1 {
+			t.Errorf("after a minute: %+v", s)
+		}
+		a.pass(time.Minute)
+		if s := a.mirror.Status(); !errors.Is(s.Trouble, errNoAnswer) || s.Stranded != 0 {
+			t.Errorf("after two minutes: %+v", s)
+		}
+	})
+}
+
+func TestUserOfPostfixCannotLeadUsOutOfTheSpool(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		outside := t.TempDir()
+		secret := filepath.Join(outside, "SECRET1")
+		a.must(os.WriteFile(secret, []byte("P secret\n"), modeReady))
+
+		file := a.accept("deferred", "honest")
+		a.must(errors.Join(
+			os.Symlink(secret, a.locate(incoming, "ABCDEF1")),
+			os.Symlink(outside, filepath.Join(a.dir, "deferred/B")),
+			os.Symlink(".", filepath.Join(a.dir, "deferred/C")),
+			os.Symlink(secret, a.locate("bounce", filepath.Base(file))),
+			syscall.Mkfifo(a.locate("trace", filepath.Base(file)), 0o600),
+			syscall.Mkfifo(a.locate("active", "ABCDEF2"), modeReady)))
+		if foreign := a.accept(incoming, "of another user"); os.Chown(foreign, os.Geteuid()+1, -1) != nil {
+			a.must(os.Remove(foreign)) // only root can try that
+		}
+		a.pass(agePromised)
+		a.shutDown()
+
+		b.must(errors.Join(os.Rename(b.locate(incoming, ""), b.locate("real", "")), os.Symlink(outside, b.locate(incoming, ""))))
+		if _, err := b.mirror.TakeOver(t.Context(), SendCurrent); err == nil {
+			t.Error("a link was accepted as a queue")
+		}
+		if entries, _ := os.ReadDir(outside); len(entries) != 1 {
+			t.Errorf("outside of the spool are %v", entries)
+		}
+
+		b.must(errors.Join(os.Remove(b.locate(incoming, "")), os.Rename(b.locate("real", ""), b.locate(incoming, ""))))
+		b.pass(tendInterval)
+		b.expect(counts{"honest": 1})
+	})
+}
+
+func TestRetireDeletesOnlyCopiesWhoseOriginalIsConfirmed(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "here")
+		b.accept("deferred", "there")
+		a.pass(agePromised)
+
+		a.isCut = true
+		if err := a.mirror.Retire(t.Context()); !errors.Is(err, ErrStranded) || len(a.listCopies()) != 1 {
+			t.Errorf("without the other server: %v, and the copies %q", err, a.listCopies())
+		}
+
+		a.isCut = false
+		a.must(a.mirror.Retire(t.Context()))
+		a.mirror.IsOff = true
+		for range 3 {
+			b.work()
+		}
+		if s := b.mirror.Status(); a.listCopies() != nil || b.listCopies() != nil || !s.IsOff || s.Trouble != nil {
+			t.Errorf("the copies are %q and %q, and the status is %+v", a.listCopies(), b.listCopies(), s)
+		}
+	})
+}
+
+func TestHashedQueuesAreRefused(t *testing.T) {
+	if usual, old := CheckHashing([]string{"deferred", "defer"}), CheckHashing([]string{"deferred", "bounce"}); usual != nil || old == nil {
+		t.Errorf("the default gets %v, and a hashed bounce %v", usual, old)
+	}
+}

@@ -1,0 +1,291 @@
+package scheduler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// listingServers list some users.
+type listingServers struct {
+	answeringPeer
+	listed []string
+}
+
+func (l listingServers) Execute(context.Context, side, doveadm.Command) ([]byte, error) {
+	return []byte(strings.Join(l.listed, "\n")), nil
+}
+
+// playWithDeniedUser copies two mailboxes, and then runs rounds for three hours in which Dovecot denies the first one.
+func playWithDeniedUser(t *testing.T, isChanged bool) Result {
+	p, all := newPairWithUsers(2)
+	playRounds(t, p, all, testRound, findEqual)
+
+	p.looksAtFiles = true
+	if isChanged {
+		all[0].seen[local] += 1 << 32
+	}
+	return playRounds(t, p, all, 3*checkInterval, func(j *fakeJob, ctx context.Context) error {
+		if j.user == "user00" {
+			j.IsLocated, j.IsVerified = true, true
+			return errDenied
+		}
+		return findEqual(j, ctx)
+	})
+}
+
+func TestUnchangedDisabledAccountIsNoException(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := playWithDeniedUser(t, false)
+		if len(r.Exceptions) > 0 || len(r.Failed) > 0 {
+			t.Errorf("the result is %+v", r)
+		}
+	})
+}
+
+func TestChangedDisabledAccountIsAnExceptionWithoutAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		copiedAt := time.Now()
+		r := playWithDeniedUser(t, true)
+		if want := []Exception{{Mailbox: "user00", Through: copiedAt, IsDisabled: true}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+		}
+		if len(r.Failed) > 0 || r.Waiting > 0 {
+			t.Errorf("the account causes a warning: %+v", r)
+		}
+	})
+}
+
+func TestRoundAsksForFewOfManyDisabledAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(1000)
+		var asked atomic.Int32
+		deny := func(*fakeJob, context.Context) error {
+			asked.Add(1)
+			return errDenied
+		}
+		playRounds(t, p, all, time.Minute, deny)
+
+		asked.Store(0)
+		if playRounds(t, p, all, testRound, deny); asked.Load() != disabledMax {
+			t.Errorf("a round has asked for %d accounts", asked.Load())
+		}
+	})
+}
+
+func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
+	files := statedir.Dir(t.TempDir())
+	var all []*account
+	for _, listed := range [][]string{{"ann", "bob"}, {"bob"}} {
+		p := &Pair{Logger: hclog.NewNullLogger()}
+		p.attach(listingServers{listed: listed}, files)
+		all, _ = p.listUsers(t.Context(), local)
+	}
+	if len(all) != 2 {
+		t.Errorf("%d mailboxes have a job", len(all))
+	}
+}
+
+func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
+	for seen, isKept := range map[fingerprints]bool{{1, 1}: true, {0, 1}: true, {1, 0}: true, {0, 0}: false} {
+		p, all := newPairWithUsers(2)
+		p.attach(listingServers{listed: []string{"user01"}}, statedir.Dir(t.TempDir()))
+		p.looksAtFiles, p.seeded = true, seededServers{true, true}
+		all[0].seen, all[0].state, all[0].err = seen, replication.Denied, errDenied
+		all[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
+
+		if left, _ := p.listUsers(t.Context(), local); (len(left) == 2) != isKept {
+			t.Errorf("with the fingerprints %v, %d mailboxes have a job", seen, len(left))
+		}
+	}
+}
+
+func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(3)
+		playRounds(t, p, all, testRound, findEqual)
+
+		// A snapshot has changed two mailboxes. The job of one finds the damage, and that of the other one takes long.
+		all[0].seen[peer] += 1 << 32
+		all[1].seen[peer] += 1 << 32
+		r := playRounds(t, p, all, 3*testRound, func(j *fakeJob, ctx context.Context) error {
+			if j.user == "user01" {
+				time.Sleep(patience / 2)
+			}
+			j.Summary = summarizeDamaged(peer, replication.RolledBack)
+			return errReseedPending
+		})
+		if want := []Exception{{Mailbox: "user00"}, {Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+		}
+		if time.Since(r.Through) != testRound {
+			t.Errorf("the unchanged mailbox is complete through %v", r.Through)
+		}
+		p.running.Wait()
+	})
+}
+
+func TestSwitchoverDoesNotWaitForAMailboxThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(1)
+		playRounds(t, p, all, testRound, func(_ *fakeJob, ctx context.Context) error {
+			<-ctx.Done()
+			return errors.New("killed")
+		})
+		p.running.Wait()
+
+		if q := p.chooseJobs(all, round{began: time.Now()}); len(q[urgent])+len(q[background]) > 0 {
+			t.Error("the round of a switchover has a job for the mailbox")
+		}
+		if r := p.summarize(Roles{}, nil); len(r.Failed) != 1 {
+			t.Errorf("the mailbox is not named: %+v", r)
+		}
+	})
+}
+
+func TestExceptionsThatAReportDoesNotNameCountForTheEarliestTime(t *testing.T) {
+	now := time.Now()
+	r := Result{Through: now, Healthy: []string{"bob"}}
+	for n := range 2 * api.NamedMax {
+		r.Exceptions = append(r.Exceptions, Exception{Mailbox: fmt.Sprint("user", n), Through: now.Add(-time.Duration(n) * time.Hour)})
+	}
+
+	var report api.CopyReport
+	addExceptions(&report, r)
+	if want := mail.At(r.Exceptions[len(r.Exceptions)-1].Through); report.Exceptions.Earliest != want {
+		t.Errorf("the earliest time is %v, want %v", report.Exceptions.Earliest, want)
+	}
+
+	r.Exceptions = append(r.Exceptions, Exception{Mailbox: "new"})
+	if addExceptions(&report, r); report.Exceptions.Earliest != 0 {
+		t.Errorf("with a mailbox that was never copied, the earliest time is %v", report.Exceptions.Earliest)
+	}
+}
+
+// scriptedServers answer each command with a function.
+type scriptedServers struct {
+	answeringPeer
+	answer func(side, doveadm.Command) (string, error)
+}
+
+func (s scriptedServers) Execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
+	out, err := s.answer(on, c)
+	return []byte(out), err
+}
+
+func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(3)
+		for _, a := range all {
+			a.last = summarizeCopied()
+			a.last.Fingerprints = a.seen
+			a.seen[peer] = 0
+		}
+
+		var isTold atomic.Bool
+		r := playRounds(t, p, all, time.Minute, func(j *fakeJob, _ context.Context) error {
+			isTold.Store(j.request.HasVanished)
+			return errBroken
+		})
+		if !isTold.Load() {
+			t.Error("the job does not learn of the vanished files")
+		}
+		if r.Damage != replication.Emptied {
+			t.Errorf("the damage is %d", r.Damage)
+		}
+	})
+}
+
+func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing.T) {
+	p, all := newPairWithUsers(3)
+	for _, a := range all {
+		a.last = summarizeCopied()
+		a.hadFiles, a.seen[peer], a.err = [2]bool{true, true}, 0, errors.New("permission denied")
+	}
+	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
+		t.Errorf("the damage is %d", r.Damage)
+	}
+}
+
+// summarizeAfterRestart returns the result of a new service that has two users with these summaries.
+func summarizeAfterRestart(t *testing.T, files statedir.Files, first, second replication.Summary) Result {
+	p, all := newPairWithUsers(2)
+	p.attach(nil, files)
+	all[0].last, all[1].last = first, second
+
+	time.Sleep(time.Second)
+	r := p.summarize(Roles{}, nil)
+	if err := p.storeDamage(); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		files, old := statedir.Dir(t.TempDir()), replication.Summary{Through: time.Now()}
+		summarizeAfterRestart(t, files, summarizeDamaged(peer, replication.RolledBack), old)
+
+		r := summarizeAfterRestart(t, files, replication.Summary{Through: time.Now()}, old)
+		if want := []Exception{{Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+		}
+	})
+}
+
+func TestDamageIsNotNewAfterARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		files, damaged := statedir.Dir(t.TempDir()), summarizeDamaged(peer, replication.RolledBack)
+		summarizeAfterRestart(t, files, damaged, replication.Summary{})
+
+		if r := summarizeAfterRestart(t, files, damaged, replication.Summary{Through: time.Now()}); len(r.Healthy) != 1 {
+			t.Errorf("the result is %+v", r)
+		}
+	})
+}
+
+func TestMailboxWithQuarantinedMailIsNamedButHealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(api.NamedMax + 2)
+		for _, a := range all[1:] {
+			a.last.Quarantined = 3
+		}
+
+		r := playRounds(t, p, all, testRound, findEqual)
+		if len(r.Healthy) != len(all) || len(r.Failed) > 0 {
+			t.Errorf("the result is %+v", r)
+		}
+		d := describeQuarantine(r.Quarantined)
+		if d.Count != len(all)-1 || len(d.Named) != api.NamedMax || d.Named[0] != (api.QuarantinedMail{Mailbox: "user01", Messages: 3}) {
+			t.Errorf("the report has %+v", d)
+		}
+	})
+}
+
+func TestDisabledNameThatIsListedAgainIsNotJudgedByItsOldFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(1)
+		p.attach(listingServers{listed: []string{"user00"}}, statedir.Dir(t.TempDir()))
+		a := all[0]
+		a.last.Fingerprints, a.state, a.err, a.isUnlisted = a.seen, replication.Denied, errDenied, true
+
+		_, _ = p.listUsers(t.Context(), local)
+		if q := p.chooseJobs(all, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !a.last.Through.IsZero() {
+			t.Errorf("the mailbox has %d all, and counts as complete up to %v", len(q[background]), a.last.Through)
+		}
+	})
+}

@@ -1,0 +1,130 @@
+package scheduler
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// countingSite runs the rounds of the service against the model, and counts the mail commands that each server gets.
+type countingSite struct {
+	*history
+	commands [2]int
+	runs     int
+	openings int // of all folders
+}
+
+// testCountingSite begins with a mailbox that is copied, and at rest.
+func testCountingSite(t *testing.T, test func(*countingSite)) {
+	synctest.Test(t, func(*testing.T) {
+		s := &countingSite{history: newModelHistory(1, time.Now)}
+		s.useFingerprints()
+		s.service.site.Servers = s
+		s.playFor(testRound)
+
+		s.send(s.addLetter(), false)
+		s.servers[local].logIn()
+		s.playFor(15 * time.Minute)
+		s.service.accounts[modelUser].checkedAt = time.Now()
+
+		*s = countingSite{history: s.history}
+		test(s)
+	})
+}
+
+func (s *countingSite) Execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
+	s.commands[on]++
+	switch {
+	case c.Name == "sync":
+		s.runs++
+	case c.Name == "fetch" && c.Columns == "uid":
+		s.openings++
+	}
+	return s.history.Execute(ctx, on, c)
+}
+
+// playFor runs a round each four seconds, as the service does by default.
+func (s *countingSite) playFor(length time.Duration) (r Result) {
+	const every = 4 * time.Second
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(every) {
+		roles, _ := s.service.readRoles(context.Background()) // the model does not fail
+		r, _ = s.service.synchronize(context.Background(), roles, every)
+	}
+	return r
+}
+
+func (s *countingSite) markRead() {
+	s.servers[local].act(action{kind: marksRead, folder: "INBOX", uid: s.listFolders(local, "INBOX")[0].UID})
+}
+
+func TestDeliveryCausesOnePushAndFewQuestions(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.send(s.addLetter(), false)
+		s.playFor(time.Minute)
+
+		if s.runs != 1 {
+			t.Errorf("it has caused %d pushes", s.runs)
+		}
+		if s.commands[local] > 10 || s.commands[peer] > 5 {
+			t.Errorf("the servers have got %v commands", s.commands)
+		}
+	})
+}
+
+func TestFoldersAreOpenedOnlyForADelivery(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.markRead()
+		if s.playFor(time.Minute); s.runs != 1 || s.openings != 0 {
+			t.Errorf("a flag has caused %d pushes and %d openings", s.runs, s.openings)
+		}
+
+		// A delivery to a locked folder leaves no other sign.
+		s.servers[local].(*modelServer).home.deliveredAt = time.Now()
+		if s.playFor(time.Minute); s.openings != 2 {
+			t.Errorf("a delivery has caused %d openings, want one at its start and one at its end", s.openings)
+		}
+	})
+}
+
+func TestReportWaitsForADeliveryThatIsUnderWay(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		s.servers[local].(*modelServer).home.deliveredAt = time.Now()
+		opened := s.playFor(time.Second).Through
+
+		if got := s.playFor(5 * time.Second).Through; !got.Equal(opened) {
+			t.Errorf("the report is %v later than the last opening of the folders", got.Sub(opened))
+		}
+	})
+}
+
+func TestChangeAtAnyStepOfAJobIsCopied(t *testing.T) {
+	for step := range 25 {
+		testCountingSite(t, func(s *countingSite) {
+			s.servers[local].act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
+			s.runRoundWith(step, s.markRead)
+			s.playFor(time.Minute)
+
+			if onActive, onPassive := s.list(local), s.list(peer); !slices.Equal(onActive, onPassive) {
+				t.Errorf("after a change at step %d, the passive server has %v instead of %v", step, onPassive, onActive)
+			}
+		})
+	}
+}
+
+// The first job can begin before the log has an entry after these deliveries, so a switch needs a later comparison.
+func TestMailFromBeforeTheFirstRoundIsComparedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &countingSite{history: newModelHistory(1, time.Now)}
+		s.send(s.addLetter(), false)
+		s.useFingerprints()
+		s.service.site.Servers = s
+
+		if s.playFor(time.Minute); s.openings != 2 {
+			t.Errorf("the folders were opened %d times, want twice", s.openings)
+		}
+	})
+}

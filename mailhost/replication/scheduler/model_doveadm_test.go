@@ -1,0 +1,311 @@
+package scheduler
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/dovecot"
+)
+
+// This file lets the model answer the commands of the service. It panics at a command that it does not know, so that a new
+// command cannot pass untested.
+
+// Execute implements mailServer.
+func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, error) {
+	if c.IsHook {
+		return s.runHook(c.Args), nil
+	}
+	if c.Name == "" { // a question about users
+		return []byte(modelUser + "\n"), nil
+	}
+
+	// Options of doveadm come before the name. Each has a value.
+	words, keeper := strings.Fields(c.Name), dovecot.RemovedFolder
+	for ; strings.HasPrefix(words[0], "-"); words = words[2:] {
+		if words[1] == "plugin/lazy_expunge=" {
+			keeper = ""
+		}
+	}
+	args := slices.DeleteFunc(slices.Clone(c.Args), func(word string) bool { return word == "--" })
+
+	switch name := strings.Join(words, " "); name {
+	case "mailbox status":
+		s.home.lastRead = s.describeIndexes()
+		return json.Marshal(s.readStatus(args[1:]))
+	case "mailbox list":
+		return []byte(s.subscriptions), nil
+	case "mailbox subscribe":
+		return nil, &doveadm.Outcome{Failure: "the subscriptions file is read-only"}
+	case "mailbox cryptokey list":
+		return []byte("[]"), nil
+	case "mailbox path":
+		return []byte("/home/ann/Maildir\n"), nil
+	case "mailbox create":
+		s.openFolder(args[0])
+	case "mailbox delete":
+		return nil, s.deleteFolder(args)
+	case "mailbox update":
+		return nil, s.updateFolder(args)
+	case "fetch":
+		return s.printMessages(args[0], args[1:]), nil
+	case "flags add":
+		s.addFlags(args[0], args[1:])
+	case "expunge":
+		for _, m := range s.search(args) {
+			s.expunge(m.folder, m.uid, keeper)
+		}
+	case "copy", "move":
+		return nil, s.transfer(args[0], args[1:], name == "move", keeper)
+	case "sync":
+		return s.synchronize(args)
+	default:
+		panic("the model lacks the command " + name)
+	}
+	return nil, nil
+}
+
+func (s *modelServer) runHook(args []string) []byte {
+	switch args[0] {
+	case "announce":
+		s.block = parseNumber(args[1])
+	case "marker":
+		if s.home.marked > 0 {
+			return fmt.Appendf(nil, "%d done\n", s.home.marked)
+		}
+	case "release":
+		s.home.marked, s.home.deliveredAt = 0, time.Time{}
+	case "claim":
+		s.claim(s.block)
+	case "archive":
+		for _, m := range s.search([]string{"all"}) {
+			s.archived[m.letter] = true
+		}
+		maps.DeleteFunc(s.home.folders, func(name string, _ *modelFolder) bool { return !isHidden(name) })
+		clear(s.home.deleted)
+	case "reset-inbox":
+		files := s.openFolder("INBOX").messages // only the indexes are deleted
+		delete(s.home.folders, "INBOX")
+		s.openFolder("INBOX")
+		for _, m := range files {
+			s.store("INBOX", m)
+		}
+	case "waive":
+		s.waivers = args[1:]
+	case "end-sessions": // a session of the model ends with its action
+		return []byte(mailbox.NoSessions)
+	case "disks", "rescan", "prune":
+	default:
+		panic("the model lacks the operation " + args[0])
+	}
+	return nil
+}
+
+func parseNumber(text string) number {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		panic(err)
+	}
+	return number(n)
+}
+
+func refuse(reason string) error { return &doveadm.Outcome{Failure: reason, ExitCode: 68} }
+
+// listFolders returns the names of the folders that match a pattern.
+func (s *modelServer) listFolders(pattern string) []string {
+	if pattern == "*" {
+		return s.listOwn()
+	}
+	if start, isPattern := strings.CutSuffix(pattern, "*"); isPattern {
+		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), func(name string) bool { return !strings.HasPrefix(name, start) })
+	}
+	if s.home.folders[pattern] == nil {
+		return nil
+	}
+	return []string{pattern}
+}
+
+func (s *modelServer) readStatus(patterns []string) (rows []mailbox.Folder) {
+	for _, pattern := range patterns {
+		for _, name := range s.listFolders(pattern) {
+			f := s.home.folders[name]
+			rows = append(rows, mailbox.Folder{
+				Name: name, GUID: f.guid, UIDValidity: f.validity, UIDNext: f.next, Messages: number(len(f.messages)), HighestModSeq: f.modSeq,
+			})
+		}
+	}
+	return rows
+}
+
+func (s *modelServer) deleteFolder(args []string) error {
+	name := args[len(args)-1]
+	f := s.home.folders[name]
+	if f == nil || args[0] == "-e" && len(f.messages) > 0 {
+		return refuse("the folder is missing, or not empty")
+	}
+	s.removeFolder(name, dovecot.RemovedFolder)
+	return nil
+}
+
+func (s *modelServer) updateFolder(args []string) error {
+	f := s.home.folders[args[len(args)-1]]
+	if f == nil {
+		return refuse("the folder is missing")
+	}
+
+	for option := range slices.Chunk(args[:len(args)-1], 2) {
+		switch value := option[1]; option[0] {
+		case "-g":
+			f.guid = value
+		case "--uid-validity":
+			f.validity = parseNumber(value)
+		case "--min-highest-modseq":
+			f.modSeq = max(f.modSeq, parseNumber(value))
+		default:
+			panic("the model lacks the option " + option[0])
+		}
+	}
+	return nil
+}
+
+// match is a message that a query has found.
+type match struct {
+	modelMessage
+	folder string
+}
+
+// search returns the messages that match the terms of a query.
+func (s *modelServer) search(terms []string) (found []match) {
+	folders := s.listOwn()
+	if terms[0] == "mailbox" {
+		folders, terms = s.listFolders(terms[1]), terms[2:]
+	}
+
+	for _, name := range folders {
+		f := s.home.folders[name]
+		for i, m := range f.messages {
+			if matchesAll(f, i, terms, s.now()) {
+				found = append(found, match{modelMessage: m, folder: name})
+			}
+		}
+	}
+	return found
+}
+
+// matchesAll reports whether the message at a position of a folder matches all terms.
+func matchesAll(f *modelFolder, position int, terms []string, now time.Time) bool {
+	if len(terms) == 0 {
+		return true
+	}
+
+	m, matches, length := f.messages[position], false, 2
+	switch terms[0] {
+	case "all":
+		matches, length = true, 1
+	case "1":
+		matches, length = position == 0, 1
+	case "mailbox-guid":
+		matches = f.guid == terms[1]
+	case "uid":
+		matches = isInSet(m.uid, terms[1])
+	case "since": // a history takes less than a day
+		matches = true
+	case "savedbefore":
+		age, _ := time.ParseDuration(terms[1])
+		matches = now.Sub(m.saved) > age
+	default:
+		panic("the model lacks the search key " + terms[0])
+	}
+	return matches && matchesAll(f, position, terms[length:], now)
+}
+
+// isInSet reports whether a set such as "1,5:*" has a UID.
+func isInSet(uid number, set string) bool {
+	for part := range strings.SplitSeq(strings.ReplaceAll(set, "*", fmt.Sprint(math.MaxUint32)), ",") {
+		first, last, isRange := strings.Cut(part, ":")
+		if !isRange {
+			last = first
+		}
+		if parseNumber(first) <= uid && uid <= parseNumber(last) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *modelServer) printMessages(fields string, terms []string) []byte {
+	table := []byte{'['}
+	for i, m := range s.search(terms) {
+		if i > 0 {
+			table = append(table, ',')
+		}
+		separator := byte('{')
+		for field := range strings.FieldsSeq(fields) {
+			table = append(strconv.AppendQuote(append(table, separator), field), ':')
+			table, separator = strconv.AppendQuote(table, s.printField(m, field)), ','
+		}
+		table = append(table, '}')
+	}
+	return append(table, ']')
+}
+
+func (s *modelServer) printField(m match, field string) string {
+	switch field {
+	case "mailbox":
+		return m.folder
+	case "mailbox-guid":
+		return s.home.folders[m.folder].guid
+	case "uid":
+		return strconv.Itoa(int(m.uid))
+	case "size.physical":
+		return "1000"
+	case "guid":
+		return m.guid
+	case "flags":
+		isCleared := func(flag string) bool { return !m.flags[flag].isSet }
+		return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(m.flags)), isCleared), " ")
+	case "date.received.unixtime":
+		return strconv.Itoa(int(m.received.Unix()))
+	case "date.saved.unixtime":
+		return strconv.Itoa(int(m.saved.Unix()))
+	case "hdr.x-mailraft-id":
+		if m.stamp.ID.IsZero() {
+			return ""
+		}
+		return strings.TrimSpace(strings.TrimPrefix(string(m.stamp.Field()), mail.StampField+":"))
+	case "hdr.subject", "hdr.from", "body":
+		return strconv.Itoa(m.letter)
+	}
+	panic("the model lacks the field " + field)
+}
+
+func (s *modelServer) addFlags(flags string, terms []string) {
+	for _, m := range s.search(terms) {
+		for flag := range strings.FieldsSeq(flags) {
+			s.setFlag(m.folder, m.uid, flag, true)
+		}
+	}
+}
+
+func (s *modelServer) transfer(target string, terms []string, isMove bool, keeper string) error {
+	if s.home.folders[target] == nil {
+		return refuse("the folder is missing")
+	}
+
+	for _, m := range s.search(terms) {
+		s.store(target, m.modelMessage)
+		if isMove {
+			s.expunge(m.folder, m.uid, keeper)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,60 @@
+package scheduler
+
+import (
+	"testing"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
+)
+
+func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
+	states := map[rune]func(*account){
+		'.': func(*account) {},
+		'v': func(a *account) { a.seen[local] = 0 }, // vanished, and not tried yet
+		'e': func(a *account) { a.last.IsSuspended, a.last.Copies[local].IsEmptied = true, true },
+		'f': func(a *account) { a.seen[local], a.last.LostAt = 0, time.Now() },
+		's': func(a *account) { a.last.IsSuspended, a.last.LostAt = true, time.Now() },
+		'u': func(a *account) { a.seen[local], a.last.LostAt, a.isUnlisted = 0, time.Now(), true },
+		'b': func(a *account) { a.seen, a.last.LostAt = fingerprints{}, time.Now() },
+	}
+	for name, c := range map[string]struct{ mailboxes, wantDir string }{
+		"Dovecot has created empty mailboxes": {mailboxes: "eeevvvv..", wantDir: "/var/vmail"},
+		"Dovecot may not create them":         {mailboxes: "fffvv", wantDir: "/var/vmail"},
+		"a site of two users":                 {mailboxes: "ee", wantDir: "/var/vmail"},
+		"the site has moved its mail":         {mailboxes: "vvvvv.."},
+		"half of the mailboxes are lost":      {mailboxes: "eee..."},
+		"a backup was restored":               {mailboxes: "sssss"},
+		"a large domain was removed":          {mailboxes: "uuuu."},
+		"the passive server lacks them too":   {mailboxes: "bbbb"},
+	} {
+		p, all := newPairWithUsers(len(c.mailboxes))
+		for i, letter := range c.mailboxes {
+			all[i].last = summarizeCopied()
+			all[i].last.Through = time.Now()
+			all[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + all[i].user}
+			states[letter](all[i])
+		}
+		if got := p.findMassLoss(local).Dir; got != c.wantDir {
+			t.Errorf("%s: the loss is in %q, want %q", name, got, c.wantDir)
+		}
+	}
+}
+
+func TestDisabledAccountOnAMissingDiskIsNotForgotten(t *testing.T) {
+	_, all := newPairWithUsers(1)
+	a := all[0]
+	a.isUnlisted, a.state, a.seen = true, replication.Denied, fingerprints{}
+	a.last.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
+	if !a.isGone() {
+		t.Fatal("an account without files is kept")
+	}
+
+	a.isUnmounted[peer] = true
+	if !a.isOnlyOn(peer) {
+		t.Error("giving up that server needs no consent")
+	}
+	if a.isGone() {
+		t.Error("the account is forgotten, although the disk may have its last copy")
+	}
+}

@@ -1,0 +1,395 @@
+package scheduler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/sshlink"
+	"mailraft/mailhost/statedir"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+const testRound = 3 * time.Second
+
+// answeringPeer is enough for rounds whose jobs run no command.
+type answeringPeer struct{ servers }
+
+func (answeringPeer) checkPeer(context.Context) error { return nil }
+
+func newPairWithUsers(count int) (*Pair, []*account) {
+	p := &Pair{accounts: map[string]*account{}, ended: make(chan ending, 99), Logger: hclog.NewNullLogger()}
+	p.servers = answeringPeer{}
+
+	var all []*account
+	for n := range count {
+		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), seen: fingerprints{1 << 32, 1 << 32}}
+		p.accounts[a.user], all = a, append(all, a)
+	}
+	return p, all
+}
+
+// fakeJob is a job without rules and without Dovecot. Its result begins with the last summary.
+type fakeJob struct {
+	user    string
+	request replication.Request
+	replication.Result
+}
+
+// task is the work of a fakeJob. Its error decides the state.
+type task func(*fakeJob, context.Context) error
+
+var (
+	errBroken        = errors.New("broken")
+	errBadFile       = errors.New("bad file")
+	errDenied        = errors.New("denied")
+	errPostponed     = errors.New("postponed")
+	errReseedPending = errors.New("reseed pending")
+)
+
+// fakeReplicator implements replicator with a task.
+type fakeReplicator struct {
+	account *account
+	work    task
+}
+
+func (f fakeReplicator) Replicate(ctx context.Context, r replication.Request) replication.Result {
+	j := fakeJob{user: f.account.user, request: r, Result: replication.Result{Summary: f.account.last}}
+	err := f.work(&j, ctx)
+
+	states := map[error]replication.State{nil: replication.Done, errDenied: replication.Denied, errReseedPending: replication.ReseedPending}
+	state, isNamed := states[err]
+	switch {
+	case err == errPostponed:
+		j.State = replication.Postponed
+	case isNamed:
+		j.State, j.Err = state, err
+	default:
+		j.State, j.Err, j.IsBadFile = replication.Failed, err, err == errBadFile
+	}
+	return j.Result
+}
+
+// playRound runs one round without a look.
+func playRound(t *testing.T, p *Pair, all []*account, current round, work task) Result {
+	p.mu.Lock()
+	for _, a := range all {
+		a.replicator = fakeReplicator{account: a, work: work}
+	}
+	p.mu.Unlock()
+
+	return p.summarize(Roles{}, p.runJobs(t.Context(), p.chooseJobs(all, current), current))
+}
+
+// playRounds runs rounds for some time, and returns the last result.
+func playRounds(t *testing.T, p *Pair, all []*account, length time.Duration, work task) (r Result) {
+	for end := time.Now().Add(length); time.Now().Before(end); {
+		current := round{passive: peer, began: time.Now(), length: testRound}
+		r = playRound(t, p, all, current, work)
+		time.Sleep(time.Until(current.began.Add(testRound)))
+	}
+	return r
+}
+
+func findEqual(j *fakeJob, _ context.Context) error {
+	j.Summary.Activation, j.Summary.Through, j.Summary.Fingerprints = max(j.request.Activation, 1), j.request.Began, j.request.Seen
+	j.IsLocated, j.IsIndexed = true, true
+	return nil
+}
+
+// summarizeCopied returns the summary of a mailbox with mail that was copied.
+func summarizeCopied() replication.Summary {
+	withMail := replication.CopySummary{IsRecorded: true, Messages: 1, Shown: 1}
+	return replication.Summary{Activation: 1, Copies: [2]replication.CopySummary{withMail, withMail}}
+}
+
+// summarizeDamaged returns the summary of a mailbox that is damaged on one server.
+func summarizeDamaged(s side, d replication.Damage) replication.Summary {
+	summary := replication.Summary{Activation: 1}
+	summary.Copies[s].Damage = d
+	return summary
+}
+
+func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(20)
+		playRounds(t, p, all, testRound, findEqual)
+		all[7].seen[peer] += 1 << 32
+		var started atomic.Int32
+		count := func(j *fakeJob, ctx context.Context) error {
+			started.Add(1)
+			return findEqual(j, ctx)
+		}
+		r := playRounds(t, p, all, time.Minute, count)
+		if started.Load() != 1 {
+			t.Errorf("%d jobs have run for one change", started.Load())
+		}
+		if time.Since(r.Through) != testRound {
+			t.Errorf("the report is %v behind", time.Since(r.Through))
+		}
+		if playRounds(t, p, all, checkInterval+testRound, count); started.Load() != 21 {
+			t.Errorf("%d jobs have checked 20 mailboxes in an hour", started.Load()-1)
+		}
+	})
+}
+
+func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(20)
+		first := time.Now()
+		playRounds(t, p, all, testRound, findEqual)
+		for _, a := range all {
+			a.seen[local] += 1 << 32
+		}
+		var attempts atomic.Int32
+		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
+			switch j.user {
+			case "user00":
+				<-ctx.Done()
+				return ctx.Err()
+			case "user01":
+				attempts.Add(1)
+				return errBroken
+			}
+			return findEqual(j, ctx)
+		})
+		want := []Failure{
+			{Mailbox: "user00", State: replication.Failed, Err: errSlow},
+			{Mailbox: "user01", State: replication.Failed, Err: errBroken},
+		}
+		if !slices.Equal(r.Failed, want) {
+			t.Errorf("failed: %v, want %v", r.Failed, want)
+		}
+		if want := []Exception{{Mailbox: "user00", Through: first}, {Mailbox: "user01", Through: first}}; !slices.Equal(r.Exceptions, want) {
+			t.Errorf("exceptions: %v, want %v", r.Exceptions, want)
+		}
+		if time.Since(r.Through) != testRound {
+			t.Errorf("the others are complete through %v", r.Through)
+		}
+		if n := attempts.Load(); n < 10 || n > 20 {
+			t.Errorf("the mailbox that fails was tried %d times in ten minutes", n)
+		}
+		p.running.Wait()
+		if !errors.Is(all[0].err, errStalled) {
+			t.Errorf("the mailbox that hangs has ended with %v", all[0].err)
+		}
+	})
+}
+
+func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(99)
+		playRounds(t, p, all[98:], testRound, findEqual)
+		copySlowly := func(j *fakeJob, ctx context.Context) error {
+			if j.Summary.Activation == 0 {
+				time.Sleep(50 * time.Second)
+			}
+			return findEqual(j, ctx)
+		}
+		r := playRounds(t, p, all, time.Minute, copySlowly)
+		if r.Waiting != 98-jobsMax[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
+			t.Errorf("after the first copies, the result is %+v", r)
+		}
+		all[98].seen[local] += 1 << 32
+		if playRounds(t, p, all, testRound, copySlowly); all[98].last.Fingerprints != all[98].seen {
+			t.Error("the changed mailbox has waited")
+		}
+		p.running.Wait()
+	})
+}
+
+func TestMailboxWithoutFingerprintsIsAskedEachMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(1)
+		all[0].seen[peer] = 0
+		playRounds(t, p, all, 5*time.Minute, findEqual)
+		count := 0
+		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
+			count++
+			return findEqual(j, ctx)
+		})
+		if count != 10 {
+			t.Errorf("it was asked %d times in ten minutes", count)
+		}
+		if !r.Through.Equal(all[0].startedAt) {
+			t.Errorf("it counts as complete %v after it was last asked", r.Through.Sub(all[0].startedAt))
+		}
+	})
+}
+
+func TestHangingDiskStartsFewJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(99)
+		r := playRounds(t, p, all, 2*time.Minute, func(_ *fakeJob, ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		if len(r.Failed) != jobsMax[background] || r.Waiting != 99-jobsMax[background] || !r.Through.IsZero() {
+			t.Errorf("the result is %+v", r)
+		}
+		p.running.Wait()
+	})
+}
+
+func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
+	p, all := newPairWithUsers(3)
+	for i, a := range all {
+		a.last = summarizeCopied()
+		a.last.Fingerprints = a.seen
+		a.seen[peer] = doveadm.Fingerprint(i / 2 << 32)
+	}
+	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
+		t.Errorf("the damage is %d", r.Damage)
+	}
+}
+
+func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
+	copied := summarizeCopied()
+	emptied := summarizeDamaged(peer, replication.Emptied)
+	for name, c := range map[string]struct {
+		summaries []replication.Summary
+		failure   error // of each mailbox
+		err       error
+		damage    replication.Damage
+		isSeeded  bool
+	}{
+		"new pair":               {summaries: []replication.Summary{{}, {}, {}}, damage: replication.Emptied},
+		"first copy has begun":   {summaries: []replication.Summary{copied, {}, {}}, damage: replication.Emptied},
+		"one mailbox fails":      {summaries: []replication.Summary{copied, copied, {}}, failure: errBroken, isSeeded: true},
+		"one mailbox is left":    {summaries: []replication.Summary{copied, copied, {}}},
+		"one mailbox is emptied": {summaries: []replication.Summary{copied, copied, emptied}, failure: errBroken, damage: replication.RolledBack, isSeeded: true},
+		"most are emptied":       {summaries: []replication.Summary{copied, emptied, emptied}, damage: replication.Emptied},
+		"the other was emptied":  {summaries: []replication.Summary{summarizeDamaged(local, replication.Emptied)}, isSeeded: true},
+		"peer has a new secret":  {summaries: []replication.Summary{copied}, err: sshlink.ErrSecret, damage: replication.Emptied},
+	} {
+		p, all := newPairWithUsers(len(c.summaries))
+		for i, r := range c.summaries {
+			all[i].last, all[i].err = r, c.failure
+		}
+		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsSeeded != c.isSeeded {
+			t.Errorf("%s: damage %d and seeded %t, want %d and %t", name, r.Damage, r.IsSeeded, c.damage, c.isSeeded)
+		}
+	}
+}
+
+func TestBadFilesOfSomeUsersDoNotKeepAServerUnseeded(t *testing.T) {
+	copied := summarizeCopied()
+	for name, c := range map[string]struct {
+		failing  int // of five mailboxes
+		failure  error
+		isSeeded bool
+	}{
+		"two bad files":      {failing: 2, failure: errBadFile, isSeeded: true},
+		"three bad files":    {failing: 3, failure: errBadFile},
+		"two other failures": {failing: 2, failure: errBroken},
+	} {
+		p, all := newPairWithUsers(5)
+		for _, a := range all[:c.failing] {
+			a.state, a.err, a.isBadFile = replication.Failed, c.failure, c.failure == errBadFile
+		}
+		for _, a := range all[c.failing:] {
+			a.last = copied
+		}
+
+		if got := p.summarize(Roles{}, nil).IsSeeded; got != c.isSeeded {
+			t.Errorf("%s: seeded is %t, want %t", name, got, c.isSeeded)
+		}
+	}
+}
+
+func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
+	p, all := newPairWithUsers(5)
+	for _, a := range all {
+		a.state, a.err = replication.Denied, errDenied
+	}
+	if p.summarize(Roles{}, nil).IsSeeded {
+		t.Error("the server is seeded, although no mailbox was copied")
+	}
+
+	all[0].state, all[0].err, all[0].last = replication.Done, nil, replication.Summary{Activation: 1}
+	if p.summarize(Roles{}, nil).IsSeeded {
+		t.Error("the server is seeded, although the only known user has no mail")
+	}
+
+	all[0].last = summarizeCopied()
+	if !p.summarize(Roles{}, nil).IsSeeded {
+		t.Error("the server is not seeded, although the mail of the only known user was copied")
+	}
+}
+
+func TestServerCountsAsEmptyUntilARoundHasSeededIt(t *testing.T) {
+	files := statedir.Dir(t.TempDir())
+	noList := Result{Err: errors.New("cannot list the users")}
+
+	for _, step := range []struct {
+		name   string
+		active side
+		round  Result
+		want   replication.Damage
+	}{
+		{name: "a new pair without a list", round: noList, want: replication.Emptied},
+		{name: "during the first copy", round: Result{Waiting: 1}, want: replication.Emptied},
+		{name: "the source after a forced failover", active: peer, round: noList},
+		{name: "a server that was active", round: noList},
+		{name: "emptied", round: Result{Damage: replication.Emptied}, want: replication.Emptied},
+		{name: "emptied, and then without a list", round: noList, want: replication.Emptied},
+		{name: "seeded", round: Result{IsSeeded: true}},
+		{name: "seeded, and then without a list", round: noList},
+	} {
+		// The service is restarted before each round.
+		p := &Pair{Logger: hclog.NewNullLogger()}
+		p.attach(nil, files)
+
+		if got := p.recordSeeding(Roles{Source: step.active}, step.round).Damage; got != step.want {
+			t.Errorf("%s: the damage is %d, want %d", step.name, got, step.want)
+		}
+	}
+}
+
+func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
+	var p Pair
+	clean, failed := Result{}, Result{Err: errors.New("the connection has ended")}
+	damaged := Result{Failed: []Failure{{Mailbox: "anna"}}, Damage: replication.RolledBack}
+
+	var omitted []int
+	began := time.Now()
+	for round, r := range []Result{failed, clean, failed, failed, failed, failed, clean, damaged} {
+		r.madeAt = began.Add(time.Duration(round) * passingTime / 3)
+		if p.notePassingFailure(r) {
+			omitted = append(omitted, round)
+		}
+	}
+	if !slices.Equal(omitted, []int{2, 3, 4}) {
+		t.Errorf("the rounds %v have no report; want rounds 2 to 4", omitted)
+	}
+}
+
+func TestFirstCopyOfANewUserRaisesNoAlarmAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(2)
+		newUser := all[1]
+		delete(p.accounts, newUser.user)
+		p.notePassingFailure(playRounds(t, p, all[:1], testRound, findEqual))
+
+		p.accounts[newUser.user] = newUser
+		copySlowly := func(j *fakeJob, ctx context.Context) error {
+			time.Sleep(2 * passingTime)
+			return findEqual(j, ctx)
+		}
+		if r := playRounds(t, p, all, testRound, copySlowly); !p.notePassingFailure(r) {
+			t.Errorf("the first round reports the exceptions %+v", r.Exceptions)
+		}
+		if r := playRounds(t, p, all, passingTime, copySlowly); p.notePassingFailure(r) {
+			t.Error("a mailbox that stays behind is not reported")
+		}
+		p.running.Wait()
+	})
+}

@@ -1,0 +1,92 @@
+package scheduler
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/internal/await"
+	"mailraft/mailhost/replication"
+)
+
+// seedSlowly makes a first copy at 1 MiB a second. The first four users have 3,600 MiB, and the others 1 MiB.
+func seedSlowly(j *fakeJob, ctx context.Context) error {
+	meter := j.request.Meter
+	if !j.Summary.Copies[peer].IsRecorded {
+		j.Summary.SeedSize = 1 << 20
+		if j.user < "user04" {
+			j.Summary.SeedSize *= 3600
+		}
+		meter.Size.Store(j.Summary.SeedSize)
+		meter.Copied.Store(0)
+
+		if j.user < "user04" && j.request.MayPostpone {
+			return errPostponed
+		}
+	}
+
+	for meter.Copied.Load() < j.Summary.SeedSize {
+		if !await.Sleep(ctx, time.Second) {
+			return ctx.Err()
+		}
+		meter.CountTraffic(1 << 20)
+	}
+
+	j.Summary.Copies = summarizeCopied().Copies
+	return findEqual(j, ctx)
+}
+
+func TestLongFirstCopiesShowProgressAndLetSmallOnesPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(10)
+
+		if r := playRounds(t, p, all, time.Minute, seedSlowly); r.Seeding.MailboxesDone != 6 || r.Seeding.Bytes>>20 != 4*3600+6 {
+			t.Errorf("after a minute, the progress is %+v", r.Seeding)
+		}
+		r := playRounds(t, p, all, 29*time.Minute, seedSlowly)
+		if len(r.Failed) > 0 || r.IsSeeded || r.Seeding.Remaining.Std().Round(5*time.Minute) != 50*time.Minute {
+			t.Errorf("after half an hour, the result is %+v", r)
+		}
+		if r := p.summarize(Roles{CatchUp: 1}, nil); len(r.Failed) != 4 {
+			t.Errorf("a switchover learns only of %v, although four mailboxes are not copied", r.Failed)
+		}
+
+		if r := playRounds(t, p, all, 85*time.Minute, seedSlowly); len(r.Failed) > 0 || r.IsSeeded {
+			t.Errorf("during the last copy, the result is %+v", r)
+		}
+		if r := playRounds(t, p, all, 10*time.Minute, seedSlowly); !r.IsSeeded || r.Seeding.Mailboxes != 0 {
+			t.Errorf("in the end, the result is %+v", r)
+		}
+
+		// The reseed of single mailboxes leaves the server ready.
+		p.seeded = seededServers{true, true}
+		for _, a := range all[:2] {
+			a.last, a.state, a.err = summarizeDamaged(peer, replication.Emptied), replication.ReseedPending, errReseedPending
+		}
+		r = p.recordSeeding(Roles{}, playRounds(t, p, all, 5*time.Minute, seedSlowly))
+		if r.Damage == replication.Emptied || len(r.Failed) > 0 || r.Seeding.Mailboxes != 2 {
+			t.Errorf("during two reseeds, the result is %+v", r)
+		}
+		p.running.Wait()
+	})
+}
+
+func TestServerIsNotSeededWhileAFailingCopyAdvances(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, all := newPairWithUsers(3)
+		playRounds(t, p, all[1:], testRound, findEqual)
+
+		for _, bytes := range []int{10 << 20, 0} {
+			r := playRounds(t, p, all, 2*time.Minute, func(j *fakeJob, _ context.Context) error {
+				j.request.Meter.Size.Store(1 << 30)
+				j.request.Meter.CountTraffic(bytes)
+				return errors.New("the connection has ended")
+			})
+			if r.IsSeeded != (bytes == 0) {
+				t.Errorf("seeded while each job copies %d bytes: %t", bytes, r.IsSeeded)
+			}
+		}
+	})
+}

@@ -1,0 +1,240 @@
+package scheduler
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
+	"mailraft/mailhost/userfiles"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// removalSite runs whole rounds for users whose mailboxes were copied, and whose jobs all fail now. The local server is active.
+type removalSite struct {
+	*Pair
+	t          *testing.T
+	activation uint64
+	users      []string
+	denied     [2][]string // by side
+	missing    []string    // users without files on the server missingOn
+	missingOn  side
+	lookupCode int  // exit code for a denied user
+	isReadOnly bool // the hook cannot move files
+
+	lock    sync.Mutex
+	retired []string // the homes that the hook has archived
+	erased  []string
+}
+
+// newRemovalSite returns a site on which the user kim was removed.
+func newRemovalSite(t *testing.T) *removalSite {
+	s := &removalSite{t: t, activation: 1, users: []string{"ann", "bob", "kim"}, lookupCode: doveadm.ExitUnknownUser}
+	s.denied, s.missing = [2][]string{{"kim"}, {"kim"}}, []string{"kim"}
+	s.Pair = &Pair{files: &statedir.Buffer{Disk: statedir.Dir(t.TempDir())}}
+
+	s.mustStore(usersFile, s.users)
+	s.mustStore(seededFile, seededServers{true, true})
+	for _, user := range s.users {
+		s.storeCheckpoint(user, func(*storedCheckpoint) {})
+	}
+	return s
+}
+
+func (s *removalSite) mustStore(name string, value any) {
+	if err := statedir.Store(s.files, name, value); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// storedCheckpoint has those fields of the file about a mailbox that an earlier run of the service would have left.
+type storedCheckpoint struct {
+	Activation  uint64
+	Through     time.Time
+	Passive     side
+	Damage      replication.Damage
+	Quarantined int
+	Folders     [2]map[string]mailbox.Folder
+	Locations   [2]doveadm.Location
+	Storage     [2]userfiles.Storage
+}
+
+// storeCheckpoint writes the checkpoint of a copied mailbox, with a change.
+func (s *removalSite) storeCheckpoint(user string, change func(*storedCheckpoint)) {
+	r := storedCheckpoint{Activation: 1, Through: time.Now(), Passive: peer}
+	r.Folders[local] = map[string]mailbox.Folder{"INBOX": {Messages: 1}}
+	for _, side := range replication.BothSides {
+		r.Locations[side] = doveadm.Location{Index: user, Mail: user, Home: user}
+		r.Storage[side] = userfiles.Storage{Owner: "5000:5000", Home: user}
+	}
+	change(&r)
+	s.mustStore(user+".json", r)
+}
+
+// play starts the service anew, runs it for some time, and returns the last result.
+func (s *removalSite) play(length time.Duration) (r Result) {
+	files := s.files
+	s.Pair = &Pair{Logger: hclog.NewNullLogger(), Boundary: s, Peer: "mbx2:12345", looksAtFiles: true}
+	s.attach(s, files)
+
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(patience / 2) {
+		r, _ = s.synchronize(s.t.Context(), Roles{Activation: s.activation}, testRound)
+	}
+	s.running.Wait()
+	return r
+}
+
+func (s *removalSite) Roles(context.Context) (Roles, error) {
+	return Roles{Activation: s.activation}, nil
+}
+
+func (s *removalSite) Report(context.Context, Result) error { return nil }
+
+func (s *removalSite) checkPeer(context.Context) error { return nil }
+
+func (s *removalSite) survey(_ context.Context, on side, r doveadm.SurveyRequest) (found doveadm.Survey, _ error) {
+	for _, l := range r.Locations {
+		fingerprint := doveadm.Fingerprint(slices.Index(s.users, l.Index) + 1)
+		if on == s.missingOn && slices.Contains(s.missing, l.Index) {
+			fingerprint = 0
+		}
+		found.Fingerprints = append(found.Fingerprints, fingerprint)
+	}
+	return found, nil
+}
+
+func (s *removalSite) Execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
+	if c.IsHook && c.Args[0] == "disks" {
+		return nil, nil // none is full
+	}
+	if c.IsHook {
+		return s.runHook(on, c.Args[0], c.Args[2])
+	}
+	if slices.Equal(c.Args, doveadm.UserList.Args) {
+		return []byte("root\n"), nil
+	}
+
+	user := c.User
+	if c.Name == "" {
+		user = c.Args[len(c.Args)-1]
+	}
+	switch {
+	case slices.Contains(s.denied[on], user):
+		return nil, &doveadm.Outcome{Failure: "no user", ExitCode: s.lookupCode}
+	case slices.Contains(c.Args, "-u"):
+		return nil, nil
+	case slices.Contains(s.denied[on.Other()], user): // the job must reach the server that denies the user
+		return nil, &doveadm.Outcome{Failure: "no user", ExitCode: s.lookupCode}
+	}
+	return nil, &doveadm.Outcome{Failure: "failed", ExitCode: 75}
+}
+
+func (s *removalSite) runHook(on side, operation, home string) ([]byte, error) {
+	s.lock.Lock()
+	defer s.lock.Unlock()
+	switch {
+	case operation == "inspect" && on == s.missingOn && slices.Contains(s.missing, home):
+		return []byte("missing\n"), nil
+	case operation == "retire" && s.isReadOnly:
+		return nil, &doveadm.Outcome{Failure: "permission denied"}
+	case operation == "retire" && on == peer:
+		s.retired = append(s.retired, home)
+		return []byte(home + ".former\n"), nil
+	case operation == "erase" && on == peer:
+		s.erased = append(s.erased, home)
+	}
+	return nil, nil
+}
+
+func TestRemovedUsersMailboxIsListedAndDeletedAfterThirtyDays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRemovalSite(t)
+		r := s.play(2 * time.Minute)
+		if slices.ContainsFunc(r.Exceptions, func(e Exception) bool { return e.Mailbox == "kim" }) {
+			t.Errorf("the removed user is an exception: %+v", r.Exceptions)
+		}
+
+		time.Sleep(29 * 24 * time.Hour)
+		s.play(time.Minute)
+		listed := replication.ListRemoved(s.files)
+		if len(listed) != 1 || listed[0].Path != "kim.former" || listed[0].Server != "mbx2" || s.erased != nil {
+			t.Errorf("after 29 days, the list has %+v, and %v are deleted", listed, s.erased)
+		}
+
+		time.Sleep(24 * time.Hour)
+		s.play(time.Minute)
+		if listed = replication.ListRemoved(s.files); len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
+			t.Errorf("after 30 days, the list has %+v, and %v are deleted", listed, s.erased)
+		}
+	})
+}
+
+func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
+	for name, change := range map[string]func(*removalSite){
+		"the account is only disabled":    func(s *removalSite) { s.missing = nil },
+		"the passive server has the user": func(s *removalSite) { s.denied[peer] = nil },
+		"the active server has the user":  func(s *removalSite) { s.denied[local] = nil },
+		"the user database is down":       func(s *removalSite) { s.lookupCode = 75 },
+		"the active server never got the mail": func(s *removalSite) {
+			s.storeCheckpoint("kim", func(r *storedCheckpoint) { r.Through = time.Time{} })
+		},
+		"the passive server lacks its volume": func(s *removalSite) {
+			s.mustStore(seededFile, seededServers{local: true})
+			for _, user := range []string{"ann", "bob"} {
+				s.storeCheckpoint(user, func(r *storedCheckpoint) { r.Damage = replication.Emptied })
+			}
+		},
+		"another name has the same home": func(s *removalSite) {
+			s.storeCheckpoint("ann", func(r *storedCheckpoint) { r.Locations[peer].Home = "kim" })
+		},
+		"another name is a link to the mailbox": func(s *removalSite) {
+			s.storeCheckpoint("ann", func(r *storedCheckpoint) { r.Locations[peer].Index = "kim" })
+		},
+		"the server has lost the files while it was passive": func(s *removalSite) {
+			s.missingOn = peer
+			s.play(time.Minute)
+			s.missingOn = local // as after a switch
+		},
+		"a volume with the user database is not mounted": func(s *removalSite) {
+			s.denied, s.missing = [2][]string{s.users, s.users}, s.users
+		},
+		"the disk was lost, and only the enabled accounts were recovered": func(s *removalSite) {
+			s.missing = s.users
+			s.play(time.Minute)
+			s.missing = []string{"kim"}
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newRemovalSite(t)
+			change(s)
+			if s.play(3 * time.Minute); s.retired != nil {
+				t.Errorf("%s: the mailboxes of %v were archived", name, s.retired)
+			}
+		})
+	}
+}
+
+func TestNewOwnerIsNotCopiedUntilTheOldMailboxIsArchived(t *testing.T) {
+	for activation, want := range map[uint64][]string{1: {"kim"}, 3: nil} { // after a failover, it may have the new owner's mail
+		synctest.Test(t, func(t *testing.T) {
+			s := newRemovalSite(t)
+			s.isReadOnly = true
+			r := s.play(time.Minute)
+			if !slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Mailbox == "kim" }) {
+				t.Errorf("the failure is not reported: %+v", r.Failed)
+			}
+
+			s.isReadOnly, s.denied, s.missing, s.activation = false, [2][]string{}, nil, activation
+			if s.play(time.Minute); !slices.Equal(s.retired, want) {
+				t.Errorf("in activation %d, the mailboxes of %v were archived", activation, s.retired)
+			}
+		})
+	}
+}

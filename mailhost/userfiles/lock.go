@@ -1,0 +1,50 @@
+package userfiles
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// lockFile serializes claims and replication within a home. We can't lock the
+// directory itself, since any account that can read it could hold that lock.
+const lockFile = MarkerFile + ".lock"
+
+// OpenLock opens the lock file of a home for flock. It returns fs.ErrNotExist if
+// there is none, in which case no claim is running.
+func OpenLock(home string) (*os.File, error) { return openLock(home, 0) }
+
+// CreateLock is like OpenLock, but creates the file and the home if necessary.
+// It briefly changes the umask, so no other goroutine may be creating files.
+func CreateLock(home string) (*os.File, error) {
+	_ = makeHome(filepath.Clean(home)) // a failure shows in the next step
+	return openLock(home, os.O_CREATE)
+}
+
+func openLock(home string, flag int) (*os.File, error) {
+	// After a "chmod -R", another account may have the file open, so fixing its mode isn't enough.
+	path := filepath.Join(home, lockFile)
+	if info, err := os.Lstat(path); err == nil && info.Mode()&^0o700 != 0 {
+		_ = os.Remove(path) // an exposed lock is still better than none
+	}
+	return os.OpenFile(path, flag|os.O_RDWR|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
+}
+
+// makeHome creates a private home. As in Dovecot, missing parents inherit the
+// mode of a setgid ancestor, so that users with different uids can share them.
+func makeHome(home string) error {
+	ancestor := filepath.Dir(home)
+	for isMissing(ancestor) && ancestor != filepath.Dir(ancestor) {
+		ancestor = filepath.Dir(ancestor)
+	}
+
+	if info, err := os.Stat(ancestor); err == nil && info.Mode()&fs.ModeSetgid != 0 {
+		defer unix.Umask(unix.Umask(0))
+		if err := os.MkdirAll(filepath.Dir(home), info.Mode().Perm()); err != nil {
+			return err
+		}
+	}
+	return os.MkdirAll(home, 0o700)
+}
