@@ -67,8 +67,8 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
 
 	// Count the mailboxes by their state.
-	var known, emptied, withMail, neverCopied, unexplained int
-	isSeeding, loss := false, p.findMassLoss(active)
+	stats := seedStats{total: len(p.accounts)}
+	loss := p.findMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		a := p.accounts[user]
 		if a.last.Quarantined > 0 {
@@ -77,7 +77,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		if a.isDisabled() { // it cannot be copied, and no user misses it in a failover
 			continue
 		}
-		known++
+		stats.enabled++
 		if a.last.HasStaleSubscriptions {
 			r.StaleSubscriptions++
 		}
@@ -95,45 +95,79 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		r.Damage = max(r.Damage, min(damage, replication.RolledBack))
 		switch {
 		case damage == replication.Emptied:
-			emptied++
+			stats.emptied++
 		case a.last.Activation == 0:
-			neverCopied++
-		case a.last.Copies[local].Messages > 0:
-			withMail++
+			stats.neverSynced++
+		default: // already seeded
+			if a.last.Copies[local].Messages > 0 {
+				stats.withMail++
+			}
+			continue
 		}
 
-		// The passive server is still being seeded if a mailbox lacks its old mail, unless its job has failed without progress.
-		hasError := a.err != nil && a.state != replication.ReseedPending
-		hasFailed := hasError && !a.isRunning && !a.hasGained
-		lacksOldMail := damage == replication.Emptied || a.last.Activation == 0
-		if lacksOldMail && !hasFailed {
-			isSeeding = true
+		// This mailbox isn't seeded. Keep waiting for it unless its last job failed
+		// without making progress and no retry is running.
+		failed := a.err != nil && a.state != replication.ReseedPending
+		if !failed || a.isRunning || a.hasGained {
+			stats.pending++
 		}
 
 		// A bad file concerns one user, and must not cost the others their failover. Other failures may be those of the server.
-		if lacksOldMail && !a.isBadFile {
-			unexplained++
+		if !a.isBadFile {
+			stats.unexplained++
 		}
 	}
 
-	// A server that was seeded is new again if the list had only a few of the users then.
-	isNew := neverCopied > known/2
 	hasNewSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive // it was set up anew
-	lacksMost := emptied > withMail || isNew
-	if lacksMost || hasNewSecret {
+	if stats.mostlyEmpty() || hasNewSecret {
 		r.Damage = replication.Emptied
 	}
-
-	// The boundary may fail over to a seeded server. So a list with wrong names must not make an empty server look seeded. Such a
-	// list looks like one with disabled accounts. If there are any, another user must have mail that was copied.
-	isListCredible := known == len(p.accounts) || withMail > 0
-	hasGoodList := known > 0 && isListCredible
-	hasTriedAll := roundErr == nil && !isSeeding
-	lacksFew := unexplained <= max(1, known/100) && r.Damage != replication.Emptied
-	r.IsSeeded = hasGoodList && hasTriedAll && lacksFew
+	r.IsSeeded = roundErr == nil && stats.seeded()
 
 	if roundErr != nil {
 		r.Failed, r.Waiting, r.Err = nil, 0, roundErr
 	}
 	return r
+}
+
+// seedStats holds the mailbox counts that decide whether the passive server is
+// seeded, meaning that it has received the users' existing mail.
+type seedStats struct {
+	total   int // including disabled accounts
+	enabled int
+
+	// Each enabled mailbox is in at most one of these groups.
+	emptied     int // the passive copy lost all its mail
+	neverSynced int
+	withMail    int // synced at least once, and not empty
+
+	// Among the emptied and never-synced mailboxes (these two can overlap):
+	pending     int // still syncing, or waiting to start
+	unexplained int // not blocked by a bad file in the mailbox
+}
+
+// mostlyEmpty reports whether the passive server is missing so many mailboxes
+// that it should be treated as empty. This can happen even after seeding, if
+// most users were missing from the user list at the time.
+func (s seedStats) mostlyEmpty() bool {
+	return s.emptied > s.withMail || s.neverSynced > s.enabled/2
+}
+
+// seeded reports whether seeding has finished. The boundary may fail over to a
+// seeded server, so a false positive could leave users with empty mailboxes.
+func (s seedStats) seeded() bool {
+	if s.enabled == 0 || s.pending > 0 || s.mostlyEmpty() {
+		return false
+	}
+
+	// Wrong names in the user list look just like disabled accounts and get
+	// skipped, which could make an empty server appear seeded. So if we skipped
+	// any, require at least one synced mailbox with mail in it.
+	if s.enabled < s.total && s.withMail == 0 {
+		return false
+	}
+
+	// Tolerate one unseeded mailbox or 1% of the enabled ones, whichever is
+	// greater, not counting those blocked by a bad file.
+	return s.unexplained <= max(1, s.enabled/100)
 }
