@@ -59,7 +59,7 @@ var controls = []control{
 		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is archived"},
 	{build.Edit{File: "mailhost/replication/verify.go", Old: "j.checkNothingVanished(ctx, before[active], after)", New: "error(nil)"},
 		[]string{"TestFileThatIsLostDuringARoundReturnsToItsFolder"}, "a file that is lost during a push is lost on both servers"},
-	{build.Edit{File: "mailhost/replication/sync.go", Old: "err = j.merger.merge(ctx, f)", New: "err = nil"},
+	{build.Edit{File: "mailhost/replication/sync.go", Old: "err = j.merge(ctx, f)", New: "err = nil"},
 		[]string{"TestRandomHistoriesKeepThePromises"}, "the last changes of a failed server are lost"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.

@@ -21,7 +21,7 @@ var errPostponed = errors.New("initial sync is queued behind other large mailbox
 func (j *job) isFirstCopy() bool { return j.last.Folders[j.passive] == nil }
 
 // measureFirstCopy sets the meter, and returns errPostponed if the copy is too large for this job.
-func (j seeder) measureFirstCopy(ctx context.Context, f folders) error {
+func (j *job) measureFirstCopy(ctx context.Context, f folders) error {
 	var sizes [2]int64
 	for _, s := range BothSides {
 		if f[s].countMessages() == 0 {
@@ -45,7 +45,7 @@ func (j seeder) measureFirstCopy(ctx context.Context, f folders) error {
 // adoptReplica brings a passive mailbox up to date that the site has copied before the installation, and returns the status afterwards.
 // Mail that the user has deleted since has left no tombstone, and would pass for lost. Dovecot still knows of these deletions from
 // its indexes, so one run without our rules closes the gap. That run keeps the mail that only the replica has ever had.
-func (j seeder) adoptReplica(ctx context.Context, f folders) (folders, error) {
+func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
 	// Such a run would hide a real loss. So it must come before the rules have ever judged the mailbox, and before any failover.
 	if j.last.IsAdopted || j.activation > 1 {
 		return f, nil
@@ -65,7 +65,7 @@ func (j seeder) adoptReplica(ctx context.Context, f folders) (folders, error) {
 
 // isReplica reports whether the passive mailbox is an unused copy from before our setup. A missing checkpoint is no proof, because
 // it may be lost. But a later copy has Expunged, and needs no adoption, because deletions have left tombstones since.
-func (j seeder) isReplica(ctx context.Context, f folders) (bool, error) {
+func (j *job) isReplica(ctx context.Context, f folders) (bool, error) {
 	isCopy := f[j.passive].countMessages() > 0 && f[j.passive]["INBOX"].GUID == f[j.active]["INBOX"].GUID
 	predatesSetup := j.last.IsAdopting || f[j.passive].findExpunged().GUID == ""
 	if !isCopy || !predatesSetup {
@@ -77,7 +77,7 @@ func (j seeder) isReplica(ctx context.Context, f folders) (bool, error) {
 }
 
 // updateReplica does the run of adoptReplica, and returns the status afterwards.
-func (j seeder) updateReplica(ctx context.Context, f folders) (folders, error) {
+func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
 	if err := j.measureFirstCopy(ctx, f); err != nil {
 		return f, err
 	}
@@ -105,7 +105,7 @@ func (j seeder) updateReplica(ctx context.Context, f folders) (folders, error) {
 //
 // doveadm stores all copies of one message at once. So an interrupted run can leave a gap in the UIDs, as can an rsync of a mailbox
 // that is in use. The mail of such a folder goes to RemovedFolder, from which the next push takes it without using the network.
-func (j seeder) resumeFirstCopy(ctx context.Context, f folders, found *findings) (folders, error) {
+func (j *job) resumeFirstCopy(ctx context.Context, f folders, found *findings) (folders, error) {
 	// The passive mailbox may have mail or changes that the active one lacks. The rules for damage decide then.
 	hasOwnMail := found.isDamaged(j.active) || len(found.own) > 0 || j.last.NeedsMerge
 	if hasOwnMail || !j.isFirstCopy() || j.last.Phase != replicating {
@@ -130,7 +130,7 @@ func (j seeder) resumeFirstCopy(ctx context.Context, f folders, found *findings)
 }
 
 // findGapped returns the passive folders that have passed the UID of a message that they lack, or have overtaken their source.
-func (j seeder) findGapped(ctx context.Context, f folders) (gapped []folder, err error) {
+func (j *job) findGapped(ctx context.Context, f folders) (gapped []folder, err error) {
 	sources := f[j.active].byGUID()
 	for _, name := range f[j.passive].listNames() {
 		copied := f[j.passive][name]
@@ -159,7 +159,7 @@ func (j seeder) findGapped(ctx context.Context, f folders) (gapped []folder, err
 }
 
 // resetFolder moves the mail of a passive folder to RemovedFolder, and makes Dovecot forget the UIDs of the folder.
-func (j seeder) resetFolder(ctx context.Context, f folder) error {
+func (j *job) resetFolder(ctx context.Context, f folder) error {
 	stored, storedErr := j.fetchFolders(ctx, []Side{j.passive}, placeFields, f.Name)
 	removed, removedErr := j.fetchFolders(ctx, []Side{j.passive}, placeFields, removedPattern)
 	if err := errors.Join(storedErr, removedErr, j.confirmRoles(ctx)); err != nil {

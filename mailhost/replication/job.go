@@ -8,7 +8,9 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// job is the work for one Request, and ends with it. Its own methods are the rules (sync.go). They decide which part has work to do.
+// job is the work for one Request, and ends with it. The rules in sync.go decide
+// which steps to run, such as a push (push.go), a merge (merge.go) or the
+// preparation of a first copy (firstcopy.go).
 type job struct {
 	account
 	Request
@@ -19,33 +21,13 @@ type job struct {
 	isRetry    bool    // an earlier attempt has failed
 	hidden     folders // the status of RemovedFolder and of the quarantine
 	subscribed string  // the subscriptions on the active server
-
-	pusher    pusher
-	merger    merger
-	seeder    seeder
-	cleaner   cleaner
-	recoverer recoverer
-	remover   remover
 }
-
-// The parts of a job. Each has its steps to itself.
-type (
-	pusher    struct{ *job } // copies the changes of the active mailbox (push.go)
-	merger    struct{ *job } // copies in both directions (merge.go)
-	seeder    struct{ *job } // prepares a first copy (firstcopy.go)
-	cleaner   struct{ *job } // destroys deleted mail that nothing needs (tidy.go, limit.go)
-	recoverer struct{ *job } // carries out the orders of administrators (order.go)
-	remover   struct{ *job } // archives the mailbox of a removed user (removed.go)
-)
 
 func (m *Mailbox) newJob(r Request) *job {
 	a := account{Site: m.site, user: m.user, activation: r.Activation, active: r.Active, passive: r.Active.Other(), meter: r.Meter}
 	a.noteSize(m.last.Folders)
 
-	j := &job{account: a, Request: r, last: &m.last}
-	j.pusher.job, j.merger.job, j.seeder.job = j, j, j
-	j.cleaner.job, j.recoverer.job, j.remover.job = j, j, j
-	return j
+	return &job{account: a, Request: r, last: &m.last}
 }
 
 // run applies the rules, unless the mailbox is out of reach, and then draws the conclusions from their error.
@@ -55,7 +37,7 @@ func (j *job) run(ctx context.Context) error {
 	if err := j.checkMounts(ctx); err != nil {
 		return j.refuseOrder(ctx, j.markUnused(ctx, err))
 	}
-	if err := j.remover.finishRemoval(ctx); err != nil {
+	if err := j.finishRemoval(ctx); err != nil {
 		return err
 	}
 
@@ -87,7 +69,7 @@ func (j *job) run(ctx context.Context) error {
 		j.result.IsVerified = true
 	}
 
-	if failure := errors.Join(j.noteUnreplicated(), j.remover.checkRemoval(ctx, err)); failure != nil {
+	if failure := errors.Join(j.noteUnreplicated(), j.checkRemoval(ctx, err)); failure != nil {
 		return failure
 	}
 	return err

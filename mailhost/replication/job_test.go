@@ -93,7 +93,7 @@ func TestOnlyALargeFirstCopyIsPostponed(t *testing.T) {
 		servers := scriptedServers(func(Side, doveadm.Command) (string, error) { return fmt.Sprintf(`[{"vsize": %d}]`, bytes), nil })
 		j := newMailbox(t, servers, checkpoint{}).newJob(Request{MayPostpone: true, Meter: new(Meter)})
 
-		if err := j.seeder.measureFirstCopy(t.Context(), folders{Local: {"INBOX": {Messages: 1}}}); err != want {
+		if err := j.measureFirstCopy(t.Context(), folders{Local: {"INBOX": {Messages: 1}}}); err != want {
 			t.Errorf("a copy of %d bytes ends with %v", bytes, err)
 		}
 		if got := j.Meter.Size.Load(); got != int64(bytes) {
@@ -105,7 +105,7 @@ func TestOnlyALargeFirstCopyIsPostponed(t *testing.T) {
 func TestLongPushRenewsItsLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMailbox(t, nil, checkpoint{})
-		stop, err := m.newJob(Request{}).pusher.beginPush(t.Context())
+		stop, err := m.newJob(Request{}).beginPush(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

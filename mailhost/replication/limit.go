@@ -23,19 +23,19 @@ const keepTime = 7 * 24 * time.Hour
 const acceptedTime = 30 * 24 * time.Hour
 
 // limitDeletedMail limits the active server's Expunged if it has grown, and returns the status of the folders afterwards.
-func (j cleaner) limitDeletedMail(ctx context.Context, f folders) (folders, error) {
+func (j *job) limitDeletedMail(ctx context.Context, f folders) (folders, error) {
 	now := f[j.active].findExpunged()
 	if now.Messages == 0 || now.UIDNext == j.last.Folders[j.active].findExpunged().UIDNext {
 		return f, nil
 	}
 
-	excess, err := j.findExcess(ctx, j.active, now.Name)
+	excess, err := j.findOverQuota(ctx, j.active, now.Name)
 	if err != nil || len(excess) == 0 {
 		return f, err
 	}
 
 	// Without its tombstone in Expunged, a deletion that is not copied yet would look like a lost file. So such tombstones stay.
-	evidence, err := j.findEvidence(ctx)
+	evidence, err := j.findDeletionEvidence(ctx)
 	if err != nil {
 		return f, err
 	}
@@ -46,9 +46,9 @@ func (j cleaner) limitDeletedMail(ctx context.Context, f folders) (folders, erro
 	return j.readFolders(ctx)
 }
 
-// findEvidence returns, by GUID, the UIDs in the active server's Expunged without which a deletion would look like a loss. These
+// findDeletionEvidence returns, by GUID, the UIDs in the active server's Expunged without which a deletion would look like a loss. These
 // are the last new copies of the messages that the passive server has. So they need no more room than its mailbox.
-func (j cleaner) findEvidence(ctx context.Context) (map[string]number, error) {
+func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, error) {
 	deleted, err := j.fetchFolders(ctx, []Side{j.active}, placeFields, j.Expunged)
 	onPassive, failure := j.fetchEverything(ctx, []Side{j.passive}, placeFields)
 
@@ -65,14 +65,14 @@ func (j cleaner) findEvidence(ctx context.Context) (map[string]number, error) {
 }
 
 // limitRemovedMail limits RemovedFolder on each server where it has grown, after a push was recorded.
-func (j cleaner) limitRemovedMail(ctx context.Context) error {
+func (j *job) limitRemovedMail(ctx context.Context) error {
 	for _, s := range BothSides {
 		// j.last.Removed has the recorded status of RemovedFolder, and j.last.Limited its UIDNext when it was last limited.
 		if j.last.Removed[s].UIDNext == j.last.Limited[s] {
 			continue
 		}
 
-		excess, err := j.findExcess(ctx, s, removedPattern)
+		excess, err := j.findOverQuota(ctx, s, removedPattern)
 		excess = excess.with(func(m message) bool { return m.isBefore(j.last.Removed[s]) }) // later tombstones are evidence
 
 		// Until the checkpoint is on the disk, these tombstones are the evidence for the last push.
@@ -90,8 +90,8 @@ func (j cleaner) limitRemovedMail(ctx context.Context) error {
 	return nil
 }
 
-// deleteExpired deletes, once a day, the hidden mail whose time is over, unless the mailbox is suspended.
-func (j cleaner) deleteExpired(ctx context.Context) error {
+// deleteExpiredHiddenMail deletes, once a day, the hidden mail whose time is over, unless the mailbox is suspended.
+func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	if j.last.isSuspended() || time.Since(j.last.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
@@ -119,12 +119,12 @@ func (j cleaner) deleteExpired(ctx context.Context) error {
 }
 
 // destroyOlder destroys the messages that have been in the folders of a pattern for longer than age.
-func (j cleaner) destroyOlder(ctx context.Context, s Side, pattern string, age time.Duration) error {
+func (j *job) destroyOlder(ctx context.Context, s Side, pattern string, age time.Duration) error {
 	return j.on(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
 }
 
-// findExcess returns the oldest messages of a folder, without which the rest fits into the user's quota.
-func (j cleaner) findExcess(ctx context.Context, s Side, name string) (copies, error) {
+// findOverQuota returns the oldest messages of a folder, without which the rest fits into the user's quota.
+func (j *job) findOverQuota(ctx context.Context, s Side, name string) (copies, error) {
 	if !j.HasQuota {
 		return nil, nil
 	}

@@ -11,7 +11,7 @@ import (
 
 // checkMergeSafe suspends the mailbox if earlier attempts have multiplied its
 // mail, or if the merge would make encrypted mail unreadable.
-func (j merger) checkMergeSafe(ctx context.Context, f folders) error {
+func (j *job) checkMergeSafe(ctx context.Context, f folders) error {
 	if j.last.Merging.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}
@@ -33,10 +33,10 @@ func (j merger) checkMergeSafe(ctx context.Context, f folders) error {
 	return nil
 }
 
-// beginAttempt records a merge attempt, given the messages on both servers. It
+// beginMergeAttempt records a merge attempt, given the messages on both servers. It
 // suspends the mailbox if earlier attempts have kept adding copies. Counting
 // before the attempt also catches attempts that are killed.
-func (j merger) beginAttempt(all copies) error {
+func (j *job) beginMergeAttempt(all copies) error {
 	j.last.noteMergeAttempt(countExtraCopies(all))
 	if j.last.Merging.isMultiplying() {
 		return j.suspend(multiplyingReason)

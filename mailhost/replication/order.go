@@ -50,7 +50,7 @@ type MissingMessage struct {
 }
 
 // answerOrder carries out the order, if there is one. Its error ends the job.
-func (j recoverer) answerOrder(ctx context.Context) (err error) {
+func (j *job) answerOrder(ctx context.Context) (err error) {
 	if j.Order == nil {
 		return nil
 	}
@@ -108,7 +108,7 @@ func (j *job) sendAnswer(ctx context.Context, result Answer, err error) error {
 }
 
 // recoverMail gives the user all mail that is quarantined, or that only the passive side of a suspended mailbox has.
-func (j recoverer) recoverMail(ctx context.Context) (int, error) {
+func (j *job) recoverMail(ctx context.Context) (int, error) {
 	restored, err := j.restoreQuarantined(ctx, quarantinePrefix)
 	if err != nil || !j.last.isSuspended() {
 		return restored, err
@@ -122,7 +122,7 @@ func (j recoverer) recoverMail(ctx context.Context) (int, error) {
 }
 
 // acceptLoss lets the mail expire that recoverMail would give to the user.
-func (j recoverer) acceptLoss(ctx context.Context) (int, error) {
+func (j *job) acceptLoss(ctx context.Context) (int, error) {
 	quarantined, err := j.fetchQuarantined(ctx, quarantinePrefix)
 	if err == nil {
 		err = j.hideMessages(ctx, bySilentMove, acceptedPrefix, quarantined)
@@ -144,13 +144,13 @@ func (j recoverer) acceptLoss(ctx context.Context) (int, error) {
 
 // endSuspension archives the passive mailbox. That must follow the last comparison at once, because the checkpoint is from before the
 // damage, and cannot tell whether a later change is a deletion or another loss. f is the status of that comparison.
-func (j recoverer) endSuspension(ctx context.Context, f folders) error {
+func (j *job) endSuspension(ctx context.Context, f folders) error {
 	j.last.noteDecision()
 	return j.archivePassive(ctx, f[j.active])
 }
 
 // listMissing describes the mail that the other orders concern.
-func (j recoverer) listMissing(ctx context.Context) (list []MissingMessage, err error) {
+func (j *job) listMissing(ctx context.Context) (list []MissingMessage, err error) {
 	quarantined, quarantineErr := j.fetchQuarantined(ctx, quarantinePrefix)
 	accepted, acceptedErr := j.fetchQuarantined(ctx, acceptedPrefix)
 	f, err := j.readFolders(ctx)
@@ -174,14 +174,14 @@ func (j recoverer) listMissing(ctx context.Context) (list []MissingMessage, err 
 	return list, err
 }
 
-func (j recoverer) describeMessages(ctx context.Context, messages copies, now folders) (list []MissingMessage, err error) {
+func (j *job) describeMessages(ctx context.Context, messages copies, now folders) (list []MissingMessage, err error) {
 	type row struct {
 		Received number `json:"date.received.unixtime"`
 		From     string `json:"hdr.from"`
 		Subject  string `json:"hdr.subject"`
 	}
 
-	for target, some := range messages.sortInto(func(m message) string { return j.nameOrigin(m, now) }) {
+	for target, some := range messages.sortInto(func(m message) string { return j.restoreTarget(m, now) }) {
 		for _, q := range buildQueries(some) {
 			rows, err := mailbox.Fetch[row](ctx, j.on(q.side), "date.received.unixtime hdr.from hdr.subject", q.Query, mailbox.LongListing)
 			if err != nil {

@@ -80,8 +80,8 @@ func (m message) findOrigin() string {
 	return unknownOrigin
 }
 
-// nameOrigin returns the folder to which a message returns. now is the status of both servers.
-func (j recoverer) nameOrigin(m message, now folders) string {
+// restoreTarget returns the folder to which a message returns. now is the status of both servers.
+func (j *job) restoreTarget(m message, now folders) string {
 	origin := m.findOrigin()
 	for _, known := range []status{now[j.active], now[j.passive], j.last.Folders[j.active]} {
 		for _, f := range known {
@@ -117,7 +117,7 @@ func (a *account) fetchQuarantined(ctx context.Context, prefix string) (copies, 
 
 // restoreQuarantined returns the mail of the hidden folders with a prefix to the user, and returns the number of messages.
 // It can be repeated after a failure, because it skips the messages that the user has already.
-func (j recoverer) restoreQuarantined(ctx context.Context, prefix string) (count int, err error) {
+func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int, err error) {
 	kept, err := j.fetchQuarantined(ctx, prefix)
 	if err != nil || len(kept) == 0 {
 		return 0, err
@@ -137,7 +137,7 @@ func (j recoverer) restoreQuarantined(ctx context.Context, prefix string) (count
 	}
 
 	// Destroy the kept copies only after the user has the mail again.
-	nameTarget := func(m message) string { return j.nameOrigin(m, now) }
+	nameTarget := func(m message) string { return j.restoreTarget(m, now) }
 	missing := leaveOutPresent(kept, present.with(message.isInFolder), nameTarget)
 	if err := j.returnMail(ctx, missing, nameTarget); err != nil {
 		return 0, err

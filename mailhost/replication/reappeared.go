@@ -15,7 +15,7 @@ import (
 
 // removeReappeared moves such duplicates to Expunged. before has the messages, and removed the status of the active server's
 // RemovedFolder, from before the run.
-func (j merger) removeReappeared(ctx context.Context, before copies, removed folder) error {
+func (j *job) removeReappeared(ctx context.Context, before copies, removed folder) error {
 	active := []Side{j.active}
 	tombstones, err := j.fetchFolders(ctx, active, placeFields, removedPattern)
 	tombstones = tombstones.without(func(m message) bool { return m.isBefore(removed) })

@@ -14,14 +14,14 @@ import (
 
 // copyMissing copies the mail that only the passive server has to the active one. It returns the number of messages, and
 // the status of the folders afterwards.
-func (j recoverer) copyMissing(ctx context.Context) (count int, f folders, err error) {
+func (j *job) copyMissing(ctx context.Context) (count int, f folders, err error) {
 	for range syncAttempts {
 		var missing copies
 		if missing, f, err = j.findMissing(ctx); err != nil || len(missing) == 0 {
 			return count, f, err
 		}
 
-		if err := j.returnMail(ctx, missing, func(m message) string { return j.nameOrigin(m, f) }); err != nil {
+		if err := j.returnMail(ctx, missing, func(m message) string { return j.restoreTarget(m, f) }); err != nil {
 			return count, f, err
 		}
 		count += len(missing)
@@ -30,7 +30,7 @@ func (j recoverer) copyMissing(ctx context.Context) (count int, f folders, err e
 }
 
 // findMissing returns the mail that only the passive server has, and the status of the folders before the comparison.
-func (j recoverer) findMissing(ctx context.Context) (missing copies, f folders, err error) {
+func (j *job) findMissing(ctx context.Context) (missing copies, f folders, err error) {
 	var found findings
 	for range syncAttempts { // Dovecot fails once if it must repair an index
 		if f, err = j.readFolders(ctx); err == nil {
@@ -47,7 +47,7 @@ func (j recoverer) findMissing(ctx context.Context) (missing copies, f folders, 
 
 // returnMail copies messages of either server into the folders of the active one that nameTarget returns. They get new UIDs.
 // The user had this mail, so no quota may refuse it.
-func (j recoverer) returnMail(ctx context.Context, messages copies, nameTarget func(message) string) error {
+func (j *job) returnMail(ctx context.Context, messages copies, nameTarget func(message) string) error {
 	isOnActive := func(m message) bool { return m.side == j.active }
 
 	// A target can have an old index, whose entries would double our copies (revive.go).
@@ -93,7 +93,7 @@ func leaveOutCarried(missing copies, carrierPrefix string) copies {
 
 // carryOver copies messages of the passive server to a folder of the active one. doveadm can only synchronize whole folders,
 // so they travel in a temporary one.
-func (j recoverer) carryOver(ctx context.Context, messages copies, target string) error {
+func (j *job) carryOver(ctx context.Context, messages copies, target string) error {
 	carrier := j.Prefix + carrierName + rand.Text()[:8]
 
 	// Fill the temporary folder, and synchronize only that one to the active server.

@@ -50,7 +50,7 @@ type removal struct {
 }
 
 // checkRemoval follows each job, and gets its error. It archives the passive mailbox if the user was removed.
-func (j remover) checkRemoval(ctx context.Context, jobErr error) error {
+func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 	isDenied := errors.Is(jobErr, errDenied)
 
 	// IsRemoved means that the mailbox was archived earlier. That state ends as soon as a job is no longer denied by both servers.
@@ -77,7 +77,7 @@ func (j remover) checkRemoval(ctx context.Context, jobErr error) error {
 		return nil
 	case !isGone:
 		// The account is only disabled.
-		return errors.Join(j.setLostAt(time.Time{}), j.checkPassiveFiles(ctx))
+		return errors.Join(j.setLostAt(time.Time{}), j.checkDisabledAccountFiles(ctx))
 	case !j.last.LostAt.IsZero() || j.IsInUse():
 		// The mail has vanished with most other mailboxes, or another name still needs the passive files.
 		return nil
@@ -85,10 +85,10 @@ func (j remover) checkRemoval(ctx context.Context, jobErr error) error {
 	return j.beginRemoval(ctx)
 }
 
-// checkPassiveFiles records that the passive server has lost the mail of a disabled account, which no job can copy again. After a
+// checkDisabledAccountFiles records that the passive server has lost the mail of a disabled account, which no job can copy again. After a
 // switch, that loss would pass for a removal, and the last copy would be deleted. hasVanished misses the loss if the service has no
 // earlier fingerprints, or if the active server has lost its indexes.
-func (j remover) checkPassiveFiles(ctx context.Context) error {
+func (j *job) checkDisabledAccountFiles(ctx context.Context) error {
 	if j.Seen[j.passive] != 0 {
 		return nil
 	}
@@ -100,7 +100,7 @@ func (j remover) checkPassiveFiles(ctx context.Context) error {
 	return j.save()
 }
 
-func (j remover) setLostAt(at time.Time) error {
+func (j *job) setLostAt(at time.Time) error {
 	if at.Equal(j.last.LostAt) {
 		return nil
 	}
@@ -109,7 +109,7 @@ func (j remover) setLostAt(at time.Time) error {
 }
 
 // mayBeRemoved reports whether missing files could prove a removal.
-func (j remover) mayBeRemoved() bool {
+func (j *job) mayBeRemoved() bool {
 	isLocated := j.last.Storage[Local].Owner != "" && j.last.Storage[Peer].Owner != ""
 	if !j.LooksAtFiles || !isLocated {
 		return false // we cannot look for the files
@@ -125,14 +125,14 @@ func (j remover) mayBeRemoved() bool {
 
 // isMailGone reports whether the directory of the mailbox was deleted on a server. Our own commands create an empty one
 // while Dovecot still knows the user, for example from its cache.
-func (j remover) isMailGone(ctx context.Context, s Side) (bool, error) {
+func (j *job) isMailGone(ctx context.Context, s Side) (bool, error) {
 	content, err := j.on(s).Server.Inspect(ctx, j.last.Storage[s])
 	isEmptied := content == userfiles.HasNoMail && j.last.Folders[s].countMessages() > 0
 	return content == userfiles.IsMissing || isEmptied, err
 }
 
 // beginRemoval records the decision first, so that it holds even if the name gets a new owner before the files have moved.
-func (j remover) beginRemoval(ctx context.Context) error {
+func (j *job) beginRemoval(ctx context.Context) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (j remover) beginRemoval(ctx context.Context) error {
 }
 
 // finishRemoval archives the mailbox, lists it, and begins a new checkpoint. It does nothing unless a removal is under way.
-func (j remover) finishRemoval(ctx context.Context) error {
+func (j *job) finishRemoval(ctx context.Context) error {
 	if j.last.Removal == nil {
 		return nil
 	}

@@ -29,7 +29,7 @@ const spareName = "Mailraft-spare-"
 
 // reseedOvertaking reseeds the passive folders that have used more UIDs than their sources, and returns errDiffers if there are any.
 // f is the status after a push.
-func (j pusher) reseedOvertaking(ctx context.Context, f folders) error {
+func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
 	sources := f[j.active].byGUID()
 	var overtaking []folder
 	for _, name := range f[j.passive].listNames() {
@@ -58,7 +58,7 @@ func (j pusher) reseedOvertaking(ctx context.Context, f folders) error {
 // reseedDiverged reseeds the passive folders whose messages still differ after a
 // push. It waits for a retry, which has just checked every message for damage and
 // pushed everything. If Expunged differs too, the whole mailbox must be reseeded.
-func (j pusher) reseedDiverged(ctx context.Context, diverged status) error {
+func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 	if !j.isRetry || len(diverged) == 0 || diverged.findExpunged().GUID != "" {
 		return nil
 	}
@@ -78,7 +78,7 @@ func (j pusher) reseedDiverged(ctx context.Context, diverged status) error {
 
 // isPassiveUsed reports whether the passive mailbox may have a user's changes, which need a merge rather than a reseed. A login or a
 // delivery leaves a marker file, and NeedsMerge remembers such a use after the service has removed the marker.
-func (j pusher) isPassiveUsed(ctx context.Context) (bool, error) {
+func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	if j.last.NeedsMerge {
 		return true, nil
 	}
@@ -88,7 +88,7 @@ func (j pusher) isPassiveUsed(ctx context.Context) (bool, error) {
 
 // reseedFolder copies the mail of a passive folder to a spare one, and deletes the folder.
 // f must not be Expunged, because the spare folder would show deleted mail.
-func (j pusher) reseedFolder(ctx context.Context, f folder) error {
+func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.P
 
 // deleteSpares deletes the spare folders after a push was verified, and removes them from f, the status after that push. Their mail
 // goes to RemovedFolder. A spare folder that a failover has given to the user is on both servers, and stays.
-func (j pusher) deleteSpares(ctx context.Context, f folders) error {
+func (j *job) deleteSpares(ctx context.Context, f folders) error {
 	sources := f[j.active].byGUID()
 	for _, name := range f[j.passive].listNames() {
 		if _, hasSource := sources[f[j.passive][name].GUID]; hasSource || !j.isSpare(name) {

@@ -13,7 +13,7 @@ import (
 
 // reviveUnlistedFolders makes the active server list each former folder in which it still stores mail. It creates no folder that the
 // user has deleted, because Dovecot does not know the name of such a folder.
-func (j recoverer) reviveUnlistedFolders(ctx context.Context) (err error) {
+func (j *job) reviveUnlistedFolders(ctx context.Context) (err error) {
 	var now folders
 	for range syncAttempts { // Dovecot fails once if it must repair an index
 		if now, err = j.readFolders(ctx); err == nil {
@@ -44,13 +44,13 @@ func (j recoverer) reviveUnlistedFolders(ctx context.Context) (err error) {
 
 // reviveFolder creates a folder on the active server, or restores the directory of an unlisted one. It ignores the result, because
 // Dovecot answers "already exists" even if it has restored the directory.
-func (j recoverer) reviveFolder(ctx context.Context, folder string) {
+func (j *job) reviveFolder(ctx context.Context, folder string) {
 	_ = j.on(j.active).Create(ctx, folder)
 }
 
 // dropLostEntries makes the active server remove the entries from its indexes whose mail is lost, and reports whether that has
 // succeeded. It does not if a file is unreadable. That is no error, because one such file must not prevent a recovery.
-func (j recoverer) dropLostEntries(ctx context.Context) bool {
+func (j *job) dropLostEntries(ctx context.Context) bool {
 	for range syncAttempts { // Dovecot fails once if it must repair an index
 		if j.openMessages(ctx, j.active) == nil {
 			return true

@@ -43,7 +43,7 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 
 // renameStrayFolders gives the passive folders the names that they have on the active server. doveadm cannot follow a folder that
 // the user has moved below its former name. It leaves a temporary name, which no later push corrects.
-func (j pusher) renameStrayFolders(ctx context.Context) error {
+func (j *job) renameStrayFolders(ctx context.Context) error {
 	if j.last.NeedsMerge { // the user may have renamed the folder on the passive server
 		return nil
 	}
@@ -80,7 +80,7 @@ func (j pusher) renameStrayFolders(ctx context.Context) error {
 }
 
 // renameStray gives the passive copy of a folder the name of its source.
-func (j pusher) renameStray(ctx context.Context, passive status, source folder) error {
+func (j *job) renameStray(ctx context.Context, passive status, source folder) error {
 	rename := func() error {
 		if err := j.confirmRoles(ctx); err != nil {
 			return err
@@ -118,7 +118,7 @@ func (j pusher) renameStray(ctx context.Context, passive status, source folder) 
 // removeStaleMessages moves the messages of the passive server to RemovedFolder that have left their folder on the active one.
 // doveadm knows of such a change only from the log of the index, which "doveadm force-resync" discards. It would then take the
 // messages for new mail of the passive server, and give other UIDs to the rest of their folder.
-func (j pusher) removeStaleMessages(ctx context.Context, passive status) error {
+func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 	if j.last.NeedsMerge || passive.countMessages() == 0 { // a merge may have left new mail of the passive server behind
 		return nil
 	}
@@ -136,7 +136,7 @@ func (j pusher) removeStaleMessages(ctx context.Context, passive status) error {
 			continue
 		}
 
-		stale, err := j.findStale(ctx, source, copied)
+		stale, err := j.findStaleMessages(ctx, source, copied)
 		if err == nil && len(stale) > 0 {
 			err = j.confirmRoles(ctx)
 		}
@@ -152,8 +152,8 @@ func (j pusher) removeStaleMessages(ctx context.Context, passive status) error {
 	return nil
 }
 
-// findStale returns the messages of a passive folder whose UIDs have left its source on the active server.
-func (j pusher) findStale(ctx context.Context, source, copied folder) (copies, error) {
+// findStaleMessages returns the messages of a passive folder whose UIDs have left its source on the active server.
+func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (copies, error) {
 	if err := j.beginListing(ctx); err != nil {
 		return nil, err
 	}
@@ -190,7 +190,7 @@ func (now status) findReplaced(was status) (replaced []folder) {
 //
 // doveadm also gives the GUID of the new folder to a passive folder of that name, with all its old mail. The passive folder
 // has then used more UIDs than its source. This shows the case also if the user has renamed the old folder.
-func (j pusher) reseedReplaced(ctx context.Context, before status, after folders) (err error) {
+func (j *job) reseedReplaced(ctx context.Context, before status, after folders) (err error) {
 	existed, copied := before.byGUID(), after[j.passive].byGUID()
 	for _, name := range after[j.active].listNames() {
 		f := after[j.active][name]

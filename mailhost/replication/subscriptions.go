@@ -14,7 +14,7 @@ import (
 // repairSubscriptions makes one attempt to give the passive server the active
 // server's subscriptions, and records whether any of the given folders is still
 // missing. No mail is at risk, so a failure doesn't fail the job.
-func (j pusher) repairSubscriptions(ctx context.Context, existing status) {
+func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 	exists := func(name string) bool { return existing[name].GUID != "" }
 
 	// An extra subscription to an existing folder is harmless, and may be the only

@@ -50,7 +50,7 @@ func findSurplus(all copies) copies {
 }
 
 // dropNewTombstones destroys the tombstones of the latest moves before a push transfers them. It updates now, the active server's status.
-func (j cleaner) dropNewTombstones(ctx context.Context, now status) error {
+func (j *job) dropNewTombstones(ctx context.Context, now status) error {
 	was := j.last.Folders[j.active].byGUID()
 	hasGrown := func(f folder) bool { return f.UIDNext > max(was[f.GUID].UIDNext, 1) }
 	if j.last.Folders[j.active] == nil || !hasGrown(now.findExpunged()) {
@@ -73,9 +73,9 @@ func (j cleaner) dropNewTombstones(ctx context.Context, now status) error {
 	return j.destroyTombstones(ctx, j.active, now, findSurplus(fresh))
 }
 
-// dropExpired destroys the deleted mail of the passive server that has left the active server's Expunged, and updates f. Otherwise
-// doveadm would keep it for another week, in a folder where it looks like mail that the active server has lost.
-func (j cleaner) dropExpired(ctx context.Context, f folders) error {
+// dropExpiredTombstones destroys the deleted mail of the passive server that has left the active server's Expunged, and updates f.
+// Otherwise doveadm would keep it for another week, in a folder where it looks like mail that the active server has lost.
+func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
 	source, copied := f[j.active].findExpunged(), f[j.passive].findExpunged()
 	hasShrunk := source.countLeftSince(copied) > 0 || j.last.NeedsMerge
 	hasCopies := copied.Messages != 0 && source.GUID == copied.GUID
@@ -103,7 +103,7 @@ func (j cleaner) dropExpired(ctx context.Context, f folders) error {
 }
 
 // tidy destroys the surplus tombstones on both servers after a push was recorded. With isThorough, it does not wait for more of them.
-func (j cleaner) tidy(ctx context.Context, isThorough bool) error {
+func (j *job) tidy(ctx context.Context, isThorough bool) error {
 	hasCopies := j.last.Removed[j.passive].Messages+j.last.Folders[j.passive].findExpunged().Messages > 0
 	if hasCopies && isThorough {
 		j.last.demandTidying(j.passive)
@@ -139,7 +139,7 @@ func (j *job) isTidyingDue() bool {
 
 // dropOldTombstones destroys the tombstones that the checkpoint has made needless. It also destroys the tombstones in the passive server's
 // RemovedFolder of messages that this server still has elsewhere.
-func (j cleaner) dropOldTombstones(ctx context.Context) error {
+func (j *job) dropOldTombstones(ctx context.Context) error {
 	onActive, activeErr := j.fetchOwn(ctx, []Side{j.active}, placeFields)
 	onPassive, passiveErr := j.fetchOwn(ctx, []Side{j.passive}, sizedFields)
 	removed, err := j.fetchFolders(ctx, []Side{j.passive}, sizedFields, removedPattern)
@@ -184,7 +184,7 @@ func (j cleaner) dropOldTombstones(ctx context.Context) error {
 
 // destroyTombstones destroys messages in the Expunged of a server. It updates known, the status of that server, unless something
 // else has happened to the folder since. So the next job does not take our own work for a change.
-func (j cleaner) destroyTombstones(ctx context.Context, s Side, known status, tombstones copies) error {
+func (j *job) destroyTombstones(ctx context.Context, s Side, known status, tombstones copies) error {
 	if len(tombstones) == 0 {
 		return nil
 	}

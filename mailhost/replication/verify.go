@@ -13,7 +13,7 @@ import (
 
 // verifyPush returns the status of the folders after a push, or an error if the push must not be recorded. It compares all messages
 // if isComparisonDue is set, or if the counters differ.
-func (j pusher) verifyPush(ctx context.Context, before folders, isComparisonDue bool) (after folders, err error) {
+func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bool) (after folders, err error) {
 	active, passive := j.active, j.passive
 	if after, err = j.readFolders(ctx); err != nil {
 		return after, err
@@ -40,7 +40,7 @@ func (j pusher) verifyPush(ctx context.Context, before folders, isComparisonDue 
 
 // checkNothingVanished returns errVanished if the active server may have lost mail since its status before. The counters also
 // suggest a loss after each "doveadm expunge", so the rules for damage decide.
-func (j pusher) checkNothingVanished(ctx context.Context, before status, after folders) error {
+func (j *job) checkNothingVanished(ctx context.Context, before status, after folders) error {
 	if after[j.active].isBehind(before) {
 		return errVanished
 	}
@@ -71,7 +71,7 @@ func (now status) hasShapeOf(other status) bool {
 
 // compareMessages lists all messages, and returns errDiffers unless the passive server has the state that the
 // active one had at the time of the status before. after is the status after the push.
-func (j pusher) compareMessages(ctx context.Context, before status, after folders) error {
+func (j *job) compareMessages(ctx context.Context, before status, after folders) error {
 	all, err := j.fetchOwn(ctx, BothSides, placeFields)
 	if err != nil {
 		return err
