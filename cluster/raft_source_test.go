@@ -55,7 +55,7 @@ func TestRaftUsesTheLogAsBefore(t *testing.T) {
 		}
 	}
 	if t.Failed() {
-		t.Error(`check the section "Why the leader may write its log later" of DESIGN.md, then run this test with -rewrite`)
+		t.Error(`check the section "Asynchronous log writes" of DESIGN.md, then run this test with -rewrite`)
 	}
 }
 

@@ -1,4 +1,4 @@
-# Runs what a contributor runs before each commit.
+# Runs the pre-commit checks and lints the scripts.
 name: check
 
 on:

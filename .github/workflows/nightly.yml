@@ -1,4 +1,5 @@
-# Runs each step of ".ci/run all" as a job, with a new seed. The last line of a job has the seed that repeats a failure.
+# Runs each step of ".ci/run all" as a separate job, with a new seed. To reproduce
+# a failure, use the seed on the last line of the job's output.
 name: nightly
 
 on:

@@ -55,7 +55,7 @@ type admission struct {
 
 // admitSubmission decides whether a submission can become a message, in the state at this
 // log index. It changes nothing. The conditions are explained
-// under "Content before the entry" in fsm/DESIGN.md. maySubmit says which members can be the primary server.
+// under "Storing content before acceptance" in fsm/DESIGN.md. maySubmit says which members can be the primary server.
 func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) (a admission, refusal *mail.Reply) {
 	if refusal = cmp.Or(CheckShape(s), checkPrimary(t, s, maySubmit)); refusal != nil {
 		return a, refusal

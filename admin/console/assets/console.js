@@ -1,19 +1,19 @@
-// The script of the console. The server renders every page and every region. This file only replaces the regions
-// that have changed, opens dialogs, copies commands, reads charts and handles the keyboard. Without it, all pages
-// and actions still work.
+// Progressive enhancement for the console: live updates, dialogs, copy buttons,
+// chart cursors and keyboard shortcuts. The server renders all pages and regions,
+// so every page and action also works without JavaScript.
 const body = document.body;
 
 // ---- live regions ----------------------------------------------------------------------------
 
-// targetOf returns what an element opens or changes. The target of a table row is that of its first link.
+// targetOf returns a link's or form's URL. For a table row, it uses the first link.
 function targetOf(node) {
   const element = node.nodeName === "TR" ? node.querySelector("a") : node;
   return element?.getAttribute?.("action") ?? element?.getAttribute?.("href") ?? "";
 }
 
-// morph makes old like fresh, and keeps every element that did not change, so that focus, selection and
-// animations stay. It never turns a row or button into one with another target, because the reader may be about
-// to press it.
+// morph patches old to match fresh, reusing unchanged elements to preserve focus,
+// selection and animations. It never reuses a row or button for a different target,
+// because the user may be about to click it.
 function morph(old, fresh) {
   const targets = new Set([...fresh.childNodes].map(targetOf));
   for (const a of [...old.childNodes]) if (!targets.has(targetOf(a))) a.remove();
@@ -36,7 +36,7 @@ function morph(old, fresh) {
   while (old.childNodes.length > fresh.childNodes.length) old.lastChild.remove();
 }
 
-// updateRegion shows new content. An element that has moved keeps the focus.
+// updateRegion replaces a region's content, restoring focus if the focused element moved.
 export function updateRegion(region, html) {
   const focused = document.activeElement;
   morph(region, parse(html));
@@ -45,7 +45,8 @@ export function updateRegion(region, html) {
 
 const parse = html => new DOMParser().parseFromString(`<body>${html}`, "text/html").body;
 
-// showTab shows the headline in the tab of the browser, so that a tab among thirty shows an outage.
+// showTab copies the headline to the tab's title and icon, so that an outage is
+// visible from other tabs.
 function showTab() {
   const headline = document.getElementById("headline"), mark = headline?.querySelector("svg");
   if (!mark) return;
@@ -63,7 +64,7 @@ function showTab() {
   document.title = `${headline.textContent.trim()} · ${document.querySelector(".brand").textContent.trim()}`;
 }
 
-// markOffline tells the reader that the page is out of date. An empty reason ends that.
+// markOffline flags the page as stale. An empty reason clears the flag.
 function markOffline(reason) {
   if (!reason) return body.removeAttribute("data-offline");
   body.setAttribute("data-offline", "");
@@ -71,20 +72,23 @@ function markOffline(reason) {
   if (text) text.textContent = reason;
 }
 
-// expectNews marks the page if the next event is late, for example because all members hang.
+// expectNews flags the page as stale if the next event is late, for example because
+// all members are hung.
 let newsTimer;
 function expectNews() {
   clearTimeout(newsTimer);
   newsTimer = setTimeout(() => markOffline("No updates for 10 s"), 10000);
 }
 
-// reload loads the page again, unless the reader is typing or has opened a dialog. The next change tries it again.
+// reload reloads the page unless the user is typing or has a dialog open, in which
+// case the next update will retry.
 function reload() {
   if (!dialog.open && !document.activeElement?.value) location.reload();
 }
 
-// connect receives the regions that change. A browser has at most six connections to the console, and each stream
-// needs one. So a hidden tab has a stream only if its title shows the headline.
+// connect subscribes to region updates. Browsers allow only six connections per
+// host and each stream uses one, so a hidden tab stays connected only if its title
+// shows the headline.
 let source;
 function connect() {
   source?.close();
@@ -94,20 +98,20 @@ function connect() {
   expectNews();
   source.onmessage = e => {
     const { region, html } = JSON.parse(e.data), element = document.getElementById(region);
-    if (!element) return reload(); // the page has other regions now, for example after the first steps
+    if (!element) return reload(); // the layout changed, for example after initial setup
     if (region === "charts" && reading) return;
     updateRegion(element, html);
     if (region === "headline") showTab();
   };
   source.addEventListener("seen", () => {
-    if (body.hasAttribute("data-reload")) location.reload(); // this page was an error message
+    if (body.hasAttribute("data-reload")) location.reload(); // replace the error page now that the console has recovered
     markOffline("");
     expectNews();
   });
   source.addEventListener("lost", e => { markOffline(JSON.parse(e.data)); expectNews(); });
   source.onerror = () => {
     markOffline("The console is not responding");
-    if (source.readyState === EventSource.CLOSED) setTimeout(connect, 3000); // else the browser connects again itself
+    if (source.readyState === EventSource.CLOSED) setTimeout(connect, 3000); // otherwise the browser reconnects automatically
   };
 }
 
@@ -116,7 +120,7 @@ function connect() {
 const dialog = document.createElement("dialog");
 body.append(dialog);
 
-// getPart returns the content of a page without its frame.
+// getPart fetches a page's content without the surrounding layout.
 async function getPart(url, signal) {
   const address = new URL(url, location);
   address.searchParams.set("part", "dialog");
@@ -124,8 +128,8 @@ async function getPart(url, signal) {
   return reply.text();
 }
 
-// addressOf returns the address of a dialog with the present values. To forget the state that the old preview was
-// made for, it leaves out hidden values.
+// addressOf returns a dialog's URL with the form's current values. If forget is set,
+// it omits hidden fields, which hold the state that the last preview was based on.
 function addressOf(form, forget) {
   const address = new URL(form.getAttribute("action"), location);
   for (const { name, value, type } of form.elements) {
@@ -137,15 +141,15 @@ function addressOf(form, forget) {
 async function openDialog(url) {
   dialog.innerHTML = await getPart(url);
   if (!dialog.open) dialog.showModal();
-  dialog.querySelector("input:not([type=hidden]), select, button")?.focus(); // never the button that makes the change
+  dialog.querySelector("input:not([type=hidden]), select, button")?.focus(); // never the submit button
 }
 
-// updatePreview loads the dialog again after a value has changed. It replaces only the elements with data-fresh, so
-// that the input fields keep their text and focus. The button works again when the preview shows the present values.
+// updatePreview refreshes a dialog after an edit, then re-enables its submit button.
+// It only replaces data-fresh elements, so that inputs keep their text and focus.
 let preview = new AbortController();
 async function updatePreview(form) {
   const { signal } = preview = new AbortController(), text = await getPart(addressOf(form), signal).catch(() => "");
-  if (signal.aborted) return; // a value has changed meanwhile
+  if (signal.aborted) return; // superseded by a later edit
   const fresh = parse(text || "The console is not responding."), parts = fresh.querySelectorAll("[data-fresh]");
   if (!parts.length) return showError(form, (fresh.querySelector(".reply") ?? fresh).textContent.trim());
   showError(form, "");
@@ -183,14 +187,14 @@ function showStatus(text) {
   statusTimer = setTimeout(() => status.textContent = "", 6000);
 }
 
-// Forms are sent without leaving the page, unless the page consists of the form.
+// Submit forms in the background, unless the form is a page of its own.
 document.addEventListener("submit", async e => {
   const form = e.target;
   if (form.method !== "post" || form.closest(".alone")) return;
   e.preventDefault();
   const button = e.submitter, values = new URLSearchParams(new FormData(form, button));
   clearTimeout(previewTimer);
-  preview.abort(); // it would enable the button
+  preview.abort(); // a pending preview would re-enable the button
   if (button) button.disabled = true;
   try {
     const reply = await fetch(form.getAttribute("action"), { method: "POST", body: values, headers: { Accept: "text/plain" } });
@@ -208,7 +212,7 @@ document.addEventListener("submit", async e => {
 
 // ---- clicks ----------------------------------------------------------------------------------
 
-const storage = (() => { try { return localStorage; } catch { return {}; } })(); // a browser may forbid it
+const storage = (() => { try { return localStorage; } catch { return {}; } })(); // the browser may deny access
 
 async function copyText(button) {
   const text = button.dataset.copy;
@@ -231,7 +235,7 @@ document.addEventListener("click", e => {
 });
 if (storage.theme) document.documentElement.dataset.theme = storage.theme;
 
-// ---- charts: one cursor for all, with the values of that minute --------------------------------
+// ---- charts: a shared cursor shows each chart's value for that minute --------------------------
 
 let reading = false;
 const number = value => value >= 10 || Number.isInteger(value) ? Math.round(value).toLocaleString("en-US") : value.toFixed(1);

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Moves the users of the site in site.sh to MariaDB, and lets fail2ban count even connections without a login.
+# Moves the users from site.sh to MariaDB, and configures fail2ban to count even
+# connections that never attempt a login.
 set -eu
 systemctl start mariadb
 {

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Adds to a server of site.sh what a site gathers over the years: a weak password, a disabled and an unlisted account, public
-# folders, and its own path for Sieve scripts. The settings for Dovecot 2.4 lack that path, as after a careless conversion.
+# Extends site.sh with the quirks of a long-running site: a weak password, a disabled
+# account, an unlisted account, public folders and a custom Sieve script path. The
+# Dovecot 2.4 configuration omits that path, as if it had been converted carelessly.
 set -eu
 sqlite3 /etc/mail.db <<END
 insert into users values ('former@example.org', 'secret', '1G'), ('unlisted@example.org', 'secret', '1G');
@@ -35,7 +36,8 @@ END
 
 echo 'require "imapsieve";' >/etc/dovecot/learn.sieve
 
-# Debian 13 gets its default for LMTP back, a learning script that runs at delivery, and SQL settings as ISPmail protects them.
+# On Debian 13, restore the default LMTP settings, add a spam training script that
+# runs at delivery, and make the SQL settings root-only, as ISPmail does.
 if ! dovecot --version | grep -q '^2\.3'; then
 	cd /etc/dovecot
 	cp /usr/share/dovecot/conf.d/20-lmtp.conf conf.d/

@@ -1,7 +1,8 @@
 """usage: probes.py HOST TAG
 
-Uses the server of site.sh as senders and users do, and prints one result in each line. TAG marks the mail of this run.
-It runs in the network of the hosts, and is also the relay for their outgoing mail.
+Tests a server from site.sh as senders and users would, and prints one result per
+line. TAG identifies this run's messages. The script runs on the hosts' network,
+where it also acts as the relay for their outgoing mail.
 """
 
 import base64
@@ -18,8 +19,8 @@ import threading
 import time
 
 HOST, TAG = sys.argv[1:]
-TLS = ssl._create_unverified_context()  # Debian's packages sign their own certificates
-OUTSIDER = f"{TAG}@example.net"  # a new one in each run, because each sender gets only one vacation reply
+TLS = ssl._create_unverified_context()  # Debian's default certificates are self-signed
+OUTSIDER = f"{TAG}@example.net"  # unique per run, because each sender gets only one vacation reply
 relayed = []
 socket.setdefaulttimeout(60)
 
@@ -82,7 +83,7 @@ def count_relayed(probe, to):
 
 
 def set_rules(user, script):
-    """Uploads and activates a script by ManageSieve (RFC 5804), and returns the last reply."""
+    """Uploads and activates a script via ManageSieve (RFC 5804), and returns the last reply."""
     def read_reply(stream):
         return next(line for line in stream if line.startswith((b"OK", b"NO", b"BYE"))).split()[0].decode()
     with socket.create_connection((HOST, 4190)) as plain:

@@ -1,5 +1,6 @@
 #!/bin/bash
-# Prints what mailraft uses on this host, with a name and a number in each line. It leaves out programs that do not run.
+# Prints mailraft's resource usage on this host, one name and value per line.
+# Services that aren't running are omitted.
 if exec 3<>/dev/tcp/127.0.0.1/8125; then
 	printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
 	timeout 10 grep -E '^(process_resident_memory_bytes|process_open_fds|go_goroutines) ' <&3

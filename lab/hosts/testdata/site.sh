@@ -1,6 +1,6 @@
 #!/bin/sh
-# Sets up a mail server as many sites have it: Postfix and Dovecot with users and aliases in SQLite, quota, Sieve, POP3,
-# ManageSieve and submission. It knows nothing of mailraft.
+# Sets up a typical mail server without mailraft: Postfix and Dovecot with users and
+# aliases in SQLite, plus quotas, Sieve, POP3, ManageSieve and submission.
 set -eu
 useradd --system --user-group --create-home --home-dir /var/vmail vmail
 sqlite3 /etc/mail.db <<'END'

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Adds DKIM and a content filter to the server of site.sh. The key is in /etc/dkim.key. The filter gets the mail of port 2526,
-# and hangs while /run/slow-filter exists.
+# Extends site.sh with DKIM signing, using the key in /etc/dkim.key, and a content
+# filter for mail received on port 2526. The filter hangs while /run/slow-filter exists.
 set -eu
 chown opendkim /etc/dkim.key
 chmod 600 /etc/dkim.key

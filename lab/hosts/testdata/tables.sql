@@ -1,4 +1,4 @@
--- Adds tables that Dovecot and a webmail write on both servers to the database of mariadb.sh.
+-- Extends the database from mariadb.sh with tables that Dovecot and webmail write to on both servers.
 use mail;
 alter table users add last_seen int;
 create table quota (name varchar(99) primary key, bytes int);

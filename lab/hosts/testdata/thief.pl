@@ -1,6 +1,7 @@
 # usage: thief.pl PORT...
-# Opens the ports of stopped programs, and takes each message. Prints the port of each connection, and ends with its input.
-# The shortest queue makes the kernel answer with SYN cookies, which belong to no user.
+# Hijacks the ports of stopped services and accepts every message. Prints the port
+# for each connection, and exits when stdin closes. The zero listen backlog forces
+# the kernel to reply with SYN cookies, which are not associated with any user.
 use strict;
 use IO::Select;
 use IO::Socket::INET;

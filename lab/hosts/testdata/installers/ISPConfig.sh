@@ -1,4 +1,5 @@
-# All settings of Dovecot are in one file, which each update writes anew. The panel's rules for a user run before the user's own.
+# Dovecot's configuration is a single file that every update overwrites. The control
+# panel's per-user Sieve script runs before the user's own.
 add_virtual_users ", 2000 as uid, 2000 as gid, 'maildir:/var/vmail/%d/%n/Maildir' as mail, '/var/vmail/%d/%n/.sieve' as sieve"
 add_quota_policy 'permit_mynetworks, reject_unauth_destination'
 postconf -e 'transport_maps = inline:{lists.example.org=outside:}' \

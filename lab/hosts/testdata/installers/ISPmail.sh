@@ -1,4 +1,5 @@
-# Not even this host may relay. Mail is indexed as it arrives, folders expire, and moving mail into or out of Junk trains the spam filter.
+# Relaying is denied even from localhost. Mail is indexed on arrival and old Junk is
+# expunged. Moving a message into or out of Junk trains the spam filter.
 add_virtual_users ', 2000 as uid, 2000 as gid' 'fts fts_xapian'
 add_quota_policy reject_unauth_destination
 write_spam_rule /etc/dovecot/after.sieve
@@ -38,6 +39,6 @@ cat >/etc/dovecot/learn-ham.sieve <<'END'
 require ["vnd.dovecot.pipe", "copy", "imapsieve", "environment"];
 if not environment :is "imap.mailbox" "Trash" { pipe :copy "learn" ["ham"]; }
 END
-systemctl restart dovecot # sievec asks the running Dovecot for its settings
+systemctl restart dovecot # sievec reads its settings from the running Dovecot
 sievec /etc/dovecot/learn-spam.sieve
 sievec /etc/dovecot/learn-ham.sieve

@@ -1,5 +1,6 @@
-# spampd passes the LMTP of Postfix on to Dovecot, and marks spam. The home is the Maildir, and only its owner can read
-# Dovecot's settings. IMAP without TLS is for this host only. The antispam plugin trains the filter.
+# spampd proxies LMTP from Postfix to Dovecot and tags spam, and the antispam plugin
+# trains the filter. Each user's home directory is also their Maildir. Dovecot's
+# configuration isn't world-readable, and plaintext IMAP is limited to localhost.
 add_virtual_users ", 'mail' as uid, 'mail' as gid"
 add_quota_policy 'permit_mynetworks, reject_unlisted_recipient'
 postconf -e 'virtual_transport = lmtp:[127.0.0.1]:10025'
@@ -50,7 +51,7 @@ chown -R mail: /var/vmail
 chown -R mail:dovecot /etc/dovecot
 chmod -R o-rwx /etc/dovecot
 
-# One rule of our own saves the time that the usual ones need.
+# Replace the slow default rules with a single rule.
 find /usr/share/spamassassin -name '*.cf' ! -name 10_default_prefs.cf -delete
 printf 'report_safe 0\nuse_bayes 0\nheader OFFER Subject =~ /offer/\nscore OFFER 99\n' >/etc/spamassassin/local.cf
 sed -i 's/^DESTPORT=.*/DESTPORT=10026/' /etc/default/spampd

@@ -1,4 +1,5 @@
-# A script of the panel records each login, as the panel's user. Postfix has no list of users, and asks Dovecot's LMTP instead.
+# A post-login script records each login, running as the control panel's user. Postfix
+# has no recipient map, and verifies recipients over LMTP instead.
 add_virtual_users ', 2000 as uid, 2000 as gid'
 postconf -X virtual_mailbox_maps
 postconf -e 'smtpd_recipient_restrictions = permit_mynetworks, reject_unverified_recipient, reject_unauth_destination' \

@@ -1,10 +1,11 @@
-# The test runs this script on each server, followed by the script of one site. That site has the features of an installer
-# that concern mailraft, in our own words, with SQLite for its database and Dovecot 2.3.
+# Shared setup that runs on each server before an installer's script. Those scripts
+# are our own re-creations of the installer features that affect mailraft, using
+# SQLite and Dovecot 2.3.
 set -eu
 groupadd --gid 2000 vmail
 useradd --uid 2000 --gid vmail --create-home --home-dir /var/vmail vmail
 
-# Outgoing mail ends in a file.
+# Write outgoing mail to a file.
 install -m 666 /dev/null /var/tmp/outside
 postconf -F '*/*/chroot = n'
 postconf -M 'outside/unix=outside unix - n n - 1 pipe flags=D user=nobody argv=/usr/bin/tee -a /var/tmp/outside'
@@ -26,7 +27,7 @@ write_spam_rule() {
 	sievec "$1"
 }
 
-# write_trainer creates a stand-in for the spam filter's training program, which records its argument and the subject.
+# write_trainer installs a fake spam trainer that logs its argument and the message's subject.
 write_trainer() {
 	install -m 666 /dev/null /var/log/training
 	install -D /dev/stdin /usr/local/lib/training/learn <<-'END'
@@ -35,7 +36,8 @@ write_trainer() {
 	END
 }
 
-# add_virtual_users FIELDS [PLUGINS] gives Postfix and Dovecot a database. One account is listed, but disabled.
+# add_virtual_users FIELDS [PLUGINS] sets up a user database for Postfix and Dovecot.
+# It includes one account that is listed but disabled.
 add_virtual_users() {
 	sqlite3 /etc/mail.db <<-'END'
 		create table domains (name, transport default 'dovecot');
@@ -84,7 +86,7 @@ add_virtual_users() {
 	END
 }
 
-# add_quota_policy RESTRICTIONS lets Postfix ask Dovecot for the quota, after some restrictions.
+# add_quota_policy RESTRICTIONS makes Postfix query Dovecot's quota service after applying RESTRICTIONS.
 add_quota_policy() {
 	postconf -e "smtpd_recipient_restrictions = $1, check_policy_service unix:private/quota"
 	configure <<-'END'

@@ -1,5 +1,6 @@
-# The row of each domain names a pipe to dovecot-lda, which files mail by the detail of its address. LMTP listens on loopback,
-# each user is its own master user, the table of shares has no place for groups, and the firewall drops all that it does not know.
+# Each domain's transport is a pipe to dovecot-lda, which picks the folder from the
+# address extension. LMTP listens on loopback, and each user is their own master user.
+# The shared mailbox tables don't support groups, and the firewall drops by default.
 # The userdb exempts Trash from the quota, as iRedMail's documentation suggests.
 add_virtual_users ", name as master_user, 'maildir:~/Maildir/' as mail, 'Trash:ignore' as quota_rule2" 'mailbox_alias acl mail_log notify'
 add_quota_policy reject_unlisted_recipient
